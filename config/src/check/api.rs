@@ -14,7 +14,7 @@ use crate::{
 };
 use http::{HeaderName, HeaderValue, header};
 use jiff::Timestamp;
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 /// The capture of a match that has the version.
 const CAPTURE: &str = "version";
@@ -29,8 +29,17 @@ pub(super) fn api(name: &Arc<str>, table: Spanned<ApiTable>, r: &mut ConfigReade
     let at = table.at;
     let errors = r.problems.errors();
     let ApiTable { from, default, versions, meta } = table.value;
-    let (mut made, mut tables) = (Vec::new(), Vec::new());
+    let (mut made, mut tables) = (Vec::<ApiVersion>::new(), Vec::new());
+    let mut names = HashMap::new();
     for (version, table) in versions.value.0 {
+        // Callers may write `v2` as `V2` and as `2`.
+        let lower = version.value.to_ascii_lowercase();
+        let bare = lower.strip_prefix('v').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit())).unwrap_or(&lower).to_string();
+        if let Some(earlier) = names.insert(bare, version.at) {
+            let problem =
+                r.problems.error(codes::DUPLICATE_NAME, version.at, format!("`{}` is the same version as another one", version.value));
+            problem.help("callers may write v2 as 2 and as V2, so give one of them another name").also(earlier);
+        }
         if !is_version_name(&version.value) {
             ConfigName::report_invalid(&version, version.at, r);
         }
@@ -96,6 +105,10 @@ pub(super) fn versions(
     let path = &base.matcher.path;
     let api = &definition.config;
     let in_path = path.capture_names().any(|capture| capture == CAPTURE);
+    if in_path && !api.sources.contains(&VersionSource::Path) {
+        let message = format!("`{{version}}` of this match does not choose the version, because `from` of api `{}` lacks `path`", api.name);
+        r.problems.warning(codes::NO_EFFECT, name.at, message).help("add \"path\" to `from`, or rename the capture");
+    }
     let sources: Vec<VersionSource> = match (in_path, api.sources.contains(&VersionSource::Path)) {
         // The path always has a value for the capture, so no other source is asked.
         (true, true) => vec![VersionSource::Path],

@@ -115,6 +115,8 @@ impl Route {
         }
         if let Some(versions) = &self.versions {
             route["api"] = json!(versions.api.name);
+            route["version_from"] = json!(versions.sources);
+            route["version_default"] = json!(versions.api.default.map(|index| &versions.api.versions[index].name));
             // The routes of the versions have the same keys, so only what differs is shown.
             let shown = versions.routes.iter().zip(&versions.api.versions).map(|(route, version)| {
                 let described = route.describe();

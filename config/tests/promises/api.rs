@@ -23,6 +23,13 @@ fn an_api_needs_versions_that_callers_can_name() {
         ("/{version}/orders", &format!("[api.orders]\nfrom = \"cookie:v\"\n{V1}"), "E1120", "no place for a version"),
         ("/{version}/orders", &format!("{V1}deprecated = 2026-09-01\nsunset = 2026-08-01\n"), "E2023", "ends before it is deprecated"),
         ("/{version}/orders", &format!("{V1}after_sunset = \"gone\"\n"), "E2023", "needs the day"),
+        (
+            "/{version}/orders",
+            &format!("{V1}[api.orders.versions.1]\nservice = \"hello\"\n"),
+            "E2011",
+            "is the same version as another one",
+        ),
+        ("/{version}/orders", &format!("[api.orders]\nfrom = \"query:v\"\n{V1}"), "W4", "lacks `path`"),
         ("/{version}/orders", &format!("{V1}deprecated = \"soon\"\n"), "E1120", "`soon` is no date"),
         ("/{version}/orders", &format!("{V1}docs = \"see <here>\"\n"), "E1120", "is no URL"),
     ] {

@@ -1,12 +1,15 @@
 //! Chooses the version of an API that a request asks for.
 
 use super::request_target::query_values;
-use config::{ApiConfig, RouteVersions, VersionSource};
+use config::{ApiConfig, ApiVersion, RouteVersions, VersionSource};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::borrow::Cow;
 
 /// The capture of a match that has the version.
 const CAPTURE: &str = "version";
+
+/// What is between the words of a media type.
+const SEPARATORS: [char; 3] = ['.', '+', '-'];
 
 /// Names that a caller gave and no version has are repeated to it up to this length.
 const SHOWN_MAX: usize = 40;
@@ -73,20 +76,32 @@ fn find(api: &ApiConfig, text: &str) -> Result<usize, String> {
 
 /// The version in `application/json;version=2` or `application/vnd.shop.v2+json`. `None` if the media type names none.
 fn in_media_type(api: &ApiConfig, media_type: &str) -> Option<Result<usize, String>> {
+    let media_type = media_type.to_ascii_lowercase();
     let mut parts = media_type.split(';').map(str::trim);
     let (kind, subtype) = parts.next()?.split_once('/')?;
-    let parameter = parts.filter_map(|part| part.split_once('=')).find(|(name, _)| name.trim().eq_ignore_ascii_case("version"));
+    let parameter = parts.filter_map(|part| part.split_once('=')).find(|(name, _)| name.trim() == "version");
     if let Some((_, value)) = parameter {
-        return Some(find(api, value.trim().trim_matches('"')));
+        let found = find(api, value.trim().trim_matches('"'));
+        // Other types have versions of their own, such as `text/plain;version=0.0.4` for metrics.
+        return (found.is_ok() || subtype.ends_with("json")).then_some(found);
     }
     // Other types may have a part that looks like a version, such as `image/svg+xml`.
-    if !kind.eq_ignore_ascii_case("application") || !subtype.get(..4).is_some_and(|start| start.eq_ignore_ascii_case("vnd.")) {
+    if kind != "application" || !subtype.starts_with("vnd.") {
         return None;
     }
-    let words = || subtype.split(['.', '+', '-']).skip(1);
-    let looks_like_one =
-        |word: &&str| word.len() > 1 && word.starts_with(['v', 'V']) && word[1..].bytes().all(|byte| byte.is_ascii_digit());
-    words().find_map(|word| find(api, word).ok()).map(Ok).or_else(|| words().find(looks_like_one).map(|word| find(api, word)))
+    let words: Vec<&str> = subtype.split(SEPARATORS).skip(1).collect();
+    // The name of a version may have separators itself. The longest name that fits is meant: `v1.1`, not `v1`.
+    let length_if_named = |version: &ApiVersion| {
+        let name = version.name.to_ascii_lowercase();
+        let name: Vec<&str> = name.split(SEPARATORS).collect();
+        words.windows(name.len()).any(|part| part == name).then_some(name.len())
+    };
+    let named = api.versions.iter().enumerate().filter_map(|(index, version)| Some((length_if_named(version)?, index)));
+    if let Some((_, index)) = named.max_by_key(|(length, _)| *length) {
+        return Some(Ok(index));
+    }
+    let looks_like_one = |word: &&&str| word.len() > 1 && word.starts_with('v') && word[1..].bytes().all(|byte| byte.is_ascii_digit());
+    words.iter().find(looks_like_one).map(|word| find(api, word))
 }
 
 /// Tells callers what they should know about their version, whatever the response is.
@@ -118,7 +133,7 @@ mod tests {
     fn versions(from: &str, path: &str, default: &str) -> RouteVersions {
         let text = format!(
             "[listen.main]\nbind = \"127.0.0.1:1\"\n[service.a]\nendpoints = [\"http://127.0.0.1:2\"]\n[api.orders]\nfrom = {from}\n{default}\n\
-             [api.orders.versions.v1]\nservice = \"a\"\n[api.orders.versions.v2]\nservice = \"a\"\n[api.orders.versions.2026-01-31]\n\
+             [api.orders.versions.v1]\nservice = \"a\"\n[api.orders.versions.v2]\nservice = \"a\"\n[api.orders.versions.\"v1.1\"]\nservice = \"a\"\n[api.orders.versions.2026-01-31]\n\
              service = \"a\"\n[[route]]\nmatch = \"{path}\"\napi = \"orders\"\n"
         );
         let loaded = load_text(Path::new("shoal.toml"), &text, &OsSource::new([]));
@@ -164,6 +179,9 @@ mod tests {
             ("/orders?v=9", &[("accept", "application/json;version=1")], "no 9"),
             ("/orders", &[("accept", "text/html, application/json; Version=\"1\"")], "v1"),
             ("/orders", &[("accept", "application/vnd.shop.v1+json")], "v1"),
+            ("/orders", &[("accept", "application/vnd.shop.v1.1+json")], "v1.1"),
+            ("/orders", &[("accept", "application/vnd.shop.2026-01-31+json")], "2026-01-31"),
+            ("/orders", &[("accept", "text/plain;version=0.0.4")], "v2"),
             ("/orders", &[("accept", "application/vnd.shop.v7+json")], "no v7"),
             ("/orders", &[("accept", "application/vnd.api+json, image/svg+xml;q=0.5")], "v2"),
             ("/orders", &[("accept", "*/*"), ("content-type", "application/vnd.shop.v1+json")], "v1"),

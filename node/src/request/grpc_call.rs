@@ -47,8 +47,11 @@ pub(super) async fn begin(
     if let Some(form) = WebForm::of(&request.headers) {
         return begin_web(form, request, context).await.map(Some);
     }
-    if transcoding::is_grpc_content(&request.headers) || matches!(methods, GrpcMethods::Unknown) {
+    if transcoding::is_grpc_content(&request.headers) {
         return Ok(None);
+    }
+    if matches!(methods, GrpcMethods::Unknown) {
+        return Err(CallRefusal::Content("this service takes calls of gRPC and gRPC-Web only".to_string()).into());
     }
     let transcoder = methods.transcoder().ok_or(Rejection::NoMethods)?;
     let call = transcoder.find(&request.method, &request.path).inspect_err(|why| {

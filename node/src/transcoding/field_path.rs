@@ -95,9 +95,10 @@ fn first_field(message: &MessageDescriptor) -> String {
     message.fields().next().map_or_else(|| "…".to_string(), |field| field.name().to_string())
 }
 
-/// Either alphabet, with or without padding.
+/// Either alphabet, with or without padding. Bits that are left over at the end need not be zero.
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
+    const LENIENT: GeneralPurposeConfig =
+        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent).with_decode_allow_trailing_bits(true);
     let standard = GeneralPurpose::new(&STANDARD, LENIENT).decode(text);
     standard.or_else(|_| GeneralPurpose::new(&URL_SAFE, LENIENT).decode(text)).ok()
 }

@@ -4,7 +4,7 @@
 use super::{
     field_path::{decode_base64, shortened},
     framing,
-    wire::{Scalar, WellKnown, begin_length, end_length, enum_number, float, is_packable, write_key},
+    wire::{Scalar, WellKnown, begin_length, end_length, enum_number, float, is_packable, whole, write_key},
 };
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
@@ -436,7 +436,7 @@ impl Visitor<'_> for ScalarVisitor<'_> {
                 None => Err(E::custom(format!("{} has no value `{}`", values.full_name(), shortened(text)))),
             },
             Kind::Float | Kind::Double => float(text).and_then(|value| Scalar::float(self.kind, value)).map(Some).ok_or_else(wrong),
-            _ => text.parse().ok().and_then(|value| Scalar::whole(self.kind, value)).map(Some).ok_or_else(wrong),
+            _ => whole(text).and_then(|value| Scalar::whole(self.kind, value)).map(Some).ok_or_else(wrong),
         }
     }
 

@@ -2,8 +2,8 @@
 
 use super::wire::{Malformed, WellKnown, WireValue, is_packable, next_field, next_packed};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
-use std::{borrow::Cow, fmt, io::Write};
+use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor, ReflectMessage as _};
+use std::{borrow::Cow, fmt, io::Write, ops::Range};
 
 /// How deep messages may be nested within each other. Deeper ones would need too much of a thread's stack.
 const DEPTH_MAX: usize = 100;
@@ -155,6 +155,9 @@ impl JsonWriter {
             }
             Some(WellKnown::Text) => {
                 let decoded = DynamicMessage::decode(message.clone(), data).map_err(|_| NotJson::Malformed)?;
+                if !has_valid_nanos(&decoded) {
+                    return Err(NotJson::Value);
+                }
                 serde_json::to_writer(&mut *to, &decoded).map_err(|_| NotJson::Value)?;
             }
         }
@@ -251,6 +254,7 @@ impl JsonWriter {
 
     fn map(&mut self, entry: &MessageDescriptor, fields: &Fields<'_>, places: &[(u32, u32)], to: &mut Vec<u8>) -> Result<(), NotJson> {
         let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());
+        let mut keys = Vec::with_capacity(places.len());
         to.push(b'{');
         for place in places {
             let entry = Fields::read(entry, bytes(fields.value(*place)?)?)?;
@@ -265,6 +269,7 @@ impl JsonWriter {
                 to.insert(begin, b'"');
                 to.push(b'"');
             }
+            keys.push(begin..to.len());
             to.push(b':');
             match (entry.of(2), value.kind()) {
                 ([], Kind::Message(message)) => self.message(&message, &[], to)?,
@@ -272,6 +277,7 @@ impl JsonWriter {
                 (places, _) => self.field(&value, &entry, places, to)?,
             }
         }
+        drop_replaced_entries(keys, to);
         to.push(b'}');
         Ok(())
     }
@@ -304,7 +310,9 @@ impl JsonWriter {
             return Ok(());
         }
         let message = url.rsplit('/').next().and_then(|name| pool.get_message_by_name(name));
-        if let Some(message) = message.as_ref().filter(|message| WellKnown::of(message.full_name()).is_none()) {
+        if let Some(message) =
+            message.as_ref().filter(|message| matches!(WellKnown::of(message.full_name()), None | Some(WellKnown::Empty)))
+        {
             return self.object(message, content, Some(url), to);
         }
         to.extend_from_slice(b"{\"@type\":");
@@ -320,7 +328,7 @@ impl JsonWriter {
 
     fn structure(&mut self, data: &[u8], to: &mut Vec<u8>) -> Result<(), NotJson> {
         to.push(b'{');
-        let mut rest = data;
+        let (mut rest, mut keys) = (data, Vec::new());
         while let Some((number, entry)) = next_field(&mut rest)? {
             if number != 1 {
                 continue;
@@ -334,10 +342,13 @@ impl JsonWriter {
                 }
             }
             comma(b'{', to);
+            let begin = to.len();
             quoted(name, to);
+            keys.push(begin..to.len());
             to.push(b':');
             self.nested_value(content, to)?;
         }
+        drop_replaced_entries(keys, to);
         to.push(b'}');
         Ok(())
     }
@@ -381,6 +392,39 @@ impl JsonWriter {
         }
         Ok(())
     }
+}
+
+/// Whether the fraction of a `Timestamp` or a `Duration` is one that their definitions allow. Another would be written as a different time.
+fn has_valid_nanos(time: &DynamicMessage) -> bool {
+    let seconds = time.get_field_by_name("seconds").and_then(|value| value.as_i64());
+    let nanos = time.get_field_by_name("nanos").and_then(|value| value.as_i32());
+    let Some((seconds, nanos)) = seconds.zip(nanos) else { return true };
+    let has_right_sign = if time.descriptor().name() == "Timestamp" { nanos >= 0 } else { seconds.signum() * i64::from(nanos) >= 0 };
+    has_right_sign && nanos.unsigned_abs() < 1_000_000_000
+}
+
+/// Where the key of an entry was written, with its quotes.
+type KeyPlace = Range<usize>;
+
+/// Leaves only the last entry for each key of the object that is being written. In protobuf that one counts, whereas readers of JSON
+/// differ in which they take, or refuse the object.
+fn drop_replaced_entries(mut keys: Vec<KeyPlace>, to: &mut Vec<u8>) {
+    let Some(mut end) = keys.first().map(|key| key.start) else { return };
+    keys.sort_unstable_by_key(|key| (&to[key.clone()], key.start));
+    let pairs = keys.windows(2).filter(|pair| to[pair[0].clone()] == to[pair[1].clone()]);
+    let mut replaced: Vec<usize> = pairs.map(|pair| pair[0].start).collect();
+    if replaced.is_empty() {
+        return;
+    }
+    replaced.sort_unstable();
+    keys.sort_unstable_by_key(|key| key.start);
+    for (number, key) in keys.iter().enumerate().filter(|(_, key)| replaced.binary_search(&key.start).is_err()) {
+        // An entry is moved with the comma after it. The last one has none, and is never replaced.
+        let entry = key.start..keys.get(number + 1).map_or(to.len(), |next| next.start);
+        to.copy_within(entry.clone(), end);
+        end += entry.len();
+    }
+    to.truncate(end);
 }
 
 /// Appends a comma, except after the bracket that opens.

@@ -590,3 +590,43 @@ fn the_paths_of_a_service_can_be_listed() {
     assert_eq!((&order["total"]["format"], &order["at"]["format"]), (&json!("int64"), &json!("date-time")));
     assert!(document["paths"].as_object().is_some_and(|paths| !paths.contains_key("/shop.v1.Orders/Get")));
 }
+
+#[test]
+fn a_whole_number_with_a_fraction_or_an_exponent_keeps_every_digit() {
+    for (text, expected) in [
+        ("1e5", Some(100_000)),
+        ("-1.50E+1", Some(-15)),
+        ("1200e-2", Some(12)),
+        ("9007199254740993.0", Some(9_007_199_254_740_993)),
+        ("1.8446744073709551615e19", Some(u64::MAX.into())),
+        ("1.5", None),
+        ("15e-1", None),
+        ("1e536870000", None),
+        ("1.5e-2147483648", None),
+        ("1.", None),
+        ("-.5e1", None),
+        ("1.-5e9", None),
+        ("1e", None),
+        ("", None),
+    ] {
+        assert_eq!(wire::whole(text), expected, "{text}");
+    }
+}
+
+#[test]
+fn of_entries_with_the_same_key_only_the_last_is_written() {
+    let shop = shop(&settings());
+    let call = shop.find(&Method::POST, &PathAndQuery::from_static("/shop.v1.Orders/Plain")).expect("the method is known");
+    for (field, entries, expected) in [
+        ("lines", r#"{"b":1,"a":22,"b":333,"c":4,"a":5,"b":6}"#, r#"{"c":4,"a":5,"b":6}"#),
+        ("lines", r#"{"b":1,"ab":2,"a":3}"#, r#"{"b":1,"ab":2,"a":3}"#),
+        ("others", r#"{"2":{},"1":{"name":"x"},"1":{"number":1}}"#, r#"{"2":{},"1":{"number":1}}"#),
+        ("extra", r#"{"a":1,"b":{"c":1,"c":2},"a":[]}"#, r#"{"b":{"c":2},"a":[]}"#),
+    ] {
+        // Entries are sent on as they are read, also those whose key comes again.
+        let sent = call.encode(format!("{{\"{field}\":{entries}}}").as_bytes(), "", None).expect("the entries fit");
+        let mut json = Vec::new();
+        write_message(&call.binding.method.output(), &sent[5..], call.options.write, &mut json).expect("the message has a form in JSON");
+        assert_eq!(String::from_utf8_lossy(&json), format!("{{\"{field}\":{expected}}}"));
+    }
+}

@@ -210,6 +210,23 @@ pub(super) fn enum_number(values: &EnumDescriptor, name: &str) -> Option<i32> {
     values.get_value_by_name(name).map(|value| value.number())
 }
 
+/// A whole number, which may be written with a fraction or an exponent: `1.5e3`. It never is a float on the way, which has only 53 bits.
+pub(super) fn whole(text: &str) -> Option<i128> {
+    if let Ok(value) = text.parse() {
+        return Some(value);
+    }
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (integer, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
+    if !integer.ends_with(|last: char| last.is_ascii_digit()) || fraction.is_empty() {
+        return None;
+    }
+    let fraction = fraction.trim_end_matches('0');
+    let digits: i128 = format!("{integer}{fraction}").parse().ok()?;
+    let exponent = exponent.parse::<i32>().ok()?.checked_sub(fraction.len().try_into().ok()?)?;
+    let scale = 10_i128.checked_pow(exponent.unsigned_abs())?;
+    if exponent < 0 { (digits % scale == 0).then(|| digits / scale) } else { digits.checked_mul(scale) }
+}
+
 /// A number as JSON has it, or one of the three that it has as text.
 pub(super) fn float(text: &str) -> Option<f64> {
     match text {

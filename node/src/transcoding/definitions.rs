@@ -26,7 +26,7 @@ const BUILT_IN: [(&str, &str); 6] = [
 const STATUS: &str = "google/rpc/status.proto";
 const ERROR_DETAILS: &str = "google/rpc/error_details.proto";
 
-/// The compiler has its own copies of these, the well-known types.
+/// The compiler has its own copies of the well-known types in this folder. Other files in it are looked for like any import.
 const WELL_KNOWN: &str = "google/protobuf/";
 
 /// Definitions cannot be used. `place` is in a `.proto` file, if it is known.
@@ -159,7 +159,7 @@ impl SourceReader<'_> {
 
     /// Looks for an import. If there is none, the compiler says so, with the place of the import.
     fn find(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, DefinitionError> {
-        if name.starts_with(WELL_KNOWN) {
+        if name.starts_with(WELL_KNOWN) && GoogleFileResolver::new().open_file(name).is_ok() {
             return Ok(None);
         }
         for path in self.folders.iter().map(|folder| folder.join(name)) {

@@ -212,12 +212,14 @@ pub(crate) struct AnswerStream {
     has_begun: bool,
     /// The type that came with the first message. Only bodies of `google.api.HttpBody` have one.
     content_type: Option<HeaderValue>,
+    /// Why a message could not be translated, and the text of the good ones that came with it. Both are for [`Self::break_off`].
+    failure: Option<(BadAnswer, BytesMut)>,
 }
 
 impl AnswerStream {
     pub(super) fn new(call: GrpcCall, form: StreamForm) -> Self {
         let messages = MessageReader::new(call.options.message_max);
-        Self { call, messages, form, has_begun: false, content_type: None }
+        Self { call, messages, form, has_begun: false, content_type: None, failure: None }
     }
 
     pub(crate) fn has_begun(&self) -> bool {
@@ -232,14 +234,22 @@ impl AnswerStream {
     pub(crate) fn push(&mut self, data: &[u8]) -> Result<Bytes, BadAnswer> {
         self.messages.push(data);
         let mut text = BytesMut::new();
+        if let Err(why) = self.add_complete_messages(&mut text) {
+            self.failure = Some((why, text));
+            return Err(why);
+        }
+        Ok(text.freeze())
+    }
+
+    fn add_complete_messages(&mut self, to: &mut BytesMut) -> Result<(), BadAnswer> {
         while let Some(message) = self.messages.next()? {
             let message = self.call.translate(&message)?;
             if !self.has_begun {
                 self.content_type = message.content_type;
             }
-            self.add("", &message.body, &mut text);
+            self.add("", &message.body, to);
         }
-        Ok(text.freeze())
+        Ok(())
     }
 
     /// What the caller is sent at the end: an error, if there is one, and the end of the array.
@@ -264,8 +274,12 @@ impl AnswerStream {
 
     /// What the caller is sent before the response breaks off. An array is left open, so that no reader takes it for complete.
     pub(crate) fn break_off(&mut self, why: &str) -> Bytes {
-        let mut text = BytesMut::new();
-        self.add_error(&GrpcStatus::new(UNAVAILABLE, why), &mut text);
+        let (status, mut text) = match self.failure.take() {
+            // UNAVAILABLE would have the caller try again, and get the same message.
+            Some((failure, text)) => (GrpcStatus::new(INTERNAL, failure.as_str()), text),
+            None => (GrpcStatus::new(UNAVAILABLE, why), BytesMut::new()),
+        };
+        self.add_error(&status, &mut text);
         text.freeze()
     }
 

@@ -492,6 +492,17 @@ fn a_stream_that_fails_ends_with_the_error() {
 }
 
 #[test]
+fn a_stream_with_a_message_over_the_bound_has_those_before_it_and_says_why_it_ends() {
+    let shop = shop(&settings());
+    let call = shop.find(&Method::GET, &PathAndQuery::from_static("/v1/orders:watch")).expect("the method is known");
+    let mut answers = call.answer_stream(StreamForm::Array);
+    let data = [&framed(&shop, &json!({ "id": "1" }))[..], &[0, 0, 1, 0, 1]].concat();
+    assert_eq!(answers.push(&data), Err(BadAnswer::Frame(framing::FrameError::TooLarge)));
+    let error = r#"{"code":13,"message":"the answer is larger than the gateway accepts","details":[]}"#;
+    assert_eq!(answers.break_off("away"), format!("[{{\"id\":\"1\"}},\n{{\"error\":{error}}}"));
+}
+
+#[test]
 fn a_stream_of_raw_bytes_has_its_own_type_and_no_error_among_them() {
     let shop = shop(&settings());
     let call = shop.find(&Method::GET, &PathAndQuery::from_static("/v1/export")).expect("the method is known");

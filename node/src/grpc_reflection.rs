@@ -1,7 +1,7 @@
 //! Services that describe their methods themselves: `grpc = { reflection = true }`.
 //!
-//! A background task asks an endpoint when the service is configured, after each reload, and when a caller asks for a method that is not
-//! known. What it says is kept in the node's `state_dir`, so that a node can start while the endpoints are away.
+//! A background task asks an endpoint when the service is configured, after each reload, when a caller asks for a method that is not
+//! known, and once a minute. What it says is kept in the node's `state_dir`, so that a node can start while the endpoints are away.
 
 use crate::{
     http_client::{BodyLimit, HttpTarget},
@@ -33,6 +33,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait after a failure. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// The longest wait after an answer. Nothing else shows that a message has got a new field, which responses lack until it is known.
+const REFRESH: Duration = Duration::from_secs(60);
 
 /// How many endpoints are asked before the next wait.
 const ENDPOINTS_MAX: usize = 3;
@@ -126,7 +129,7 @@ impl BackgroundTask for ReflectionTask {
                         wait = RETRY_MIN;
                         // Callers that try unknown paths do not have the service asked all the time.
                         tokio::time::sleep(RETRY_MIN).await;
-                        self.methods.wanted.notified().await;
+                        let _ = tokio::time::timeout(REFRESH, self.methods.wanted.notified()).await;
                     }
                     Err(why) => {
                         let before = self.methods.state().error.replace(why.clone());

@@ -9,6 +9,7 @@ pub mod browser;
 pub mod caller;
 pub mod certificates;
 pub mod cluster;
+pub mod conformance;
 pub mod dns;
 pub mod etcd;
 pub mod gateway;

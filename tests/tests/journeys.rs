@@ -38,6 +38,7 @@ mod journeys {
     mod framing;
     mod grpc;
     mod grpc_callers;
+    mod grpc_conformance;
     mod h2;
     mod h2_callers;
     mod h2_endpoints;

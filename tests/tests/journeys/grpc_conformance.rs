@@ -1,0 +1,28 @@
+//! The JSON of callers and the messages of services, judged by protobuf's own conformance suite.
+
+use shoal_tests::{
+    conformance::Suite,
+    gateway::whole,
+    origin::unused_address,
+    peers::{shoal_program, start},
+    wait::until,
+};
+use std::net::TcpStream;
+
+/// A skipped case is no failure to the runner, so that a testee that skips them all would pass.
+const SUCCESSES_MIN: usize = 1390;
+
+#[tokio::test]
+async fn json_is_read_and_written_as_the_conformance_suite_of_protobuf_demands() {
+    let (Some(program), Some(suite)) = (shoal_program(), Suite::start().await) else { return };
+    let (folder, address) = (tempfile::tempdir().expect("a folder"), unused_address().await);
+    let file = folder.path().join("shoal.toml");
+    let node = format!("[node]\nstate_dir = {:?}\nworkers = 1\n[listen.main]\nbind = \"{address}\"\n", folder.path());
+    std::fs::write(&file, whole(&(node + &suite.routes()))).expect("a file");
+    let Some(_node) = start(&program.display().to_string(), &["run", "-c", &file.display().to_string()]).await else { return };
+    until("a node that listens", || TcpStream::connect(address).is_ok()).await;
+
+    let verdict = suite.run(address, folder.path()).await;
+    assert!(verdict.is_passed, "{}", verdict.report);
+    assert!(verdict.successes >= SUCCESSES_MIN, "too few cases have run:\n{}", verdict.report);
+}

@@ -5,7 +5,10 @@
   bench.py run    [SCENARIO...]   interleaved rounds; appends to $BENCH_HOME/results/rounds.jsonl
   bench.py idle                   memory of idle connections; appends to idle.jsonl
   bench.py routes                 instructions a request with 10 and with 10,000 routes; appends to routes.jsonl
-  bench.py report                 tables out of all three, on standard output
+  bench.py instructions [SCENARIO...]
+                                  instructions a request of shoal; callgrind's profiles stay in $BENCH_HOME/run
+  bench.py traces                 the same for s1 without traces, with 1 % and with all
+  bench.py report                 tables out of the three files, on standard output
 """
 
 import argparse
@@ -194,6 +197,24 @@ def routes(arguments):
     with_origin(work)
 
 
+def count(arguments):
+    def work(origin):
+        for scenario in arguments.scenarios:
+            print(f"{scenario.name:4} {instructions(scenario, origin, arguments.requests):9,.0f} instructions a request", flush=True)
+
+    with_origin(work)
+
+
+def traces(arguments):
+    def work(origin):
+        counts = {}
+        for share in ("", "1%", "100%"):
+            counts[share] = instructions(dataclasses.replace(SCENARIOS["s1"], name="traces", traced=share), origin, arguments.requests)
+            print(f"{share or 'off':4} {counts[share]:9,.0f} instructions a request, {counts[share] / counts[''] - 1:+.1%}", flush=True)
+
+    with_origin(work)
+
+
 def instructions(scenario, origin, requests):
     """Instructions a request under callgrind, which counts the same on a busy machine as on a quiet one.
 
@@ -204,7 +225,7 @@ def instructions(scenario, origin, requests):
     out = peers.HOME / "run" / f"callgrind.{scenario.name}"
     for old in out.parent.glob(out.name + "*"):
         old.unlink()
-    tool = ["valgrind", "--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={out}"]
+    tool = ["valgrind", "--tool=callgrind", "--instr-atstart=no", "--dump-instr=yes", f"--callgrind-out-file={out}"]
     command = tool + peers.shoal(scenario, port, origin, machine.free_port())
     with machine.process(command, machine.PROXY_CORE, port, peers.HOME / "run/callgrind.log") as pid:
         loads.count(scenario, port, 1_000 + scenario.routes)
@@ -237,7 +258,7 @@ def tables(arguments):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("verb", choices=["check", "run", "idle", "routes", "report"])
+    parser.add_argument("verb", choices=["check", "run", "idle", "routes", "instructions", "traces", "report"])
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(SCENARIOS)}; all where none is named")
     parser.add_argument("--peers", default=",".join(peers.PEERS), help="separated by commas")
     parser.add_argument("--rounds", type=int, default=5)
@@ -253,7 +274,7 @@ def main():
     for name in arguments.peers:
         if name not in peers.PEERS:
             parser.error(f"no peer {name}")
-    {"check": check, "run": run, "idle": idle, "routes": routes, "report": tables}[arguments.verb](arguments)
+    {"check": check, "run": run, "idle": idle, "routes": routes, "instructions": count, "traces": traces, "report": tables}[arguments.verb](arguments)
 
 
 if __name__ == "__main__":

@@ -82,4 +82,7 @@ def handshakes(scenario, port, seconds):
 
 
 def count(scenario, port, requests):
+    """One request after the other."""
+    if scenario.h2:
+        return output(["h2load", f"-n{requests}", f"http://127.0.0.1:{port}/"])
     return ours("count", scenario, port, "--requests", requests, "--connections", 1)

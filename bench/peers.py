@@ -49,6 +49,7 @@ http {{
   server {{
     listen 127.0.0.1:{port} backlog=4096;
     location / {{ return 200 "{'x' * 1024}"; }}
+    location = /v1/traces {{ client_max_body_size 0; return 200; }}
     location = /64k {{ root {HOME}/data; }}
     location = /1m {{ root {HOME}/data; }}
   }}
@@ -277,6 +278,8 @@ pool = {{ max_connections = 1024, max_idle = 512 }}
 [telemetry]
 access_log = {log}
 """
+    if scenario.traced:
+        config += f'otlp = {{ endpoint = "http://127.0.0.1:{origin}", sample = "{scenario.traced}" }}\n'
     return [str(shoal_binary()), "run", "-c", write(f"shoal.{scenario.name}.toml", config)]
 
 

@@ -18,6 +18,8 @@ class Scenario:
     limit: bool = False
     # An access-log line for every request and a metrics endpoint.
     watched: bool = False
+    # The share of requests whose spans go to a collector, such as "1%".
+    traced: str = ""
     # Full TLS handshakes are measured too.
     handshakes: bool = False
     # Paths that are measured one after the other, each with its number of connections.

@@ -10,7 +10,7 @@ mkdir -p "$home"/{bin,certs,data,run,results}
 as=()
 [ "$(id -u)" -eq 0 ] || as=(sudo -n)
 missing=()
-for pair in nginx:nginx-light haproxy:haproxy wrk:wrk h2load:nghttp2-client openssl:openssl valgrind:valgrind; do
+for pair in nginx:nginx-light haproxy:haproxy wrk:wrk h2load:nghttp2-client openssl:openssl valgrind:valgrind protoc:protobuf-compiler; do
     PATH="$PATH:/usr/sbin" command -v "${pair%%:*}" >/dev/null || missing+=("${pair##*:}")
 done
 python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)

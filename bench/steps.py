@@ -5,8 +5,8 @@ The proxy is sampled under the load of s1 with whole call stacks. Steps are inli
 turned back into the functions that they came from, and a sample counts for the innermost step on its stack. It
 wants a binary that still knows its lines, of the same code otherwise:
 
-  CARGO_PROFILE_RELEASE_DEBUG=line-tables-only CARGO_PROFILE_RELEASE_STRIP=none cargo build --release --bin shoal
-  SHOAL=target/release/shoal bench/steps.py [--seconds 5]
+  CARGO_PROFILE_DIST_DEBUG=line-tables-only CARGO_PROFILE_DIST_STRIP=none cargo build --profile dist --bin shoal
+  bench/steps.py [--seconds 5]
 
 Needs perf and llvm-symbolizer.
 """
@@ -30,15 +30,15 @@ STEPS = (
     ("endpoint: sending and receiving", r"node/src/upstream/h1"),
     ("endpoint: picking one, taking and returning its connection", r"actors/src/service|node/src/upstream"),
     ("forward: everything else", r"node/src/request/forward"),
-    ("the head's checks", r"node/src/request/hygiene"),
-    ("the caller's address, host and path", r"node/src/request/(origin|target)"),
+    ("the head's checks", r"node/src/request/head_checks"),
+    ("the caller's address, host and path", r"node/src/request/(caller_address|request_target)"),
     ("finding the route", r"config/src/"),
     ("limits", r"node/src/request/admit|actors/src/limiter"),
-    ("rewriting", r"node/src/request/transform"),
-    ("record: ids, trace, metrics, log", r"node/src/(request/trip|telemetry)"),
+    ("rewriting", r"node/src/request/(transform|added_headers)"),
+    ("record: ids, trace, metrics, log", r"node/src/(request/context|telemetry)"),
     ("journey: everything else", r"node/src/request"),
     ("caller: reading and writing HTTP", r"/(hyper|httparse)-[0-9]"),
-    ("caller: connection, deadlines, drain", r"node/src/(listener|drain)"),
+    ("caller: connection, deadlines, drain", r"node/src/(listener|shutdown)"),
 )
 
 
@@ -80,7 +80,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=int, default=5)
     arguments = parser.parse_args()
-    binary = os.environ["SHOAL"]
+    binary = str(peers.shoal_binary())
     scenario = SCENARIOS["s1"]
     origin_port, port = machine.free_port(), machine.free_port()
     record = peers.HOME / "run/steps.data"

@@ -99,8 +99,8 @@ fn first_field(message: &MessageDescriptor) -> String {
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     const LENIENT: GeneralPurposeConfig =
         GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent).with_decode_allow_trailing_bits(true);
-    let standard = GeneralPurpose::new(&STANDARD, LENIENT).decode(text);
-    standard.or_else(|_| GeneralPurpose::new(&URL_SAFE, LENIENT).decode(text)).ok()
+    static ALPHABETS: [GeneralPurpose; 2] = [GeneralPurpose::new(&STANDARD, LENIENT), GeneralPurpose::new(&URL_SAFE, LENIENT)];
+    ALPHABETS.iter().find_map(|alphabet| alphabet.decode(text).ok())
 }
 
 /// The beginning of a text that a caller has sent, for an error.

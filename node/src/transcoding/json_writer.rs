@@ -3,7 +3,8 @@
 use super::wire::{Malformed, WellKnown, WireValue, is_packable, next_field, next_packed};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor, ReflectMessage as _};
-use std::{borrow::Cow, fmt, io::Write, ops::Range};
+use serde::Serialize;
+use std::{borrow::Cow, ops::Range};
 
 /// How deep messages may be nested within each other. Deeper ones would need too much of a thread's stack.
 const DEPTH_MAX: usize = 100;
@@ -51,6 +52,9 @@ pub(super) fn write_field(field: &FieldDescriptor, data: &[u8], options: WriteOp
     Ok(())
 }
 
+/// Room for the fields of most messages.
+const PLACES_FIRST: usize = 16;
+
 /// The fields of a message in the order of their numbers. Only their places are kept, in few bytes.
 struct Fields<'d> {
     data: &'d [u8],
@@ -62,7 +66,8 @@ struct Fields<'d> {
 
 impl<'d> Fields<'d> {
     fn read(message: &MessageDescriptor, data: &'d [u8]) -> Result<Self, Malformed> {
-        let mut fields = Self { data, places: Vec::new(), choices: Vec::new() };
+        let mut fields = Self { data, places: Vec::with_capacity(PLACES_FIRST), choices: Vec::new() };
+        let has_choices = message.oneofs().len() > 0;
         let (mut rest, mut last, mut is_sorted) = (data, 0, true);
         loop {
             let place = u32::try_from(data.len() - rest.len()).map_err(|_| Malformed)?;
@@ -73,7 +78,7 @@ impl<'d> Fields<'d> {
             if number != last {
                 is_sorted &= number > last;
                 last = number;
-                let choice = message.get_field(number).and_then(|field| field.containing_oneof());
+                let choice = if has_choices { message.get_field(number).and_then(|field| field.containing_oneof()) } else { None };
                 if let Some(choice) = choice.filter(|choice| !choice.is_synthetic()) {
                     match fields.choices.iter_mut().find(|(known, _)| *known == choice) {
                         Some((_, chosen)) => *chosen = number,
@@ -456,7 +461,9 @@ fn quoted(text: &str, to: &mut Vec<u8>) {
 
 fn base64(data: &[u8], to: &mut Vec<u8>) {
     to.push(b'"');
-    to.extend_from_slice(BASE64_STANDARD.encode(data).as_bytes());
+    let begin = to.len();
+    to.resize(begin + data.len().div_ceil(3) * 4, 0);
+    BASE64_STANDARD.encode_slice(data, &mut to[begin..]).expect("there are four digits for three bytes");
     to.push(b'"');
 }
 
@@ -508,11 +515,13 @@ fn scalar(kind: &Kind, value: WireValue<'_>, to: &mut Vec<u8>) -> Result<(), Not
     Ok(())
 }
 
-fn number(value: impl fmt::Display, to: &mut Vec<u8>) {
-    write!(to, "{value}").expect("a number can be written into memory");
+fn number(value: impl Serialize, to: &mut Vec<u8>) {
+    serde_json::to_writer(to, &value).expect("a number can be written into memory");
 }
 
 /// Appends a number of 64 bits, which JSON has as text.
-fn long(value: impl fmt::Display, to: &mut Vec<u8>) {
-    write!(to, "\"{value}\"").expect("a number can be written into memory");
+fn long(value: impl Serialize, to: &mut Vec<u8>) {
+    to.push(b'"');
+    number(value, to);
+    to.push(b'"');
 }

@@ -62,7 +62,13 @@ fn chunk<const N: usize>(data: &mut &[u8]) -> Result<[u8; N], Malformed> {
     data.split_off(..N).and_then(|bytes| bytes.try_into().ok()).ok_or(Malformed)
 }
 
+#[inline]
 fn varint(data: &mut &[u8]) -> Result<u64, Malformed> {
+    // Nearly all keys and lengths have one byte.
+    if let [byte @ ..0x80, rest @ ..] = *data {
+        *data = rest;
+        return Ok(u64::from(*byte));
+    }
     prost::encoding::decode_varint(data).map_err(|_| Malformed)
 }
 

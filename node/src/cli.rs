@@ -38,6 +38,7 @@ mod upstreams;
 mod users;
 mod version;
 mod versions;
+mod workers;
 
 pub(crate) use error::meaning as error_meaning;
 

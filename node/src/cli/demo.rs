@@ -98,7 +98,7 @@ pub(super) fn demo(args: &Args, context: &CliContext, terminal: &mut Terminal<'_
         Ok(Exit::Ok)
     });
     // The services end with the runtime.
-    runtime.shutdown_timeout(LAST_REQUESTS);
+    runtime.stop(LAST_REQUESTS);
     shown
 }
 

@@ -4,7 +4,7 @@
 //! its listeners, and lets requests in flight finish within `drain.bound`. SIGINT (ctrl-c) does the same without the wait. A second signal
 //! ends the process at once.
 
-use super::{CliContext, CliError, Exit, Terminal, count, error, version::VERSION};
+use super::{CliContext, CliError, Exit, Terminal, count, error, version::VERSION, workers::Workers};
 use crate::{
     cluster::cluster_node::StartOptions,
     http_client::ProxySettings,
@@ -25,7 +25,6 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    runtime::Runtime,
     signal::unix::{Signal, SignalKind, signal},
     sync::mpsc,
 };
@@ -137,16 +136,12 @@ pub(super) fn serve(
         leave(running, leaving, by, &mut signals, terminal.err).await
     });
     // A task that is stuck in a write to a blocked terminal must not keep the process alive.
-    runtime.shutdown_timeout(LAST_TASKS);
+    runtime.stop(LAST_TASKS);
     served
 }
 
-pub(super) fn runtime(workers: Option<usize>) -> Result<Runtime, CliError> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if let Some(workers) = workers {
-        builder.worker_threads(workers);
-    }
-    builder.enable_all().build().map_err(|error| setup_failed(&error))
+pub(super) fn runtime(workers: Option<usize>) -> Result<Workers, CliError> {
+    Workers::start(workers).map_err(|error| setup_failed(&error))
 }
 
 fn setup_failed(error: &io::Error) -> CliError {

@@ -2,14 +2,14 @@
 
 #![expect(clippy::disallowed_methods, reason = "this is the one place that uses the operating system")]
 
+mod random;
+
 use crate::upstream::resolve;
 use cluster::{
     BoxFuture, BoxStream, Disk, DiskFile, FileStamp, Listener, WorkQueue, World,
     dns::{DnsQuery, DnsResponse},
 };
 use std::{
-    cell::Cell,
-    hash::{BuildHasher, RandomState},
     io::{self, Read as _, Write as _},
     mem::MaybeUninit,
     net::SocketAddr,
@@ -61,11 +61,6 @@ pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
 
-thread_local! {
-    /// SipHash over a counter, with a random key from the operating system: fast, and callers cannot predict it.
-    static RANDOM: (RandomState, Cell<u64>) = (RandomState::new(), const { Cell::new(0) });
-}
-
 impl World for RealWorld {
     fn now(&self) -> Instant {
         Instant::now()
@@ -76,10 +71,7 @@ impl World for RealWorld {
     }
 
     fn random_u64(&self) -> u64 {
-        RANDOM.with(|(key, counter)| {
-            counter.set(counter.get().wrapping_add(1));
-            key.hash_one(counter.get())
-        })
+        random::random_u64()
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {

@@ -11,7 +11,10 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
-use tokio::{task::coop::unconstrained, time::Sleep};
+use tokio::{
+    task::coop::unconstrained,
+    time::{Instant, Sleep},
+};
 
 /// How long an idle connection may take to close.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,6 +66,7 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
     let mut changed = pin!(drain.changed());
     let mut timer = pin!(tokio::time::sleep(bounds.head_timeout.min(bounds.keep_alive)));
     let mut registered = false;
+    let mut awaited = None;
     poll_fn(|cx| {
         if !registered {
             registered = true;
@@ -99,7 +103,7 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
                 shutting_down = true;
                 connection.begin_shutdown();
             }
-            while has_fired(timer.as_mut(), cx) {
+            while is_due(timer.as_mut(), &mut awaited, cx) {
                 if std::mem::take(&mut awaits_last_request) && activity.awaits_first_byte() {
                     shutting_down = true;
                     connection.begin_shutdown();
@@ -137,7 +141,7 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
             if !idle && let Some(sooner) = activity.earlier_deadline(&bounds, timer.deadline().into_std()) {
                 timer.as_mut().reset(sooner.into());
                 // A timer has to be polled after it was reset, or it does not wake the task.
-                poll_again |= has_fired(timer.as_mut(), cx);
+                poll_again |= is_due(timer.as_mut(), &mut awaited, cx);
             }
             if !poll_again {
                 return Poll::Pending;
@@ -145,6 +149,16 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
         }
     })
     .await
+}
+
+/// [`has_fired`] for a timer that stays with one task. `awaited` is the deadline at which it wakes that task, for which it need not be polled again.
+fn is_due(mut timer: Pin<&mut Sleep>, awaited: &mut Option<Instant>, cx: &mut Context<'_>) -> bool {
+    if *awaited == Some(timer.deadline()) && !timer.is_elapsed() {
+        return false;
+    }
+    let is_due = has_fired(timer.as_mut(), cx);
+    *awaited = (!is_due).then(|| timer.deadline());
+    is_due
 }
 
 /// Whether a timer has fired. This works even if the task has used up its tokio budget: otherwise tokio would report the timer only at the

@@ -4,8 +4,8 @@
 //! field is parsed here. Only the framing of a chunked body is parsed, and more strictly than by hyper: hyper accepts a bare line feed in
 //! the trailer section, and could then take the next request for a part of it (RFC 9112, section 7.1.2).
 
-use memchr::memchr_iter;
-use std::{error::Error, fmt, io};
+use memchr::memmem::Finder;
+use std::{error::Error, fmt, io, sync::LazyLock};
 
 /// The length of a request's body, as hyper has parsed it from the head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -111,14 +111,9 @@ impl MessageSplitter {
                 if blank == bytes.len() {
                     return Ok(blank);
                 }
-                *self = Self::Head(LineEnd::None);
-                Ok(blank + self.take_message_bytes(&bytes[blank..])?)
+                Ok(blank + self.take_head_bytes(LineEnd::None, &bytes[blank..]))
             }
-            Self::Head(before) => {
-                let end = head_end(*before, bytes);
-                *self = if end.is_some() { Self::Complete } else { Self::Head(line_end(*before, bytes)) };
-                Ok(end.unwrap_or(bytes.len()))
-            }
+            &mut Self::Head(before) => Ok(self.take_head_bytes(before, bytes)),
             Self::Complete => Err(MalformedMessage::Head),
             Self::Body(left) => {
                 let taken = usize::try_from(*left).unwrap_or(usize::MAX).min(bytes.len());
@@ -138,6 +133,12 @@ impl MessageSplitter {
             Self::Tunnel => Ok(bytes.len()),
         }
     }
+
+    fn take_head_bytes(&mut self, before: LineEnd, bytes: &[u8]) -> usize {
+        let end = head_end(before, bytes);
+        *self = if end.is_some() { Self::Complete } else { Self::Head(line_end(before, bytes)) };
+        end.unwrap_or(bytes.len())
+    }
 }
 
 fn line_end(before: LineEnd, bytes: &[u8]) -> LineEnd {
@@ -156,11 +157,11 @@ fn head_end(before: LineEnd, bytes: &[u8]) -> Option<usize> {
         (LineEnd::Lf, [b'\r', b'\n', ..]) => return Some(2),
         _ => {}
     }
-    memchr_iter(b'\n', bytes).find_map(|at| match bytes[at..] {
-        [b'\n', b'\n', ..] => Some(at + 2),
-        [b'\n', b'\r', b'\n', ..] => Some(at + 3),
-        _ => None,
-    })
+    // Two searches through the whole head cost less than one for each of its lines.
+    static ENDS: LazyLock<[Finder<'static>; 2]> = LazyLock::new(|| [Finder::new(b"\n\r\n"), Finder::new(b"\n\n")]);
+    let [crlf, lf] = &*ENDS;
+    let end = crlf.find(bytes).map(|at| at + 3);
+    lf.find(&bytes[..end.unwrap_or(bytes.len())]).map(|at| at + 2).or(end)
 }
 
 /// The framing of a chunked body.

@@ -1,11 +1,19 @@
 //! Escapes bytes in a request's target that callers send unescaped and `http::Uri` refuses: `"`, `<`, `>`, `` ` `` and bytes beyond ASCII.
 //!
-//! It changes the request line before hyper reads it, and nothing else. Nearly all lines need no change, and are checked in blocks of many
-//! bytes.
+//! It changes the request line before hyper reads it, and nothing else. Nearly all lines need no change, and are read once.
 
 use super::{connection_timer::ConnectionTimer, message_splitter::MalformedMessage};
 
-const BLOCK: usize = 16;
+/// The end of the line, and the bytes that cannot stay as they are.
+static ENDS_SEARCH: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte = 0;
+    while byte < 256 {
+        table[byte] = is_escaped(byte as u8) || matches!(byte as u8, b'#' | b'\n');
+        byte += 1;
+    }
+    table
+};
 
 const fn is_escaped(byte: u8) -> bool {
     matches!(byte, b'"' | b'<' | b'>' | b'`' | 0x80..)
@@ -38,17 +46,7 @@ fn needs_change(bytes: &[u8]) -> bool {
     if matches!(bytes.first(), Some(b'\r' | b'\n')) {
         return true;
     }
-    let is_special = |byte: u8| is_escaped(byte) | (byte == b'#');
-    let (blocks, rest) = bytes.as_chunks::<BLOCK>();
-    for block in blocks {
-        // No branch for each byte, so that the compiler compares all of them at once.
-        let (change, end) = block.iter().fold((false, false), |(change, end), byte| (change | is_special(*byte), end | (*byte == b'\n')));
-        if change || end {
-            // The byte to escape may belong to the next line. Then nothing is changed.
-            return change;
-        }
-    }
-    rest.iter().find(|byte| is_special(**byte) || **byte == b'\n').is_none_or(|byte| *byte != b'\n')
+    bytes.iter().find(|byte| ENDS_SEARCH[usize::from(**byte)]).is_none_or(|byte| *byte != b'\n')
 }
 
 /// A request line that needs escaping or arrives in pieces.

@@ -536,7 +536,14 @@ impl DecisionTrace {
     fn keys<'a>(&'a self, parts: &'a Parts, route: &'a Route) -> Option<Counted<'a>> {
         let understood = self.understood.as_ref()?;
         let NormalizedRequest { client_ip, host, path, .. } = understood;
-        Some(Counted { client_ip: *client_ip, headers: &parts.headers, host, path, route, identity: self.identity.as_deref() })
+        Some(Counted {
+            client_ip: *client_ip,
+            headers: &parts.headers,
+            host: host.as_bytes(),
+            path,
+            route,
+            identity: self.identity.as_deref(),
+        })
     }
 }
 

@@ -9,10 +9,8 @@ pub(crate) use body_receiver::{BodyReceiver, ReceivedBody};
 pub(crate) use body_sender::{BodySender, SendError};
 pub(crate) use flow_control::{FlowControlWindows, WindowBudget};
 
-use http::{
-    HeaderMap, HeaderName,
-    header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE},
-};
+use crate::header_map::remove_all;
+use http::{HeaderMap, header::CONTENT_LENGTH};
 
 /// The body length that a message declares.
 pub(crate) fn declared_length(headers: &HeaderMap) -> Option<u64> {
@@ -21,9 +19,5 @@ pub(crate) fn declared_length(headers: &HeaderMap) -> Option<u64> {
 
 /// Removes the fields that HTTP/2 forbids. Received messages have none left at this point, but the configuration may have added some.
 pub(crate) fn remove_connection_headers(headers: &mut HeaderMap) {
-    const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
-    const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
-    for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE, KEEP_ALIVE, PROXY_CONNECTION] {
-        headers.remove(name);
-    }
+    remove_all(headers, |name| matches!(name.as_str(), "connection" | "transfer-encoding" | "upgrade" | "keep-alive" | "proxy-connection"));
 }

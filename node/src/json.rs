@@ -7,6 +7,8 @@
 pub fn write_string(out: &mut Vec<u8>, text: &[u8], max: usize) {
     out.push(b'"');
     match truncate(text, max) {
+        // Most texts have nothing to escape, and a test without a branch for each byte shows that sooner.
+        None if text.iter().fold(true, |is_plain, byte| is_plain & PLAIN[usize::from(*byte)]) => out.extend_from_slice(text),
         Some(kept) => {
             write_escaped(out, kept);
             out.extend_from_slice("…".as_bytes());
@@ -89,6 +91,9 @@ fn write_unicode_escape(out: &mut Vec<u8>, code: u32) {
 }
 
 pub fn write_number(out: &mut Vec<u8>, mut number: u64) {
+    if number < 10 {
+        return out.push(b'0' + number as u8);
+    }
     // The longest is 18446744073709551615.
     let mut digits = [0; 20];
     let mut start = digits.len();

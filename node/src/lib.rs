@@ -9,6 +9,7 @@ pub mod cluster;
 mod dry_run;
 pub mod explain;
 mod grpc_reflection;
+mod header_map;
 mod http2;
 mod http_client;
 pub mod json;

@@ -25,7 +25,11 @@ pub(crate) use incoming_body::{IncomingBody, InterimResponses};
 
 use crate::{
     node::Node,
-    request::{Rejection, caller_address::ConnectionFacts},
+    request::{
+        Rejection,
+        caller_address::{AddressText, ConnectionFacts},
+        head_checks::CheckedHead,
+    },
     shutdown::{DrainStage, DrainState},
     telemetry::metrics::{ConnectionRefusal, ListenerMetrics},
     tls::ServerTls,
@@ -88,6 +92,8 @@ pub(crate) struct ConnectionContext {
     pub(crate) peer: SocketAddr,
     /// The caller's address: the peer's own, or the one in its PROXY header.
     pub(crate) address: SocketAddr,
+    /// The same without the port, as endpoints are told it.
+    pub(crate) address_text: AddressText,
     pub(crate) tls: Option<TlsSession>,
     pub(crate) timer: Arc<ConnectionTimer>,
     requests: AtomicU64,
@@ -113,9 +119,10 @@ pub(crate) struct ConnectionInfo<'a> {
 
 impl ConnectionInfo<'_> {
     /// Refuses a host that the certificate of this connection does not cover (RFC 9110, section 15.5.20).
-    pub(crate) fn check_host(&self, host: &str) -> Result<(), Rejection> {
+    pub(crate) fn check_host(&self, head: &CheckedHead) -> Result<(), Rejection> {
         match self.tls {
-            Some((tls, server_name)) if !tls.covers_host(server_name, host) => Err(Rejection::Misdirected),
+            Some((_, Some(server_name))) if server_name.as_bytes() == head.host_bytes() => Ok(()),
+            Some((tls, server_name)) if !tls.covers_host(server_name, head.host()) => Err(Rejection::Misdirected),
             _ => Ok(()),
         }
     }
@@ -144,6 +151,7 @@ impl ConnectionContext {
             listener: listener.clone(),
             peer: address,
             address,
+            address_text: crate::request::caller_address::address_text(address.ip().to_canonical()),
             tls: tls.map(|server| TlsSession { server, server_name: server_name.map(Into::into), version: "1.3" }),
             timer: Arc::new(ConnectionTimer::new(node.world.clone())),
             requests: AtomicU64::new(0),

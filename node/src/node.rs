@@ -165,8 +165,7 @@ impl Node {
     }
 
     pub(crate) fn is_trusted(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        self.snapshot.load().gateway.node.trusted_proxies.iter().any(|network| network.contains(&address))
+        self.snapshot.load().is_trusted(address)
     }
 
     /// Counts a request that was refused before it could be read, and logs it unless there were many like it.

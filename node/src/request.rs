@@ -3,6 +3,7 @@
 //! `serve` handles a request, `decide` determines what becomes of it, and the modules below do the single steps. A request waits for
 //! its caller, for its endpoint and, where another node or a store decides a limit, for that decision.
 
+mod added_headers;
 mod admit;
 mod api_version;
 pub mod caller_address;
@@ -26,6 +27,7 @@ mod transform;
 mod tunnel;
 mod unparsed_head;
 
+pub(crate) use added_headers::{AddedHeaders, names_added_header};
 pub(crate) use admit::{KeyInputs, quoted_string};
 pub(crate) use compression::{CompressionMemory, ContentCoding};
 pub(crate) use context::RequestContext;
@@ -55,7 +57,7 @@ use api_version::VersionRequest;
 use caller_address::RequestOrigin;
 use compression::ResponseCompression;
 use config::{CorsPolicy, DirectResponse, RedirectAction, Route, RoutingRequest, RoutingTable};
-use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header, request::Parts, uri::PathAndQuery};
+use http::{HeaderName, HeaderValue, Method, Response, Uri, header, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;
 use identify::{Identification, PendingIdentity};
 use std::{
@@ -67,16 +69,17 @@ use template_context::TemplateContext;
 /// Always gives a response. Interim responses go to `interims`, if the caller accepts any.
 pub(crate) async fn serve(
     connection: &Arc<ConnectionContext>,
-    request: Request<IncomingBody>,
+    parts: &mut Parts,
+    body: IncomingBody,
     interims: Option<Arc<InterimResponses>>,
 ) -> Response<ResponseBody> {
     connection.timer.request_started();
     let snapshot = connection.node.snapshot.load_full();
-    let mut context = RequestContext::new(connection, snapshot, &request);
+    let mut context = RequestContext::new(connection, snapshot, parts);
     context.interims = interims;
-    let grpc = context::is_grpc(request.version(), request.method(), request.headers());
+    let grpc = context::is_grpc(parts.version, &parts.method, &parts.headers);
     let mut delay = None;
-    let mut response = match handle(request, &mut context).await {
+    let mut response = match handle(connection, parts, body, &mut context).await {
         Ok(response) => response,
         Err(rejection) => {
             context.set_rejection(&rejection);
@@ -84,7 +87,9 @@ pub(crate) async fn serve(
             with_request_id(rejection.into_response(&context, grpc), &context)
         }
     };
-    auth::edit_headers(response.headers_mut(), std::mem::take(&mut context.service_edits));
+    if !context.service_edits.is_empty() {
+        auth::edit_headers(response.headers_mut(), std::mem::take(&mut context.service_edits));
+    }
     if let Some(live) = &context.route {
         cors::add_headers(live, context.page_origin.as_ref(), &mut response);
         api_version::announce(&live.route.announcements, response.headers_mut());
@@ -99,7 +104,8 @@ pub(crate) async fn serve(
     if let Some(delay) = delay {
         Box::pin(tokio::time::sleep(delay)).await;
     }
-    response.map(|body| body.with_context(context))
+    response.body_mut().set_context(context);
+    response
 }
 
 /// Adds the request's id, which a route cannot change here.
@@ -108,19 +114,25 @@ fn with_request_id(mut response: Response<ResponseBody>, context: &RequestContex
     response
 }
 
-async fn handle(request: Request<IncomingBody>, context: &mut RequestContext) -> Result<Response<ResponseBody>, Rejection> {
-    let connection = context.connection.clone();
+async fn handle(
+    connection: &ConnectionContext,
+    parts: &mut Parts,
+    mut body: IncomingBody,
+    context: &mut RequestContext,
+) -> Result<Response<ResponseBody>, Rejection> {
     // One snapshot serves the whole request, so that a reload never changes the rules half-way.
     let snapshot = context.snapshot.clone();
-    let declared_length = request.body().size_hint().exact();
-    let (mut parts, mut body) = request.into_parts();
+    let declared_length = body.size_hint().exact();
     let uri = parts.uri.clone();
 
-    let mut decision = decide(&mut parts, &uri, declared_length, &connection.info(), &snapshot, context);
+    let mut decision = decide(parts, &uri, declared_length, &connection.info(), &snapshot, context);
+    if context.route.as_ref().is_some_and(|live| live.route.cors.is_some()) {
+        context.page_origin = parts.headers.get(header::ORIGIN).cloned();
+    }
     if let Ok(RoutingDecision::AwaitsIdentity(matched, pending)) = decision {
         decision = Box::pin(async {
-            let identified = pending.resolve(&matched, &mut parts, context).await;
-            decide_identified(*matched, identified, &parts, &uri, declared_length, context)
+            let identified = pending.resolve(&matched, parts, context).await;
+            decide_identified(*matched, identified, parts, &uri, declared_length, context)
         })
         .await;
     }
@@ -141,26 +153,17 @@ async fn handle(request: Request<IncomingBody>, context: &mut RequestContext) ->
         let skippable = context.is_h1() && !parts.headers.contains_key(header::EXPECT);
         context.has_unread_body = !(skippable && Box::pin(request_body::discard_body(&mut body)).await);
     }
-    let routed = match decision? {
-        RoutingDecision::Page(page, checked) => return Box::pin(listener_pages::serve_page(page, &checked, &parts, body, context)).await,
-        RoutingDecision::Routed(routed) => routed,
-        RoutingDecision::Unidentified { why, .. } => return Err(why),
-        RoutingDecision::AwaitsIdentity(..) => unreachable!("the caller has been identified"),
-        RoutingDecision::RedirectToHttps { status, location } => {
-            return Ok(with_request_id(redirect::response(status, location), context));
-        }
-        RoutingDecision::Preflight { cors, method } => {
-            return Ok(with_request_id(cors::preflight_response(cors, &parts.headers, &method), context));
-        }
+    let Ok(RoutingDecision::Routed(routed)) = &decision else {
+        return Box::pin(respond_unrouted(decision?, parts, body, context)).await;
     };
     context.remaining = routed.limit_result.remaining();
     let compression =
         routed.live_route.route.compress.then(|| Box::new(ResponseCompression::of_request(&parts.method, &mut parts.headers)));
-    let response = match routed.action {
+    let mut response = match &routed.action {
         ResolvedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
-        ResolvedAction::Redirect(redirect, location) => redirect::response(redirect.status, location),
+        ResolvedAction::Redirect(redirect, location) => redirect::response(redirect.status, location.clone()),
         ResolvedAction::Forward(target) => {
-            if transform::declares_no_body(&parts, &body) {
+            if transform::declares_no_body(parts, &body) {
                 body = Box::pin(transform::confirm_no_body(body, connection.settings.listener.bounds.body_idle)).await?;
             }
             let (service, affinity) = (target.service, target.affinity);
@@ -173,7 +176,8 @@ async fn handle(request: Request<IncomingBody>, context: &mut RequestContext) ->
                 }
                 None => None,
             };
-            let response = forward::forward(routed.live_route, service, outbound, affinity, context).await?;
+            let response = forward::forward(routed.live_route, service, &mut outbound, affinity, context).await?;
+            outbound.finish();
             match call {
                 Some(call) => Box::pin(call.finish(response)).await?,
                 None => response,
@@ -186,12 +190,33 @@ async fn handle(request: Request<IncomingBody>, context: &mut RequestContext) ->
         identity: routed.identity.as_deref(),
         request_id: context.request_id(),
     };
+    routed.limit_result.add_headers(response.headers_mut(), context.wall_time());
     // After everything that shoal writes, so that the route's edits win.
-    let response = transform::edit_response(routed.limit_result.add_headers(response, context.wall_time()), &template, context.is_h1());
-    Ok(match compression {
-        Some(compression) => compression.apply(response, &connection.node),
-        None => response,
-    })
+    transform::edit_response(&mut response, &template, context.is_h1());
+    match compression {
+        Some(compression) => Ok(compression.apply(response, &connection.node)),
+        None => Ok(response),
+    }
+}
+
+/// The response to a request that no route's action answers.
+async fn respond_unrouted(
+    decision: RoutingDecision<'_>,
+    parts: &Parts,
+    body: IncomingBody,
+    context: &mut RequestContext,
+) -> Result<Response<ResponseBody>, Rejection> {
+    match decision {
+        RoutingDecision::Page(page, checked) => listener_pages::serve_page(page, &checked, parts, body, context).await,
+        RoutingDecision::Unidentified { why, .. } => Err(why),
+        RoutingDecision::RedirectToHttps { status, location } => Ok(with_request_id(redirect::response(status, location), context)),
+        RoutingDecision::Preflight { cors, method } => {
+            Ok(with_request_id(cors::preflight_response(cors, &parts.headers, &method), context))
+        }
+        RoutingDecision::Routed(_) | RoutingDecision::AwaitsIdentity(..) => {
+            unreachable!("the caller is known, and the request has no route")
+        }
+    }
 }
 
 /// Decides what becomes of a request from its head and from the declared length of its body. It never waits.
@@ -214,16 +239,24 @@ pub(crate) fn decide<'a>(
     head_checks::apply_underscore_rule(&mut parts.headers, &head, underscores);
     let shows_key = |name: &HeaderName| snapshot.gateway.providers.iter().any(|provider| provider.header == name);
     head_checks::remove_untrusted_headers(&mut parts.headers, &head, origin.is_from_trusted_proxy(), shows_key);
-    origin.write_headers(&mut parts.headers, head.authority.as_ref());
+    // Otherwise nothing reads them before the endpoint, and they are among the `AddedHeaders`.
+    if origin.is_from_trusted_proxy() || snapshot.names_added_header {
+        origin.write_headers(&mut parts.headers, head.authority.as_ref());
+    }
     // `OPTIONS *` concerns everything that the host serves, and is routed like `/`.
     let is_whole_host = parts.method == Method::OPTIONS && uri.path() == "*";
     let path = request_target::normalise(if is_whole_host { "/" } else { uri.path() })?;
-    let mut checked =
-        CheckedRequest { head, origin, path, query: request_target::escape_query(uri.query().unwrap_or_default()), is_key_removed: false };
+    let mut checked = CheckedRequest {
+        head,
+        origin,
+        path,
+        query: uri.query().map(request_target::escape_query).unwrap_or_default(),
+        is_key_removed: false,
+    };
     hooks.head_checked(&checked);
     // A trusted proxy shares its connections among callers, so its TLS server name is not that of the request's host.
     if !checked.origin.is_from_trusted_proxy() {
-        connection.check_host(checked.head.host())?;
+        connection.check_host(&checked.head)?;
     }
     if let Some(page) = ListenerPage::of(&checked.path.text, connection.listener, &snapshot.gateway.tokens) {
         return Ok(RoutingDecision::Page(page, Box::new(checked)));
@@ -283,7 +316,9 @@ pub(crate) fn decide<'a>(
     let is_key = |value: &[u8]| {
         contains_api_key(value) || !matches!(hooks.authenticate_key(value), Err(RefusedApiKey { reason: KeyRefusal::Unknown, .. }))
     };
-    if let Some(query) = transform::without_api_keys(&checked.query, live, is_key) {
+    if !checked.query.is_empty()
+        && let Some(query) = transform::without_api_keys(&checked.query, live, is_key)
+    {
         checked.query = query.into();
         checked.is_key_removed = true;
     }

@@ -7,7 +7,7 @@ use crate::{
     auth::LiveAuthMethod,
     grpc_reflection::ReflectedMethods,
     kubernetes::PodWatches,
-    request::{LoopMarks, quoted_string, seconds_rounded_up},
+    request::{LoopMarks, names_added_header, quoted_string, seconds_rounded_up},
     start_error::{StartError, StartProblem},
     telemetry::{
         access_log,
@@ -36,6 +36,7 @@ use config::{
 use http::{HeaderMap, HeaderValue, Method, uri::PathAndQuery};
 use std::{
     collections::{HashMap, HashSet},
+    net::IpAddr,
     path::Path,
     sync::Arc,
     time::{Instant, SystemTime},
@@ -49,6 +50,8 @@ pub(crate) struct Snapshot {
     pub(crate) services: Vec<Arc<LiveService>>,
     pub(crate) log: access_log::AccessLogPolicy,
     pub(crate) otlp: OtlpSettings,
+    /// Whether the headers that shoal adds to requests have to be among the caller's.
+    pub(crate) names_added_header: bool,
 }
 
 /// A route with everything that its requests need.
@@ -196,7 +199,7 @@ impl Snapshot {
         let routes = gateway.routes.iter().map(live).collect();
         let services = gateway.services.iter().map(|service| services[&service.name].clone()).collect();
         let log = access_log::AccessLogPolicy::new(&gateway.telemetry.access_log, &gateway.node, &gateway.revision, otlp.sends_logs());
-        Ok(Self { gateway, routes, services, providers, log, otlp })
+        Ok(Self { names_added_header: names_added_header(&gateway), gateway, routes, services, providers, log, otlp })
     }
 
     /// Makes these the limits by which other nodes get replies, and opens the windows of new quotas. To be called right before the snapshot
@@ -204,6 +207,11 @@ impl Snapshot {
     pub(crate) fn activate_limits(&self, limiter: &Limiter, world: &dyn World) {
         self.limits().for_each(|live| limiter.adopt_policy(&live.limit, &live.policy));
         limiter.open_quota_windows(world.wall_time(), world.now());
+    }
+
+    /// Whether an address is that of a trusted proxy.
+    pub(crate) fn is_trusted(&self, address: IpAddr) -> bool {
+        self.gateway.node.trusted_proxies.iter().any(|network| network.contains(&address.to_canonical()))
     }
 
     pub(crate) fn routing_table(&self) -> &RoutingTable {

@@ -9,7 +9,6 @@ use crate::{
 };
 use cluster::{BoxFuture, BoxStream, Disk, FileStamp, Listener, dns};
 use config::ConfigSource;
-use http::Request;
 use rcgen::{CertificateParams, KeyPair};
 use std::{
     collections::HashMap,
@@ -82,7 +81,7 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
     let caller = ConnectionContext::for_test(node, &listener, address, parsed.server_name.as_deref());
     let (mut parts, uri) = (parsed.parts.clone(), parsed.parts.uri.clone());
     let snapshot = node.snapshot.load_full();
-    let mut request_context = RequestContext::new(&caller, snapshot.clone(), &Request::from_parts(parts.clone(), ()));
+    let mut request_context = RequestContext::new(&caller, snapshot.clone(), &parts);
     let decision = decide(&mut parts, &uri, parsed.declared, &caller.info(), &snapshot, &mut *request_context);
 
     let (chosen, path) = match &decision {

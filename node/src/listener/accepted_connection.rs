@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     node::Node,
+    request::caller_address::address_text,
     shutdown::DrainStage,
     telemetry::{
         metrics::{ConnectionEnd, ConnectionRefusal},
@@ -142,6 +143,7 @@ impl AcceptedConnection {
             settings: settings.clone(),
             peer: self.peer,
             address,
+            address_text: address_text(address.ip().to_canonical()),
             tls,
             timer,
             requests: AtomicU64::new(0),

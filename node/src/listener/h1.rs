@@ -15,7 +15,7 @@ use crate::{
     shutdown::DrainStage,
     telemetry::metrics::ConnectionEnd,
 };
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};
 use http_body::Body as _;
 use hyper::{
     body::Incoming,
@@ -60,14 +60,14 @@ enum CodecEnd {
 }
 
 async fn serve_requests(io: GuardedStream, caller: &Arc<ConnectionContext>) -> CodecEnd {
-    let service = service_fn(|mut request: Request<Incoming>| {
-        let caller = caller.clone();
+    let service = service_fn(|request: Request<Incoming>| {
+        let (caller, (mut parts, body)) = (caller.clone(), request.into_parts());
         // Set before hyper reads on, so that it gets no bytes after this message.
-        caller.timer.set_body_length(request.body().size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Known));
+        caller.timer.set_body_length(body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Known));
         if let Some(target) = caller.timer.take_sent_target() {
-            request.extensions_mut().insert(RawTarget(target.into()));
+            parts.extensions.insert(RawTarget(target.into()));
         }
-        async move { Ok::<_, Infallible>(answer(&caller, request).await) }
+        async move { Ok::<_, Infallible>(answer(&caller, &mut parts, body).await) }
     });
     let connection = builder(caller).serve_connection(TokioIo::new(io), service).with_upgrades();
     let mut connection = DownstreamH1::of(connection);
@@ -89,11 +89,11 @@ async fn serve_requests(io: GuardedStream, caller: &Arc<ConnectionContext>) -> C
     }
 }
 
-async fn answer(caller: &Arc<ConnectionContext>, request: Request<Incoming>) -> Response<request::ResponseBody> {
+async fn answer(caller: &Arc<ConnectionContext>, parts: &mut Parts, body: Incoming) -> Response<request::ResponseBody> {
     if caller.count_request() {
         caller.timer.close_after_response();
     }
-    let mut response = request::serve(caller, request.map(IncomingBody::H1), None).await;
+    let mut response = request::serve(caller, parts, IncomingBody::H1(body), None).await;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         caller.timer.set_body_length(BodyLength::Tunnel);
     } else if caller.timer.closes_after_response() {
@@ -122,7 +122,7 @@ async fn refuse(mut io: GuardedStream, caller: &Arc<ConnectionContext>, why: Rej
     caller.timer.restart_for_rejection();
     let service = service_fn(|request: Request<Incoming>| {
         caller.timer.set_body_length(BodyLength::Known(0));
-        let response = request::reject_unread(caller, &request, why.clone());
+        let response = request::reject_unread(caller, &request.into_parts().0, why.clone());
         async move { Ok::<_, Infallible>(response) }
     });
     let connection = builder(caller).serve_connection(TokioIo::new(io), service).with_upgrades();

@@ -16,12 +16,12 @@ use h2::{
     Reason, RecvStream,
     server::{Connection, Handshake, SendResponse},
 };
-use http::{HeaderValue, Request, Response, header};
+use http::{HeaderValue, Request, Response, header, request::Parts};
 use http_body::Body as _;
 use std::{
     cell::RefCell,
     future::{Future, poll_fn},
-    pin::{Pin, pin},
+    pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -139,7 +139,12 @@ impl DownstreamH2 {
     }
 }
 
-fn start_request(caller: &Arc<ConnectionContext>, bodies: &Arc<BodyReceiver>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
+fn start_request(
+    caller: &Arc<ConnectionContext>,
+    bodies: &Arc<BodyReceiver>,
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+) {
     let interims = Arc::new(InterimResponses::default());
     let (mut parts, stream) = request.into_parts();
     if let Some(protocol) = parts.extensions.remove::<h2::ext::Protocol>() {
@@ -154,15 +159,17 @@ fn start_request(caller: &Arc<ConnectionContext>, bodies: &Arc<BodyReceiver>, re
         let expects = waits.then(|| interims.clone());
         (IncomingBody::H2 { body: received, expects, stream, pulse: caller.timer.clone() }, Some(rest))
     };
-    tokio::spawn(answer(caller.clone(), Request::from_parts(parts, body), interims, respond, rest));
+    let caller = caller.clone();
+    tokio::spawn(async move { answer(&caller, &mut parts, body, interims, &mut respond, rest).await });
 }
 
 /// Answers one stream. An error resets it and does not affect the others.
 async fn answer(
-    caller: Arc<ConnectionContext>,
-    request: Request<IncomingBody>,
+    caller: &Arc<ConnectionContext>,
+    parts: &mut Parts,
+    body: IncomingBody,
     interims: Arc<InterimResponses>,
-    mut respond: SendResponse<Bytes>,
+    respond: &mut SendResponse<Bytes>,
     rest: Option<ReceivedBody>,
 ) {
     // Counted here and not when the stream begins, so that the response is sent before GOAWAY.
@@ -170,7 +177,8 @@ async fn answer(
         caller.timer.request_shutdown();
     }
     let response = {
-        let mut serving = pin!(request::serve(&caller, request, Some(interims.clone())));
+        // Boxed, because a task is copied several times when it is spawned, and a response may go on long after its head.
+        let mut serving = Box::pin(request::serve(caller, parts, body, Some(interims.clone())));
         poll_fn(|cx| {
             let served = serving.as_mut().poll(cx);
             for interim in interims.take(cx) {

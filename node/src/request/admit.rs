@@ -21,6 +21,7 @@ use actors::{
 };
 use config::{BalancePolicy, KeyPart, Limit, MissingKeyPolicy, NetworkRules, Route};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use smallvec::SmallVec;
 use std::{borrow::Cow, net::IpAddr, sync::Arc, time::Duration};
 
 /// The longest value that operators are shown, in characters.
@@ -41,7 +42,7 @@ pub(crate) fn check_network(networks: &NetworkRules, client: IpAddr) -> Result<(
 pub(crate) struct KeyInputs<'a> {
     pub(crate) client_ip: IpAddr,
     pub(crate) headers: &'a HeaderMap,
-    pub(crate) host: &'a str,
+    pub(crate) host: &'a [u8],
     /// Normalised.
     pub(crate) path: &'a str,
     pub(crate) route: &'a Route,
@@ -79,7 +80,7 @@ impl KeyInputs<'_> {
                 return value.filter(|value| !value.is_empty()).map(|value| take(&value)).is_some();
             }
             KeyPart::Path(name) => self.route.matcher.path.capture(self.path, name).map(str::as_bytes),
-            KeyPart::Host => Some(self.host.as_bytes()),
+            KeyPart::Host => Some(self.host),
             KeyPart::Route => Some(self.route.id.as_str().as_bytes()),
         };
         // An empty value counts as absent, so that a caller does not get a bucket of its own with an empty header.
@@ -247,8 +248,8 @@ fn cookies<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [
 /// The decision of a route's limits, and what the caller is told about them.
 pub(crate) struct LimitResult<'a> {
     live: &'a LiveRoute,
-    /// `None` where no limit applies, and while the decision is pending.
-    decision: Option<Decision>,
+    /// `None` where no limit applies, and while the decision is pending. Boxed, because every request moves this struct several times.
+    decision: Option<Box<Decision>>,
     /// The indices of the limits that were checked; `None` where all of them were.
     checked_limits: Option<Vec<usize>>,
     /// The keys for all checks, while another node or a store has to decide some of them.
@@ -267,7 +268,7 @@ pub(crate) fn check_limits<'a>(
     if live.limits.is_empty() {
         return Ok(result);
     }
-    let mut checks = Vec::with_capacity(live.limits.len());
+    let mut checks = SmallVec::<[LimitCheck<'_>; 4]>::new();
     for (index, limited) in live.limits.iter().enumerate() {
         let mut hasher = limited.policy.key_hasher();
         let complete = keys.hash(&limited.limit.key, &mut hasher);
@@ -300,7 +301,7 @@ pub(crate) fn check_limits<'a>(
         return Ok(result);
     };
     let granted = decision.is_granted();
-    result.decision = Some(decision);
+    result.decision = Some(Box::new(decision));
     if granted { Ok(result) } else { Err(Rejection::Limited(result.refusal())) }
 }
 

@@ -10,17 +10,17 @@
 mod forwarded;
 mod header_text;
 
-use self::header_text::HeaderText;
+pub(crate) use self::header_text::HeaderText;
 use super::request_target;
 use http::{HeaderMap, HeaderName, HeaderValue, header::FORWARDED};
 use ipnet::IpNet;
 use std::net::IpAddr;
 
-const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(super) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(super) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 /// Some endpoints read this header instead of the chain.
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(super) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// The most proxies of a chain that are followed.
 const HOPS_MAX: usize = 20;
@@ -93,6 +93,8 @@ impl RequestOrigin {
         origin
     }
 
+    // Not inlined, so that requests of other callers do not set up what it needs.
+    #[inline(never)]
     fn read_headers(&mut self, headers: &HeaderMap, trusted: &[IpNet]) {
         if headers.contains_key(X_FORWARDED_FOR) {
             self.chain = ForwardedChain::XForwardedFor(self.walk(addresses(headers), trusted));
@@ -140,14 +142,14 @@ impl RequestOrigin {
         let chain = &chain[..hops];
         let rewrite_forwarded = headers.contains_key(FORWARDED) && self.hop_trusted && forwarded::parse(headers).is_some();
 
-        let addresses = if chain.is_empty() { list::<48>(&[self.hop], &[]) } else { list::<1024>(chain, &[self.hop]) };
+        let addresses = if chain.is_empty() { address_text(self.hop).value() } else { list(chain, self.hop) };
         headers.insert(X_FORWARDED_FOR, addresses);
         headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(self.scheme.as_str()));
         if self.hop_trusted && headers.contains_key(X_REAL_IP) {
             // A trusted proxy may pass on its caller's `X-Real-IP`. Its last line counts only if it sends no other header about its caller.
             let has_other_header = self.chain != ForwardedChain::None || headers.contains_key(FORWARDED);
             let real_ip = nearest(headers, &X_REAL_IP).filter(|_| !has_other_header).and_then(address);
-            headers.insert(X_REAL_IP, list::<48>(&[real_ip.unwrap_or(self.client_ip)], &[]));
+            headers.insert(X_REAL_IP, address_text(real_ip.unwrap_or(self.client_ip)).value());
         }
         let host = self.host.as_ref().or(host);
         match host {
@@ -209,9 +211,18 @@ impl RequestOrigin {
     }
 }
 
-fn list<const N: usize>(far: &[IpAddr], near: &[IpAddr]) -> HeaderValue {
-    let mut text = HeaderText::<N>::new();
-    for address in far.iter().chain(near) {
+/// Has room for the longest address.
+pub(crate) type AddressText = HeaderText<48>;
+
+pub(crate) fn address_text(address: IpAddr) -> AddressText {
+    let mut text = HeaderText::new();
+    text.push_address(address);
+    text
+}
+
+fn list(far: &[IpAddr], near: IpAddr) -> HeaderValue {
+    let mut text = HeaderText::<1024>::new();
+    for address in far.iter().chain([&near]) {
         text.separate(", ");
         text.push_address(*address);
     }

@@ -8,7 +8,8 @@ use crate::{
     listener::{ConnectionContext, InterimResponses},
     node::Node,
     request::{
-        KeyInputs, RoutingHooks, UploadStatus,
+        AddedHeaders, KeyInputs, RoutingHooks, UploadStatus,
+        caller_address::Scheme,
         rejection::{self, CredentialRefusal, Rejection},
         response_body::ResponseError,
         transform::CheckedRequest,
@@ -31,7 +32,7 @@ use actors::{
 };
 use cluster::World;
 use config::{Route, RoutingRequest, RoutingTable};
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, request::Parts, uri::PathAndQuery};
 use std::{
     net::IpAddr,
     sync::Arc,
@@ -50,7 +51,7 @@ pub(crate) struct RequestContext {
     tracing: Option<RequestTracing>,
     request_id: RequestId,
     method: Method,
-    uri: Uri,
+    target: Option<PathAndQuery>,
     version: Version,
     /// In normal form: lower case, with the port if one was given.
     authority: Option<HeaderValue>,
@@ -58,7 +59,8 @@ pub(crate) struct RequestContext {
     logged: HeaderMap,
     pub(crate) client_ip: IpAddr,
     pub(crate) route: Option<Arc<LiveRoute>>,
-    /// The request's `Origin`, which browsers send for a page.
+    is_from_trusted_proxy: bool,
+    /// The request's `Origin`, which browsers send for a page, if the route lets pages call.
     pub(crate) page_origin: Option<HeaderValue>,
     /// The caller, also if its credential was refused.
     identity: Option<Arc<Identity>>,
@@ -146,12 +148,12 @@ impl RequestContext {
         self.wall_time
     }
 
-    pub(crate) fn new<B>(connection: &Arc<ConnectionContext>, snapshot: Arc<Snapshot>, request: &Request<B>) -> Box<Self> {
+    pub(crate) fn new(connection: &Arc<ConnectionContext>, snapshot: Arc<Snapshot>, request: &Parts) -> Box<Self> {
         let node = &connection.node;
         let world = &*node.world;
         let (started, wall) = (world.now(), world.wall_time());
-        let headers = request.headers();
-        let trusted = connection.is_trusted();
+        let headers = &request.headers;
+        let trusted = snapshot.is_trusted(connection.address.ip());
         // The id of a trace that begins here has the same random numbers, which cost more than most else here.
         let chance = [world.random_u64(), world.random_u64()];
         let request_id = RequestId::of(headers, trusted, wall, chance);
@@ -164,14 +166,15 @@ impl RequestContext {
             tracing: RequestTracing::begin(&snapshot, headers, &logged, &trace, trusted),
             trace,
             request_id,
-            method: request.method().clone(),
-            uri: request.uri().clone(),
-            version: request.version(),
+            method: request.method.clone(),
+            target: request.uri.path_and_query().cloned(),
+            version: request.version,
             authority: None,
             logged,
             client_ip: connection.address.ip(),
             route: None,
-            page_origin: headers.get(header::ORIGIN).cloned(),
+            page_origin: None,
+            is_from_trusted_proxy: trusted,
             identity: None,
             limit: None,
             remaining: None,
@@ -210,6 +213,11 @@ impl RequestContext {
         &self.method
     }
 
+    /// As the caller has sent it.
+    fn path(&self) -> &str {
+        self.target.as_ref().map_or("", PathAndQuery::path)
+    }
+
     pub(crate) fn is_h1(&self) -> bool {
         self.version != Version::HTTP_2
     }
@@ -224,6 +232,23 @@ impl RequestContext {
 
     pub(crate) fn trace(&self) -> &Trace {
         &self.trace
+    }
+
+    /// What shoal adds to the request beside the headers that say where it comes from, if `decide` has written those.
+    pub(crate) fn added_headers(&self) -> AddedHeaders<'_> {
+        let is_written = self.is_from_trusted_proxy || self.snapshot.names_added_header;
+        let scheme = if self.connection.tls.is_some() { Scheme::Https } else { Scheme::Http };
+        AddedHeaders {
+            host: self.authority.as_ref(),
+            caller: (!is_written).then_some((self.connection.address_text.as_bytes(), scheme)),
+            request_id: &self.request_id,
+            loop_mark: self.route.as_ref().and_then(|live| live.loop_marks.of(&self.connection.settings.listener.name)),
+        }
+    }
+
+    /// The same, unless they are among the request's headers already.
+    pub(crate) fn missing_headers(&self) -> Option<AddedHeaders<'_>> {
+        (!self.snapshot.names_added_header).then(|| self.added_headers())
     }
 
     pub(crate) fn set_rejection(&mut self, rejection: &Rejection) {
@@ -387,7 +412,7 @@ impl RequestContext {
             trace: Some(&self.trace),
             method: self.method.as_str(),
             host: self.authority.as_ref().and_then(|authority| authority.to_str().ok()),
-            path: self.uri.path(),
+            path: self.path(),
             route: self.route.as_ref().map(|live| live.route.id.as_str()),
             status,
             error_code: self.error_code.or(self.oauth_error),
@@ -512,8 +537,7 @@ impl RoutingHooks for RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
-        let node = self.connection.node.clone();
-        let now = node.world.now();
+        let now = self.world().now();
         // The response is over, so an upload that goes on may not pause any more.
         if let Some(upload) = &self.upload {
             upload.forbid_pauses();
@@ -525,6 +549,7 @@ impl Drop for RequestContext {
         });
         // Does nothing if the attempt has ended already.
         self.end_attempt(now, status.is_server_error() || self.broken_off.is_some(), self.broken_off.flatten());
+        let node = self.node();
         let duration = now.saturating_duration_since(self.started);
         let bytes_in = self.upload.as_ref().map_or(0, |upload| upload.bytes());
         let metrics = self.route.as_ref().map_or(&node.stats.unrouted, |live| &live.metrics);

@@ -31,7 +31,7 @@ use std::{sync::Arc, time::Duration};
 pub(crate) async fn forward(
     live: &LiveRoute,
     service: &Arc<LiveService>,
-    mut request: UpstreamRequest,
+    request: &mut UpstreamRequest,
     affinity: Option<u64>,
     context: &mut RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
@@ -59,7 +59,7 @@ pub(crate) async fn forward(
     // Whether a closed connection to this endpoint was replaced already, and whether the next attempt has to open a new one.
     let (mut has_replaced, mut needs_new) = (false, false);
     loop {
-        let mut attempt = Attempt::start(&mut request, service, &deadlines, affinity, retries.tried, context)?;
+        let mut attempt = Attempt::start(request, service, &deadlines, affinity, retries.tried, context)?;
         let mut failure = match attempt.run(std::mem::take(&mut needs_new), context).await {
             Ok(response) => {
                 retries.tried = retries.tried.with(attempt.endpoint);

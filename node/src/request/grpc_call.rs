@@ -1,6 +1,7 @@
 //! Turns a request into a call of gRPC where its service says so, and the answer into a response. `transcoding` decides what is sent.
 
 use crate::{
+    header_map::remove_all,
     request::{
         RequestContext, ResponseBody, UploadBody,
         forward::{AttemptBody, UpstreamRequest},
@@ -13,7 +14,7 @@ use crate::{
     transcoding::{self, AnswerStream, BadAnswer, CallRefusal, GrpcCall, GrpcStatus, StreamForm, UnaryAnswer, WholeAnswer},
 };
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, HeaderValue, Method, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use http_body::{Body, Frame};
 use std::{future::poll_fn, pin::Pin, time::Duration};
 
@@ -121,17 +122,20 @@ async fn read(body: AttemptBody, max: usize, context: &RequestContext) -> Result
 
 /// Replaces what describes the caller's body and the response that it expects. All other headers are the metadata of the call.
 fn write_headers(headers: &mut HeaderMap, total: Option<Duration>) {
-    for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::ACCEPT, header::ACCEPT_ENCODING, header::RANGE] {
-        headers.remove(name);
-    }
-    headers.remove("grpc-encoding");
-    headers.remove("grpc-accept-encoding");
+    remove_all(headers, |name| {
+        is_about_encoding(name) || matches!(name.as_str(), "content-encoding" | "accept" | "accept-encoding" | "range")
+    });
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert(header::TE, HeaderValue::from_static("trailers"));
     // Counted from the beginning of the request, as `forward` reads it.
     if let Some(total) = total.filter(|_| !headers.contains_key(TIMEOUT)) {
         headers.insert(TIMEOUT, timeout_value(total));
     }
+}
+
+/// Whether a header is wrong once the messages have been translated, in either direction.
+fn is_about_encoding(name: &HeaderName) -> bool {
+    matches!(name.as_str(), "content-length" | "grpc-encoding" | "grpc-accept-encoding")
 }
 
 /// A time as gRPC writes it, with at most eight digits.
@@ -173,10 +177,7 @@ impl JsonCall {
             // Something before the service has answered, and has not done so by gRPC.
             return Ok(Response::from_parts(head, body));
         }
-        for name in ["grpc-encoding", "grpc-accept-encoding"] {
-            head.headers.remove(name);
-        }
-        head.headers.remove(header::CONTENT_LENGTH);
+        remove_all(&mut head.headers, is_about_encoding);
         // A call without any message has its status in the head.
         let status = GrpcStatus::take(&mut head.headers);
         let answer = match (self.stream, status) {

@@ -19,6 +19,7 @@ mod field;
 
 use self::field::{FieldKind, FieldSet};
 use super::request_target::{self, TargetError};
+use crate::header_map::remove_all;
 use config::{HeaderEdits, ListenerBounds, UnderscoreRule};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version,
@@ -138,8 +139,11 @@ pub struct CheckedHead {
 impl CheckedHead {
     /// The host's name without the port; empty if an HTTP/1.0 request gives none.
     pub fn host(&self) -> &str {
-        let text = self.authority.as_ref().map_or("", |value| value.to_str().expect("a host in normal form is ASCII"));
-        &text[..self.name_length]
+        str::from_utf8(self.host_bytes()).expect("a host in normal form is ASCII")
+    }
+
+    pub fn host_bytes(&self) -> &[u8] {
+        self.authority.as_ref().map_or(&[], |value| &value.as_bytes()[..self.name_length])
     }
 
     /// Whether the request carries `CDN-Loop`, so a gateway has forwarded it before.
@@ -277,9 +281,10 @@ impl<'a> HeadScan<'a> {
         }
         let wants_websocket = self.upgrade_websocket && self.upgrade_nominated;
         let upgrade = (wants_websocket && parts.version == Version::HTTP_11 && parts.method == Method::GET).then_some(Upgrade::WebSocket);
-        let (authority, name_length, port) = match authority(parts, self.host)? {
-            Some((value, name_length, port)) => (Some(value), name_length, port),
-            None => (None, 0, None),
+        let only_field = self.host.filter(|_| parts.uri.authority().is_none());
+        let (authority, name_length, port) = match only_field.and_then(|field| request_target::scan_normal_host(field.as_bytes())) {
+            Some((name_length, port)) => (only_field.cloned(), name_length, port),
+            None => authority(parts, self.host)?.map_or((None, 0, None), |(value, name_length, port)| (Some(value), name_length, port)),
         };
         Ok(CheckedHead {
             authority,
@@ -302,6 +307,10 @@ fn authority(parts: &Parts, field: Option<&HeaderValue>) -> Result<Option<(Heade
     // HTTP/1.1 requires `Host` also if the target is in absolute form (RFC 9112, section 3.2).
     if parts.version == Version::HTTP_11 && field.is_none() {
         return Err(RequestHeadError::HostMissing);
+    }
+    // HTTP/2 has the host in its target.
+    if let (None, Some((name_length, port))) = (field, request_target::scan_normal_host(raw.as_bytes())) {
+        return Ok(Some((HeaderValue::from_str(raw).expect("a host in normal form is ASCII"), name_length, port)));
     }
     let host = request_target::parse_host(raw)?;
     if let (Some(_), Some(written)) = (targeted, written)
@@ -459,17 +468,13 @@ fn strip_connection(headers: &mut HeaderMap, fields: &FieldSet, may_nominate: im
             }
         }
     }
+    if !fields.has_hop_by_hop() {
+        return;
+    }
     for (field, name) in &field::HOP_BY_HOP {
         if fields.contains(*field) {
             headers.remove(name);
         }
-    }
-}
-
-fn remove_all(headers: &mut HeaderMap, which: impl Fn(&HeaderName) -> bool) {
-    let names: Vec<HeaderName> = headers.keys().filter(|name| which(name)).cloned().collect();
-    for name in names {
-        headers.remove(name);
     }
 }
 

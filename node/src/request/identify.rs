@@ -90,6 +90,9 @@ enum Attempt {
 }
 
 pub(crate) fn identify(live: &LiveRoute, parts: &Parts, client_ip: IpAddr, hooks: &mut impl RoutingHooks) -> Identification {
+    if live.providers.is_empty() {
+        return Identification::Decided(Ok(None));
+    }
     identify_by(&live.providers, &live.route.access, parts, client_ip, hooks)
 }
 

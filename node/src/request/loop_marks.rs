@@ -9,7 +9,7 @@ use config::{ListenerConfig, ListenerName, Route, RouteAction};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::sync::Arc;
 
-const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
+pub(super) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 
 /// The marks of one route, one for each listener that serves it. Empty if the route does not forward.
 pub(crate) struct LoopMarks(Box<[(ListenerName, HeaderValue)]>);
@@ -31,14 +31,8 @@ impl LoopMarks {
         ids.any(|id| id.split(|byte| *byte == b';').next().is_some_and(|id| id.trim_ascii() == own.as_bytes()))
     }
 
-    /// Adds the listener's mark to a request that is about to be forwarded, beside the marks of others.
-    pub(crate) fn add(&self, headers: &mut HeaderMap, listener: &ListenerName) {
-        if let Some(own) = self.of(listener) {
-            headers.append(CDN_LOOP, own.clone());
-        }
-    }
-
-    fn of(&self, listener: &ListenerName) -> Option<&HeaderValue> {
+    /// The mark that requests of this listener are forwarded with, beside the marks of others.
+    pub(crate) fn of(&self, listener: &ListenerName) -> Option<&HeaderValue> {
         self.0.iter().find(|(name, _)| name == listener).map(|(_, mark)| mark)
     }
 }

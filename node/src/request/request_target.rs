@@ -15,6 +15,7 @@ mod host;
 mod path_normaliser;
 mod query;
 
+pub(crate) use host::scan_normal_host;
 pub use host::{RequestHost, parse_host};
 pub use query::{RawTarget, edit_query, escape_query, query_values, with_raw_query};
 pub(crate) use query::{push_encoded, unescape};

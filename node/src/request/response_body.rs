@@ -58,7 +58,7 @@ pub(crate) struct StreamedBody {
     /// Fires when the whole request has to be over.
     deadline: Option<Pin<Box<Sleep>>>,
     /// The error that ended the body, until it is reported.
-    failed: Option<ResponseError>,
+    failed: Option<Box<ResponseError>>,
 }
 
 /// The connection that a body is read from.
@@ -72,7 +72,8 @@ pub(crate) enum UpstreamBody {
     H2 {
         body: ReceivedBody,
         _upload: UploadTask,
-        _stream: UpstreamStream,
+        /// Boxed, because a body is moved often, whichever connection it has.
+        _stream: Box<UpstreamStream>,
     },
     Compressed(Box<CompressedBody>),
     /// Messages of gRPC, which the caller receives in another form.
@@ -201,7 +202,7 @@ impl StreamedBody {
     /// error comes, and a caller that sees no byte of a response may take the request to be safe to send again.
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         if let Some(error) = self.failed.take() {
-            return Poll::Ready(Some(Err(error)));
+            return Poll::Ready(Some(Err(*error)));
         }
         match ready!(self.poll_next(cx)) {
             Some(Err(error)) => {
@@ -213,7 +214,7 @@ impl StreamedBody {
                     _ => error,
                 };
                 self.upstream_body = UpstreamBody::Ended;
-                self.failed = Some(error);
+                self.failed = Some(Box::new(error));
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -279,7 +280,7 @@ impl StalledResponse for SharedBody {
         let is_late = state.streamed.deadline.as_ref().is_some_and(|deadline| deadline.deadline().into_std() <= now);
         if is_late || now.saturating_duration_since(since) >= stall_max {
             state.streamed.upstream_body = UpstreamBody::Ended;
-            state.streamed.failed = Some(if is_late { ResponseError::Deadline } else { ResponseError::CallerStalled });
+            state.streamed.failed = Some(Box::new(if is_late { ResponseError::Deadline } else { ResponseError::CallerStalled }));
             state.in_flight = None;
             // The rest of the upload has no receiver.
             if let Some(upload) = &state.streamed.upload {
@@ -331,7 +332,7 @@ impl ResponseBody {
     }
 
     /// Ends the request when this body ends.
-    pub(crate) fn with_context(mut self, mut context: Box<RequestContext>) -> Self {
+    pub(crate) fn set_context(&mut self, mut context: Box<RequestContext>) {
         context.has_unknown_length = !self.has_known_end();
         if !context.is_h1() {
             self.source = match std::mem::replace(&mut self.source, ResponseSource::Whole(None)) {
@@ -351,7 +352,6 @@ impl ResponseBody {
             self.finish(None);
         }
         self.hold();
-        self
     }
 
     /// Whether the length was declared, at least that of the original.

@@ -72,15 +72,15 @@ impl CheckedRequest<'_> {
     }
 
     pub(crate) fn key_inputs<'k>(&'k self, headers: &'k HeaderMap, route: &'k Route, identity: Option<&'k Identity>) -> KeyInputs<'k> {
-        KeyInputs { client_ip: self.origin.client_ip, headers, host: self.head.host(), path: self.path.match_text(), route, identity }
+        KeyInputs { client_ip: self.origin.client_ip, headers, host: self.head.host_bytes(), path: self.path.match_text(), route, identity }
     }
 }
 
 /// Builds the request that the endpoints of a route receive.
 pub(crate) fn upstream_request(
-    mut parts: Parts,
+    parts: &mut Parts,
     body: IncomingBody,
-    target: ForwardTarget<'_>,
+    target: &ForwardTarget<'_>,
     checked: &CheckedRequest<'_>,
     live: &LiveRoute,
     identity: Option<&Arc<Identity>>,
@@ -90,8 +90,8 @@ pub(crate) fn upstream_request(
     let upgrade = checked.head.upgrade.and_then(|Upgrade::WebSocket| parts.extensions.remove::<OnUpgrade>());
     let headers = &mut parts.headers;
     head_checks::strip_request(headers, &checked.head);
-    // The normalised authority replaces `Host`, which may spell it differently.
-    if let Some(authority) = &checked.head.authority {
+    let names_added_header = context.snapshot.names_added_header;
+    if names_added_header && let Some(authority) = &checked.head.authority {
         headers.insert(header::HOST, authority.clone());
     }
     remove_credentials(headers, live, &context.connection.node.records.keys);
@@ -102,9 +102,10 @@ pub(crate) fn upstream_request(
     if let Some(credentials) = &target.service.credentials {
         credentials.replace(headers);
     }
-    headers.insert(&X_REQUEST_ID, context.request_id().header());
+    if names_added_header {
+        context.added_headers().insert_into(headers);
+    }
     context.trace_upstream_request(headers, &target.path);
-    live.loop_marks.add(headers, &context.connection.settings.listener.name);
     if target.service.service.via {
         headers.append(header::VIA, HeaderValue::from_static(if context.is_h1() { "1.1 shoal" } else { "2.0 shoal" }));
     }
@@ -124,11 +125,11 @@ pub(crate) fn upstream_request(
     let body = upload(body, &parts.method, live, context);
     let identity = identity.filter(|_| edits.is_empty()).cloned();
     UpstreamRequest {
-        method: parts.method,
+        method: parts.method.clone(),
         is_idempotent: false,
-        path: target.path,
+        path: target.path.clone(),
         query,
-        headers: parts.headers,
+        headers: std::mem::take(&mut parts.headers),
         identity,
         body,
         upgrade,
@@ -284,7 +285,7 @@ pub(crate) async fn confirm_no_body(mut body: IncomingBody, within: Duration) ->
 }
 
 /// Prepares the endpoint's response for the caller.
-pub(crate) fn edit_response(mut response: Response<ResponseBody>, template: &TemplateContext<'_>, to_h1: bool) -> Response<ResponseBody> {
+pub(crate) fn edit_response(response: &mut Response<ResponseBody>, template: &TemplateContext<'_>, to_h1: bool) {
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
     head_checks::strip_response(headers);
@@ -296,7 +297,6 @@ pub(crate) fn edit_response(mut response: Response<ResponseBody>, template: &Tem
     template.edit_headers(headers, &template.route.response.headers);
     // The version is a property of the caller's connection, not of the endpoint's response.
     *response.version_mut() = Version::HTTP_11;
-    response
 }
 
 /// The response of a route that answers by itself.

@@ -2,11 +2,11 @@
 
 use super::{Rejection, RequestContext, ResponseBody};
 use crate::{listener::ConnectionContext, telemetry::unreadable_requests::UnreadableCause};
-use http::{HeaderValue, Request, Response, header};
+use http::{HeaderValue, Response, header, request::Parts};
 use std::{borrow::Cow, sync::Arc};
 
 /// Answers like any other rejection. `request` stands in for the one that could not be parsed, and the log names the real cause.
-pub(crate) fn reject_unread<B>(caller: &Arc<ConnectionContext>, request: &Request<B>, why: Rejection) -> Response<ResponseBody> {
+pub(crate) fn reject_unread(caller: &Arc<ConnectionContext>, request: &Parts, why: Rejection) -> Response<ResponseBody> {
     caller.timer.request_started();
     let node = &caller.node;
     let mut context = RequestContext::new(caller, node.snapshot.load_full(), request);
@@ -25,5 +25,6 @@ pub(crate) fn reject_unread<B>(caller: &Arc<ConnectionContext>, request: &Reques
     let headers = response.headers_mut();
     headers.insert("x-request-id", context.request_id().header());
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    response.map(|answer| answer.with_context(context))
+    response.body_mut().set_context(context);
+    response
 }

@@ -53,12 +53,15 @@ impl RequestId {
         Self(RequestIdValue::Created(text))
     }
 
-    pub fn as_str(&self) -> &str {
-        let text = match &self.0 {
+    pub fn as_bytes(&self) -> &[u8] {
+        match &self.0 {
             RequestIdValue::Created(text) => text,
             RequestIdValue::External(text) => text.as_bytes(),
-        };
-        std::str::from_utf8(text).expect("an id is ASCII")
+        }
+    }
+
+    pub fn as_str(&self) -> &str {
+        std::str::from_utf8(self.as_bytes()).expect("an id is ASCII")
     }
 
     pub fn header(&self) -> HeaderValue {

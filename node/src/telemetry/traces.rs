@@ -161,6 +161,12 @@ fn ids(trace: &[u8], span: &[u8]) -> Option<(TraceId, SpanId)> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct HexText<const N: usize>([u8; N]);
 
+impl<const N: usize> HexText<N> {
+    pub(crate) fn digits(&self) -> &[u8; N] {
+        &self.0
+    }
+}
+
 impl<const N: usize> Deref for HexText<N> {
     type Target = str;
 
@@ -169,12 +175,17 @@ impl<const N: usize> Deref for HexText<N> {
     }
 }
 
-/// Writes two digits for each byte. `text` must have twice the length of `bytes`.
+/// Writes two digits for each byte, eight at a time. `bytes` must have a multiple of four, and `text` twice as many.
 pub(super) fn write_hex(text: &mut [u8], bytes: &[u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for (pair, byte) in text.chunks_exact_mut(2).zip(bytes) {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
+    const EACH: u64 = u64::from_ne_bytes([1; 8]);
+    for (digits, word) in text.as_chunks_mut::<8>().0.iter_mut().zip(bytes.as_chunks::<4>().0) {
+        // Moves each group of four bits into a byte of its own.
+        let mut values = u64::from(u32::from_be_bytes(*word));
+        values = (values | values << 16) & 0x0000_ffff_0000_ffff;
+        values = (values | values << 8) & 0x00ff_00ff_00ff_00ff;
+        values = (values | values << 4) & (15 * EACH);
+        let letters = (values + 6 * EACH) >> 4 & EACH;
+        *digits = (values + u64::from(b'0') * EACH + u64::from(b'a' - b'0' - 10) * letters).to_be_bytes();
     }
 }
 

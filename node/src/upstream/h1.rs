@@ -31,11 +31,14 @@ use std::{
     fmt,
     future::{Future as _, poll_fn},
     io,
-    pin::pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
 };
-use tokio::task::unconstrained;
+use tokio::{
+    io::{AsyncRead as _, ReadBuf},
+    task::unconstrained,
+};
 
 /// The maximum size of a response's head, in bytes.
 const HEAD_MAX: usize = 64 * 1024;
@@ -129,7 +132,8 @@ impl UpstreamH1 {
     /// Polled outside tokio's budget: a task that has used up its budget gets "pending" for every stream, and would take a closed
     /// connection, or one with unexpected bytes, for a usable one.
     pub(super) fn is_alive(&mut self, cx: &mut Context<'_>) -> bool {
-        pin!(unconstrained(poll_fn(|cx| read_buffer::poll_read(&mut self.stream, cx)))).poll(cx).is_pending()
+        let mut byte = [0];
+        pin!(unconstrained(poll_fn(|cx| Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut byte))))).poll(cx).is_pending()
     }
 
     /// Whether the last exchange is complete, so that the next one can begin.

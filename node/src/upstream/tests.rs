@@ -44,8 +44,16 @@ impl LoopbackUpstream {
         let Some(PooledConnection::H1(mut connection)) = self.upstream.lease_open() else { panic!("a connection is idle") };
         let (path, headers) = (PathAndQuery::from_static("/"), HeaderMap::new());
         let host = &self.upstream.target.authority;
-        let head =
-            RequestHead { method: &Method::GET, path: &path, query: None, host, headers: &headers, identity_fields: &[], upgrade: false };
+        let head = RequestHead {
+            method: &Method::GET,
+            path: &path,
+            query: None,
+            host,
+            headers: &headers,
+            added: None,
+            identity_fields: &[],
+            upgrade: false,
+        };
         connection.start_request(&head, UploadBody::Empty, None);
         let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n{field}\r\n\r\n");
         let (head, written) = tokio::join!(poll_fn(|cx| connection.poll_head(cx)), other_side.write_all(answer.as_bytes()));

@@ -1,6 +1,6 @@
 //! Which proxies are trusted to report a caller's address, and what endpoints are told of it.
 
-use shoal_tests::{Gateway, Origin, Recorded, ask, in_front_of, request};
+use shoal_tests::{Gateway, Origin, Recorded, ask, http2::H2Origin, in_front_of, request};
 
 async fn seen(node: &str, fields: &[&str]) -> Recorded {
     let origin = Origin::ok().await;
@@ -105,4 +105,34 @@ async fn no_route_and_no_limit_believes_a_stranger() {
     let gateway = Gateway::start(ROUTES).await;
     assert_eq!(ask(gateway.main(), request("GET /counted", &["x-real-ip: 192.0.2.1"], "")).await.status, 200);
     ask(gateway.main(), request("GET /counted", &["x-real-ip: 192.0.2.2"], "")).await.refuses(429, "E4290");
+}
+
+#[tokio::test]
+async fn an_endpoint_gets_each_added_header_once_whether_or_not_a_route_reads_it() {
+    let naming = "[[route]]\nmatch = \"/plain\"\nheaders = { x-forwarded-proto = \"http\" }\nrespond = { status = 204 }\n";
+    for more in ["", naming] {
+        let (h1, h2) = (Origin::ok().await, H2Origin::start().await);
+        let to_h2 = format!("[service.h2]\nendpoints = [\"h2c://{}\"]\n[[route]]\nmatch = \"/h2\"\nservice = \"h2\"\n", h2.address);
+        let gateway = Gateway::start(&format!("{}{to_h2}{more}", in_front_of(&h1.url(), ""))).await;
+        for path in ["/h1", "/h2"] {
+            let sent = "host: Shop.Test.\r\nx-request-id: mine\r\nx-forwarded-for: 192.0.2.9\r\ncdn-loop: other";
+            let answer = ask(gateway.main(), format!("GET {path} HTTP/1.1\r\n{sent}\r\n\r\n")).await;
+            let values = |name: &str| -> Vec<String> {
+                match path {
+                    "/h1" => h1.request().fields.all(name).into_iter().map(String::from).collect(),
+                    _ => h2.requests()[0].headers.get_all(name).iter().map(|value| value.to_str().expect("text").into()).collect(),
+                }
+            };
+            assert_eq!(values("x-request-id"), [answer.fields.get("x-request-id").expect("an id")], "{path} {more}");
+            assert_eq!(values("x-forwarded-for"), ["127.0.0.1"], "{path} {more}");
+            assert_eq!(values("x-forwarded-proto"), ["http"], "{path} {more}");
+            assert_eq!(values("x-forwarded-host"), ["shop.test"], "{path} {more}");
+            assert!(matches!(&*values("cdn-loop"), [other, own] if other == "other" && own.starts_with("shoal-")), "{path} {more}");
+        }
+        assert_eq!(h1.request().fields.all("host"), ["shop.test"]);
+        assert_eq!(h2.requests()[0].uri.host(), Some("shop.test"));
+        if !more.is_empty() {
+            assert_eq!(ask(gateway.main(), request("GET /plain", &["x-forwarded-proto: https"], "")).await.status, 204);
+        }
+    }
 }

@@ -1,17 +1,11 @@
 //! The headers that tell callers about their limits.
 
 use super::LimitResult;
-use crate::{
-    request::{rejection::seconds_rounded_up, response_body::ResponseBody},
-    snapshot::limit_policies,
-};
+use crate::{json::write_number, request::rejection::seconds_rounded_up, snapshot::limit_policies};
 use actors::limiter::LimitVerdict;
 use config::LimitHeaderFormat;
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use std::{
-    fmt::Write,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 static RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
 static RATELIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
@@ -56,11 +50,10 @@ impl RateLimitFields {
 
 impl LimitResult<'_> {
     /// Adds the rate limit headers that the route asks for. `began` is when the request came.
-    pub(crate) fn add_headers(&self, mut response: Response<ResponseBody>, began: SystemTime) -> Response<ResponseBody> {
+    pub(crate) fn add_headers(&self, headers: &mut HeaderMap, began: SystemTime) {
         if let Some(fields) = self.fields() {
-            fields.write_to(response.headers_mut(), began);
+            fields.write_to(headers, began);
         }
-        response
     }
 
     /// The headers to write; `None` where no limit decided.
@@ -92,9 +85,12 @@ impl LimitResult<'_> {
             }
             _ => self.live.limit_policies.clone()?,
         };
-        let mut text = String::with_capacity(48);
-        let name = &self.limit(tightest).quoted_name;
-        write!(text, "{name};r={};t={}", verdict.remaining(), seconds_rounded_up(wait)).expect("writing to a string cannot go wrong");
+        let mut text = Vec::with_capacity(48);
+        text.extend_from_slice(self.limit(tightest).quoted_name.as_bytes());
+        text.extend_from_slice(b";r=");
+        write_number(&mut text, verdict.remaining());
+        text.extend_from_slice(b";t=");
+        write_number(&mut text, seconds_rounded_up(wait));
         Some((policy, HeaderValue::try_from(text).ok()?))
     }
 }

@@ -77,7 +77,7 @@ impl LimitResult<'_> {
         let (checked_limits, verdicts): (Vec<usize>, Vec<LimitVerdict>) =
             verdicts.into_iter().enumerate().filter_map(|(check, verdict)| Some((limit_index(check), verdict?))).unzip();
         self.checked_limits = Some(checked_limits);
-        self.decision = Some(Decision::from_verdicts(verdicts.into_iter()));
+        self.decision = Some(Box::new(Decision::from_verdicts(verdicts.into_iter())));
         if granted { Ok(()) } else { Err(Rejection::Limited(self.refusal())) }
     }
 }

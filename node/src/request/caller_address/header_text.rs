@@ -7,7 +7,7 @@ use std::{
 };
 
 /// Up to `N` bytes of visible ASCII. A longer text panics, so callers choose `N` for the longest value.
-pub(super) struct HeaderText<const N: usize> {
+pub(crate) struct HeaderText<const N: usize> {
     bytes: [u8; N],
     length: usize,
 }
@@ -55,8 +55,12 @@ impl<const N: usize> HeaderText<N> {
         self.length += 1;
     }
 
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+
     pub(super) fn value(&self) -> HeaderValue {
-        HeaderValue::from_bytes(&self.bytes[..self.length]).expect("addresses, schemes and hosts are visible ASCII")
+        HeaderValue::from_bytes(self.as_bytes()).expect("addresses, schemes and hosts are visible ASCII")
     }
 }
 

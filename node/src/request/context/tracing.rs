@@ -110,7 +110,7 @@ impl RequestContext {
             version: self.version,
             scheme: tracing.scheme.as_str(),
             authority: authority.and_then(|authority| authority.to_str().ok()),
-            path: self.uri.path(),
+            path: self.path(),
             template: self.route.as_ref().map(|live| live.metrics.template()),
             status: self.status.map(|status| status.as_u16()),
             broken_off: self.broken_off.map(|_| self.error_code.unwrap_or("broken_off")),
@@ -118,7 +118,7 @@ impl RequestContext {
             peer: self.connection.peer,
             user_agent: user_agent.and_then(|user_agent| user_agent.to_str().ok()),
             grpc: tracing.is_grpc.then(|| GrpcCall {
-                path: self.uri.path(),
+                path: self.path(),
                 // A call that was not forwarded says nothing of the service.
                 is_known: self.service.is_some() && tracing.grpc_status != Some(GrpcStatus::UNIMPLEMENTED),
                 status: tracing.grpc_status,

@@ -135,7 +135,8 @@ impl<'a> Attempt<'a> {
         context: &mut RequestContext,
     ) -> Result<Response<ResponseBody>, AttemptFailure> {
         let upload = self.request.upload();
-        connection.start_request(&self.request.head(&self.upstream, &self.service.service.host), upload, context.interims.clone());
+        let head = self.request.head(context.missing_headers(), &self.upstream, &self.service.service.host);
+        connection.start_request(&head, upload, context.interims.clone());
         let response = self.deadlines.wait_for_head(|cx| connection.poll_head(cx), self.started, context.upload.as_deref()).await?;
         let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let caller_half = if switches { Some(self.request.upgrade.take().ok_or(AttemptFailure::Ambiguous)?) } else { None };
@@ -160,7 +161,7 @@ impl<'a> Attempt<'a> {
             upload.allow_pauses();
         }
         let upload = self.request.upload();
-        let request = self.request.to_h2(&self.upstream, &self.service.service.host);
+        let request = self.request.to_h2(context.missing_headers(), &self.upstream, &self.service.service.host);
         let mut exchange = stream.send(request, upload).await.map_err(AttemptFailure::Exchange)?;
         let interims = context.interims.clone();
         let forward_interim = |response| interims.iter().for_each(|interims| interims.forward(&response));
@@ -183,7 +184,7 @@ impl<'a> Attempt<'a> {
         }
         context.response_received(response.status(), self.deadlines.world.now());
         let (head, body) = response.into_parts();
-        let source = UpstreamBody::H2 { body, _upload: exchange.into_upload(), _stream: stream };
+        let source = UpstreamBody::H2 { body, _upload: exchange.into_upload(), _stream: Box::new(stream) };
         Ok(Response::from_parts(head, self.response_body(source, context)))
     }
 

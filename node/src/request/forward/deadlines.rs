@@ -109,8 +109,7 @@ impl<'a> AttemptDeadlines<'a> {
 
     /// Fires when the whole request has to be over.
     pub(super) fn timer(&self) -> Option<Pin<Box<Sleep>>> {
-        let now = self.world.now();
-        self.total.map(|total| Box::pin(tokio::time::sleep(total.saturating_duration_since(now))))
+        self.total.map(|total| Box::pin(tokio::time::sleep(total.saturating_duration_since(self.world.now()))))
     }
 
     /// Waits for the head of the response to a request that was sent at `since`: for `first_byte` at most, and never beyond the total.

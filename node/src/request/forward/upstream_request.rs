@@ -1,7 +1,8 @@
 //! A request as endpoints receive it.
 
 use crate::{
-    request::{UploadBody, request_body::ReplayBuffer},
+    header_map,
+    request::{AddedHeaders, UploadBody, request_body::ReplayBuffer},
     upstream::{RequestHead, Upstream},
 };
 use actors::identity::Identity;
@@ -10,6 +11,9 @@ use config::HostHeaderPolicy;
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header, uri::PathAndQuery};
 use hyper::upgrade::OnUpgrade;
 use std::sync::Arc;
+
+/// The number of [`AddedHeaders`].
+const ADDED_MAX: usize = 5;
 
 pub(crate) struct UpstreamRequest {
     pub(crate) method: Method,
@@ -34,6 +38,11 @@ pub(crate) enum AttemptBody {
 }
 
 impl UpstreamRequest {
+    /// Ends the request once no further attempt can follow. The next response on this thread gets the memory of its headers.
+    pub(crate) fn finish(self) {
+        header_map::recycle(self.headers);
+    }
+
     /// What one attempt sends of the body.
     pub(super) fn upload(&mut self) -> UploadBody {
         match &mut self.body {
@@ -54,40 +63,52 @@ impl UpstreamRequest {
     }
 
     /// The value of the `Host` header that the endpoint receives.
-    fn host<'a>(&'a self, upstream: &'a Upstream, policy: &'a HostHeaderPolicy) -> &'a HeaderValue {
+    fn host<'a>(&'a self, added: Option<AddedHeaders<'a>>, upstream: &'a Upstream, policy: &'a HostHeaderPolicy) -> &'a HeaderValue {
         let own = &upstream.target.authority;
         match policy {
             // A caller of HTTP/1.0 may send no host; an endpoint of HTTP/1.1 must receive one.
-            HostHeaderPolicy::Keep => self.headers.get(header::HOST).unwrap_or(own),
+            HostHeaderPolicy::Keep => added.map_or_else(|| self.headers.get(header::HOST), |added| added.host).unwrap_or(own),
             HostHeaderPolicy::Endpoint => own,
             HostHeaderPolicy::Name(name) => name,
         }
     }
 
     /// The head for HTTP/1.1.
-    pub(super) fn head<'a>(&'a self, upstream: &'a Upstream, host: &'a HostHeaderPolicy) -> RequestHead<'a> {
+    pub(super) fn head<'a>(
+        &'a self,
+        added: Option<AddedHeaders<'a>>,
+        upstream: &'a Upstream,
+        host: &'a HostHeaderPolicy,
+    ) -> RequestHead<'a> {
         RequestHead {
             method: &self.method,
             path: &self.path,
             query: self.query.as_deref(),
-            host: self.host(upstream, host),
+            host: self.host(added, upstream, host),
             headers: &self.headers,
+            added,
             identity_fields: self.identity.as_ref().map_or(&[], |identity| &identity.h1_fields),
             upgrade: self.upgrade.is_some(),
         }
     }
 
     /// The head for HTTP/2.
-    pub(super) fn to_h2(&self, upstream: &Upstream, host: &HostHeaderPolicy) -> Request<()> {
+    pub(super) fn to_h2(&self, added: Option<AddedHeaders<'_>>, upstream: &Upstream, host: &HostHeaderPolicy) -> Request<()> {
         let mut request = Request::new(());
         *request.method_mut() = self.method.clone();
-        *request.headers_mut() = self.headers.clone();
-        request.headers_mut().remove(header::HOST);
+        let headers = request.headers_mut();
+        *headers = header_map::with_capacity(self.headers.keys_len() + ADDED_MAX);
+        for (name, value) in self.headers.iter().filter(|(name, _)| **name != header::HOST) {
+            headers.append(name, value.clone());
+        }
+        if let Some(added) = added {
+            added.insert_into(headers);
+        }
         for (name, value) in self.identity.iter().flat_map(|identity| identity.header_fields()) {
             request.headers_mut().append(name, value.clone());
         }
         *request.version_mut() = Version::HTTP_2;
-        *request.uri_mut() = absolute_uri(&self.path, self.host(upstream, host), upstream.target.tls);
+        *request.uri_mut() = absolute_uri(&self.path, self.host(added, upstream, host), upstream.target.tls);
         request
     }
 }

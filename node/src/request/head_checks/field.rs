@@ -108,6 +108,10 @@ impl FieldSet {
         before
     }
 
+    pub(super) fn has_hop_by_hop(self) -> bool {
+        self.0 & HOP_BY_HOP.iter().fold(0, |all, (field, _)| all | 1 << *field as u8) != 0
+    }
+
     pub(super) fn contains(self, field: FieldKind) -> bool {
         self.0 & (1 << field as u8) != 0
     }

@@ -32,7 +32,7 @@ pub fn parse_host(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     let (name, port) = match raw.split_once(':') {
         // An empty port means the default (RFC 3986, section 3.2.3).
         Some((name, "")) => (name, None),
-        Some((name, digits)) => (name, Some(port(digits)?)),
+        Some((name, digits)) => (name, Some(port(digits.as_bytes())?)),
         None => (raw, None),
     };
     let name = name.strip_suffix('.').unwrap_or(name);
@@ -49,6 +49,34 @@ pub fn parse_host(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     }
     let name = if upper { Cow::Owned(name.to_ascii_lowercase()) } else { Cow::Borrowed(name) };
     Ok(RequestHost { name, port })
+}
+
+/// The length of the name and the port of a host that is in normal form already, in one pass. `None` leaves it to [`parse_host`].
+pub(crate) fn scan_normal_host(raw: &[u8]) -> Option<(usize, Option<u16>)> {
+    // `number` is the value of a label of digits, and more than an octet for one that cannot be a part of an address.
+    const NO_OCTET: u32 = 256;
+    let (mut length, mut label, mut number, mut is_digits, mut octets, mut labels) = (0, 0, 0, true, 0, 1);
+    for byte in raw {
+        match byte {
+            b'0'..=b'9' if label > 0 && number == 0 => number = NO_OCTET,
+            b'0'..=b'9' => number = NO_OCTET.min(number * 10 + u32::from(byte - b'0')),
+            b'a'..=b'z' | b'-' | b'_' => (number, is_digits) = (NO_OCTET, false),
+            b'.' if label > 0 => {
+                (octets, labels) = (octets + u32::from(number < NO_OCTET), labels + 1);
+                (length, label, number, is_digits) = (length + label + 1, 0, 0, true);
+                continue;
+            }
+            b':' => break,
+            _ => return None,
+        }
+        label += 1;
+    }
+    length += label;
+    let is_address = labels == 4 && octets == 3 && number < NO_OCTET;
+    if label == 0 || length > LENGTH_MAX || (is_digits && !is_address) {
+        return None;
+    }
+    Some((length, raw.get(length + 1..).map(port).transpose().ok()?))
 }
 
 /// Whether a name contains upper case; an error if it is not a valid name.
@@ -72,7 +100,7 @@ fn bracketed(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     let address: Ipv6Addr = name[1..close].parse().map_err(|_| TargetError::HostName)?;
     let port = match rest.strip_prefix(':') {
         Some("") => None,
-        Some(digits) => Some(port(digits)?),
+        Some(digits) => Some(port(digits.as_bytes())?),
         None if rest.is_empty() => None,
         None => return Err(TargetError::HostName),
     };
@@ -82,9 +110,10 @@ fn bracketed(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     Ok(RequestHost { name, port })
 }
 
-fn port(digits: &str) -> Result<u16, TargetError> {
-    let well_formed = (1..=5).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit());
-    digits.parse().ok().filter(|port| well_formed && *port != 0).ok_or(TargetError::Port)
+fn port(digits: &[u8]) -> Result<u16, TargetError> {
+    let append = |number: u32, byte: u8| byte.is_ascii_digit().then(|| number * 10 + u32::from(byte - b'0'));
+    let number = if digits.len() <= 5 { digits.iter().copied().try_fold(0, append) } else { None };
+    number.and_then(|number| u16::try_from(number).ok()).filter(|port| *port != 0).ok_or(TargetError::Port)
 }
 
 /// Compares a text with a formatted value without writing the value out.
@@ -157,6 +186,23 @@ mod tests {
             if let Ok(RequestHost { name, .. }) = parse_host(&raw) {
                 prop_assert_eq!(parse_host(&name), Ok(RequestHost { name: Cow::Borrowed(&*name), port: None }));
             }
+        }
+    }
+
+    #[test]
+    fn one_pass_finds_exactly_the_hosts_that_need_no_change() {
+        let labels = ["", "0", "00", "01", "7", "255", "256", "99999999999", "a", "1a", "a1", "0a", "A", "-_", "a@b"];
+        let mut names: Vec<String> = labels.map(String::from).into();
+        let mut longest = names.clone();
+        for _ in 0..3 {
+            longest = longest.iter().flat_map(|name| labels.map(|label| format!("{name}.{label}"))).collect();
+            names.extend(longest.iter().cloned());
+        }
+        names.extend(["1.2.3.4.5".into(), "a.1.2.3.4".into(), "a".repeat(LENGTH_MAX), "a".repeat(LENGTH_MAX + 1)]);
+        for (name, port) in names.iter().flat_map(|name| ["", ":", ":80", ":0", ":65536", ":8a", ":80:80"].map(|port| (name, port))) {
+            let raw = format!("{name}{port}");
+            let unchanged = parse_host(&raw).ok().filter(|host| host.name == **name && port != ":");
+            assert_eq!(scan_normal_host(raw.as_bytes()), unchanged.map(|host| (name.len(), host.port)), "{raw}");
         }
     }
 }

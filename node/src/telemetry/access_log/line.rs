@@ -6,6 +6,7 @@
 use super::attempts::{self, AttemptRecord};
 use crate::{
     json,
+    request::caller_address::address_text,
     telemetry::{traces::Trace, unreadable_requests::UnreadableCause},
 };
 use actors::claims::Claims;
@@ -13,7 +14,6 @@ use config::{AccessLogTarget, NodeConfig, Ratio, Revision, SourceLocation};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use std::{
     borrow::Cow,
-    io::Write,
     net::IpAddr,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -190,15 +190,15 @@ impl AccessLogPolicy {
         out.extend_from_slice(b"\",\"msg\":\"request\"");
         field(out, b",\"request_id\":", line.request_id);
         if let Some(trace) = line.trace {
-            field(out, b",\"trace_id\":", &trace.trace_id.text());
-            field(out, b",\"span_id\":", &trace.span_id.text());
+            unescaped(out, b",\"trace_id\":\"", trace.trace_id.text().digits());
+            unescaped(out, b",\"span_id\":\"", trace.span_id.text().digits());
             // Without a parent the trace id was created here, and only this line has it.
             optional(out, b",\"parent_span_id\":", trace.parent_id.map(|parent| parent.text()).as_deref());
         }
         out.extend_from_slice(&self.origin);
         field(out, b",\"method\":", line.method);
         optional(out, b",\"host\":", line.host.map(|host| self.shown_host(host)));
-        field(out, b",\"path\":", line.path.split_once('?').map_or(line.path, |(path, _)| path));
+        field(out, b",\"path\":", &line.path[..memchr::memchr(b'?', line.path.as_bytes()).unwrap_or(line.path.len())]);
         optional(out, b",\"route\":", line.route);
         count(out, b",\"status\":", line.status.as_u16().into());
         optional(out, b",\"error_code\":", line.error_code);
@@ -215,8 +215,10 @@ impl AccessLogPolicy {
         optional(out, b",\"limit\":", line.limit);
         optional(out, b",\"client\":", line.client);
         optional(out, b",\"key\":", line.key);
-        address(out, b",\"peer_ip\":\"", line.peer_ip);
-        address(out, b",\"client_ip\":\"", line.client_ip);
+        let peer = address_text(line.peer_ip);
+        unescaped(out, b",\"peer_ip\":\"", peer.as_bytes());
+        let client = if line.client_ip == line.peer_ip { peer } else { address_text(line.client_ip) };
+        unescaped(out, b",\"client_ip\":\"", client.as_bytes());
         optional(out, b",\"tls\":", line.tls);
         field(out, b",\"proto\":", line.proto);
         if let Some(user_agent) = line.headers.get(&header::USER_AGENT) {
@@ -294,7 +296,7 @@ impl AccessLogPolicy {
         field(out, b",\"reason\":", line.cause.reason);
         count(out, b",\"count\":", line.count);
         if let Some(client_ip) = line.client_ip {
-            address(out, b",\"client_ip\":\"", client_ip);
+            unescaped(out, b",\"client_ip\":\"", address_text(client_ip).as_bytes());
         }
         field(out, b",\"proto\":", line.cause.proto);
         out.extend_from_slice(b"}\n");
@@ -368,6 +370,13 @@ pub(super) fn field(out: &mut Vec<u8>, key: &[u8], value: &str) {
     json::write_string(out, value.as_bytes(), FIELD_MAX);
 }
 
+/// For a value that shoal has written itself, and that needs no escapes. The opening quote is part of `key`.
+fn unescaped(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    out.extend_from_slice(key);
+    out.extend_from_slice(value);
+    out.push(b'"');
+}
+
 fn optional(out: &mut Vec<u8>, key: &[u8], value: Option<&str>) {
     if let Some(value) = value {
         field(out, key, value);
@@ -385,23 +394,6 @@ pub(super) fn millis(out: &mut Vec<u8>, key: &[u8], duration: Duration) {
     count(out, key, micros / 1000);
     out.push(b'.');
     json::write_digits::<3>(out, (micros % 1000) as u32);
-}
-
-/// The opening quote is part of `key`.
-fn address(out: &mut Vec<u8>, key: &[u8], address: IpAddr) {
-    out.extend_from_slice(key);
-    match address {
-        IpAddr::V4(address) => {
-            for (index, octet) in address.octets().into_iter().enumerate() {
-                if index > 0 {
-                    out.push(b'.');
-                }
-                json::write_number(out, octet.into());
-            }
-        }
-        IpAddr::V6(address) => write!(out, "{address}").expect("a vector takes whatever is written"),
-    }
-    out.push(b'"');
 }
 
 /// Appends a time in the form of RFC 3339, in UTC with milliseconds: `2026-11-24T06:46:01.123Z`. Times before 1970 become 1970.

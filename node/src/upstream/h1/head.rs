@@ -1,20 +1,22 @@
 //! Writes the heads of HTTP/1.1 requests and parses those of responses (RFC 9112).
 
 use super::{body::BodyDecoder, keep_alive};
+use crate::{header_map, json::write_number, request::AddedHeaders, telemetry::request_id::X_REQUEST_ID};
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version,
-    header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING},
+    header::{self, CONTENT_LENGTH, HOST, TRANSFER_ENCODING},
     response::Parts,
     uri::PathAndQuery,
 };
 use hyper::ext::ReasonPhrase;
-use std::{error::Error, fmt, io::Write as _, mem::MaybeUninit, time::Duration};
+use std::{error::Error, fmt, mem::MaybeUninit, time::Duration};
 
 /// The maximum number of fields in a response.
 const FIELDS_MAX: usize = 200;
 
-const KEEP_ALIVE: &str = "keep-alive";
+/// Room for the fields that shoal adds to most responses: the request's id, and what is left of its limits.
+const ADDED_ROOM: usize = 3;
 
 /// The head of a request as it is sent to an endpoint.
 pub(crate) struct RequestHead<'a> {
@@ -25,6 +27,8 @@ pub(crate) struct RequestHead<'a> {
     pub(crate) host: &'a HeaderValue,
     /// Fields for the host and the body's length are skipped; both are written from the other arguments.
     pub(crate) headers: &'a HeaderMap,
+    /// `None` if they are among `headers`.
+    pub(crate) added: Option<AddedHeaders<'a>>,
     /// Further fields that say who the caller is, each with its line end.
     pub(crate) identity_fields: &'a [u8],
     /// Whether the request asks for an upgrade.
@@ -52,36 +56,45 @@ impl RequestHead<'_> {
     }
 
     /// Selects the framing for a body of `length` bytes. `Content-Length: 0` is sent only for methods that expect a body (RFC 9110, section
-    /// 8.6).
+    /// 8.6), and if the caller has sent it.
     pub(super) fn framing(&self, length: Option<u64>) -> Framing {
         let expects_body = matches!(*self.method, Method::POST | Method::PUT | Method::PATCH);
         match length {
-            Some(0) if expects_body || self.headers.contains_key(CONTENT_LENGTH) => Framing::Length(0),
+            Some(0) if expects_body => Framing::Length(0),
             Some(0) => Framing::None,
             Some(length) => Framing::Length(length),
             None => Framing::Chunked,
         }
     }
 
-    pub(super) fn write(&self, framing: Framing, out: &mut Vec<u8>) {
+    pub(super) fn write(&self, mut framing: Framing, out: &mut Vec<u8>) {
         out.extend_from_slice(self.method.as_str().as_bytes());
         out.push(b' ');
         match self.query {
             None => out.extend_from_slice(self.path.as_str().as_bytes()),
             Some(query) => out.extend_from_slice(&[self.path.path().as_bytes(), b"?", query].concat()),
         }
-        out.extend_from_slice(b" HTTP/1.1\r\n");
-        write_field(&HOST, self.host, out);
+        out.extend_from_slice(b" HTTP/1.1\r\nhost: ");
+        out.extend_from_slice(self.host.as_bytes());
+        out.extend_from_slice(b"\r\n");
         for (name, value) in self.headers {
-            if *name != HOST && *name != CONTENT_LENGTH && *name != TRANSFER_ENCODING {
+            let is_replaced = self.added.is_some() && *name == X_REQUEST_ID;
+            if *name == CONTENT_LENGTH {
+                framing = if framing == Framing::None { Framing::Length(0) } else { framing };
+            } else if *name != HOST && *name != TRANSFER_ENCODING && !is_replaced {
                 write_field(name, value, out);
             }
+        }
+        if let Some(added) = &self.added {
+            added.write_lines(out);
         }
         out.extend_from_slice(self.identity_fields);
         match framing {
             Framing::None => {}
             Framing::Length(length) => {
-                write!(out, "content-length: {length}\r\n").expect("a vector takes what is written to it");
+                out.extend_from_slice(b"content-length: ");
+                write_number(out, length);
+                out.extend_from_slice(b"\r\n");
             }
             Framing::Chunked => out.extend_from_slice(b"transfer-encoding: chunked\r\n"),
         }
@@ -89,6 +102,7 @@ impl RequestHead<'_> {
     }
 }
 
+#[inline]
 pub(super) fn write_field(name: &HeaderName, value: &HeaderValue, out: &mut Vec<u8>) {
     out.extend_from_slice(name.as_str().as_bytes());
     out.extend_from_slice(b": ");
@@ -155,34 +169,58 @@ struct BodyLengthFields {
     chunked: bool,
     close: bool,
     keep_alive: bool,
+    idle_max: Option<Duration>,
 }
 
 impl BodyLengthFields {
-    fn read(&mut self, name: &HeaderName, value: &[u8]) -> Result<(), ResponseHeadError> {
-        if *name == CONTENT_LENGTH {
-            let length = read_length(value).ok_or(ResponseHeadError::Length)?;
-            if self.length.replace(length).is_some() {
-                return Err(ResponseHeadError::Length);
+    /// Returns whether the field is of any further use. Those that concern only this connection would be removed from the response anyway.
+    fn read(&mut self, name: &HeaderName, value: &[u8]) -> Result<bool, ResponseHeadError> {
+        match name.as_str() {
+            "content-length" => {
+                let length = read_length(value).ok_or(ResponseHeadError::Length)?;
+                if self.length.replace(length).is_some() { Err(ResponseHeadError::Length) } else { Ok(true) }
             }
-        } else if *name == TRANSFER_ENCODING {
-            if self.chunked || !value.eq_ignore_ascii_case(b"chunked") {
-                return Err(ResponseHeadError::Encoding);
+            "transfer-encoding" if self.chunked || !value.eq_ignore_ascii_case(b"chunked") => Err(ResponseHeadError::Encoding),
+            "transfer-encoding" => {
+                self.chunked = true;
+                Ok(false)
             }
-            self.chunked = true;
-        } else if *name == http::header::CONNECTION {
-            for token in value.split(|byte| *byte == b',') {
-                let token = token.trim_ascii();
-                self.close |= token.eq_ignore_ascii_case(b"close");
-                self.keep_alive |= token.eq_ignore_ascii_case(b"keep-alive");
+            "connection" if matches!(value, b"keep-alive" | b"Keep-Alive") => {
+                self.keep_alive = true;
+                Ok(false)
             }
+            // It may name other fields, which have to be removed with it.
+            "connection" => {
+                for token in value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
+                    self.close |= token.eq_ignore_ascii_case(b"close");
+                    self.keep_alive |= token.eq_ignore_ascii_case(b"keep-alive");
+                }
+                Ok(true)
+            }
+            "keep-alive" => {
+                self.idle_max = keep_alive::idle_max(value);
+                Ok(false)
+            }
+            _ => Ok(true),
         }
-        Ok(())
     }
 }
 
 fn read_length(value: &[u8]) -> Option<u64> {
-    let digits = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
-    digits.then(|| std::str::from_utf8(value).ok()?.parse().ok()).flatten()
+    let append = |length: u64, byte: &u8| length.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
+    value.iter().try_fold(0, append).filter(|_| !value.is_empty())
+}
+
+/// The names that nearly every response has are recognised as they are usually written, which saves changing them to lower case.
+fn field_name(written: &str) -> Option<HeaderName> {
+    match written {
+        "Date" | "date" => Some(header::DATE),
+        "Server" | "server" => Some(header::SERVER),
+        "Connection" | "connection" => Some(header::CONNECTION),
+        "Content-Type" | "content-type" => Some(header::CONTENT_TYPE),
+        "Content-Length" | "content-length" => Some(CONTENT_LENGTH),
+        _ => HeaderName::from_bytes(written.as_bytes()).ok(),
+    }
 }
 
 /// Parses the head at the beginning of `bytes`.
@@ -212,13 +250,11 @@ pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<P
     }
 
     let mut length_fields = BodyLengthFields::default();
-    let mut idle_max = None;
-    let mut headers = HeaderMap::with_capacity(read.headers.len());
+    let mut headers = header_map::with_capacity(read.headers.len() + ADDED_ROOM);
     for field in &*read.headers {
-        let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| ResponseHeadError::Malformed(httparse::Error::HeaderName))?;
-        length_fields.read(&name, field.value)?;
-        if field.name.len() == KEEP_ALIVE.len() && name == KEEP_ALIVE {
-            idle_max = keep_alive::idle_max(field.value);
+        let name = field_name(field.name).ok_or(ResponseHeadError::Malformed(httparse::Error::HeaderName))?;
+        if !length_fields.read(&name, field.value)? {
+            continue;
         }
         let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value))
             .map_err(|_| ResponseHeadError::Malformed(httparse::Error::HeaderValue))?;
@@ -243,6 +279,7 @@ pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<P
         && !switches
         && !may_have_extra_body
         && !matches!(remaining, BodyDecoder::UntilClose);
+    let idle_max = length_fields.idle_max;
     let persistent = persistent && idle_max != Some(Duration::ZERO);
 
     let (mut head, ()) = Response::new(()).into_parts();

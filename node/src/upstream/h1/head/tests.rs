@@ -102,8 +102,16 @@ fn a_request_has_its_host_first_and_its_length_once() {
         }
         let path = PathAndQuery::from_static("/a?b=c");
         let host = HeaderValue::from_static("shop.test");
-        let head =
-            RequestHead { method: &method, path: &path, query: None, host: &host, headers: &headers, identity_fields: &[], upgrade: false };
+        let head = RequestHead {
+            method: &method,
+            path: &path,
+            query: None,
+            host: &host,
+            headers: &headers,
+            added: None,
+            identity_fields: &[],
+            upgrade: false,
+        };
         let mut out = Vec::new();
         head.write(head.framing(length), &mut out);
         String::from_utf8(out).expect("what was put in is text")

@@ -35,7 +35,8 @@ from opentelemetry.trace import SpanKind
 
 Span = dict[str, Any]
 
-received: queue.Queue[Span] = queue.Queue()
+# All of one transfer is one entry, so that nothing is reported in part.
+received: queue.Queue[list[Span]] = queue.Queue()
 flaky = threading.Event()
 
 
@@ -44,11 +45,12 @@ def attributes(owner: Any) -> dict[str, Any]:
 
 
 def take(request: messages.ExportTraceServiceRequest) -> None:
+    batch: list[Span] = []
     for resource_spans in request.resource_spans:
         resource = attributes(resource_spans.resource)
         for scope_spans in resource_spans.scope_spans:
             for span in scope_spans.spans:
-                received.put(
+                batch.append(
                     {
                         "from": resource["service.name"],
                         "resource": resource,
@@ -65,14 +67,16 @@ def take(request: messages.ExportTraceServiceRequest) -> None:
                         "attributes": attributes(span),
                     }
                 )
+    received.put(batch)
 
 
 def take_logs(request: log_messages.ExportLogsServiceRequest) -> None:
+    batch: list[Span] = []
     for resource_logs in request.resource_logs:
         resource = attributes(resource_logs.resource)
         for scope_logs in resource_logs.scope_logs:
             for record in scope_logs.log_records:
-                received.put(
+                batch.append(
                     {
                         "from": resource["service.name"],
                         "resource": resource,
@@ -85,6 +89,7 @@ def take_logs(request: log_messages.ExportLogsServiceRequest) -> None:
                         "attributes": attributes(record),
                     }
                 )
+    received.put(batch)
 
 
 class Quiet(BaseHTTPRequestHandler):
@@ -188,9 +193,9 @@ def main() -> None:
         spans: list[Span] = []
         awaited = {False, True} if "logs" in sys.argv else {False}
         while not awaited <= {"body" in span for span in spans if span["from"] not in ("caller", "service")}:
-            spans.append(received.get(timeout=10))
+            spans.extend(received.get(timeout=10))
         while not received.empty():
-            spans.append(received.get())
+            spans.extend(received.get())
         print(json.dumps(spans), flush=True)
 
 

@@ -153,13 +153,13 @@ async fn handle(
         let skippable = context.is_h1() && !parts.headers.contains_key(header::EXPECT);
         context.has_unread_body = !(skippable && Box::pin(request_body::discard_body(&mut body)).await);
     }
-    let Ok(RoutingDecision::Routed(routed)) = &decision else {
+    let Ok(RoutingDecision::Routed(routed)) = &mut decision else {
         return Box::pin(respond_unrouted(decision?, parts, body, context)).await;
     };
     context.remaining = routed.limit_result.remaining();
     let compression =
         routed.live_route.route.compress.then(|| Box::new(ResponseCompression::of_request(&parts.method, &mut parts.headers)));
-    let mut response = match &routed.action {
+    let mut response = match &mut routed.action {
         ResolvedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
         ResolvedAction::Redirect(redirect, location) => redirect::response(redirect.status, location.clone()),
         ResolvedAction::Forward(target) => {
@@ -176,7 +176,7 @@ async fn handle(
                 }
                 None => None,
             };
-            let response = forward::forward(routed.live_route, service, &mut outbound, affinity, context).await?;
+            let response = forward::forward(connection, routed.live_route, service, &mut outbound, affinity, context).await?;
             outbound.finish();
             match call {
                 Some(call) => Box::pin(call.finish(response)).await?,
@@ -246,13 +246,8 @@ pub(crate) fn decide<'a>(
     // `OPTIONS *` concerns everything that the host serves, and is routed like `/`.
     let is_whole_host = parts.method == Method::OPTIONS && uri.path() == "*";
     let path = request_target::normalise(if is_whole_host { "/" } else { uri.path() })?;
-    let mut checked = CheckedRequest {
-        head,
-        origin,
-        path,
-        query: uri.query().map(request_target::escape_query).unwrap_or_default(),
-        is_key_removed: false,
-    };
+    let mut checked =
+        CheckedRequest { head, origin, path, query: request_target::escape_query(uri.query().unwrap_or_default()), is_key_removed: false };
     hooks.head_checked(&checked);
     // A trusted proxy shares its connections among callers, so its TLS server name is not that of the request's host.
     if !checked.origin.is_from_trusted_proxy() {

@@ -61,13 +61,13 @@ enum CodecEnd {
 
 async fn serve_requests(io: GuardedStream, caller: &Arc<ConnectionContext>) -> CodecEnd {
     let service = service_fn(|request: Request<Incoming>| {
-        let (caller, (mut parts, body)) = (caller.clone(), request.into_parts());
+        let (mut parts, body) = request.into_parts();
         // Set before hyper reads on, so that it gets no bytes after this message.
         caller.timer.set_body_length(body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Known));
         if let Some(target) = caller.timer.take_sent_target() {
             parts.extensions.insert(RawTarget(target.into()));
         }
-        async move { Ok::<_, Infallible>(answer(&caller, &mut parts, body).await) }
+        async move { Ok::<_, Infallible>(answer(caller, &mut parts, body).await) }
     });
     let connection = builder(caller).serve_connection(TokioIo::new(io), service).with_upgrades();
     let mut connection = DownstreamH1::of(connection);

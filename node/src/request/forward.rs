@@ -14,6 +14,7 @@ mod upstream_request;
 pub(crate) use upstream_request::{AttemptBody, UpstreamRequest};
 
 use crate::{
+    listener::ConnectionContext,
     request::{RequestContext, ResponseBody, rejection::Rejection},
     snapshot::{LiveRoute, LiveService},
     telemetry::metrics::RetryResult,
@@ -29,13 +30,13 @@ use std::{sync::Arc, time::Duration};
 
 /// Returns the head of the endpoint's response; its body is still to come. `affinity` is what a hashing balancer goes by.
 pub(crate) async fn forward(
+    connection: &ConnectionContext,
     live: &LiveRoute,
     service: &Arc<LiveService>,
     request: &mut UpstreamRequest,
     affinity: Option<u64>,
     context: &mut RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let connection = context.connection.clone();
     let deadlines = AttemptDeadlines::new(
         live.route.deadlines.unwrap_or(service.service.deadlines),
         if context.is_grpc(&request.headers) { grpc_timeout::read(&request.headers) } else { None },

@@ -403,7 +403,9 @@ pub fn remove_untrusted_headers(headers: &mut HeaderMap, head: &CheckedHead, tru
 /// `te` is kept only as `trailers`, and `Host` is kept. Cookies that HTTP/2 has split are joined again, because only HTTP/2 may split them
 /// (RFC 9113, section 8.2.3).
 pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
-    strip_connection(headers, &head.fields, connection::may_nominate);
+    if head.fields.has_hop_by_hop() {
+        strip_connection(headers, &head.fields, connection::may_nominate);
+    }
     if head.accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
@@ -456,7 +458,9 @@ pub fn strip_response(headers: &mut HeaderMap) {
             fields.insert(FieldKind::NamedByConnection);
         }
     }
-    strip_connection(headers, &fields, connection::may_nominate);
+    if fields.has_hop_by_hop() {
+        strip_connection(headers, &fields, connection::may_nominate);
+    }
 }
 
 fn strip_connection(headers: &mut HeaderMap, fields: &FieldSet, may_nominate: impl Fn(&[u8]) -> bool) {
@@ -468,11 +472,8 @@ fn strip_connection(headers: &mut HeaderMap, fields: &FieldSet, may_nominate: im
             }
         }
     }
-    if !fields.has_hop_by_hop() {
-        return;
-    }
-    for (field, name) in &field::HOP_BY_HOP {
-        if fields.contains(*field) {
+    for (field, name) in field::HOP_BY_HOP {
+        if fields.contains(field) {
             headers.remove(name);
         }
     }

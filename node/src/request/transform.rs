@@ -80,7 +80,7 @@ impl CheckedRequest<'_> {
 pub(crate) fn upstream_request(
     parts: &mut Parts,
     body: IncomingBody,
-    target: &ForwardTarget<'_>,
+    target: &mut ForwardTarget<'_>,
     checked: &CheckedRequest<'_>,
     live: &LiveRoute,
     identity: Option<&Arc<Identity>>,
@@ -127,7 +127,7 @@ pub(crate) fn upstream_request(
     UpstreamRequest {
         method: parts.method.clone(),
         is_idempotent: false,
-        path: target.path.clone(),
+        path: std::mem::replace(&mut target.path, const { PathAndQuery::from_static("/") }),
         query,
         headers: std::mem::take(&mut parts.headers),
         identity,

@@ -1,10 +1,5 @@
 //! Classifies headers by what they mean to a gateway.
 
-use http::{
-    HeaderName,
-    header::{CONNECTION, EXPECT, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE},
-};
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(super) enum FieldKind {
@@ -82,18 +77,18 @@ impl FieldKind {
 }
 
 /// The headers that are removed from requests and responses.
-pub(super) static HOP_BY_HOP: [(FieldKind, HeaderName); 10] = [
-    (FieldKind::Connection, CONNECTION),
-    (FieldKind::KeepAlive, HeaderName::from_static("keep-alive")),
-    (FieldKind::ProxyConnection, HeaderName::from_static("proxy-connection")),
-    (FieldKind::Te, TE),
-    (FieldKind::TransferEncoding, TRANSFER_ENCODING),
-    (FieldKind::Upgrade, UPGRADE),
-    (FieldKind::ProxyAuthenticate, PROXY_AUTHENTICATE),
-    (FieldKind::ProxyAuthorization, PROXY_AUTHORIZATION),
-    (FieldKind::Http2Settings, HeaderName::from_static("http2-settings")),
+pub(super) const HOP_BY_HOP: [(FieldKind, &str); 10] = [
+    (FieldKind::Connection, "connection"),
+    (FieldKind::KeepAlive, "keep-alive"),
+    (FieldKind::ProxyConnection, "proxy-connection"),
+    (FieldKind::Te, "te"),
+    (FieldKind::TransferEncoding, "transfer-encoding"),
+    (FieldKind::Upgrade, "upgrade"),
+    (FieldKind::ProxyAuthenticate, "proxy-authenticate"),
+    (FieldKind::ProxyAuthorization, "proxy-authorization"),
+    (FieldKind::Http2Settings, "http2-settings"),
     // shoal answers `Expect` itself.
-    (FieldKind::Expect, EXPECT),
+    (FieldKind::Expect, "expect"),
 ];
 
 /// A set of fields.
@@ -109,7 +104,15 @@ impl FieldSet {
     }
 
     pub(super) fn has_hop_by_hop(self) -> bool {
-        self.0 & HOP_BY_HOP.iter().fold(0, |all, (field, _)| all | 1 << *field as u8) != 0
+        const ALL: u32 = {
+            let (mut all, mut at) = (0, 0);
+            while at < HOP_BY_HOP.len() {
+                all |= 1 << HOP_BY_HOP[at].0 as u8;
+                at += 1;
+            }
+            all
+        };
+        self.0 & ALL != 0
     }
 
     pub(super) fn contains(self, field: FieldKind) -> bool {
@@ -146,8 +149,8 @@ mod tests {
 
     #[test]
     fn every_removed_header_is_recognised_by_its_name() {
-        for (field, name) in &HOP_BY_HOP {
-            assert_eq!(FieldKind::of(name.as_str()), *field, "{name}");
+        for (field, name) in HOP_BY_HOP {
+            assert_eq!(FieldKind::of(name), field, "{name}");
         }
     }
 }

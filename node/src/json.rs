@@ -7,8 +7,7 @@
 pub fn write_string(out: &mut Vec<u8>, text: &[u8], max: usize) {
     out.push(b'"');
     match truncate(text, max) {
-        // Most texts have nothing to escape, and a test without a branch for each byte shows that sooner.
-        None if text.iter().fold(true, |is_plain, byte| is_plain & PLAIN[usize::from(*byte)]) => out.extend_from_slice(text),
+        None if is_plain(text) => out.extend_from_slice(text),
         Some(kept) => {
             write_escaped(out, kept);
             out.extend_from_slice("…".as_bytes());
@@ -38,6 +37,11 @@ const PLAIN: [bool; 256] = {
     }
     plain
 };
+
+/// Whether a text has nothing to escape. Most have not, and a test without a branch for each byte shows that sooner.
+pub(crate) fn is_plain(text: &[u8]) -> bool {
+    text.iter().fold(true, |is_plain, byte| is_plain & PLAIN[usize::from(*byte)])
+}
 
 fn write_escaped(out: &mut Vec<u8>, mut text: &[u8]) {
     loop {

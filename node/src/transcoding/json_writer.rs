@@ -1,8 +1,11 @@
 //! Writes messages as JSON, by the mapping of proto3, straight from their bytes.
 
 use super::wire::{Malformed, WellKnown, WireValue, is_packable, next_field, next_packed};
+use crate::json;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor, ReflectMessage as _};
+use prost_reflect::{
+    Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor, ReflectMessage as _,
+};
 use serde::Serialize;
 use std::{borrow::Cow, ops::Range};
 
@@ -223,11 +226,12 @@ impl JsonWriter {
 
     fn field(&mut self, field: &FieldDescriptor, fields: &Fields<'_>, places: &[(u32, u32)], to: &mut Vec<u8>) -> Result<(), NotJson> {
         let kind = field.kind();
-        if field.is_map() {
-            let Kind::Message(entry) = &kind else { return Err(NotJson::Malformed) };
-            return self.map(entry, fields, places, to);
-        }
-        if field.is_list() {
+        if field.cardinality() == Cardinality::Repeated {
+            if let Kind::Message(entry) = &kind
+                && entry.is_map_entry()
+            {
+                return self.map(entry, fields, places, to);
+            }
             to.push(b'[');
             for place in places {
                 match fields.value(*place)? {
@@ -444,6 +448,8 @@ fn is_default(field: &FieldDescriptor, json: &[u8]) -> bool {
     match json {
         b"[]" | b"{}" | b"false" | b"\"\"" | b"0" => true,
         b"\"0\"" => !matches!(field.kind(), Kind::String | Kind::Bytes),
+        // No name of an enum's value begins so.
+        [b'{' | b'[', ..] | [b'"', b'0'..=b'9', ..] => false,
         _ => match field.kind() {
             Kind::Enum(values) if !field.is_list() => {
                 let mut default = Vec::new();
@@ -456,7 +462,12 @@ fn is_default(field: &FieldDescriptor, json: &[u8]) -> bool {
 }
 
 fn quoted(text: &str, to: &mut Vec<u8>) {
-    serde_json::to_writer(to, text).expect("a text can be written into memory");
+    if !json::is_plain(text.as_bytes()) {
+        return serde_json::to_writer(to, text).expect("a text can be written into memory");
+    }
+    to.push(b'"');
+    to.extend_from_slice(text.as_bytes());
+    to.push(b'"');
 }
 
 fn base64(data: &[u8], to: &mut Vec<u8>) {

@@ -5,7 +5,7 @@ use super::{
     path_template::{PathTemplate, TemplateSegment},
 };
 use http::Method;
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The paths of all methods, as a tree of their segments. Where several match, a literal segment wins over `*`, and `*` over `**`; a path
 /// with a verb wins over one without; otherwise the first in the files.
@@ -16,7 +16,7 @@ pub(super) struct MethodTable {
 
 #[derive(Default)]
 struct Node {
-    literals: HashMap<String, Node>,
+    literals: BTreeMap<String, Node>,
     any: Option<Box<Node>>,
     /// Paths that end in `**` here.
     rest: Vec<Entry>,

@@ -37,11 +37,11 @@ impl GrpcStatus {
 
     /// Takes the status out of trailers, or out of the head of a response without messages. `None` if there is none.
     pub(crate) fn take(headers: &mut HeaderMap) -> Option<Self> {
-        let text = |value: Option<http::HeaderValue>| value.and_then(|value| value.to_str().ok().map(str::to_string));
-        let code = text(headers.remove(&CODE));
-        let message = text(headers.remove(&MESSAGE)).and_then(|message| percent_decoded(&message, Escapes::All));
-        let details = text(headers.remove(&DETAILS)).and_then(|details| decode_base64(&details));
-        Some(Self { code: code?.parse().ok()?, message: message.unwrap_or_default(), details: details.unwrap_or_default() })
+        let code = headers.remove(&CODE)?;
+        let mut take = |name| if headers.is_empty() { None } else { headers.remove(name) };
+        let message = take(MESSAGE).and_then(|message| percent_decoded(message.to_str().ok()?, Escapes::All));
+        let details = take(DETAILS).and_then(|details| decode_base64(details.to_str().ok()?));
+        Some(Self { code: code.to_str().ok()?.parse().ok()?, message: message.unwrap_or_default(), details: details.unwrap_or_default() })
     }
 
     pub(crate) fn is_ok(&self) -> bool {

@@ -18,6 +18,7 @@ pub(super) enum WireValue<'d> {
 pub(super) struct Malformed;
 
 /// Takes the next field off the front: its number and its value. `None` at the end.
+#[inline]
 pub(super) fn next_field<'d>(data: &mut &'d [u8]) -> Result<Option<(u32, WireValue<'d>)>, Malformed> {
     if data.is_empty() {
         return Ok(None);
@@ -26,20 +27,28 @@ pub(super) fn next_field<'d>(data: &mut &'d [u8]) -> Result<Option<(u32, WireVal
     // The end of a group that has not begun.
     let value = value.ok_or(Malformed)?;
     if value == WireValue::Group {
-        let mut open = vec![number];
-        while let Some(last) = open.last() {
-            match field(data)? {
-                (number, Some(WireValue::Group)) => open.push(number),
-                (_, Some(_)) => {}
-                (number, None) if number == *last => drop(open.pop()),
-                (_, None) => return Err(Malformed),
-            }
-        }
+        skip_group(number, data)?;
     }
     Ok(Some((number, value)))
 }
 
+/// Takes off all up to the end of the group that has begun with this number.
+#[cold]
+fn skip_group(number: u32, data: &mut &[u8]) -> Result<(), Malformed> {
+    let mut open = vec![number];
+    while let Some(last) = open.last() {
+        match field(data)? {
+            (number, Some(WireValue::Group)) => open.push(number),
+            (_, Some(_)) => {}
+            (number, None) if number == *last => drop(open.pop()),
+            (_, None) => return Err(Malformed),
+        }
+    }
+    Ok(())
+}
+
 /// A field, the beginning of a group, or its end (`None`).
+#[inline(always)]
 fn field<'d>(data: &mut &'d [u8]) -> Result<(u32, Option<WireValue<'d>>), Malformed> {
     let key = varint(data)?;
     let number = u32::try_from(key >> 3).ok().filter(|number| *number != 0).ok_or(Malformed)?;

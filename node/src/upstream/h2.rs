@@ -208,9 +208,9 @@ impl UpstreamStream {
         let Ok((response, stream)) = self.sender.send_request(request, empty) else { return Err(ExchangeError::Unsent(upload)) };
         let mut uploading = UploadTask::default();
         if !empty {
-            let mut sending = Box::pin(BodySender::new(upload, stream));
+            let mut sending = BodySender::new(upload, stream);
             // Most bodies have been received already and need no task.
-            if poll_fn(|cx| Poll::Ready(sending.as_mut().poll(cx))).await.is_pending() {
+            if poll_fn(|cx| Poll::Ready(Pin::new(&mut sending).poll(cx))).await.is_pending() {
                 uploading = UploadTask(Some(tokio::spawn(sending)));
             }
         }

@@ -116,10 +116,7 @@ impl UpstreamRequest {
 /// `scheme://authority/path`, from which an HTTP/2 connection takes its pseudo-header fields.
 fn absolute_uri(path: &PathAndQuery, authority: &HeaderValue, tls: bool) -> Uri {
     let scheme = if tls { http::uri::Scheme::HTTPS } else { http::uri::Scheme::HTTP };
-    Uri::builder()
-        .scheme(scheme)
-        .authority(authority.as_bytes())
-        .path_and_query(path.clone())
-        .build()
-        .unwrap_or_else(|_| Uri::from(path.clone()))
+    let mut parts = http::uri::Parts::default();
+    (parts.scheme, parts.authority, parts.path_and_query) = (Some(scheme), authority.as_bytes().try_into().ok(), Some(path.clone()));
+    Uri::from_parts(parts).unwrap_or_else(|_| Uri::from(path.clone()))
 }

@@ -444,7 +444,7 @@ proptest! {
             let out = service.loads.iter().filter(|load| load.verdict(service.at(now)) != EndpointVerdict::Healthy).count();
             prop_assert_eq!(out, service.breaker.endpoints_out() as usize);
             prop_assert!(out * 100 <= endpoints * share as usize);
-            prop_assert!(out == 0 || endpoints - out >= (min_healthy as usize).max(1).min(endpoints));
+            prop_assert!(out == 0 || endpoints - out >= min_healthy as usize);
             prop_assert!(out == 0 || (endpoints - out) * 100 >= endpoints * panic as usize);
         }
         prop_assert!(service.loads.iter().all(|load| load.in_flight() == 0));

@@ -24,6 +24,8 @@ REQUESTS = 10_000
 CALLERS = 100
 LIMIT = 'limit = "1000/s burst 1000 per header:x-api-key"'
 SLOW = 120
+# Instructions that an API key may add to a request.
+KEY_MAX = 2_000
 
 
 class Counted:
@@ -103,7 +105,7 @@ def main():
     promises, origin = node.Promises(), shop.Endpoint(node.ports(1)[0])
     alone = by_itself(origin, "")
     keyed = by_itself(origin, '\n[auth.partner]\ntype = "api_key"\n')
-    promises.keep(keyed <= 1.05 * alone, f"a request takes {alone:,.0f} instructions of a node alone, and {keyed:,.0f} with an API key: {100 * (keyed / alone - 1):+.1f} %")
+    promises.keep(keyed - alone <= KEY_MAX, f"a request takes {alone:,.0f} instructions of a node alone, and {keyed:,.0f} with an API key: {100 * (keyed / alone - 1):+.1f} %")
     with node.folder() as folder, cluster.cluster(folder, [("eu", 3), ("us", 2)], "1h", origin.port, limit=LIMIT) as members:
         for other in members[1:]:
             other.start()

@@ -94,22 +94,24 @@ fn write_unicode_escape(out: &mut Vec<u8>, code: u32) {
     out.extend([12, 8, 4, 0].map(|shift| DIGITS[(code >> shift & 15) as usize]));
 }
 
-pub fn write_number(out: &mut Vec<u8>, mut number: u64) {
+pub fn write_number(out: &mut Vec<u8>, number: u64) {
     if number < 10 {
         return out.push(b'0' + number as u8);
     }
-    // The longest is 18446744073709551615.
-    let mut digits = [0; 20];
-    let mut start = digits.len();
+    out.extend_from_slice(decimal(number, &mut [0; 20]));
+}
+
+/// The digits of a number. The longest is 18446744073709551615.
+pub(crate) fn decimal(mut number: u64, room: &mut [u8; 20]) -> &[u8] {
+    let mut start = room.len();
     loop {
         start -= 1;
-        digits[start] = b'0' + (number % 10) as u8;
+        room[start] = b'0' + (number % 10) as u8;
         number /= 10;
         if number == 0 {
-            break;
+            return &room[start..];
         }
     }
-    out.extend_from_slice(&digits[start..]);
 }
 
 /// Writes exactly `N` digits, with leading zeros. Higher digits are lost.

@@ -63,6 +63,10 @@ impl Decision {
     /// one with the fewest tokens left, and among equals the one that takes longest to be full. `None` if all limits
     /// are in shadow mode.
     pub fn tightest(&self) -> Option<usize> {
+        // Most routes have one limit, and comparing costs divisions.
+        if let Some(only) = self.verdicts.only() {
+            return (!only.is_shadow).then_some(0);
+        }
         let enforced = self.verdicts.iter().enumerate().filter(|(_, verdict)| !verdict.is_shadow);
         enforced.max_by_key(|(index, verdict)| (verdict.urgency(), Reverse(*index))).map(|(index, _)| index)
     }

@@ -26,6 +26,11 @@ impl<T> InlineList<T> {
         }
     }
 
+    /// The entry, if there is exactly one.
+    pub(crate) fn only(&self) -> Option<&T> {
+        self.inline[0].as_ref().filter(|_| self.inline[1].is_none())
+    }
+
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &T> {
         self.inline.iter().flatten().chain(&self.more)
     }

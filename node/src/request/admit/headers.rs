@@ -1,10 +1,11 @@
 //! The headers that tell callers about their limits.
 
 use super::LimitResult;
-use crate::{json::write_number, request::rejection::seconds_rounded_up, snapshot::limit_policies};
+use crate::{json::decimal, request::rejection::seconds_rounded_up, snapshot::limit_policies};
 use actors::limiter::LimitVerdict;
 use config::LimitHeaderFormat;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use smallvec::SmallVec;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 static RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
@@ -85,13 +86,14 @@ impl LimitResult<'_> {
             }
             _ => self.live.limit_policies.clone()?,
         };
-        let mut text = Vec::with_capacity(48);
+        // A value that takes over a `Vec` with room to spare needs a second allocation.
+        let mut text = SmallVec::<[u8; 64]>::new();
         text.extend_from_slice(self.limit(tightest).quoted_name.as_bytes());
         text.extend_from_slice(b";r=");
-        write_number(&mut text, verdict.remaining());
+        text.extend_from_slice(decimal(verdict.remaining(), &mut [0; 20]));
         text.extend_from_slice(b";t=");
-        write_number(&mut text, seconds_rounded_up(wait));
-        Some((policy, HeaderValue::try_from(text).ok()?))
+        text.extend_from_slice(decimal(seconds_rounded_up(wait), &mut [0; 20]));
+        Some((policy, HeaderValue::from_bytes(&text).ok()?))
     }
 }
 

@@ -20,6 +20,8 @@ const COPIED_MAX: usize = 8 * 1024;
 thread_local! {
     /// Shared by all connections of the thread, one at a time.
     static BUFFER: RefCell<BytesMut> = RefCell::default();
+    /// Holds one small piece at a time. Most are sent on before the next is read, so this memory stays in the processor's cache.
+    static PIECE: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(COPIED_MAX));
 }
 
 /// Returns the bytes that have arrived; none if the endpoint has closed its side.
@@ -30,6 +32,39 @@ pub(super) fn poll_read(stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io
             buffer.reserve(READ_MAX);
         }
         let read = ready!(pin!(stream.read_buf(buffer)).poll(cx))?;
-        Poll::Ready(Ok(if read > COPIED_MAX { buffer.split().freeze() } else { Bytes::copy_from_slice(buffer) }))
+        Poll::Ready(Ok(if read > COPIED_MAX { buffer.split().freeze() } else { copy(buffer) }))
     })
+}
+
+fn copy(bytes: &[u8]) -> Bytes {
+    PIECE.with_borrow_mut(|piece| {
+        // All of it is free only if the last piece has been dropped.
+        if !piece.try_reclaim(COPIED_MAX) {
+            return Bytes::copy_from_slice(bytes);
+        }
+        piece.extend_from_slice(bytes);
+        piece.split().freeze()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_piece_that_is_still_held_keeps_its_bytes() {
+        let header = copy(b"first response").slice(..5);
+        let others: Vec<Bytes> = [&b"second"[..], &[b'x'; COPIED_MAX], b""].into_iter().map(copy).collect();
+        assert_eq!(header, "first");
+        assert_eq!(others, [&b"second"[..], &[b'x'; COPIED_MAX], b""]);
+    }
+
+    #[test]
+    fn the_memory_of_a_dropped_piece_serves_the_next() {
+        let first = copy(b"first response").as_ptr();
+        for piece in [&b"second"[..], &[b'x'; COPIED_MAX], b"fourth"] {
+            let copied = copy(piece);
+            assert_eq!((copied.as_ptr(), &*copied), (first, piece));
+        }
+    }
 }

@@ -12,6 +12,7 @@
 """
 
 import argparse
+import contextlib
 import dataclasses
 import json
 import re
@@ -119,35 +120,52 @@ def run(arguments):
         for scenario in arguments.scenarios:
             # Whoever comes second may find a warmer machine, so the order turns round.
             order = arguments.peers if number % 2 else arguments.peers[::-1]
-            with_origin(lambda origin: [measure(arguments, number, scenario, peer, origin) for peer in order])
+            with_origin(lambda origin: measure(arguments, number, scenario, order, origin))
 
 
-def measure(arguments, number, scenario, peer, origin):
-    peers.log_of(peer).unlink(missing_ok=True)
-    server, port = running(peer, scenario, origin)
-    with server as pid:
+def measure(arguments, number, scenario, order, origin):
+    """One round. All peers run, and their loads take short turns, so that all meet the same state of the machine."""
+    with contextlib.ExitStack() as held:
+        pids, ports = {}, {}
+        for peer in order:
+            peers.log_of(peer).unlink(missing_ok=True)
+            server, ports[peer] = running(peer, scenario, origin)
+            pids[peer] = held.enter_context(server)
+        # A start may leave work behind, which is not idle time.
+        time.sleep(0.5)
+        idle_shares = machine.idle_shares(pids.values())
+
+        def phase(name, load_of):
+            with contextlib.ExitStack() as ending:
+                taking = {peer: ending.enter_context(contextlib.closing(load_of(port))) for peer, port in ports.items()}
+                with machine.Watch(pids.values()) as watch:
+                    loads.in_turns(list(taking.values()))
+                for peer, load in taking.items():
+                    facts = {"round": number, "scenario": scenario.name, "phase": name, "peer": peer, **load.result(), **watch.facts}
+                    # Work that a proxy puts off until after its turn counts. What it would do anyway counts only for its own turns.
+                    idle = idle_shares[pids[peer]] * (watch.seconds - facts["seconds"])
+                    record_measurement({**facts, "idle_share": round(idle_shares[pids[peer]], 4)}, watch.used[pids[peer]] - idle, pids[peer])
+
+        # These loads count the time in which they are stopped.
+        seconds = arguments.seconds * len(order)
         for path, connections in scenario.paths:
-            loads.closed(scenario, port, 1, path, connections)
-            phase = "closed loop" if path == "/" else f"closed loop {path}"
-            one(pid, number, scenario, peer, phase, lambda: loads.closed(scenario, port, arguments.seconds, path, connections))
+            for port in ports.values():
+                loads.closed(scenario, port, 1, path, connections)
+            phase("closed loop" if path == "/" else f"closed loop {path}", lambda port: loads.closed_loop(scenario, port, seconds, path, connections))
         if scenario.rate:
-            phase = f"{arguments.rate:,}/s"
-            options = ("--rate", arguments.rate, "--seconds", arguments.seconds, "--connections", 64)
-            with loads.held("rate", scenario, port, *options) as go_on:
-                one(pid, number, scenario, peer, phase, go_on)
+            phase(f"{arguments.rate:,}/s", lambda port: loads.FixedRate(scenario, port, arguments.rate, arguments.seconds))
         if scenario.handshakes:
-            one(pid, number, scenario, peer, "full handshakes", lambda: loads.handshakes(scenario, port, arguments.seconds))
+            phase("full handshakes", lambda port: loads.handshakes(scenario, port, seconds))
 
 
-def one(pid, number, scenario, peer, phase, load):
-    with machine.Watch(pid) as watch:
-        result = load()
-    facts = {"round": number, "scenario": scenario.name, "phase": phase, "peer": peer, **result, **watch.facts}
-    facts["cpu_us"] = round(1e6 * facts.pop("cpu_seconds") / max(1, result["done"]), 2)
+def record_measurement(facts, cpu_seconds, pid):
+    facts["cpu_us"] = round(1e6 * cpu_seconds / max(1, facts["done"]), 2)
+    facts["core"] = round(cpu_seconds / facts["seconds"], 3)
+    facts["rss_mib"] = round(machine.resident_kib(pid) / 1024, 1)
     record("rounds.jsonl", facts)
-    shown = ("cpu_us", "core", "load_core", "foreign", "errors", "not_2xx", "p50", "p99", "rss_mib")
+    shown = ("cpu_us", "core", "load_core", "foreign", "idle_share", "errors", "not_2xx", "p50", "p99", "rss_mib")
     line = " ".join(f"{name}={facts[name]}" for name in shown if name in facts)
-    print(f"{number} {scenario.name:4} {phase:17} {peer:8} {result['done'] / result['seconds']:9.0f}/s {line}", flush=True)
+    print("{round} {scenario:4} {phase:17} {peer:8}".format(**facts), f"{facts['done'] / facts['seconds']:9.0f}/s {line}", flush=True)
 
 
 def idle(arguments):

@@ -4,29 +4,105 @@ import contextlib
 import json
 import os
 import re
+import select
+import signal
 import subprocess
+import time
 
 from machine import LOAD_CORE
 from peers import HERE, HOME
 
 LOAD = str(HOME / "bin/load")
+# Seconds for which a load runs before that of the next proxy does. Connections of shoal free their buffers after 0.25 s without a
+# request, which they never do under a steady load: so the turns of all other proxies together have to be shorter.
+TURN = 0.05
 
 
 def pinned(command):
     return ["taskset", "-c", str(LOAD_CORE), *command]
 
 
-def output(command, environment=None):
-    done = subprocess.run(pinned(command), capture_output=True, text=True, env={**os.environ, **(environment or {})})
+def output(command):
+    done = subprocess.run(pinned(command), capture_output=True, text=True)
     if done.returncode != 0:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
     return done.stdout
 
 
-def closed(scenario, port, seconds, path, connections):
+class StoppedBetweenTurns:
+    """A load that runs for a time by the clock, and is stopped by a signal while others have their turn."""
+
+    def __init__(self, command, read_result, environment=None):
+        self.command, self.read_result, self.environment = command, read_result, {**os.environ, **(environment or {})}
+        self.process, self.seconds = None, 0.0
+
+    def take_turn(self):
+        """Returns whether it wants another."""
+        begun = time.monotonic()
+        if self.process:
+            self.process.send_signal(signal.SIGCONT)
+        else:
+            self.process = subprocess.Popen(pinned(self.command), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=self.environment)
+            self.ended = os.pidfd_open(self.process.pid)
+        has_ended = select.select([self.ended], [], [], TURN)[0]
+        self.seconds += time.monotonic() - begun
+        if not has_ended:
+            self.process.send_signal(signal.SIGSTOP)
+        return not has_ended
+
+    def result(self):
+        printed = self.process.communicate()[0]
+        if self.process.returncode != 0:
+            raise RuntimeError(f"{' '.join(self.command)}: {printed.strip()}")
+        return {**self.read_result(printed), "seconds": self.seconds}
+
+    def close(self):
+        if self.process:
+            self.process.kill()
+            self.process.wait()
+            os.close(self.ended)
+
+
+class FixedRate:
+    """A load that makes its connections and asks once on each. Then it sends at a rate, in turns that add up to `seconds`."""
+
+    def __init__(self, scenario, port, rate, seconds):
+        asked = pinned(command("rate", scenario, port, "--rate", rate, "--seconds", TURN, "--connections", 64))
+        self.process = subprocess.Popen(asked, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
+        self.turns = round(seconds / TURN)
+        if not self.process.stdout.readline():
+            raise RuntimeError(f"{' '.join(asked)}: no answer on some connection")
+
+    def take_turn(self):
+        self.process.stdin.write("\n")
+        self.process.stdout.readline()
+        self.turns -= 1
+        return self.turns > 0
+
+    def result(self):
+        return last_line(self.process.communicate()[0])
+
+    def close(self):
+        self.process.kill()
+        self.process.wait()
+
+
+def in_turns(loads):
+    """Runs the loads to their end, one at a time."""
+    while loads:
+        loads = [load for load in loads if load.take_turn()]
+
+
+def alone(load):
+    with contextlib.closing(load):
+        in_turns([load])
+        return load.result()
+
+
+def closed_loop(scenario, port, seconds, path, connections):
     """As many requests as the proxy can answer; the proxy's core should be saturated."""
     if scenario.h2:
-        return h2load(port, seconds, path)
+        return StoppedBetweenTurns(["h2load", "-t1", "-c8", "-m32", f"-D{seconds}", f"http://127.0.0.1:{port}{path}"], h2load_result)
     environment = {
         "BENCH_PATH": scenario.path if path == "/" else path,
         "BENCH_PATHS": str(scenario.routes or 1),
@@ -36,20 +112,25 @@ def closed(scenario, port, seconds, path, connections):
         environment["BENCH_TENANT"] = scenario.headers()["x-tenant"]
     scheme = "https" if scenario.tls else "http"
     command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout", "10s", "-s", str(HERE / "requests.lua")]
-    printed = output([*command, f"{scheme}://127.0.0.1:{port}/"], environment)
+    return StoppedBetweenTurns([*command, f"{scheme}://127.0.0.1:{port}/"], wrk_result, environment)
+
+
+def closed(scenario, port, seconds, path, connections):
+    return alone(closed_loop(scenario, port, seconds, path, connections))
+
+
+def wrk_result(printed):
     return json.loads(re.search(r"^RESULT (.*)$", printed, re.MULTILINE).group(1))
 
 
-def h2load(port, seconds, path, connections=8, streams=32):
-    command = ["h2load", "-t1", f"-c{connections}", f"-m{streams}", f"-D{seconds}", f"http://127.0.0.1:{port}{path}"]
-    printed = output(command)
+def h2load_result(printed):
     codes = list(map(int, re.search(r"status codes: (\d+) 2xx, (\d+) 3xx, (\d+) 4xx, (\d+) 5xx", printed).groups()))
     failed, errored = map(int, re.search(r"(\d+) failed, (\d+) errored", printed).groups())
-    return {"done": sum(codes), "seconds": float(seconds), "errors": failed + errored, "not_2xx": sum(codes[1:])}
+    return {"done": sum(codes), "errors": failed + errored, "not_2xx": sum(codes[1:])}
 
 
-def ours(mode, scenario, port, *options):
-    return json.loads(output(command(mode, scenario, port, *options)).splitlines()[-1])
+def last_line(printed):
+    return json.loads(printed.splitlines()[-1])
 
 
 def command(mode, scenario, port, *options):
@@ -78,11 +159,11 @@ def held(mode, scenario, port, *options):
 
 
 def handshakes(scenario, port, seconds):
-    return ours("handshakes", scenario, port, "--seconds", seconds, "--connections", 8)
+    return StoppedBetweenTurns(command("handshakes", scenario, port, "--seconds", seconds, "--connections", 8), last_line)
 
 
 def count(scenario, port, requests):
     """One request after the other."""
     if scenario.h2:
         return output(["h2load", f"-n{requests}", f"http://127.0.0.1:{port}/"])
-    return ours("count", scenario, port, "--requests", requests, "--connections", 1)
+    return last_line(output(command("count", scenario, port, "--requests", requests, "--connections", 1)))

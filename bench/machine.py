@@ -99,30 +99,34 @@ def core_seconds(core):
 
 
 class Watch:
-    """What a proxy costs while something runs."""
+    """What the proxies that share a core cost while something runs."""
 
-    def __init__(self, pid):
-        self.pid = pid
+    def __init__(self, pids):
+        self.pids = pids
 
     def __enter__(self):
-        self.cpu, self.core, self.begun = cpu_seconds(self.pid), core_seconds(PROXY_CORE), time.monotonic()
-        self.load = core_seconds(LOAD_CORE)
+        self.cpu = {pid: cpu_seconds(pid) for pid in self.pids}
+        self.core, self.load, self.begun = core_seconds(PROXY_CORE), core_seconds(LOAD_CORE), time.monotonic()
         return self
 
     def __exit__(self, *_):
-        elapsed = time.monotonic() - self.begun
-        used = cpu_seconds(self.pid) - self.cpu
+        elapsed = self.seconds = time.monotonic() - self.begun
+        self.used = {pid: cpu_seconds(pid) - before for pid, before in self.cpu.items()}
         busy, steal = (after - before for after, before in zip(core_seconds(PROXY_CORE), self.core))
         load = core_seconds(LOAD_CORE)[0] - self.load[0]
         self.facts = {
-            "cpu_seconds": used,
-            "core": round(used / elapsed, 3),
             "load_core": round(load / elapsed, 3),
-            # Somebody else on the proxy's core, or the host taking it away: such a round says little.
-            "foreign": round(max(0.0, busy - used) / elapsed, 3),
+            # Somebody else on the proxies' core, or the host taking it away: such a round says little.
+            "foreign": round(max(0.0, busy - sum(self.used.values())) / elapsed, 3),
             "steal": round(steal / elapsed, 3),
-            "rss_mib": round(resident_kib(self.pid) / 1024, 1),
         }
+
+
+def idle_shares(pids):
+    """The share of a core that each process takes without any request."""
+    with Watch(pids) as watch:
+        time.sleep(1)
+    return {pid: used / watch.seconds for pid, used in watch.used.items()}
 
 
 def facts(binaries):

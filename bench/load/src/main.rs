@@ -5,7 +5,7 @@
 //! its latency counts from that instant. A proxy that stalls therefore pays for every request that should have been
 //! sent meanwhile, and not only for those that a stalled connection happened to carry.
 //!
-//! One thread, HTTP/1.1, one JSON object on standard output.
+//! One thread, HTTP/1.1. The last line of standard output is the result, as a JSON object.
 
 mod answer;
 mod connection;
@@ -27,7 +27,8 @@ use std::{
 
 const USAGE: &str = "usage: load MODE --to ADDRESS [OPTION VALUE]...
   rate        --rate N --seconds S --connections C    open loop, latency from the instant each request was due;
-                                                      one request on each connection first, then waits for stdin
+                                                      one request on each connection first; then each line of stdin
+                                                      starts a turn of S seconds, and its end prints the result
   handshakes  --seconds S --connections C             a full TLS handshake for every request
   idle        --connections C --seconds S             one request on each, then held; ends early when stdin closes
   count       --requests N --connections C            closed loop, exactly N requests
@@ -210,14 +211,22 @@ impl Load {
     }
 
     fn rate(&mut self, options: &Options) -> io::Result<()> {
-        let total = (options.rate * options.seconds) as u64;
-        let mut tally = Tally { latencies: Vec::with_capacity(total as usize), ..Tally::default() };
         // Handshakes and first requests are not what a rate measures.
         let not_2xx = self.open_and_ask(options.connections)?;
         println!("{{\"ready\":{},\"not_2xx\":{not_2xx}}}", options.connections);
-        io::stdout().flush()?;
-        io::stdin().read_line(&mut String::new())?;
+        let (mut tally, mut elapsed, mut unsent) = (Tally::default(), Duration::ZERO, 0);
+        while io::stdin().read_line(&mut String::new())? > 0 {
+            let (took, left) = self.turn(options, &mut tally)?;
+            (elapsed, unsent) = (elapsed + took, unsent + left);
+            println!("{{\"done\":{}}}", tally.latencies.len());
+        }
+        tally.print(elapsed, unsent);
+        Ok(())
+    }
 
+    /// Sends at the rate for a while. Returns how long that took, and how many requests could not be sent.
+    fn turn(&mut self, options: &Options, tally: &mut Tally) -> io::Result<(Duration, u64)> {
+        let total = (options.rate * options.seconds) as u64;
         let mut free: VecDeque<usize> = (0..options.connections).collect();
         let mut due_of = vec![Instant::now(); options.connections];
         let begun = Instant::now();
@@ -271,8 +280,7 @@ impl Load {
             }
         }
         tally.errors += open;
-        tally.print(end - begun, total - begun_requests);
-        Ok(())
+        Ok((end - begun, total - begun_requests))
     }
 
     fn handshakes(&mut self, options: &Options) -> io::Result<()> {

@@ -20,7 +20,7 @@ RATE = 100_000
 
 def shoal_binary():
     target = os.environ.get("CARGO_TARGET_DIR", HERE.parent / "target")
-    return pathlib.Path(os.environ.get("SHOAL", pathlib.Path(target) / "dist/shoal"))
+    return pathlib.Path(os.environ.get("SHOAL", pathlib.Path(target) / "optimised/shoal"))
 
 
 def route(index):

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Fills $BENCH_HOME (default ~/.cache/shoal-bench) with what bench.py needs: the peers, throw-away certificates, the
-# load generator, the files that the origin answers with; and builds shoal with the profile that users get.
+# load generator, the files that the origin answers with; and builds shoal as releases have it.
 # May be run again: what is there already is kept.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -39,5 +39,5 @@ fi
 
 cargo build --release --locked --quiet --manifest-path "$here/load/Cargo.toml" --target-dir "$home/target"
 cp "$home/target/release/load" "$home/bin/load"
-[ "${1:-}" = "--peers-only" ] || cargo build --profile dist --locked --manifest-path "$here/../Cargo.toml" --bin shoal
+[ "${1:-}" = "--peers-only" ] || "$here/../deploy/build.sh"
 echo "ready: $home"

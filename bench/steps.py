@@ -5,7 +5,7 @@ The proxy is sampled under the load of s1 with whole call stacks. Steps are inli
 turned back into the functions that they came from, and a sample counts for the innermost step on its stack. It
 wants a binary that still knows its lines, of the same code otherwise:
 
-  CARGO_PROFILE_DIST_DEBUG=line-tables-only CARGO_PROFILE_DIST_STRIP=none cargo build --profile dist --bin shoal
+  CARGO_PROFILE_DIST_DEBUG=line-tables-only CARGO_PROFILE_DIST_STRIP=none deploy/build.sh
   bench/steps.py [--seconds 5]
 
 Needs perf and llvm-symbolizer.

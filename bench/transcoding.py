@@ -25,7 +25,7 @@ from socket import create_connection, create_server
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parent.parent / "target"))
 HOME = Path(os.environ.get("BENCH_HOME", Path.home() / ".cache/shoal-bench"))
-SHOAL = os.environ.get("SHOAL", str(TARGET / "dist/shoal"))
+SHOAL = os.environ.get("SHOAL", str(TARGET / "optimised/shoal"))
 ENVOY = str(HOME / "bin/envoy")
 SOURCES = Path("/usr/share/gocode/src")
 

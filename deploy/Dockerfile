@@ -1,14 +1,15 @@
 # shoal in an image with no shell and no package manager: the binary, the C library and root certificates.
 # Build it from the top of the repository: docker build -f deploy/Dockerfile -t shoal .
 FROM rust:1.95-slim-bookworm AS build
-# The only thing beside Rust that the build needs; nm and friends come with it.
-RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*
+# A C compiler for the build, and the rest for the training run of deploy/build.sh.
+RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev openssl python3 && rm -rf /var/lib/apt/lists/* \
+    && rustup component add llvm-tools
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked --bin shoal
+RUN deploy/build.sh
 
 FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build /src/target/dist/shoal /usr/bin/shoal
+COPY --from=build /src/target/optimised/shoal /usr/bin/shoal
 # The uid and gid of the image's `nonroot`, as numbers, so that `runAsNonRoot` can be checked before the start.
 USER 65532:65532
 WORKDIR /etc/shoal

@@ -43,12 +43,13 @@ stages:
           vmImage: ubuntu-24.04
         # Its C library is the oldest that the programs have to run with. The same as in deploy/Dockerfile.
         container: rust:1.95-bookworm
-        timeoutInMinutes: '60'
+        timeoutInMinutes: '120'
         steps:
           - checkout: self
           - bash: |
               set -euo pipefail
               git config --global --add safe.directory "$(Build.SourcesDirectory)"
+              rustup component add llvm-tools
               deploy/release.sh "$(Build.ArtifactStagingDirectory)"
             displayName: Build the release
           - publish: $(Build.ArtifactStagingDirectory)

@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
 # Makes everything that a release consists of, for the architecture of this machine:
 #
-#   deploy/release.sh [--from FOLDER] [--quick] OUTPUT
+#   deploy/release.sh [--from FOLDER | --profile-data FILE] [--quick] OUTPUT
 #
 #   shoal-VERSION-linux-ARCH.tar.gz     both programs, which run where they are unpacked
 #   shoal_VERSION_ARCH.deb              the same as a package for Debian and Ubuntu
 #   shoal-VERSION-linux-ARCH.oci.tar    an image in the OCI layout, made without a container engine
 #   shoal-VERSION-linux-ARCH.cdx.json   what the programs are built from, in CycloneDX
+#   shoal-VERSION-linux-ARCH.profdata   the counts with which shoal was optimised
 #   shoal-VERSION-linux-ARCH.sha256     checksums of the files above
 #
-# --from takes `shoal` and `shoal-sim` from a folder instead of building them; --quick compresses little, for tests.
+# deploy/build.sh builds shoal, and says what that needs and what --profile-data is.
+# --from takes `shoal`, `shoal-sim` and, if it is there, `shoal.profdata` from a folder instead; --quick compresses little, for tests.
 # It needs Debian or Ubuntu: the image gets the C library of this machine, and the package asks for one that is at least as new as the programs need.
 # The same commit, programs and packages of the system give the same files: times are those of the commit, and files are sorted.
 set -euo pipefail
@@ -20,10 +22,11 @@ usage() {
     exit 2
 }
 
-from='' level=9 output=''
+from='' counts=() level=9 output=''
 while [ $# -gt 0 ]; do
     case $1 in
         --from) from=${2:?--from needs a folder} && shift ;;
+        --profile-data) counts=("$1" "${2:?--profile-data needs a file}") && shift ;;
         --quick) level=1 ;;
         -*) usage ;;
         *) [ -z "$output" ] && output=$1 || usage ;;
@@ -31,13 +34,16 @@ while [ $# -gt 0 ]; do
     shift
 done
 [ -n "$output" ] || usage
+[ -z "$from" ] || [ ${#counts[@]} -eq 0 ] || usage
 
 for tool in dpkg-deb dpkg-query objdump python3 cargo; do
     command -v "$tool" >/dev/null || { echo "release.sh: $tool is missing; it comes with dpkg, binutils, python3 and Rust" >&2; exit 1; }
 done
 if [ -z "$from" ]; then
-    cargo build --locked --profile dist --bin shoal --bin shoal-sim --package shoal --package shoal-simulations
-    from="${CARGO_TARGET_DIR:-target}/dist"
+    from="${CARGO_TARGET_DIR:-target}/optimised"
+    deploy/build.sh "${counts[@]}"
+    cargo build --locked --profile dist --bin shoal-sim --package shoal-simulations
+    install -m 755 "$from/../dist/shoal-sim" "$from"
 fi
 for program in shoal shoal-sim; do
     [ -x "$from/$program" ] || { echo "release.sh: there is no $from/$program" >&2; exit 1; }
@@ -120,5 +126,10 @@ archive
 package
 python3 deploy/release/bill_of_materials.py --version "$version" >"$output/$name.cdx.json"
 python3 deploy/release/oci_image.py --program "$from/shoal" --version "$version" --arch "$arch" --level "$level" "$output/$name.oci.tar"
-(cd "$output" && sha256sum "$name.tar.gz" "shoal_${version}_$arch.deb" "$name.oci.tar" "$name.cdx.json" >"$name.sha256")
+files=("$name.tar.gz" "shoal_${version}_$arch.deb" "$name.oci.tar" "$name.cdx.json")
+if [ -f "$from/shoal.profdata" ]; then
+    install -m 644 "$from/shoal.profdata" "$output/$name.profdata"
+    files+=("$name.profdata")
+fi
+(cd "$output" && sha256sum "${files[@]}" >"$name.sha256")
 (cd "$output" && du -h "$name".* "shoal_${version}_$arch.deb")

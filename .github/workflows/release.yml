@@ -16,7 +16,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # Its C library is the oldest that the programs have to run with. The same as in deploy/Dockerfile.
     container: rust:1.95-bookworm
-    timeout-minutes: 60
+    timeout-minutes: 120
     permissions:
       contents: read
     steps:
@@ -28,7 +28,8 @@ jobs:
       # No cache: a release has nothing in it that another run has left.
       - run: |
           apt-get update -qq
-          apt-get install -qq --no-install-recommends binutils ca-certificates python3
+          apt-get install -qq --no-install-recommends binutils ca-certificates openssl python3
+          rustup component add llvm-tools
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           deploy/release.sh release
       - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2

@@ -1,0 +1,259 @@
+"""Runs a shoal under ordinary traffic, so that an instrumented build can count which of its code is used: train.py PROGRAM
+
+It runs a node with one worker, a node with several, and a cluster of two, all on loopback. Every response has to have the expected status:
+otherwise the compiler would be taught that errors are the usual case. It needs Python and openssl.
+"""
+
+import asyncio
+import base64
+import contextlib
+import hmac
+import json
+import random
+import secrets
+import shutil
+import socket
+import ssl
+import string
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+CONNECTIONS = 16
+"""At once, to each node."""
+TIMEOUT = 300
+"""Seconds for the traffic to one node."""
+
+BROWSER = (
+    "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0\r\nAccept: application/json\r\n"
+    "Accept-Language: en-GB,en;q=0.5\r\nAccept-Encoding: {coding}\r\nOrigin: https://app.example.com\r\nConnection: keep-alive\r\n"
+    "Cookie: session={number}; theme=dark\r\n"
+)
+PROGRAM = "User-Agent: curl/8.5.0\r\nAccept: */*\r\n"
+TEXT = json.dumps([{"id": number, "name": f"item {number * 7919 % 1000}", "price": number * 1.25} for number in range(6_000)]).encode()
+ORDER = b"\x0a\x06order1\x10\xb9\x60\x1a\x06\x08\x80\xe2\xcf\xaa\x06"
+"""An `Order` of examples/orders.proto."""
+
+
+@dataclass(frozen=True)
+class Kind:
+    """A kind of request. `{number}` varies, and the last word of the path says what the endpoint responds."""
+
+    weight: int
+    line: str
+    headers: str = ""
+    body: bytes = b""
+    statuses: tuple[int, ...] = (200,)
+
+
+KINDS = [
+    Kind(200, "GET /plain/items/{number}"),
+    Kind(40, "GET /plain/items?page={number}&sort=name"),
+    Kind(40, "POST /plain/items", "Content-Type: application/json\r\n", TEXT[:400]),
+    Kind(2, "PUT /plain/items/{number}", "Content-Type: application/json\r\n", TEXT[:100_000]),
+    Kind(20, "GET /plain/chunked"),
+    Kind(8, "GET /plain/large"),
+    Kind(5, "GET /plain/missing", statuses=(404,)),
+    Kind(120, "GET /edited/{number}/details", "X-Channel: web\r\n"),
+    Kind(30, "GET /stripped/items/{number}"),
+    Kind(160, "GET /limited/items", "X-Tenant: tenant-{number}\r\n"),
+    Kind(10, "GET /scarce/items", statuses=(200, 429)),
+    Kind(50, "GET /keys/items", "X-Api-Key: {key}\r\n"),
+    Kind(50, "GET /tokens/items", "Authorization: Bearer {token}\r\n"),
+    Kind(2, "GET /tokens/items", statuses=(401,)),
+    Kind(10, "GET /compressed/items"),
+    Kind(1, "GET /compressed/large"),
+    Kind(100, "GET /h2/items/{number}"),
+    Kind(10, "POST /h2/items", "Content-Type: application/json\r\n", TEXT[:400]),
+    Kind(2, "GET /h2/large"),
+    Kind(50, "GET /h2-secure/items/{number}"),
+    Kind(20, "GET /v1/orders/{number}"),
+    Kind(30, "POST /v1/customers/{number}/orders", "Content-Type: application/json\r\n", b'{"id":"order1","total":"12345"}'),
+    Kind(2, "GET /nowhere", statuses=(404,)),
+]
+
+
+async def read_body(reader: asyncio.StreamReader, head: bytes) -> None:
+    fields = dict(line.split(b": ", 1) for line in head.lower().split(b"\r\n") if b": " in line)
+    if b"transfer-encoding" not in fields:
+        await reader.readexactly(int(fields.get(b"content-length", 0)))
+        return
+    while size := int(await reader.readline(), 16):
+        await reader.readexactly(size + 2)
+    while await reader.readline() not in (b"\r\n", b""):
+        pass
+
+
+def response_to(path: bytes) -> bytes:
+    status = b"404 Not Found" if path.endswith(b"missing") else b"200 OK"
+    head = b"HTTP/1.1 %s\r\nServer: shop\r\nDate: Thu, 01 Jan 2026 00:00:00 GMT\r\n" % status
+    chunked = b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n%s\r\n"
+    if path.startswith(b"/shop.v1."):
+        message = len(ORDER).to_bytes(5) + ORDER
+        return head + b"Content-Type: application/grpc\r\n" + chunked % (len(message), message, b"grpc-status: 0\r\n")
+    head += b"Content-Type: application/json\r\nConnection: keep-alive\r\n"
+    if path.endswith(b"chunked"):
+        return head + b'ETag: "5f3a"\r\nCache-Control: max-age=60\r\nX-Backend: a\r\n' + chunked % (3_000, TEXT[:3_000], b"")
+    body = TEXT if path.endswith(b"large") else TEXT[:1_500]
+    return head + b"Content-Length: %d\r\n\r\n%s" % (len(body), body)
+
+
+async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """The endpoint's side of a connection, until the node closes it or the traffic ends."""
+    with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError, asyncio.CancelledError, ConnectionError):
+        while head := await reader.readuntil(b"\r\n\r\n"):
+            await read_body(reader, head)
+            writer.write(response_to(head.split(b" ", 2)[1]))
+
+
+def free_ports(*names: str) -> dict[str, int]:
+    with contextlib.ExitStack() as held:
+        return {name: held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for name in names}
+
+
+class Node:
+    def __init__(self, program: str, folder: Path, name: str) -> None:
+        self.program, self.folder, self.name = program, folder, name
+        self.file = folder / f"{name}.toml"
+        self.secret = (folder / "secret").read_text()
+        self.ports = free_ports("admin", "plain", "secure", "inner", "inner_secure", "peer")
+
+    def configure(self, first: "Node", **values: object) -> None:
+        """Nodes of a cluster have the same services, so all send their requests by HTTP/2 to the first."""
+        inner = {f"first_{name}": first.ports[name] for name in ("inner", "inner_secure")}
+        template = string.Template((HERE / "training.toml").read_text())
+        self.file.write_text(template.substitute(values, name=self.name, **self.ports, **inner))
+
+    def command(self, *arguments: str) -> str:
+        done = subprocess.run([self.program, *arguments, "-c", self.file], check=False, capture_output=True, text=True)
+        if done.returncode != 0:
+            sys.exit(f"train.py: shoal {' '.join(arguments)} failed:\n{done.stderr}")
+        return done.stdout
+
+    def admin(self, path: str, body: object = None) -> bytes:
+        headers = {"Authorization": f"Bearer {self.secret}", "Content-Type": "application/json"}
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(f"http://127.0.0.1:{self.ports['admin']}{path}", data, headers)
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as response:
+            return bytes(response.read())
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        log = self.file.with_suffix(".log")
+        with log.open("wb") as errors:
+            process = subprocess.Popen([self.program, "run", "-c", self.file], stdout=subprocess.DEVNULL, stderr=errors)
+        try:
+            if not self.becomes_ready(process):
+                sys.exit(f"train.py: the node {self.name} is not ready:\n{log.read_text()}")
+            yield
+            # Only a process that ends by itself writes its counts.
+            process.terminate()
+            if process.wait(60) != 0:
+                sys.exit(f"train.py: the node {self.name} ended with {process.returncode}:\n{log.read_text()}")
+        finally:
+            process.kill()
+            process.wait()
+
+    def becomes_ready(self, process: "subprocess.Popen[bytes]") -> bool:
+        until = time.monotonic() + 60
+        while process.poll() is None and time.monotonic() < until:
+            with contextlib.suppress(OSError):
+                self.admin("/readyz")
+                return True
+            time.sleep(0.1)
+        return False
+
+
+def token(secret: str, subject: int) -> str:
+    def encoded(part: bytes) -> str:
+        return base64.urlsafe_b64encode(part).decode().rstrip("=")
+
+    claims = {"iss": "training", "aud": "shop", "sub": f"user-{subject}", "exp": int(time.time()) + 3600}
+    signed = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, claims))
+    return f"{signed}.{encoded(hmac.digest(secret.encode(), signed.encode(), 'sha256'))}"
+
+
+async def call(node: Node, caller: int, requests: int, key: str) -> None:
+    """One caller's requests, one after the other. It opens a new connection for every hundred, and every third one has TLS."""
+    draw = random.Random(caller)
+    trust = ssl.create_default_context(cafile=node.folder / "cert.pem")
+    for connection in range(requests // 100):
+        is_secure = (caller + connection) % 3 == 0
+        port = node.ports["secure" if is_secure else "plain"]
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trust if is_secure else None)
+        values = {"key": key, "token": token(node.secret, draw.randrange(1_000)), "coding": draw.choice(["gzip", "gzip, br", "gzip, br, zstd"])}
+        host = draw.choice(["127.0.0.1", f"127.0.0.1:{port}"] if is_secure else ["api.example.com", f"localhost:{port}"])
+        usual = draw.choice([BROWSER, PROGRAM, PROGRAM])
+        with contextlib.closing(writer):
+            for kind in draw.choices(KINDS, [kind.weight for kind in KINDS], k=100):
+                length = f"Content-Length: {len(kind.body)}\r\n" if kind.body else ""
+                head = f"{kind.line} HTTP/1.1\r\nHost: {host}\r\n{usual}{kind.headers}{length}\r\n"
+                writer.write(head.format(number=draw.randrange(5_000), **values).encode() + kind.body)
+                response = await reader.readuntil(b"\r\n\r\n")
+                if int(response[9:12]) not in kind.statuses:
+                    sys.exit(f"train.py: {kind.line} should get {kind.statuses[0]} from {node.name}, and got:\n{response.decode()}")
+                await read_body(reader, response)
+
+
+async def send_traffic(node: Node, endpoints: list[int], requests: int) -> None:
+    key = json.loads(node.admin("/v1/apikeys", {"client": f"partner-{node.name}"}))["key"]
+    servers = [await asyncio.start_server(respond, "127.0.0.1", port) for port in endpoints]
+    try:
+        async with asyncio.timeout(TIMEOUT):
+            # A single caller leaves the node idle between requests, and many keep it busy.
+            await call(node, CONNECTIONS, requests // 2, key)
+            await asyncio.gather(*(call(node, caller, requests // 2 // CONNECTIONS, key) for caller in range(CONNECTIONS)))
+    finally:
+        for server in servers:
+            server.close()
+    node.admin("/metrics")
+
+
+def prepare(folder: Path) -> None:
+    shutil.copy(HERE / "../../examples/orders.proto", folder)
+    (folder / "secret").touch(0o600)
+    (folder / "secret").write_text(secrets.token_hex(32))
+    certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key.pem -out cert.pem -subj /CN=training"
+    extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"
+    subprocess.run(f"{certificate} {extensions}".split(), cwd=folder, check=True, capture_output=True)
+
+
+def train(program: str, folder: Path, requests: int) -> None:
+    endpoints = free_ports("endpoint", "second_endpoint")
+    ports = list(endpoints.values())
+    silent, logged = 'access_log = { to = "off" }', 'access_log = { to = "stdout" }'
+    traced = f'{logged}\notlp = {{ endpoint = "http://127.0.0.1:{ports[0]}", sample = "10%" }}'
+    for name, workers, telemetry in (("silent", 1, silent), ("logged", 1, logged), ("traced", 2, traced)):
+        node = Node(program, folder, name)
+        node.configure(node, workers=workers, telemetry=telemetry, cluster="", **endpoints)
+        with node.running():
+            asyncio.run(send_traffic(node, ports, requests))
+
+    first, second = Node(program, folder, "first"), Node(program, folder, "second")
+    cluster = '[cluster]\nname = "training"\nbind = "127.0.0.1:{peer}"\n'
+    first.configure(first, workers=2, telemetry=logged, cluster=cluster.format(**first.ports), **endpoints)
+    first.command("cluster", "init")
+    (folder / "join").touch(0o600)
+    (folder / "join").write_text(first.command("cluster", "token").strip())
+    join = f'join = ["127.0.0.1:{first.ports["peer"]}"]\ntoken = {{ file = "join" }}'
+    second.configure(first, workers=2, telemetry=logged, cluster=cluster.format(**second.ports) + join, **endpoints)
+    with first.running(), second.running():
+        asyncio.run(send_traffic(second, ports, requests))
+
+
+def main() -> None:
+    if len(sys.argv) not in (2, 3):
+        sys.exit("usage: train.py PROGRAM [REQUESTS_FOR_EACH_NODE]")
+    with tempfile.TemporaryDirectory() as folder:
+        prepare(Path(folder))
+        train(str(Path(sys.argv[1]).resolve()), Path(folder), int(sys.argv[2]) if len(sys.argv) == 3 else 32_000)
+
+
+if __name__ == "__main__":
+    main()

@@ -276,9 +276,11 @@ async fn clients_outlive_all_pods_that_have_volumes() {
     let client = place.order("shop", pods["shoal-0"], "POST /v1/clients", r#"{"name":"acme"}"#).await;
     assert_eq!(client["name"], "acme", "{client}");
 
-    place.kubectl("delete pod --all --namespace shop --wait", "").await;
-    let pods = place.until_ready("shop", 2).await;
-    let client = place.order("shop", pods["shoal-0"], "GET /v1/clients/acme", "").await;
+    // kubectl waits for a name to go, and may miss the moment before a new pod has the same name.
+    place.kubectl("delete pod --all --namespace shop --wait=false", "").await;
+    let new = place.until_ready("shop", 2).await;
+    assert!(new.iter().all(|(name, address)| pods[name] != *address), "{new:?} are the old pods");
+    let client = place.order("shop", new["shoal-0"], "GET /v1/clients/acme", "").await;
     assert_eq!(client["name"], "acme", "{client}");
 }
 

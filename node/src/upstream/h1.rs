@@ -154,6 +154,8 @@ impl UpstreamH1 {
         self.idle_since = tick;
         self.is_reused = true;
         self.interims = None;
+        // Empty, but it may still hold the buffer that the response was read into.
+        self.unread_bytes = Bytes::new();
         self.permit.clear_waker();
     }
 

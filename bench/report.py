@@ -55,13 +55,18 @@ def phase_table(records):
             str(len(of_peer)),
             spread([record["cpu_us"] for record in of_peer], 1),
             spread(ratios, 2),
-            middle([record["done"] / record["seconds"] for record in of_peer], 0),
-            middle([100 * record["core"] for record in of_peer], 0) + " %",
+            middle([record["done"] / busy_seconds(record) for record in of_peer], 0),
+            middle([100 * min(record["core"], 1) for record in of_peer], 0) + " %",
             middle([record.get("p50") for record in of_peer], 0),
             middle([record.get("p99") for record in of_peer], 0),
             middle([record["rss_mib"] for record in of_peer], 0),
         ]
         yield "| " + " | ".join(cells) + " |"
+
+
+def busy_seconds(record):
+    """The time of a proxy's turns, or its processor time if that is more: it finishes after a turn what it was sent within it."""
+    return record["seconds"] * max(record["core"], 1)
 
 
 def idle(records):

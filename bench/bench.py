@@ -185,7 +185,8 @@ def hold(kind, scenario, connections, peer, pid, port):
     time.sleep(0.5)
     before = machine.resident_kib(pid)
     with loads.held("idle", scenario, port, "--connections", connections, "--seconds", 60) as go_on:
-        time.sleep(1)
+        # An allocator keeps freed buffers for some seconds, and those are not what an idle connection takes.
+        time.sleep(12)
         within = machine.resident_kib(pid)
         cpu = machine.cpu_seconds(pid)
         time.sleep(2)

@@ -17,6 +17,9 @@ mod console;
 mod error;
 mod etag;
 mod events;
+pub mod explain;
+#[doc(hidden)]
+pub mod fuzzing;
 mod health;
 mod limits;
 pub(crate) mod members;
@@ -27,6 +30,7 @@ mod page_match;
 mod page_table;
 mod pages;
 mod query;
+pub(crate) mod request_story;
 mod requests;
 mod roles;
 pub(crate) mod server;
@@ -35,6 +39,7 @@ mod tokens;
 mod traffic;
 mod upstreams;
 mod versions;
+pub(crate) mod watch;
 
 pub use access::{AccessPolicy, AdminHosts};
 pub use clients::PendingChange;
@@ -57,17 +62,18 @@ use self::{
     roles::Operator,
 };
 use crate::{
-    audit::AuditEvent,
-    records::ReplicatedRecords,
+    records::{ReplicatedRecords, audit::AuditEvent},
     telemetry::{metrics, request_id::X_REQUEST_ID},
 };
-use ::actors::{
-    identity::Identity,
-    inspect::{ActorInspection, ActorPath, ActorSlot, ActorStatus, TreeEntry},
-    service::{DrainCommand, DrainError, DrainResult},
-    token_verifier::TokenRefusal,
+use ::{
+    actors::{
+        identity::Identity,
+        inspect::{ActorInspection, ActorPath, ActorSlot, ActorStatus, TreeEntry},
+        service::{DrainCommand, DrainError, DrainResult},
+        token_verifier::TokenRefusal,
+    },
+    cluster::{limits::LimitKey, replica::Record},
 };
-use ::cluster::{limits::LimitKey, replica::Record};
 use bytes::Bytes;
 use config::{AdminRole, ProviderName};
 use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};

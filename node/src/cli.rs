@@ -45,11 +45,10 @@ pub(crate) use error::meaning as error_meaning;
 
 use crate::{
     StartError,
-    problem_counts::{ProblemCounts, count},
+    lifecycle::problem_counts::{ProblemCounts, count},
     world::RealWorld,
 };
-use ::cluster::World;
-use ::config::ConfigProblem;
+use ::{cluster::World, config::ConfigProblem};
 use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use std::{
     collections::HashMap,
@@ -322,8 +321,8 @@ impl CliContext {
         self.files(path).load(&*self.world)
     }
 
-    fn files(&self, path: &Path) -> crate::reload::ConfigFiles {
-        crate::reload::ConfigFiles { path: path.to_path_buf(), environment: self.environment.clone() }
+    fn files(&self, path: &Path) -> crate::lifecycle::reload::ConfigFiles {
+        crate::lifecycle::reload::ConfigFiles { path: path.to_path_buf(), environment: self.environment.clone() }
     }
 }
 

@@ -5,39 +5,30 @@
 //! of connections and tells them when the node is draining.
 
 mod accepted_connection;
-mod connection_counts;
 mod connection_driver;
-mod connection_timer;
 pub mod frames;
-mod full_addresses;
 mod guarded_stream;
 mod h1;
 mod h2;
-mod incoming_body;
-mod message_splitter;
-mod open_streams;
 pub mod proxy_protocol;
 mod request_line;
 
-pub(crate) use connection_counts::{ConnectionCountLimits, ConnectionCounts, CountedConnection};
-pub(crate) use connection_driver::has_fired;
-pub(crate) use connection_timer::{ConnectionTimer, StalledResponse};
-pub(crate) use incoming_body::{IncomingBody, InterimResponses};
-
 use crate::{
+    lifecycle::shutdown::{DrainStage, DrainState},
+    live::connection_counts::CountedConnection,
     node::Node,
-    request::{
-        Rejection,
+    protocol::{
         caller_address::{AddressText, ConnectionFacts},
         head_checks::CheckedHead,
+        tls::ServerTls,
     },
-    shutdown::{DrainStage, DrainState},
+    request::{Rejection, connection_timer::ConnectionTimer},
     telemetry::metrics::{ConnectionRefusal, ListenerMetrics},
-    tls::ServerTls,
 };
 use accepted_connection::AcceptedConnection;
 use arc_swap::ArcSwap;
 use cluster::BoxStream;
+pub(crate) use connection_driver::has_fired;
 use std::{
     future::{Future, poll_fn},
     io,
@@ -145,14 +136,17 @@ impl ConnectionContext {
     pub(crate) fn for_test(node: &Arc<Node>, listener: &Arc<LiveListener>, address: SocketAddr, server_name: Option<&str>) -> Arc<Self> {
         let settings = listener.settings.load_full();
         let tls = settings.tls.clone();
-        let counted =
-            node.connection_counts.admit(listener, usize::MAX, &ConnectionCountLimits { total: usize::MAX, per_address: usize::MAX });
+        let counted = node.connection_counts.admit(
+            listener,
+            usize::MAX,
+            &crate::live::connection_counts::ConnectionCountLimits { total: usize::MAX, per_address: usize::MAX },
+        );
         Arc::new(Self {
             node: node.clone(),
             listener: listener.clone(),
             peer: address,
             address,
-            address_text: crate::request::caller_address::address_text(address.ip().to_canonical()),
+            address_text: crate::protocol::caller_address::address_text(address.ip().to_canonical()),
             tls: tls.map(|server| TlsSession { server, server_name: server_name.map(Into::into), version: "1.3" }),
             timer: Arc::new(ConnectionTimer::new(node.world.clone())),
             requests: AtomicU64::new(0),

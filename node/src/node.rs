@@ -2,18 +2,21 @@
 
 use crate::{
     admin::Console,
-    cluster::cluster_node::ClusterNode,
-    http_client::ProxySettings,
-    kubernetes::PodWatches,
-    listener::{ConnectionCountLimits, ConnectionCounts, ListenerSettings, LiveListener},
-    passwords::PasswordChecks,
-    records::ReplicatedRecords,
-    redis::RedisStore,
-    reload::ReloadRequest,
-    request::{CompressionMemory, HealthProbe, LimitStatusCache},
-    shutdown::{DrainStage, DrainState, ShutdownMode},
-    snapshot::{LiveService, SharedState, Snapshot},
-    supervision::Supervision,
+    lifecycle::{
+        reload::ReloadRequest,
+        shutdown::{DrainStage, DrainState, ShutdownMode},
+    },
+    listener::{ListenerSettings, LiveListener},
+    live::{
+        connection_counts::{ConnectionCountLimits, ConnectionCounts},
+        snapshot::{LiveService, SharedState, Snapshot},
+        supervision::Supervision,
+    },
+    membership::cluster_node::ClusterNode,
+    outbound::{http_client::ProxySettings, kubernetes::PodWatches, redis::RedisStore, upstream::Upstreams},
+    protocol::tls::{ServerTls, SystemRoots},
+    records::{ReplicatedRecords, passwords::PasswordChecks},
+    request::{CompressionMemory, HealthProbe, LimitStatusCache, token_service::UsedAssertions},
     telemetry::{
         access_log::{AccessLog, UnreadableLine},
         descriptor_shortage::DescriptorShortage,
@@ -28,9 +31,6 @@ use crate::{
         unreadable_requests::{UnreadableCause, UnreadableRequests},
         version_calls::VersionCalls,
     },
-    tls::{ServerTls, SystemRoots},
-    token_service::UsedAssertions,
-    upstream::Upstreams,
 };
 use actors::{
     inspect::ActorStatus,
@@ -76,7 +76,7 @@ pub(crate) struct Node {
     pub(crate) pods: PodWatches,
     pub(crate) supervision: Arc<Supervision>,
     pub(crate) system_roots: SystemRoots,
-    /// For [`fetch`](crate::http_client::fetch).
+    /// For [`fetch`](crate::outbound::http_client::fetch).
     pub(crate) proxy: ProxySettings,
     /// Changes when another revision serves.
     pub(crate) revisions: watch::Sender<()>,

@@ -5,11 +5,13 @@
 //! and if the disk fails, nothing is changed and requests are served as before. Records from other nodes take effect at once and are
 //! stored later, because the sender has them on its disk.
 
+pub(crate) mod audit;
+pub(crate) mod clients;
+pub(crate) mod passwords;
 mod record_writer;
 
 pub(crate) use self::record_writer::RecordWriter;
 
-use crate::audit;
 use actors::api_keys::ApiKeyRegistry;
 use cluster::{
     World,

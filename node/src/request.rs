@@ -3,48 +3,41 @@
 //! `serve` handles a request, `decide` determines what becomes of it, and the modules below do the single steps. A request waits for
 //! its caller, for its endpoint and, where another node or a store decides a limit, for that decision.
 
-mod added_headers;
-mod admit;
 mod api_version;
-pub mod caller_address;
 mod compression;
+pub(crate) mod connection_timer;
 mod context;
 mod cookies;
 mod cors;
 mod forward;
 mod grpc_call;
 mod grpc_web;
-pub mod head_checks;
 mod identify;
+mod limits;
 mod listener_pages;
-mod loop_marks;
+pub(crate) mod open_streams;
 mod redirect;
 mod rejection;
-mod request_body;
-pub mod request_target;
 mod response_body;
 mod template_context;
+pub(crate) mod token_service;
 mod transform;
 mod tunnel;
 mod unparsed_head;
 
-pub(crate) use added_headers::{AddedHeaders, names_added_header};
-pub(crate) use admit::{KeyInputs, quoted_string};
-pub(crate) use compression::{CompressionMemory, ContentCoding};
-pub(crate) use context::RequestContext;
-pub(crate) use head_checks::ExtendedConnect;
-pub(crate) use listener_pages::{HealthProbe, LimitStatusCache, ListenerPage};
-pub(crate) use loop_marks::LoopMarks;
-pub(crate) use rejection::{CredentialRefusal, LOGIN_REDIRECT, REFUSED_BY_SERVICE, REJECTION_CODES, Rejection, seconds_rounded_up};
-pub(crate) use request_body::{UploadBody, UploadStatus};
-pub(crate) use response_body::ResponseBody;
-pub(crate) use transform::CheckedRequest;
-pub(crate) use unparsed_head::reject_unread;
-
 use crate::{
-    auth::{self, LoginAttempt},
-    listener::{ConnectionContext, ConnectionInfo, IncomingBody, InterimResponses},
-    snapshot::{LiveAction, LiveProvider, LiveRoute, LiveService, Snapshot},
+    listener::{ConnectionContext, ConnectionInfo},
+    live::{
+        auth::{self, LoginAttempt},
+        snapshot::{LiveAction, LiveProvider, LiveRoute, LiveService, Snapshot},
+    },
+    outbound::request_body,
+    protocol::{
+        caller_address::RequestOrigin,
+        head_checks,
+        incoming_body::{IncomingBody, InterimResponses},
+        request_target,
+    },
     telemetry::request_id::{RequestId, X_REQUEST_ID},
 };
 use actors::{
@@ -53,21 +46,28 @@ use actors::{
     limiter::{Decision, LimitCheck},
     token_verifier::TokenRefusal,
 };
-use admit::{LimitDeciders, LimitResult};
 use api_version::VersionRequest;
-use caller_address::RequestOrigin;
 use compression::ResponseCompression;
+pub(crate) use compression::{CompressionMemory, ContentCoding};
 use config::{CorsPolicy, DirectResponse, RedirectAction, Route, RoutingRequest, RoutingTable};
+pub(crate) use context::RequestContext;
 use forward::UpstreamRequest;
 use grpc_call::CallRequest;
 use http::{HeaderName, HeaderValue, Method, Response, Uri, header, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;
 use identify::{Identification, PendingIdentity};
+pub(crate) use limits::{KeyInputs, quoted_string};
+use limits::{LimitDeciders, LimitResult};
+pub(crate) use listener_pages::{HealthProbe, LimitStatusCache, ListenerPage};
+pub(crate) use rejection::{CredentialRefusal, LOGIN_REDIRECT, REFUSED_BY_SERVICE, REJECTION_CODES, Rejection, seconds_rounded_up};
+pub(crate) use response_body::ResponseBody;
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
 use template_context::TemplateContext;
+pub(crate) use transform::CheckedRequest;
+pub(crate) use unparsed_head::reject_unread;
 
 /// Always gives a response. Interim responses go to `interims`, if the caller accepts any.
 pub(crate) async fn serve(
@@ -279,7 +279,7 @@ pub(crate) fn decide<'a>(
         let candidate = hooks.find_route(snapshot.routing_table(), &RoutingRequest { method: &method, ..routing });
         if let Some((route, cors)) = candidate.and_then(|route| Some((route, route.cors.as_ref()?))) {
             hooks.route_found(snapshot.live_route(route));
-            admit::check_network(&route.networks, checked.origin.client_ip)?;
+            limits::check_network(&route.networks, checked.origin.client_ip)?;
             return Ok(RoutingDecision::Preflight { cors, method });
         }
         found = candidate.filter(|route| cors::forwards_preflight(route, snapshot.routing_table(), &routing));
@@ -321,7 +321,7 @@ pub(crate) fn decide<'a>(
         }
     }
     checked.check_path_rules(route)?;
-    admit::check_network(&route.networks, checked.origin.client_ip)?;
+    limits::check_network(&route.networks, checked.origin.client_ip)?;
     let identification = identify::identify(live, parts, &checked, hooks);
     let is_key = |value: &[u8]| {
         contains_api_key(value) || !matches!(hooks.authenticate_key(value), Err(RefusedApiKey { reason: KeyRefusal::Unknown, .. }))
@@ -339,7 +339,7 @@ pub(crate) fn decide<'a>(
             // A caller that is beyond a limit already causes no work elsewhere.
             let keys = matched.checked.key_inputs(&parts.headers, route, None);
             let peek = |checks: &[LimitCheck<'_>]| hooks.peek_limits(checks);
-            admit::check_limits(live, &keys, false, peek).inspect_err(|why| hooks.limit_refused(why, &keys))?;
+            limits::check_limits(live, &keys, false, peek).inspect_err(|why| hooks.limit_refused(why, &keys))?;
             Ok(RoutingDecision::AwaitsIdentity(Box::new(matched), pending))
         }
     }
@@ -359,7 +359,7 @@ fn decide_identified<'a>(
     let keys = checked.key_inputs(&parts.headers, route, identified.as_ref().ok().and_then(Option::as_deref));
     // A request without a valid credential uses up the limits that do not count by client or key, so guessing keys is limited, too.
     let take = |checks: &[LimitCheck<'_>]| hooks.take_from_limits(checks);
-    let limit_result = admit::check_limits(live, &keys, identified.is_ok(), take).inspect_err(|why| hooks.limit_refused(why, &keys))?;
+    let limit_result = limits::check_limits(live, &keys, identified.is_ok(), take).inspect_err(|why| hooks.limit_refused(why, &keys))?;
     let identity = match &identified {
         Ok(identity) => identity.clone(),
         Err(why) if limit_result.is_undecided() => return Ok(RoutingDecision::Unidentified { limit_result, why: why.clone() }),

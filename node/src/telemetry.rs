@@ -14,7 +14,6 @@ pub(crate) mod otlp;
 pub(crate) mod recent_requests;
 pub(crate) mod refused_callers;
 pub mod request_id;
-pub(crate) mod request_story;
 pub mod traces;
 pub(crate) mod unreadable_requests;
 pub(crate) mod version_calls;

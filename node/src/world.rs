@@ -3,8 +3,8 @@
 #![expect(clippy::disallowed_methods, reason = "this is the one place that uses the operating system")]
 
 mod random;
+pub(crate) mod resolve;
 
-use crate::upstream::resolve;
 use cluster::{
     BoxFuture, BoxStream, Disk, DiskFile, FileStamp, Listener, WorkQueue, World,
     dns::{DnsQuery, DnsResponse},

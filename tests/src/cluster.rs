@@ -15,7 +15,7 @@ use cluster::{
 };
 use node::{
     RunningNode, StartError, StartOptions,
-    cluster::{
+    membership::{
         authority::{CertificateSigner, RootAuthority},
         enrolment::EnrolmentServer,
     },
@@ -247,7 +247,7 @@ impl Seat {
     async fn try_start_on(&self, world: Arc<dyn World>) -> Result<Node, StartError> {
         let gateway = gateway::read(&self.text()).unwrap_or_else(|problems| panic!("{problems}\nin\n{}", self.text()));
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-        let started = runtime.spawn(node::startup::start_with_options(world, gateway, self.given.clone()));
+        let started = runtime.spawn(node::lifecycle::startup::start_with_options(world, gateway, self.given.clone()));
         let started = within("the start of a node", started).await.expect("a start does not panic");
         match started {
             Ok(running) => Ok(Node { name: self.name.clone(), running: Some(Arc::new(running)), runtime: Some(runtime) }),

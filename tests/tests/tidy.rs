@@ -85,13 +85,13 @@ const EMPTY_NAMES: &[&str] =
 /// The files that may write status codes. All others pass on or compare what an endpoint or `rejection.rs` decided.
 const STATUS_CODES: &[(&str, &str)] = &[
     ("node/src/request/rejection.rs", "the one list of what shoal answers by itself"),
-    ("node/src/cluster/cluster_node/peer_handler.rs", "a peer is told that a member is not reached, in the words of the admin API"),
+    ("node/src/membership/cluster_node/peer_handler.rs", "a peer is told that a member is not reached, in the words of the admin API"),
     ("node/src/request/transform.rs", "fixed answers have the status that the operator wrote"),
     ("node/src/request/redirect.rs", "redirects have the status that the operator wrote"),
-    ("node/src/token_service/oauth_error.rs", "clients of OAuth are answered as its standard says"),
+    ("node/src/request/token_service/oauth_error.rs", "clients of OAuth are answered as its standard says"),
     ("node/src/request/cors.rs", "a browser that asks whether it may is answered 204"),
-    ("node/src/transcoding/status.rs", "the codes of gRPC have statuses that its authors chose"),
-    ("node/src/listener/incoming_body.rs", "a caller of HTTP/2 that waits for leave to send its body is told to go on"),
+    ("node/src/protocol/transcoding/status.rs", "the codes of gRPC have statuses that its authors chose"),
+    ("node/src/protocol/incoming_body.rs", "a caller of HTTP/2 that waits for leave to send its body is told to go on"),
     ("node/src/request/listener_pages.rs", "answers health probes on a listener that serves them"),
     ("node/src/admin", "an API of its own, with answers of its own"),
     ("tests/", "compares what came back"),

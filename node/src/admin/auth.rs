@@ -1,6 +1,6 @@
 //! The providers that authenticate callers, and the keys of issuers.
 
-use crate::{
+use crate::live::{
     auth::{Issuer, LiveAuthMethod},
     snapshot::{LiveProvider, Snapshot},
 };

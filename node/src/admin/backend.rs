@@ -5,13 +5,14 @@ use super::{
     clients, events, limits, requests, traffic, upstreams, versions,
 };
 use crate::{
-    audit::{self, AuditEvent},
-    auth::LiveAuthMethod,
-    explain,
+    admin::explain,
+    lifecycle::shutdown::ShutdownMode,
+    live::{auth::LiveAuthMethod, snapshot::LiveService},
     node::Node,
-    records::ReplicatedRecords,
-    shutdown::ShutdownMode,
-    snapshot::LiveService,
+    records::{
+        ReplicatedRecords,
+        audit::{self, AuditEvent},
+    },
     telemetry::{
         events::{Event, EventKind},
         log,

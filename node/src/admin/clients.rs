@@ -13,8 +13,8 @@ use super::{
     query::ReplicationWait,
 };
 use crate::{
-    clients::{self, ApiKeyChange, AppliedChange, ChangeContext, ChangeError, ClientChange, NewApiKey, NewPublicKeys, StateCheck},
     node::Node,
+    records::clients::{self, ApiKeyChange, AppliedChange, ChangeContext, ChangeError, ClientChange, NewApiKey, NewPublicKeys, StateCheck},
 };
 use cluster::{
     hybrid_clock::Hlc,

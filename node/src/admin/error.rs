@@ -2,7 +2,7 @@
 //!
 //! Before the token is checked, an error reveals nothing about the node.
 
-use crate::problem_document::{self, ProblemDocument, ProblemValue};
+use crate::protocol::problem_document::{self, ProblemDocument, ProblemValue};
 use bytes::Bytes;
 use config::AdminRole;
 use http::{HeaderValue, Method, Response, StatusCode, header};

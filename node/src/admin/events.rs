@@ -10,7 +10,7 @@ use super::{
     pages::json_response_of,
 };
 use crate::{
-    clients::format_date,
+    records::clients::format_date,
     telemetry::events::{Event, EventKind, EventLog},
 };
 use actors::api_keys::record_content::unix_millis;

@@ -11,12 +11,12 @@ use super::{
     query::decode,
 };
 use crate::{
-    audit::AuditChanges,
-    explain::key_part_name,
+    admin::explain::key_part_name,
+    live::snapshot::LiveLimit,
+    membership::quotas,
     node::Node,
-    quotas,
-    request::caller_address::address_key,
-    snapshot::LiveLimit,
+    protocol::caller_address::address_key,
+    records::audit::AuditChanges,
     telemetry::refused_callers::{CALLERS_MAX, RefusalCount},
 };
 use actors::limiter::{KeyHash, LimitCheck};

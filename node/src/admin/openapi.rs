@@ -5,7 +5,7 @@ use super::{
     page_table::{AdminOperation, AdminPage, PAGES, PageScope},
     query::PageRequest,
 };
-use crate::clients::import::IMPORTED_AT_ONCE;
+use crate::records::clients::import::IMPORTED_AT_ONCE;
 use config::AdminRole;
 use serde_json::{Map, Value, json};
 

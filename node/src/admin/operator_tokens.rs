@@ -3,7 +3,7 @@
 //! The same provider may let callers of routes in. Only the claims that an entry names make an operator of one of them.
 
 use super::{AccessPolicy, AdminBackend, AdminError, access::bearer_token, roles::Operator};
-use crate::{auth::LiveAuthMethod, node::Node};
+use crate::{live::auth::LiveAuthMethod, node::Node};
 use actors::{identity::Identity, token_verifier::TokenRefusal};
 use config::{OperatorRule, ProviderName};
 use http::HeaderMap;

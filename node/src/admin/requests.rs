@@ -5,9 +5,9 @@ use super::{
     members::{MemberAnswer, MembersQuestion},
     pages::json_response_of,
 };
-use crate::telemetry::{
-    recent_requests::{RecentRequests, RequestKind},
-    request_story,
+use crate::{
+    admin::request_story,
+    telemetry::recent_requests::{RecentRequests, RequestKind},
 };
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

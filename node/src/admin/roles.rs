@@ -5,7 +5,7 @@
 //! replicated in the same way. Tokens of a provider are in `operator_tokens`, users with a password in `sign_in`.
 
 use super::{AdminError, is_read, page_table::AdminPage};
-use crate::{clients::PEER, passwords::PasswordUser};
+use crate::records::{clients::PEER, passwords::PasswordUser};
 use actors::identity::Identity;
 use config::{AdminRole, AdminToken};
 use http::Method;

@@ -13,11 +13,13 @@ use super::{
     sign_in,
 };
 use crate::{
+    lifecycle::{
+        reload::{self, ReloadRequest},
+        shutdown::DrainStage,
+    },
     node::Node,
-    reload::{self, ReloadRequest},
-    shutdown::DrainStage,
+    protocol::tls::ServerTls,
     telemetry::request_id::RequestId,
-    tls::ServerTls,
 };
 use actors::inspect::inspect_actor;
 use arc_swap::ArcSwapOption;

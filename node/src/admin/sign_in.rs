@@ -5,7 +5,7 @@
 use super::{AccessPolicy, AdminError, page_match::AdminTarget, page_table::PageScope, roles::Operator};
 use crate::{
     node::Node,
-    passwords::{PasswordError, PasswordUser, check_password},
+    records::passwords::{PasswordError, PasswordUser, check_password},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, header, request::Parts};

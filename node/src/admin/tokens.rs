@@ -4,7 +4,7 @@ use super::{
     AdminError, AdminRequest, AdminResult,
     pages::{json_response_of, list_page},
 };
-use crate::{audit, clients};
+use crate::records::{audit, clients};
 use config::AdminRole;
 use http::{StatusCode, header};
 use serde_json::{Value, json};

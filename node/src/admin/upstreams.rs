@@ -1,7 +1,7 @@
 //! Pages for services and their endpoints: health, load, and draining of one endpoint.
 
 use super::{AdminError, AdminRequest, AdminResult, pages::json_response_of};
-use crate::{audit::AuditChanges, snapshot::LiveService};
+use crate::{live::snapshot::LiveService, records::audit::AuditChanges};
 use actors::service::{DrainCommand, DrainError, DrainResult, endpoint_list::LocatedEndpoint};
 use config::NodeConfig;
 

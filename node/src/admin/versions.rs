@@ -5,7 +5,7 @@ use super::{
     members::{MemberAnswer, MembersQuestion},
     pages::json_response_of,
 };
-use crate::{clients::format_date, telemetry::version_calls::VersionCalls};
+use crate::{records::clients::format_date, telemetry::version_calls::VersionCalls};
 use config::ApiConfig;
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};

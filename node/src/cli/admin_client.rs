@@ -1,12 +1,15 @@
 //! Sends an operator's command to a running node's admin API, and turns a failure into a message for the operator.
 
-pub(super) use crate::http_client::HostAddress;
+pub(super) use crate::outbound::http_client::HostAddress;
 
 use super::{CliContext, CliError, Exit, block_on, error, local_node};
 use crate::{
-    http_client::{BodyLimit, HttpClientError, HttpResponse, HttpTarget},
-    tls::{SystemRoots, UpstreamTls, describe_handshake_error},
-    upstream::{ConnectError, NameServers},
+    outbound::{
+        http_client::{BodyLimit, HttpClientError, HttpResponse, HttpTarget},
+        upstream::ConnectError,
+    },
+    protocol::tls::{SystemRoots, UpstreamTls, describe_handshake_error},
+    world::resolve::NameServers,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;

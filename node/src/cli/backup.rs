@@ -8,7 +8,7 @@ use super::{
     cluster::{ConfiguredNode, memory_error, retry_while_in_use},
     error,
 };
-use crate::{clients::format_date, cluster::authority::CertificateSigner};
+use crate::{membership::authority::CertificateSigner, records::clients::format_date};
 use ::cluster::{
     Disk,
     store::{BACKUP_MAX, Backup, BackupError, BackupLabel, NodeStore, PASSPHRASE_MIN},

@@ -5,7 +5,7 @@ use super::{
     admin_client::{AdminClient, CONNECTION_REFUSED},
     cluster::{ConfiguredNode, memory_error},
 };
-use crate::clients;
+use crate::records::clients;
 use ::cluster::store::{RECORDS_FILE, RecordStore};
 use std::path::PathBuf;
 

@@ -3,7 +3,7 @@
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient};
 use crate::{
     DryRun,
-    explain::{ExplainRequest, Explanation, HeaderValues},
+    admin::explain::{ExplainRequest, Explanation, HeaderValues},
 };
 use serde_json::json;
 use std::{

@@ -5,7 +5,7 @@ use super::{
     admin_client::{self, CertificateTrust},
     block_on, error,
 };
-use crate::http_client::{HostAddress, parse_url};
+use crate::outbound::http_client::{HostAddress, parse_url};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;

@@ -8,17 +8,19 @@ use super::{
     duration, error,
 };
 use crate::{
-    cluster::{
+    membership::{
         authority::{CertificateSigner, NODE_LIFE, RootAuthority},
         region_secret::RegionSecret,
     },
-    kubernetes::{ApiError, ApiServer, KubernetesApi},
+    outbound::kubernetes::{ApiError, ApiServer, KubernetesApi},
 };
-use ::cluster::{
-    join_token::{JoinGrant, JoinRole, JoinToken},
-    keyring::Keyring,
+use ::{
+    cluster::{
+        join_token::{JoinGrant, JoinRole, JoinToken},
+        keyring::Keyring,
+    },
+    config::{Secret, format_duration, is_dns_label},
 };
-use ::config::{Secret, format_duration, is_dns_label};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};

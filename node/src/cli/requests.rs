@@ -6,7 +6,7 @@ use super::{
     error,
     table::{aligned, cut_note},
 };
-use crate::telemetry::request_story::{milliseconds, or_dash, tell, text};
+use crate::admin::request_story::{milliseconds, or_dash, tell, text};
 use serde_json::Value;
 use std::{
     collections::{HashSet, VecDeque},

@@ -3,9 +3,11 @@
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, error, table::aligned};
 use crate::{
     DryRun,
-    grpc_methods::GrpcMethods,
-    snapshot::{LiveService, Snapshot},
-    transcoding::{MethodPath, Transcoder},
+    live::{
+        grpc_methods::GrpcMethods,
+        snapshot::{LiveService, Snapshot},
+    },
+    protocol::transcoding::{MethodPath, Transcoder},
 };
 use ::config::{Route, RouteAction};
 use serde_json::{Value, json};

@@ -11,13 +11,15 @@ use super::{
     workers::Workers,
 };
 use crate::{
-    cluster::cluster_node::StartOptions,
-    http_client::ProxySettings,
-    reload::{ConfigFiles, ReloadOutcome, ReloadRequest},
-    running_node::RunningNode,
-    saved_configuration::load_saved_configuration,
-    shutdown::ShutdownMode,
-    startup::start_with_options,
+    lifecycle::{
+        reload::{ConfigFiles, ReloadOutcome, ReloadRequest},
+        running_node::RunningNode,
+        saved_configuration::load_saved_configuration,
+        shutdown::ShutdownMode,
+        startup::start_with_options,
+    },
+    membership::cluster_node::StartOptions,
+    outbound::http_client::ProxySettings,
     telemetry::log::TimestampWriter,
 };
 use ::config::{GatewayConfig, ListenerConfig, Secret, TlsVersion};

@@ -3,7 +3,7 @@
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, error, table::aligned, upstreams::report_silent,
 };
-use crate::telemetry::request_story::text;
+use crate::admin::request_story::text;
 use serde_json::Value;
 
 #[derive(clap::Args, Debug)]

@@ -1,15 +1,17 @@
 //! Prepares an accepted connection: reads its PROXY header, does the TLS handshake, and finds out which protocol it speaks.
 
 use super::{
-    ConnectionContext, ConnectionTimer, CountedConnection, FIRST_BYTE_WAIT, ListenerSettings, LiveListener, TlsSession,
+    ConnectionContext, FIRST_BYTE_WAIT, ListenerSettings, LiveListener, TlsSession,
     guarded_stream::{GuardedStream, PrefixedStream},
     h1, h2,
     proxy_protocol::{ProxyHeaderDecoder, ProxyHeaderProgress},
 };
 use crate::{
+    lifecycle::shutdown::DrainStage,
+    live::connection_counts::CountedConnection,
     node::Node,
-    request::caller_address::address_text,
-    shutdown::DrainStage,
+    protocol::caller_address::address_text,
+    request::connection_timer::ConnectionTimer,
     telemetry::{
         metrics::{ConnectionEnd, ConnectionRefusal},
         unreadable_requests::UnreadableCause,

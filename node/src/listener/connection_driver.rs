@@ -1,10 +1,11 @@
 //! Polls a connection until it ends, applies its timeouts, and tells it when the node is draining.
 
-use super::{
-    ConnectionContext, FIRST_BYTE_WAIT,
-    connection_timer::{ConnectionTimeout, ResponseStall, TimerCheck},
+use super::{ConnectionContext, FIRST_BYTE_WAIT};
+use crate::{
+    lifecycle::shutdown::DrainStage,
+    request::connection_timer::{ConnectionTimeout, ResponseStall, TimerCheck},
+    telemetry::metrics::ConnectionEnd,
 };
-use crate::{shutdown::DrainStage, telemetry::metrics::ConnectionEnd};
 use std::{
     future::{Future, poll_fn},
     pin::{Pin, pin},

@@ -10,7 +10,7 @@
 //!
 //! Neither of them allocates, and the bytes may be split anywhere.
 
-use super::open_streams::OpenStreams;
+use crate::request::open_streams::OpenStreams;
 use std::{
     cell::LazyCell,
     time::{Duration, Instant},

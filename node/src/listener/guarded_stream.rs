@@ -5,10 +5,8 @@
 mod http1;
 
 use self::http1::Http1Guard;
-use super::{
-    connection_timer::ConnectionTimer,
-    frames::{self, FrameVerdict, InboundFrames, OutboundFrames},
-};
+use super::frames::{self, FrameVerdict, InboundFrames, OutboundFrames};
+use crate::request::connection_timer::ConnectionTimer;
 use cluster::BoxStream;
 use std::{
     future::Future,

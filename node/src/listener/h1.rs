@@ -7,12 +7,15 @@ use super::{
     ConnectionContext,
     connection_driver::{CLOSE_TIMEOUT, DrivenConnection, drive},
     guarded_stream::GuardedStream,
-    incoming_body::IncomingBody,
-    message_splitter::{BodyLength, MalformedMessage},
 };
 use crate::{
-    request::{self, Rejection, request_target::RawTarget},
-    shutdown::DrainStage,
+    lifecycle::shutdown::DrainStage,
+    protocol::{
+        incoming_body::IncomingBody,
+        message_splitter::{BodyLength, MalformedMessage},
+        request_target::RawTarget,
+    },
+    request::{self, Rejection},
     telemetry::metrics::ConnectionEnd,
 };
 use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};

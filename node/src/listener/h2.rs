@@ -4,10 +4,13 @@ use super::{
     ConnectionContext,
     connection_driver::{DrivenConnection, drive},
     guarded_stream::GuardedStream,
-    incoming_body::{IncomingBody, InterimResponses},
 };
 use crate::{
-    http2::{self, BodyReceiver, BodySender, FlowControlWindows, ReceivedBody, declared_length},
+    protocol::{
+        head_checks::ExtendedConnect,
+        http2::{self, BodyReceiver, BodySender, FlowControlWindows, ReceivedBody, declared_length},
+        incoming_body::{IncomingBody, InterimResponses},
+    },
     request,
     telemetry::{metrics::ConnectionEnd, unreadable_requests::UnreadableCause},
 };
@@ -148,7 +151,7 @@ fn start_request(
     let interims = Arc::new(InterimResponses::default());
     let (mut parts, stream) = request.into_parts();
     if let Some(protocol) = parts.extensions.remove::<h2::ext::Protocol>() {
-        parts.extensions.insert(request::ExtendedConnect(protocol));
+        parts.extensions.insert(ExtendedConnect(protocol));
     }
     let (body, rest) = if stream.is_end_stream() {
         (IncomingBody::Empty, None)

@@ -2,7 +2,7 @@
 //!
 //! It changes the request line before hyper reads it, and nothing else. Nearly all lines need no change, and are read once.
 
-use super::{connection_timer::ConnectionTimer, message_splitter::MalformedMessage};
+use crate::{protocol::message_splitter::MalformedMessage, request::connection_timer::ConnectionTimer};
 
 /// The end of the line, and the bytes that cannot stay as they are.
 static ENDS_SEARCH: [bool; 256] = {

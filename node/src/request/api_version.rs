@@ -1,6 +1,6 @@
 //! Chooses the version of an API that a request asks for.
 
-use super::request_target::query_values;
+use crate::protocol::request_target::query_values;
 use config::{ApiConfig, ApiVersion, RouteVersions, VersionSource};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::borrow::Cow;

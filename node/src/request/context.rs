@@ -4,17 +4,20 @@ mod tracing;
 
 use self::tracing::RequestTracing;
 use crate::{
-    auth::{HeaderEdit, LoginAttempt},
-    listener::{ConnectionContext, InterimResponses},
+    listener::ConnectionContext,
+    live::{
+        auth::{HeaderEdit, LoginAttempt},
+        snapshot::{LiveProvider, LiveRoute, LiveService, Snapshot},
+    },
     node::Node,
+    outbound::{added_headers::AddedHeaders, request_body::UploadStatus, upstream::Upstream},
+    protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{
-        AddedHeaders, KeyInputs, RoutingHooks, UploadStatus,
-        caller_address::Scheme,
+        KeyInputs, RoutingHooks,
         rejection::{self, CredentialRefusal, Rejection},
         response_body::ResponseError,
         transform::CheckedRequest,
     },
-    snapshot::{LiveProvider, LiveRoute, LiveService, Snapshot},
     telemetry::{
         access_log::{AccessLogLine, AttemptOutcome, AttemptRecord, RequestRecord},
         metrics::{CompletedRequest, RetryResult, Unrouted},
@@ -23,7 +26,6 @@ use crate::{
         request_id::RequestId,
         traces::Trace,
     },
-    upstream::Upstream,
 };
 use actors::{
     api_keys::{ApiKey, RefusedApiKey},

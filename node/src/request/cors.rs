@@ -7,7 +7,7 @@ use super::{
     grpc_web::{EXPOSED, WebForm},
     response_body::ResponseBody,
 };
-use crate::snapshot::LiveRoute;
+use crate::live::snapshot::LiveRoute;
 use bytes::Bytes;
 use config::{CorsOrigin, CorsPolicy, Route, RouteAction, RoutingRequest, RoutingTable};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};

@@ -18,10 +18,10 @@ pub(crate) use upstream_request::{AttemptBody, UpstreamRequest};
 
 use crate::{
     listener::ConnectionContext,
+    live::snapshot::{LiveRoute, LiveService},
+    outbound::upstream_credentials::{ServiceCredentials, TOKEN_WAIT},
     request::{RequestContext, ResponseBody, context::is_grpc, rejection::Rejection},
-    snapshot::{LiveRoute, LiveService},
     telemetry::metrics::RetryResult,
-    upstream_credentials::{ServiceCredentials, TOKEN_WAIT},
 };
 use actors::{backoff::backoff, service::TriedEndpoints};
 use attempt::{Attempt, Resend};

@@ -7,18 +7,22 @@ pub(super) use response::watch_upload;
 pub(crate) use translated_body::TranslatedBody;
 
 use crate::{
-    grpc_methods::GrpcMethods,
-    header_map::remove_all,
+    live::{
+        grpc_methods::GrpcMethods,
+        snapshot::{LiveAction, LiveRoute, LiveService},
+    },
+    outbound::request_body::{LimitedUpload, ReplayBuffer, UploadBody},
+    protocol::{
+        header_map::remove_all,
+        transcoding::{self, BadAnswer, CallRefusal, ConnectCall, ConnectForm, GrpcCall, RequestStream, StreamForm, Transcoder},
+    },
     request::{
-        RequestContext, UploadBody,
+        RequestContext,
         forward::{AttemptBody, UpstreamRequest},
         grpc_web::WebForm,
         rejection::Rejection,
-        request_body::{LimitedUpload, ReplayBuffer},
         response_body::ResponseError,
     },
-    snapshot::{LiveAction, LiveRoute, LiveService},
-    transcoding::{self, BadAnswer, CallRefusal, ConnectCall, ConnectForm, GrpcCall, RequestStream, StreamForm, Transcoder},
 };
 use bytes::{Bytes, BytesMut};
 use config::{Route, VersionSource};

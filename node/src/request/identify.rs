@@ -11,13 +11,18 @@ mod tally;
 pub(super) use credentials::{query_without_credentials, remove_credentials};
 
 use super::{
-    CheckedRequest, MatchedRequest, RequestContext, RoutingHooks, head_checks,
+    CheckedRequest, MatchedRequest, RequestContext, RoutingHooks,
     rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
 };
 use crate::{
-    auth::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, LiveAuthMethod, LoginAttempt, PasswordFile, PasswordRefusal},
     listener::ConnectionContext,
-    snapshot::{LiveProvider, LiveRoute},
+    live::{
+        auth::{
+            ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, LiveAuthMethod, LoginAttempt, PasswordFile, PasswordRefusal,
+        },
+        snapshot::{LiveProvider, LiveRoute},
+    },
+    protocol::head_checks,
 };
 use actors::{
     api_keys::{KeyRefusal, RefusedApiKey},

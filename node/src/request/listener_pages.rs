@@ -2,21 +2,22 @@
 
 use super::{
     Rejection, RequestContext, ResponseBody, RoutingHooks as _,
-    admit::KeyInputs,
-    caller_address::Scheme,
     identify::{self, Identification},
     rejection::{AuthenticationRejection, seconds_rounded_up},
-    request_body::read_whole,
     transform::CheckedRequest,
     with_request_id,
 };
 use crate::{
     admin::{self, KeyUsageReport},
-    listener::IncomingBody,
+    live::snapshot::{LiveLimit, LiveRoute},
     node::Node,
-    snapshot::{LiveLimit, LiveRoute},
+    outbound::request_body::read_whole,
+    protocol::{caller_address::Scheme, incoming_body::IncomingBody},
+    request::{
+        limits::KeyInputs,
+        token_service::{self, TokenPage, TokenRequest},
+    },
     telemetry::metrics::{self, Unrouted},
-    token_service::{self, TokenPage, TokenRequest},
 };
 use actors::{
     identity::{Credential, Identity},

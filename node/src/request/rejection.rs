@@ -3,17 +3,14 @@
 mod call_error;
 
 use crate::{
-    auth::{PasswordRefusal, RefusedResponse},
-    problem_document::{self, ProblemDocument, ProblemValue},
-    request::{
-        RequestContext, ResponseBody,
-        admit::RateLimitFields,
-        api_version::VersionError,
+    live::auth::{PasswordRefusal, RefusedResponse},
+    protocol::{
         head_checks::{self, RequestHeadError},
+        problem_document::{self, ProblemDocument, ProblemValue},
         request_target::TargetError,
-        response_body::ResponseError,
+        transcoding::{BadAnswer, CallRefusal},
     },
-    transcoding::{BadAnswer, CallRefusal},
+    request::{RequestContext, ResponseBody, api_version::VersionError, limits::RateLimitFields, response_body::ResponseError},
 };
 use actors::{
     api_keys::{AccessDenial, KeyRefusal},

@@ -1,12 +1,16 @@
 //! The body of a response on its way to the caller. When it ends, so does the request.
 
 use crate::{
-    http2::ReceivedBody,
-    listener::{StalledResponse, has_fired},
-    request::{
-        RequestContext, UploadStatus, compression::Compressor, context::InFlightGuard, forward::CallBody, grpc_call::TranslatedBody,
+    listener::has_fired,
+    outbound::{
+        request_body::UploadStatus,
+        upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
     },
-    upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
+    protocol::http2::ReceivedBody,
+    request::{
+        RequestContext, compression::Compressor, connection_timer::StalledResponse, context::InFlightGuard, forward::CallBody,
+        grpc_call::TranslatedBody,
+    },
 };
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};

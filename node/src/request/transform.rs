@@ -1,20 +1,22 @@
 //! Changes the request before an endpoint receives it, and the response before the caller does.
 
 use crate::{
-    listener::IncomingBody,
+    live::snapshot::{LiveRoute, LiveService},
+    outbound::request_body::{LimitedUpload, ReplayBuffer, UploadBody, UploadLimits, UploadStatus},
+    protocol::{
+        caller_address::{RequestOrigin, Scheme},
+        head_checks::{self, CheckedHead, Upgrade},
+        incoming_body::IncomingBody,
+        request_target::{self, NormalPath, RawTarget, TargetError},
+    },
     request::{
         ForwardTarget, RequestContext, ResponseBody,
-        admit::KeyInputs,
-        caller_address::{RequestOrigin, Scheme},
         forward::{AttemptBody, UpstreamRequest},
-        head_checks::{self, CheckedHead, Upgrade},
         identify::remove_credentials,
+        limits::KeyInputs,
         rejection::Rejection,
-        request_body::{LimitedUpload, ReplayBuffer, UploadBody, UploadLimits, UploadStatus},
-        request_target::{self, NormalPath, RawTarget, TargetError},
         template_context::{TemplateContext, render_path},
     },
-    snapshot::{LiveRoute, LiveService},
     telemetry::request_id::X_REQUEST_ID,
 };
 use actors::identity::Identity;

@@ -1,7 +1,7 @@
 //! Joins two upgraded connections until either ends or neither has sent anything for the idle timeout.
 
 use super::context::InFlightGuard;
-use crate::{listener::ConnectionContext, shutdown::DrainStage, upstream::Tunnel};
+use crate::{lifecycle::shutdown::DrainStage, listener::ConnectionContext, outbound::upstream::Tunnel};
 use bytes::{Buf as _, Bytes};
 use cluster::BoxStream;
 use hyper::upgrade::OnUpgrade;

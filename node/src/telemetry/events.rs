@@ -5,14 +5,6 @@
 //! comparing published state once a second ([`watch`]). Each kind has a part of the memory of its own, so that an endpoint that fails all
 //! the time does not push out who has changed the configuration.
 
-mod actor_watch;
-mod certificate_watch;
-mod endpoint_watch;
-mod pause_watch;
-mod refusal_watch;
-mod view_watch;
-pub(crate) mod watch;
-
 use super::log;
 use std::{
     collections::VecDeque,

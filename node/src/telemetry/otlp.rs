@@ -19,8 +19,8 @@ pub(crate) use log_record::{encode_audit_line, encode_line, encode_unreadable_li
 pub(crate) use span::{AttemptSpan, RequestSpan, SpanTime};
 
 use crate::{
-    snapshot::Snapshot,
-    tls::{ReadFile, SystemRoots, TlsError, UpstreamTls},
+    live::snapshot::Snapshot,
+    protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls},
 };
 use bytes::Bytes;
 use config::{EndpointProtocol, GatewayConfig, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio};

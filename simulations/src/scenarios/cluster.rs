@@ -15,9 +15,9 @@ use crate::{
 use cluster::World;
 use config::{Rate, Revision};
 use node::{
-    StartOptions, load_saved_configuration,
-    reload::{ConfigFiles, ReloadOutcome},
-    start_with_options,
+    StartOptions,
+    lifecycle::reload::{ConfigFiles, ReloadOutcome},
+    load_saved_configuration, start_with_options,
 };
 use operator::ClusterOperator;
 use plan::{ActiveFaults, ClusterPlan, FaultKind, Latencies};

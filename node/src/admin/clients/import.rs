@@ -4,7 +4,7 @@ use super::{
     super::{AdminReply, AdminRequest, AdminResult, pages::json_response_of},
     PendingChange, read,
 };
-use crate::clients::{ChangeError, import};
+use crate::records::clients::{ChangeError, import};
 
 impl AdminRequest<'_> {
     pub(in super::super) fn check_key_import(self) -> AdminResult {

@@ -4,7 +4,7 @@ use super::{
     super::{AdminError, AdminRequest, AdminResult},
     listed, page_items, read,
 };
-use crate::clients::{
+use crate::records::clients::{
     self,
     users::{self, HashedPassword, UserChange},
 };

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     cli::Cli,
-    cluster::{
+    membership::{
         enrolment::{EnrolmentClient, EnrolmentProof},
         join_method::JoinMethod,
     },

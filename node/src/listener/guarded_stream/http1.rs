@@ -2,9 +2,9 @@
 //! without closing the caller's connection.
 
 use super::GuardedStream;
-use crate::listener::{
-    message_splitter::{MalformedMessage, MessageSplitter},
-    request_line::RequestLineEscaper,
+use crate::{
+    listener::request_line::RequestLineEscaper,
+    protocol::message_splitter::{MalformedMessage, MessageSplitter},
 };
 use std::{
     future::poll_fn,

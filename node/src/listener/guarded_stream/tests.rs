@@ -1,5 +1,5 @@
 use super::*;
-use crate::listener::connection_timer::{ConnectionTimeout, ResponseStall, TimerCheck};
+use crate::request::connection_timer::{ConnectionTimeout, ResponseStall, TimerCheck};
 use config::{ByteSize, ListenerBounds};
 use std::task::Waker;
 

@@ -4,8 +4,8 @@
 
 use super::RequestContext;
 use crate::{
-    request::caller_address::Scheme,
-    snapshot::Snapshot,
+    live::snapshot::Snapshot,
+    protocol::caller_address::Scheme,
     telemetry::{
         access_log::AttemptOutcome,
         otlp::{AttemptSpan, GrpcCall, GrpcStatus, RequestSpan, SpanTime},

@@ -2,15 +2,15 @@
 
 use super::{AttemptDeadlines, CallBody, UpstreamRequest, attempt_failure::AttemptFailure};
 use crate::{
+    live::snapshot::LiveService,
+    outbound::upstream::{ConnectError, ConnectionPurpose, ExchangeError, PooledConnection, Upstream, UpstreamH1, UpstreamStream},
+    protocol::head_checks,
     request::{
         RequestContext, ResponseBody,
         context::has_grpc_content,
-        head_checks,
         response_body::{StreamedBody, UpstreamBody},
         tunnel,
     },
-    snapshot::LiveService,
-    upstream::{ConnectError, ConnectionPurpose, ExchangeError, PooledConnection, Upstream, UpstreamH1, UpstreamStream},
 };
 use actors::service::{BreakerRefusal, TriedEndpoints, pick_and_admit};
 use bytes::Bytes;

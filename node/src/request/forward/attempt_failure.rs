@@ -1,9 +1,12 @@
 //! Why an attempt brought no response, and what follows for the endpoint, the access log and the caller.
 
 use crate::{
-    request::{rejection::Rejection, request_body::UploadFailure},
+    outbound::{
+        request_body::UploadFailure,
+        upstream::{ConnectError, ExchangeError},
+    },
+    request::rejection::Rejection,
     telemetry::access_log::AttemptOutcome,
-    upstream::{ConnectError, ExchangeError},
 };
 use actors::service::EndpointFailure;
 use std::io;
@@ -100,7 +103,7 @@ impl From<AttemptFailure> for Rejection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::UploadBody;
+    use crate::outbound::request_body::UploadBody;
 
     #[test]
     fn only_a_closed_connection_is_replaced_without_counting_as_a_retry() {

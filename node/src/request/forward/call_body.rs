@@ -5,8 +5,9 @@
 use super::call_verdict::{CallDeadline, CallEvent, CallVerdict, judge};
 use crate::{
     listener::{ConnectionContext, has_fired},
+    outbound::request_body::UploadStatus,
     request::{
-        RequestContext, UploadStatus,
+        RequestContext,
         response_body::{ResponseError, UpstreamBody},
     },
     telemetry::otlp::GrpcStatus,

@@ -2,9 +2,9 @@
 
 use super::{attempt_failure::AttemptFailure, call_verdict::CallDeadline, grpc_timeout};
 use crate::{
-    listener::{ConnectionTimer, has_fired},
-    request::UploadStatus,
-    upstream::ExchangeError,
+    listener::has_fired,
+    outbound::{request_body::UploadStatus, upstream::ExchangeError},
+    request::connection_timer::ConnectionTimer,
 };
 use cluster::World;
 use config::Deadlines;

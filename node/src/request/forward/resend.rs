@@ -4,7 +4,7 @@ use super::{
     attempt_failure::AttemptFailure,
     upstream_request::{AttemptBody, UpstreamRequest},
 };
-use crate::{request::UploadBody, upstream::ExchangeError};
+use crate::outbound::{request_body::UploadBody, upstream::ExchangeError};
 use cluster::planted;
 use http::Method;
 

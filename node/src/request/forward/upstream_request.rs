@@ -1,9 +1,12 @@
 //! A request as endpoints receive it.
 
 use crate::{
-    header_map,
-    request::{AddedHeaders, UploadBody, request_body::ReplayBuffer},
-    upstream::{RequestHead, Upstream},
+    outbound::{
+        added_headers::AddedHeaders,
+        request_body::{ReplayBuffer, UploadBody},
+        upstream::{RequestHead, Upstream},
+    },
+    protocol::header_map,
 };
 use actors::identity::Identity;
 use bytes::Bytes;

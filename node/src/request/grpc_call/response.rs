@@ -5,12 +5,14 @@ use super::{
     translated_body::{Answers, CallUpload, TranslatedBody},
 };
 use crate::{
-    header_map::remove_all,
-    request::{RequestContext, ResponseBody, grpc_web::WebForm, rejection::Rejection},
-    transcoding::{
-        self, AnswerStream, BadAnswer, ConnectCall, GrpcStatus, MessageCoding, SingleMessage, StreamForm, WholeAnswer, end_of_stream,
-        error_json,
+    protocol::{
+        header_map::remove_all,
+        transcoding::{
+            self, AnswerStream, BadAnswer, ConnectCall, GrpcStatus, MessageCoding, SingleMessage, StreamForm, WholeAnswer, end_of_stream,
+            error_json,
+        },
     },
+    request::{RequestContext, ResponseBody, grpc_web::WebForm, rejection::Rejection},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header, response::Parts};

@@ -1,11 +1,10 @@
 //! The messages of an endpoint on their way to the caller, and what the caller is told in its protocol if they end early.
 
 use crate::{
-    request::{
-        RequestContext, UploadStatus, grpc_web::WebForm, rejection::Rejection, request_body::UploadFailure, response_body::ResponseError,
-    },
+    outbound::request_body::{UploadFailure, UploadStatus},
+    protocol::transcoding::{AnswerStream, BadAnswer, ConnectStream, DEADLINE_EXCEEDED, GrpcStatus, UNAVAILABLE, end_of_stream},
+    request::{RequestContext, grpc_web::WebForm, rejection::Rejection, response_body::ResponseError},
     telemetry::request_id::RequestId,
-    transcoding::{AnswerStream, BadAnswer, ConnectStream, DEADLINE_EXCEEDED, GrpcStatus, UNAVAILABLE, end_of_stream},
 };
 use bytes::Bytes;
 use http::HeaderMap;

@@ -5,15 +5,16 @@
 
 use super::refusal::{IdentityRefusal, UNKNOWN_KEY, password_refusal, token_refusal};
 use crate::{
-    auth::{HeaderEdit, LiveAuthMethod, LoginAttempt, PasswordRefusal, edit_headers},
+    live::{
+        auth::{HeaderEdit, LiveAuthMethod, LoginAttempt, PasswordRefusal, edit_headers},
+        snapshot::{LiveProvider, LiveRoute},
+    },
+    protocol::{caller_address::Scheme, head_checks, request_target},
     request::{
         CheckedRequest, CredentialRefusal,
-        admit::only_value,
-        caller_address::Scheme,
         cookies::{cookies, decoded_cookie, remove_cookies},
-        head_checks, request_target,
+        limits::only_value,
     },
-    snapshot::{LiveProvider, LiveRoute},
 };
 use actors::{
     api_keys::{self, ApiKeyRegistry, strip_bearer},

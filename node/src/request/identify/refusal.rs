@@ -1,9 +1,11 @@
 //! Why a provider refuses a caller, which of several refusals the caller is told, and in what form.
 
 use crate::{
-    auth::{LiveAuthMethod, PasswordRefusal, RefusedResponse},
+    live::{
+        auth::{LiveAuthMethod, PasswordRefusal, RefusedResponse},
+        snapshot::LiveProvider,
+    },
     request::rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
-    snapshot::LiveProvider,
 };
 use actors::{
     api_keys::{AccessDenial, KeyRefusal},

@@ -4,7 +4,7 @@
 //! shadow mode. If all providers are in shadow mode, every caller passes.
 
 use super::refusal::{IdentityRefusal, forbidden};
-use crate::{request::Rejection, snapshot::LiveProvider};
+use crate::{live::snapshot::LiveProvider, request::Rejection};
 use actors::identity::{Credential, Identity};
 use config::{AccessRules, AuthRule, LimitMode};
 use std::sync::Arc;

@@ -2,9 +2,9 @@
 
 use super::Rejection;
 use crate::{
+    protocol::transcoding::{CallRefusal, ConnectForm, GrpcStatus, end_of_stream, error_json},
     request::{RequestContext, ResponseBody},
     telemetry::request_id::RequestId,
-    transcoding::{CallRefusal, ConnectForm, GrpcStatus, end_of_stream, error_json},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};

@@ -5,8 +5,7 @@
 
 use super::attempts::{self, AttemptRecord};
 use crate::{
-    json,
-    request::caller_address::address_text,
+    protocol::{caller_address::address_text, json},
     telemetry::{traces::Trace, unreadable_requests::UnreadableCause},
 };
 use actors::claims::Claims;

@@ -8,8 +8,8 @@ use super::{
     transfer::TransferResult,
 };
 use crate::{
-    http_client::{BodyLimit, FetchOptions, fetch},
     node::Node,
+    outbound::http_client::{BodyLimit, FetchOptions, fetch},
     telemetry::{
         events::{Event, EventKind},
         metrics::Counter,

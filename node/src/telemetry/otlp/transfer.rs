@@ -1,6 +1,6 @@
 //! What a collector's answer means, by the specification of OTLP: the items have arrived, should be sent again, or never will be taken.
 
-use crate::http_client::{HttpClientError, HttpResponse};
+use crate::outbound::http_client::{HttpClientError, HttpResponse};
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD};
 use config::OtlpProtocol;
 use http::{HeaderMap, HeaderName, header};

@@ -15,7 +15,7 @@ use cluster::{
     keyring::Keyring,
     peers::fuzzing::check_enrol_reply,
 };
-use node::cluster::fuzzing::{FuzzCluster, peer_page_status, read_verdict, send_verdict};
+use node::admin::fuzzing::{FuzzCluster, peer_page_status, read_verdict, send_verdict};
 use prost::Message;
 use proto::{AskRequest, EnrolReply, EnrolRequest, codec::WireMessage};
 use std::fmt::Write;

@@ -1,0 +1,307 @@
+//! Entry points for fuzzing: enrolment, certificates, authentication results and questions of peers, and a cluster whose keys are fixed,
+//! so that findings can be reproduced.
+//!
+//! Nothing here decides anything. The keys are public and used for nothing else.
+
+use crate::{
+    admin::{self, AdminBackend, ClusterBackend, Console, KeyLookupError, KeyUsageReport, NodeHealth, PendingKeyReset, members},
+    membership::{
+        authority::{AuthorityError, RootAuthority, SigningRequest},
+        enrolment::{CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant, EnrolmentServer},
+        tls::{self, CertificateNames, PeerAuthError},
+    },
+    records::{ReplicatedRecords, audit::AuditEvent},
+    world::RealWorld,
+};
+use ::{
+    actors::{
+        identity::Identity,
+        inspect::{ActorPath, ActorStatus, TreeEntry},
+        service::{DrainCommand, DrainError, DrainResult},
+        token_verifier::TokenRefusal,
+    },
+    cluster::{
+        World,
+        join_token::{JoinGrant, JoinRole, JoinToken},
+        keyring::{Keyring, SecretKey},
+        peer_authenticator::PeerIdentity,
+        peers::{EnrolReply, EnrolRequest, Refusal},
+        replica::Record,
+        store::{NodeStore, RegionAuthority},
+    },
+};
+use rcgen::KeyPair;
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use serde_json::{Value, json};
+use std::{
+    io,
+    sync::{Arc, LazyLock},
+    time::{Duration, Instant, SystemTime},
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// The bytes before the key in the PKCS #8 form of an Ed25519 key.
+const ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+
+/// The same for a P-256 key without its public half.
+const P256: [u8; 36] = [
+    0x30, 0x41, 2, 1, 0, 0x30, 0x13, 6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7, 4, 0x27, 0x30,
+    0x25, 2, 1, 1, 4, 0x20, 0,
+];
+
+const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// A cluster `shop` with one region `west`.
+pub struct FuzzCluster {
+    names: CertificateNames,
+    wall: SystemTime,
+    keyring: Keyring,
+    root: Arc<str>,
+    chain: Arc<str>,
+    signer: RegionAuthority,
+    server: EnrolmentServer,
+    client: EnrolmentClient,
+    renewal: EnrolRequest,
+}
+
+impl FuzzCluster {
+    pub fn new(world: &dyn World) -> Result<Self, AuthorityError> {
+        let (cluster, node): (Arc<str>, Arc<str>) = ("shop".into(), "a".into());
+        let wall = world.wall_time();
+        let root = RootAuthority::of(key(&ED25519, 1)?, &cluster, wall)?;
+        let signer = root.authority_of(key(&ED25519, 2)?, &cluster, "west", LIFE, wall)?;
+        let authority = crate::membership::authority::CertificateSigner::open(&cluster, &signer)?;
+        let keyring = Keyring::new([1, 2, 3].map(|bits| SecretKey::new([bits; 32])));
+        let store = Arc::new(NodeStore::open(world.disk(), None).map_err(|_| AuthorityError::Unreadable("the memory"))?);
+        // Without a disk the store returns an error, and keeps both in memory.
+        let _ = store.keep_keyring(&keyring);
+        let _ = store.save_region_authority(&signer);
+
+        let grant = JoinGrant { number: 7, authority: root.hash(), region: "west".into(), role: JoinRole::Signer, expires: wall + LIFE };
+        let token = JoinToken::issue(grant, &keyring);
+        let client = EnrolmentClient::with_signing_request(token, SigningRequest::of(key(&ED25519, 3)?, &node)?, &cluster, &node);
+
+        let old = SigningRequest::of(key(&P256, 4)?, &node)?;
+        let chain = authority.sign(&old.der, &node, wall)?;
+        let request = client.request().signing_request.clone();
+        let renewal = EnrolRequest {
+            node: node.to_string(),
+            region: "west".to_string(),
+            chain: chain.to_string(),
+            signature: rcgen::SigningKey::sign(&old.key, &request)?.into(),
+            signing_request: request.into(),
+            ..EnrolRequest::default()
+        };
+        let names = CertificateNames::Cluster { cluster: cluster.clone() };
+        Ok(Self {
+            names,
+            wall,
+            keyring,
+            root: root.pem().clone(),
+            chain,
+            signer,
+            server: EnrolmentServer::new(cluster, store),
+            client,
+            renewal,
+        })
+    }
+
+    /// A request with a token, and one with a certificate.
+    pub fn enrol_requests(&self) -> [EnrolRequest; 2] {
+        [self.client.request().to_wire(2), self.renewal.clone()]
+    }
+
+    /// Returns the reply to a request.
+    pub fn admit(&self, request: &EnrolRequest) -> Result<EnrolReply, Refusal> {
+        let request = CertificateRequest::from_wire(request)?;
+        let grant = self.server.enrol(&request, |_| false, self.wall).map_err(|no| no.to_wire())?;
+        Ok(grant.to_wire("shop", vec!["192.0.2.1:7900".to_string()]))
+    }
+
+    /// Returns a request as it is forwarded.
+    pub fn reencoded(request: &EnrolRequest) -> Option<EnrolRequest> {
+        CertificateRequest::from_wire(request).ok().map(|parsed| parsed.to_wire(request.hops_left))
+    }
+
+    /// Handles a reply as the node that has sent the request with a token.
+    pub fn accept(&self, reply: EnrolReply) -> Result<EnrolledCredentials, EnrolError> {
+        self.client.accept(EnrolmentGrant::from_wire(reply, "west"), self.wall)
+    }
+
+    /// The certificate of a node and its chain to the root, in PEM.
+    pub fn chain(&self) -> &str {
+        &self.chain
+    }
+
+    /// The same certificates in DER, the node's first and the root's last.
+    pub fn certificates(&self) -> Vec<Vec<u8>> {
+        CertificateDer::pem_slice_iter(self.chain.as_bytes()).filter_map(Result::ok).map(|certificate| certificate.to_vec()).collect()
+    }
+
+    /// Returns the node that a chain names, if it leads to the root.
+    pub fn identity_of_chain(&self, chain: &str) -> Result<PeerIdentity, PeerAuthError> {
+        tls::verify_chain(chain, &self.root, &self.names, self.wall).map(|(identity, _)| identity)
+    }
+
+    /// Returns the node that a certificate names, as one of the cluster and as one from elsewhere.
+    pub fn identities_of_certificate(&self, certificate: &[u8]) -> [Result<PeerIdentity, PeerAuthError>; 2] {
+        [self.names.identity(certificate), CertificateNames::External.identity(certificate)]
+    }
+
+    /// Whether this is a valid authority of the region.
+    pub fn can_sign(&self, chain: &str, key: &str) -> bool {
+        let signer = RegionAuthority { chain: chain.into(), key: config::Secret::new(key.to_string()), ..self.signer.clone() };
+        crate::membership::authority::CertificateSigner::open("shop", &signer).is_ok()
+    }
+
+    pub fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+}
+
+fn key(prefix: &[u8], bits: u8) -> Result<KeyPair, AuthorityError> {
+    let mut der = prefix.to_vec();
+    der.resize(prefix.len() + if prefix.len() == P256.len() { 31 } else { 32 }, bits);
+    Ok(KeyPair::try_from(der)?)
+}
+
+/// Reads the other side's authentication result.
+pub async fn read_verdict(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    tls::read_verdict(stream).await
+}
+
+/// Sends this side's authentication result.
+pub async fn send_verdict(stream: &mut (impl AsyncWrite + Unpin), verified: Result<(), PeerAuthError>) -> io::Result<()> {
+    tls::send_verdict(stream, &verified).await
+}
+
+/// Returns the status of the response to a question of a peer; `None` if the response needs to wait for something.
+pub fn peer_page_status(path: &str, query: &str, now: Instant) -> Option<u16> {
+    match members::handle_peer_request(path, query, &EmptyBackend, now, "fuzzed") {
+        admin::AdminReply::Response(response) => Some(response.status().as_u16()),
+        admin::AdminReply::InspectActor(_)
+        | admin::AdminReply::AskMember(_)
+        | admin::AdminReply::AskAllMembers(_)
+        | admin::AdminReply::CollectViews
+        | admin::AdminReply::KeyUsage(_)
+        | admin::AdminReply::QuotaAccount(_) => None,
+        admin::AdminReply::KeyReset(_) | admin::AdminReply::Reload { .. } | admin::AdminReply::AwaitMembers(_) => {
+            unreachable!("a peer changes nothing")
+        }
+    }
+}
+
+/// A node without any data.
+struct EmptyBackend;
+
+impl AdminBackend for EmptyBackend {
+    fn health(&self) -> NodeHealth {
+        NodeHealth::default()
+    }
+
+    fn metrics(&self) -> String {
+        String::new()
+    }
+
+    fn route(&self, id: &str) -> Option<Value> {
+        (id == "shop").then(|| json!({ "id": id }))
+    }
+
+    fn routes(&self, _: Option<&str>, count: usize) -> Vec<(String, Value)> {
+        ["shop", "stock"].into_iter().take(count).map(|id| (id.to_string(), json!({ "id": id }))).collect()
+    }
+
+    fn config(&self) -> Value {
+        Value::Null
+    }
+
+    fn traffic(&self) -> Value {
+        Value::Null
+    }
+
+    fn versions(&self) -> Value {
+        json!([])
+    }
+
+    fn auth(&self) -> Value {
+        Value::Null
+    }
+
+    fn recent_requests(&self, _: &admin::RequestFilter) -> Value {
+        json!({ "items": [] })
+    }
+
+    fn events(&self, _: &admin::EventFilter) -> Value {
+        json!({ "items": [] })
+    }
+
+    fn upstreams(&self) -> Value {
+        Value::Array(Vec::new())
+    }
+
+    fn drain(&self, _: &str, _: &str, _: DrainCommand) -> Option<Result<DrainResult, DrainError>> {
+        unreachable!("a peer only reads")
+    }
+
+    fn limits(&self, _: Option<&str>, _: usize) -> Vec<(String, Value)> {
+        Vec::new()
+    }
+
+    fn top_refused(&self, _: &str, _: usize, _: Instant) -> Option<Vec<Value>> {
+        None
+    }
+
+    fn key_usage(&self, _: &str, _: &[String], _: Instant) -> Result<KeyUsageReport, KeyLookupError> {
+        Err(KeyLookupError::UnknownLimit)
+    }
+
+    fn reset_key(&self, _: &str, _: &[String], _: Instant) -> Result<PendingKeyReset, KeyLookupError> {
+        unreachable!("a peer changes nothing")
+    }
+
+    fn records(&self) -> &ReplicatedRecords {
+        static NOTHING: LazyLock<ReplicatedRecords> = LazyLock::new(|| ReplicatedRecords::in_memory(Arc::new(RealWorld::new()), "a"));
+        &NOTHING
+    }
+
+    fn console(&self) -> &Console {
+        static CONSOLE: LazyLock<Console> = LazyLock::new(|| Console::new(Arc::new(RealWorld::new()), "a", "b", false, None));
+        &CONSOLE
+    }
+
+    fn verify_token(&self, _: &config::ProviderName, _: &[u8]) -> Option<Result<Arc<Identity>, TokenRefusal>> {
+        None
+    }
+
+    fn replicate(&self, _: &[Record]) {}
+
+    fn record_audit(&self, _: AuditEvent) {}
+
+    fn explain(&self, _: Value) -> Result<Value, String> {
+        unreachable!("a peer sends no body")
+    }
+
+    fn actors(&self) -> Vec<ActorStatus> {
+        Vec::new()
+    }
+
+    fn actor(&self, _: &ActorPath) -> Option<TreeEntry> {
+        None
+    }
+
+    fn drills_allowed(&self) -> bool {
+        true
+    }
+
+    fn log_drill(&self, _: &ActorPath, _: &str) {
+        unreachable!("a peer only reads")
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterBackend> {
+        None
+    }
+
+    fn leave(&self, _: bool) -> (String, Duration) {
+        unreachable!("a peer only reads")
+    }
+}

@@ -1,0 +1,260 @@
+//! Looks once a second at what actors and requests have published, and adds an event for what has changed.
+
+pub(crate) mod actor_watch;
+pub(crate) mod certificate_watch;
+pub(crate) mod endpoint_watch;
+pub(crate) mod pause_watch;
+pub(crate) mod refusal_watch;
+pub(crate) mod view_watch;
+
+use crate::{
+    live::snapshot::Snapshot,
+    node::Node,
+    records::clients::format_date,
+    telemetry::events::{Event, EventKind},
+};
+use actor_watch::ActorWatch;
+use actors::service::{EndpointReport, EndpointVerdict};
+use certificate_watch::{CertificateChange, CertificateWatch};
+use cluster::offload;
+use endpoint_watch::{EndpointChange, EndpointWatch};
+use pause_watch::{Pause, PauseWatch};
+use refusal_watch::{RefusalBurst, RefusalChange, RefusalWatch};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+use view_watch::ViewWatch;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Certificates, and which member sees which, are looked at in every so many rounds.
+const SLOW_ROUNDS: u64 = 5;
+
+/// Actors that are named when many were restarted at once.
+const ACTORS_MAX: usize = 5;
+
+#[derive(Default)]
+struct NodeWatch {
+    endpoints: EndpointWatch,
+    refusals: RefusalWatch,
+    actors: ActorWatch,
+    certificates: CertificateWatch,
+    views: ViewWatch,
+    round: u64,
+}
+
+/// The same moment on both clocks.
+#[derive(Clone, Copy)]
+struct Moment {
+    now: Instant,
+    wall: SystemTime,
+}
+
+impl Moment {
+    fn wall_at(self, at: Instant) -> SystemTime {
+        self.wall - self.now.saturating_duration_since(at)
+    }
+}
+
+/// Runs until the future is dropped.
+pub(crate) async fn run(node: Arc<Node>) {
+    // Side by side, so that a look that takes long does not count as a pause.
+    tokio::join!(report_changes(&node), report_pauses(&node));
+}
+
+async fn report_pauses(node: &Node) {
+    let mut watch = PauseWatch::new(node.world.now(), node.world.wall_time());
+    loop {
+        tokio::time::sleep(pause_watch::INTERVAL).await;
+        let wall = node.world.wall_time();
+        for pause in watch.update(node.world.now(), wall) {
+            let name = node.snapshot.load().gateway.node.name.clone();
+            let (what, text) = match pause {
+                Pause::NotRun(span) => {
+                    let causes = "its process was stopped, or its machine was paused or overloaded";
+                    ("paused", format!("{name} did not run for {}: {causes}", rounded(span)))
+                }
+                Pause::ClockJumped(span) => {
+                    let causes = "its machine was suspended and did not run, or the clock was set";
+                    ("clock_jumped", format!("the clock of {name} has jumped ahead by {}: {causes}", rounded(span)))
+                }
+            };
+            node.events.log("node", Event::new(EventKind::Node, what, &*name, text, wall));
+        }
+    }
+}
+
+async fn report_changes(node: &Arc<Node>) {
+    let mut watch = NodeWatch::default();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let looked_at = node.clone();
+        // With thousands of endpoints this takes too long for a thread that serves.
+        watch = offload(&*node.world, move || {
+            watch.look(&looked_at);
+            watch
+        })
+        .await;
+    }
+}
+
+impl NodeWatch {
+    fn look(&mut self, node: &Node) {
+        let moment = Moment { now: node.world.now(), wall: node.world.wall_time() };
+        let snapshot = node.snapshot.load_full();
+        self.look_at_endpoints(node, &snapshot, moment);
+        self.look_at_limits(node, &snapshot, moment);
+        self.look_at_actors(node, moment);
+        if self.round.is_multiple_of(SLOW_ROUNDS) {
+            self.look_at_certificates(node, moment);
+            self.look_at_views(node, moment);
+        }
+        self.round += 1;
+    }
+
+    fn look_at_endpoints(&mut self, node: &Node, snapshot: &Snapshot, moment: Moment) {
+        for live in &snapshot.services {
+            let name = &live.service.name;
+            let mut report = None;
+            for target in &live.state.endpoint_set().endpoints {
+                let verdict = if target.drain { EndpointVerdict::Draining } else { target.load.verdict(moment.now) };
+                let since = moment.now - target.load.unchanged_for(moment.now).unwrap_or_default();
+                let Some(change) = self.endpoints.update(name, &target.endpoint, verdict, since) else { continue };
+                let about = format!("{} of {name}", target.endpoint);
+                let (what, text) = match change {
+                    EndpointChange::Out(verdict) => {
+                        let report = report.get_or_insert_with(|| live.state.report(moment.now));
+                        (verdict.as_str(), out_text(&about, verdict, report.endpoint(&target.endpoint)))
+                    }
+                    EndpointChange::Back { after } => ("back", format!("{about} gets requests again after {}", rounded(after))),
+                };
+                node.events.add(Event::new(EventKind::Endpoint, what, about, text, moment.wall_at(since)));
+            }
+        }
+        self.endpoints.end_round();
+    }
+
+    fn look_at_limits(&mut self, node: &Node, snapshot: &Snapshot, moment: Moment) {
+        for live in snapshot.limits() {
+            let name = &live.limit.name;
+            let Some(change) = self.refusals.update(name, live.policy.counts().refused, moment.now) else { continue };
+            let event = match change {
+                RefusalChange::Began => {
+                    let text = format!("limit {name} refuses requests");
+                    Event::new(EventKind::Limit, "refuses", name.as_str(), text, moment.wall)
+                }
+                RefusalChange::Ended(RefusalBurst { first, last, refused }) => {
+                    let text = format!("limit {name} refuses no more, after {}", rounded(last - first));
+                    let event = Event::new(EventKind::Limit, "refuses_no_more", name.as_str(), text, moment.wall_at(last));
+                    Event { refused: Some(refused), ..event }
+                }
+            };
+            node.events.add(event);
+        }
+        self.refusals.end_round();
+    }
+
+    fn look_at_actors(&mut self, node: &Node, moment: Moment) {
+        let restarted = self.actors.update(node.supervision.tree());
+        for status in restarted.iter().take(ACTORS_MAX) {
+            let (at, why) = match &status.failure {
+                Some((at, why)) => (moment.wall_at(*at), format!(": {why}")),
+                None => (moment.wall, String::new()),
+            };
+            let text = format!("actor {} was restarted{why}", status.id);
+            node.events.add(Event::new(EventKind::Actor, "restarted", status.id.as_str(), text, at));
+        }
+        if restarted.len() > ACTORS_MAX {
+            let text = format!("{} more actors were restarted, see `shoal actors`", restarted.len() - ACTORS_MAX);
+            node.events.add(Event::new(EventKind::Actor, "restarted", "others", text, moment.wall));
+        }
+    }
+
+    fn look_at_certificates(&mut self, node: &Node, moment: Moment) {
+        let (listeners, admin) = (node.listener_settings(), node.admin_tls.load_full());
+        let shown = listeners.iter().filter_map(|settings| settings.tls.as_deref()).chain(admin.as_deref());
+        for (file, not_after, change) in self.certificates.update(shown.flat_map(|tls| tls.not_after()), moment.wall) {
+            let (file, until) = (file.display().to_string(), format_date(not_after));
+            let (what, text) = match change {
+                CertificateChange::Renewed => ("renewed", format!("certificate {file} is renewed, and valid until {until}")),
+                CertificateChange::EndsWithin(left) => {
+                    let hours = left.as_secs() / 3_600;
+                    let left = if hours < 48 { format!("{hours} hours") } else { format!("{} days", hours / 24) };
+                    ("ends_soon", format!("certificate {file} ends in {left}: {until}"))
+                }
+                CertificateChange::Expired => ("expired", format!("certificate {file} has expired: {until}")),
+            };
+            node.events.add(Event::new(EventKind::Certificate, what, file, text, moment.wall));
+        }
+    }
+
+    fn look_at_views(&mut self, node: &Node, moment: Moment) {
+        let Some(cluster_node) = &node.cluster_node else { return };
+        let unseen = view_watch::unseen_members(&cluster_node.membership().view());
+        let (what, text) = match self.views.update(!unseen.is_empty(), moment.now) {
+            Some(true) => ("views_disagree", view_watch::difference_text(&unseen)),
+            Some(false) => ("views_agree", "views agree again".to_string()),
+            None => return,
+        };
+        node.events.add(Event::new(EventKind::Member, what, "views", text, moment.wall));
+    }
+}
+
+/// Why an endpoint is out of rotation, in a sentence.
+fn out_text(about: &str, verdict: EndpointVerdict, report: Option<&EndpointReport>) -> String {
+    let state = match verdict {
+        EndpointVerdict::Open => "gets no requests, its breaker is open",
+        EndpointVerdict::Unhealthy => "is unhealthy",
+        _ => "is ejected",
+    };
+    let last = |report: &EndpointReport| {
+        let error = if verdict == EndpointVerdict::Unhealthy { &report.last_probe_error } else { &report.last_error };
+        error.as_ref().map(|error| error.what.to_string())
+    };
+    // That probes made it unhealthy goes without saying.
+    let why = report.and_then(|report| report.why).filter(|why| why.is_ejection()).map(|why| why.as_str().to_string());
+    let why: Vec<String> = why.into_iter().chain(report.and_then(last)).collect();
+    if why.is_empty() { format!("{about} {state}") } else { format!("{about} {state}: {}", why.join(", ")) }
+}
+
+fn rounded(span: Duration) -> String {
+    match span.as_secs_f64().round() as u64 {
+        0 => "less than 1 s".to_string(),
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3_600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use actors::service::{LastError, RequestCounts, VerdictReason};
+
+    #[test]
+    fn an_outage_is_told_with_its_cause() {
+        let error = |what: &str| Some(LastError { what: what.into(), age: Duration::ZERO });
+        let report = |verdict, why| EndpointReport {
+            endpoint: "a:80".into(),
+            verdict,
+            checked: true,
+            unchanged_for: None,
+            why,
+            out_for: None,
+            times_out: 1,
+            last_error: error("answered 503"),
+            last_probe_error: error("not connected"),
+            in_flight: 0,
+            requests: RequestCounts::default(),
+        };
+        for (verdict, why, expected) in [
+            (EndpointVerdict::Ejected, Some(VerdictReason::Consecutive5xx), "a:80 of shop is ejected: consecutive_5xx, answered 503"),
+            (EndpointVerdict::Unhealthy, Some(VerdictReason::Probes), "a:80 of shop is unhealthy: not connected"),
+            (EndpointVerdict::Open, None, "a:80 of shop gets no requests, its breaker is open: answered 503"),
+        ] {
+            assert_eq!(out_text("a:80 of shop", verdict, Some(&report(verdict, why))), expected);
+        }
+        assert_eq!(out_text("a:80 of shop", EndpointVerdict::Ejected, None), "a:80 of shop is ejected");
+    }
+}

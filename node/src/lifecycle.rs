@@ -1,0 +1,10 @@
+//! Starts a node, changes its configuration while it serves, and ends it.
+
+pub(crate) mod dry_run;
+pub(crate) mod problem_counts;
+pub mod reload;
+pub(crate) mod rollout;
+pub(crate) mod running_node;
+pub(crate) mod saved_configuration;
+pub(crate) mod shutdown;
+pub mod startup;

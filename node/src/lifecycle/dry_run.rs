@@ -1,0 +1,192 @@
+//! A configuration made ready as for a start, with no address bound and nothing served: `shoal check` asks for its problems, `shoal explain`
+//! asks what it would do with a request.
+
+use crate::{
+    admin::explain::{ExplainContext, ExplainRequest, Explanation, ListenerPorts},
+    lifecycle::rollout::{Preparation, Rollout},
+    listener::ListenerSettings,
+    live::{
+        auth::LiveAuthMethod,
+        grpc_methods::GrpcMethods,
+        snapshot::{SharedState, Snapshot},
+        start_error::{StartError, StartProblem},
+    },
+    outbound::{kubernetes::PodWatches, redis, upstream::Upstreams},
+    protocol::tls::{ServerTls, SystemRoots},
+    telemetry::metrics::Metrics,
+};
+use actors::{
+    api_keys::ApiKeyRegistry,
+    limiter::{self, Limiter},
+    login_throttle::LoginThrottle,
+    token_verifier::KeyFault,
+};
+use cluster::World;
+use config::{AuthMethod, ConfigProblem, GatewayConfig, SourceLocation};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+/// No request takes tokens here, so there are no keys to count.
+const LIMIT_KEYS: usize = 1;
+
+/// Certificates that end within this time are warned of.
+const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
+
+/// A configuration that could be served.
+pub struct DryRun {
+    world: Arc<dyn World>,
+    limiter: Limiter,
+    rollout: Rollout,
+}
+
+/// What the files say that a configuration refers to.
+#[derive(Default)]
+pub struct FileReport {
+    /// Certificates of listeners and of the admin API that end soon, files of passwords or keys that should be changed, and paths of gRPC
+    /// methods that are not served.
+    pub warnings: Vec<ConfigProblem>,
+    /// Everything that would fail a start, or keep limits from being counted in Redis.
+    pub problems: Vec<StartProblem>,
+}
+
+/// What a node has beside its configuration, made for one preparation.
+struct ScratchState {
+    world: Arc<dyn World>,
+    limiter: Limiter,
+    metrics: Arc<Metrics>,
+    upstreams: Upstreams,
+    roots: SystemRoots,
+    keys: Arc<ApiKeyRegistry>,
+    pods: PodWatches,
+}
+
+impl ScratchState {
+    fn new(world: Arc<dyn World>, gateway: &GatewayConfig) -> Self {
+        Self {
+            limiter: Limiter::new(limiter::LimiterOptions { capacity: LIMIT_KEYS, seed: [0; 16], epoch: world.now() }),
+            pods: PodWatches::new(world.clone()),
+            world,
+            metrics: Arc::new(Metrics::new(gateway.telemetry.max_series)),
+            upstreams: Upstreams::default(),
+            roots: SystemRoots::default(),
+            keys: Arc::default(),
+        }
+    }
+
+    fn prepare(&self, gateway: &Arc<GatewayConfig>) -> Preparation {
+        let Self { world, limiter, metrics, upstreams, roots, keys, pods } = self;
+        let shared = SharedState { upstreams, limiter, metrics, roots, world, keys, pods, now: world.now(), previous: None };
+        Preparation::new(gateway, &shared, &[])
+    }
+}
+
+/// Reads the files that a configuration refers to. Blocks.
+pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport {
+    let (scratch, wall) = (ScratchState::new(world.clone(), &gateway), world.wall_time());
+    let gateway = Arc::new(gateway);
+    let prepared = scratch.prepare(&gateway);
+    let mut warnings = expiring_certificates(&gateway, &prepared, wall);
+    warnings.extend(prepared.snapshot.iter().flat_map(password_file_warnings));
+    warnings.extend(prepared.snapshot.iter().flat_map(|snapshot| keys_of_wrong_size(snapshot, wall)));
+    warnings.extend(prepared.snapshot.iter().flat_map(unmapped_paths));
+    let mut problems = prepared.into_problems();
+    if let Some(Err(error)) = gateway.redis.as_ref().map(|settings| redis::check_files(settings, &scratch.roots, &*world)) {
+        problems.push(StartProblem { place: None, error: StartError::Tls { part: "[redis]".to_string(), error } });
+    }
+    FileReport { warnings, problems }
+}
+
+/// Certificates that could not be loaded are problems, and not among these.
+fn expiring_certificates(gateway: &GatewayConfig, prepared: &Preparation, wall: SystemTime) -> Vec<ConfigProblem> {
+    let mut found = Vec::new();
+    let mut check = |part: &str, place: &SourceLocation, tls: &ServerTls| {
+        for (file, not_after) in tls.not_after() {
+            if let Some(left) = not_after.duration_since(wall).ok().filter(|left| *left < EXPIRY_WARNING) {
+                let days = left.as_secs() / 86_400;
+                let when = if days == 1 { "1 day".to_string() } else { format!("{days} days") };
+                let message = format!("the certificate {} of {part} ends in {when}", file.display());
+                found.push(ConfigProblem::expiring_certificate(place.clone(), message));
+            }
+        }
+    };
+    for ListenerSettings { listener, tls, .. } in prepared.listeners.iter().flatten().map(|settings| &**settings) {
+        tls.iter().for_each(|tls| check(&format!("[listen.{}]", listener.name), &listener.place, tls));
+    }
+    if let (Ok(Some(tls)), Some((file, _))) = (&prepared.admin_tls, gateway.sources.first()) {
+        check("[admin]", &SourceLocation { file: Arc::new(file.clone()), line: 1, column: 1 }, tls);
+    }
+    found
+}
+
+fn password_file_warnings(snapshot: &Snapshot) -> Vec<ConfigProblem> {
+    let mut found = Vec::new();
+    for provider in &snapshot.providers {
+        if let (AuthMethod::Basic { file }, LiveAuthMethod::Basic(passwords)) = (&provider.provider.method, &provider.method) {
+            let file = Arc::new(file.clone());
+            found.extend(passwords.warnings().iter().map(|warning| {
+                let place = SourceLocation { file: file.clone(), line: warning.line, column: 1 };
+                ConfigProblem::password_file(place, warning.message.clone(), warning.help)
+            }));
+        }
+    }
+    found
+}
+
+fn keys_of_wrong_size(snapshot: &Snapshot, wall: SystemTime) -> Vec<ConfigProblem> {
+    let mut found = Vec::new();
+    for live in &snapshot.providers {
+        let LiveAuthMethod::Token(issuer) = &live.method else { continue };
+        let keys = issuer.status(wall).unused_keys.into_iter().filter(|key| matches!(key.why, KeyFault::Size(_)));
+        found.extend(keys.map(|key| ConfigProblem::key_size(live.provider.place.clone(), format!("[auth.{}]: {key}", live.provider.name))));
+    }
+    found
+}
+
+fn unmapped_paths(snapshot: &Snapshot) -> Vec<ConfigProblem> {
+    const HELP: &str = "correct the option `google.api.http`; until then, callers reach the method by POST /package.Service/Method";
+    let mut found = Vec::new();
+    for live in &snapshot.services {
+        let Some(transcoder) = live.methods.as_ref().and_then(GrpcMethods::transcoder) else { continue };
+        found.extend(transcoder.unmapped_paths().iter().map(|path| {
+            let place = path.place.as_ref().unwrap_or(&live.service.place);
+            ConfigProblem::unmapped_path(place.clone(), format!("[service.{}] grpc: {}", live.service.name, path.message), HELP)
+        }));
+    }
+    found
+}
+
+impl DryRun {
+    /// Blocks on files. Fails where [`start`](crate::start) would, except for addresses that cannot be bound.
+    pub fn new(world: Arc<dyn World>, gateway: GatewayConfig) -> Result<Self, StartError> {
+        let scratch = ScratchState::new(world, &gateway);
+        let rollout = scratch.prepare(&Arc::new(gateway)).into_rollout()?.require_admin_tls()?;
+        let ScratchState { world, limiter, .. } = scratch;
+        rollout.snapshot.activate_limits(&limiter, &*world);
+        Ok(Self { world, limiter, rollout })
+    }
+
+    pub(crate) fn snapshot(&self) -> &Snapshot {
+        &self.rollout.snapshot
+    }
+
+    /// What would become of a request, with full buckets and idle endpoints. `Err` says what is wrong with the question.
+    pub fn explain(&self, question: &ExplainRequest) -> Result<Explanation, String> {
+        let ports = |settings: &Arc<ListenerSettings>| ListenerPorts {
+            settings: settings.clone(),
+            ports: settings.listener.bind.iter().map(|address| address.port()).collect(),
+        };
+        ExplainContext {
+            world: &*self.world,
+            snapshot: &self.rollout.snapshot,
+            limiter: &self.limiter,
+            // API keys are records of a running node. Here every key is unknown.
+            keys: &ApiKeyRegistry::default(),
+            login_throttle: &LoginThrottle::default(),
+            region_silence: Duration::ZERO,
+            listeners: self.rollout.listeners.iter().map(ports).collect(),
+        }
+        .explain(question)
+    }
+}

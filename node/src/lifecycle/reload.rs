@@ -1,0 +1,454 @@
+//! Reads the configuration again on a request, or when one of its files has changed, and has the node serve it.
+//!
+//! The times, size and inode of each file are compared once a second. This also works where notifications do not: on network file systems, and
+//! with the symbolic links of Kubernetes.
+//!
+//! Editors and deployments may empty a file before they write it again. So changed files are read once they have stayed the same for a while,
+//! and a configuration that has lost all its listeners or all its routes is applied only with `--allow-empty`.
+
+use crate::{
+    lifecycle::{problem_counts::ProblemCounts, running_node::RunningNode},
+    records::audit,
+    telemetry::events::{Event, EventKind},
+};
+use cluster::{FileStamp, World, offload, planted};
+use config::{ConfigSource, LoadResult};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::sync::{mpsc, oneshot};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long changed files must stay the same before they are read.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// After so many intervals they are read although they still change.
+const SETTLE_CHECKS_MAX: usize = 20;
+
+/// How often all files are read again because one of them changed meanwhile. After that they are used as they are.
+const REREADS_MAX: usize = 3;
+
+type FileStamps = BTreeMap<PathBuf, Option<FileStamp>>;
+
+/// The result of reading the files once.
+pub enum ReloadOutcome {
+    /// The revision is served now.
+    Applied { revision: config::Revision, diff: Box<config::ConfigDiff> },
+    /// The previous revision is still served.
+    Rejected { problems: Vec<config::ConfigProblem>, error: Option<String> },
+}
+
+/// A request to read the files again.
+#[derive(Debug, Default)]
+pub struct ReloadRequest {
+    /// Also apply a configuration that has lost all its listeners or all its routes.
+    pub allow_empty: bool,
+    pub reply: Option<oneshot::Sender<ReloadResult>>,
+}
+
+/// What a reload has changed, as JSON for the admin API. `Err` says why nothing was changed.
+pub type ReloadResult = Result<Value, String>;
+
+/// The files of a configuration, and how to read them.
+#[derive(Clone)]
+pub struct ConfigFiles {
+    pub path: PathBuf,
+    /// The environment variables of the process.
+    pub environment: Arc<std::collections::HashMap<String, String>>,
+}
+
+impl ConfigFiles {
+    /// Reads all files. Blocks.
+    pub fn load(&self, world: &dyn World) -> LoadResult {
+        config::load(&self.path, &DiskSource { disk: world.disk(), environment: self.environment.clone() })
+    }
+
+    /// As [`ConfigFiles::load`], but does not need the variables, secrets and certificates that the files refer to.
+    pub fn load_without_secrets(&self, world: &dyn World) -> LoadResult {
+        config::load(&self.path, &SourceWithoutSecrets(DiskSource { disk: world.disk(), environment: self.environment.clone() }))
+    }
+
+    /// As [`ConfigFiles::load_without_secrets`], with `text` in place of the main file.
+    pub fn load_text_without_secrets(&self, world: &dyn World, text: &str) -> LoadResult {
+        config::load_text(&self.path, text, &SourceWithoutSecrets(DiskSource { disk: world.disk(), environment: self.environment.clone() }))
+    }
+
+    /// As [`ConfigFiles::load`], without blocking the caller's thread.
+    pub async fn load_offloaded(&self, world: &Arc<dyn World>) -> LoadResult {
+        let (files, inner) = (self.clone(), world.clone());
+        offload(&**world, move || files.load(&*inner)).await
+    }
+
+    /// As [`ConfigFiles::load_offloaded`], but reads again if a file has changed meanwhile, so that a deployment is not read by half. Also
+    /// returns the stamps of `watched` and of all files that were read, as they were when they were read.
+    async fn load_consistent(&self, world: &Arc<dyn World>, watched: &[PathBuf]) -> (LoadResult, FileStamps) {
+        let mut before = stamps(world, watched).await;
+        let mut loaded = self.load_offloaded(world).await;
+        for _ in 0..REREADS_MAX {
+            // This includes files that are referred to for the first time, which may still be incomplete.
+            let read = [watched, &loaded.files, &loaded.folders].concat();
+            let after = stamps(world, &read).await;
+            if after == before {
+                break;
+            }
+            before = after;
+            loaded = self.load_offloaded(world).await;
+        }
+        (loaded, before)
+    }
+
+    /// Applies a configuration if it has no errors. Also returns the files to watch from now on.
+    async fn apply(running: &RunningNode, loaded: LoadResult, allow_empty: bool) -> (ReloadOutcome, Vec<PathBuf>) {
+        // The folders of `include` patterns are watched for new files.
+        let files = [&loaded.files[..], &loaded.folders].concat();
+        let Some(gateway) = loaded.gateway else {
+            running.count_rejected_revision();
+            return (ReloadOutcome::Rejected { problems: loaded.problems, error: None }, watched(running, files));
+        };
+        if let Some(error) = missing_section(&running.gateway(), &gateway).filter(|_| !allow_empty) {
+            running.count_rejected_revision();
+            return (ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error) }, watched(running, files));
+        }
+        let revision = gateway.revision.clone();
+        let outcome = match running.apply(gateway).await {
+            Ok(diff) => ReloadOutcome::Applied { revision, diff: Box::new(diff) },
+            Err(error) => ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error.to_string()) },
+        };
+        (outcome, watched(running, files))
+    }
+
+    /// Reloads on each request and whenever a file has changed, for as long as the node runs. Calls `report` after each reload.
+    pub async fn watch(&self, running: &RunningNode, mut requests: mpsc::Receiver<ReloadRequest>, mut report: impl FnMut(ReloadOutcome)) {
+        let world = running.world().clone();
+        // A file may have changed since the start has read it.
+        let (loaded, before) = self.load_consistent(&world, &watched(running, Vec::new())).await;
+        let (outcome, mut watched) = Self::apply(running, loaded, false).await;
+        let mut seen = stamps_as_read(&world, &watched, before).await;
+        match &outcome {
+            ReloadOutcome::Applied { diff, .. } if diff.is_empty() => {}
+            _ => {
+                running.node.events.add(outcome.event(&self.path, audit::reload_trigger(None), running));
+                report(outcome);
+            }
+        }
+        loop {
+            let request = tokio::select! {
+                // Without a sender this branch is disabled, and files are still watched.
+                Some(request) = requests.recv() => Some(request),
+                () = tokio::time::sleep(CHECK_INTERVAL) => None,
+            };
+            let now = stamps(&world, &watched).await;
+            if now != seen {
+                wait_until_unchanged(&world, &watched, now).await;
+            } else if request.is_none() {
+                continue;
+            }
+            let by = audit::reload_trigger(request.as_ref());
+            let ReloadRequest { allow_empty, reply } = request.unwrap_or_default();
+            let (loaded, before) = self.load_consistent(&world, &watched).await;
+            if loaded.gateway.is_none() && planted("last-file-ever") {
+                return std::future::pending().await;
+            }
+            let outcome;
+            let served = running.gateway().revision.clone();
+            (outcome, watched) = Self::apply(running, loaded, allow_empty).await;
+            audit::record_reload(&running.node, by, &served, &outcome).await;
+            seen = stamps_as_read(&world, &watched, before).await;
+            if let Some(reply) = reply {
+                // Fails if the operator's connection has ended. The result is also in the log.
+                let _ = reply.send(outcome.result());
+            }
+            running.node.events.add(outcome.event(&self.path, by, running));
+            report(outcome);
+        }
+    }
+}
+
+impl ReloadOutcome {
+    /// What has become of the files at `path`, in a line. `serving` is the revision that is served now.
+    pub(crate) fn summary(&self, path: &impl fmt::Display, serving: &str) -> String {
+        match self {
+            Self::Applied { revision, diff } => {
+                let later = if diff.later.is_empty() { String::new() } else { format!("; at the next start: {}", diff.later.join(", ")) };
+                let kept = diff.kept.as_ref().map_or(String::new(), |why| format!("; as it was: {why}"));
+                // A certificate or a secret may have changed although the files have not.
+                let changed = if diff.is_empty() {
+                    "nothing in the files has changed; certificates and secrets were read again".into()
+                } else {
+                    diff.to_string()
+                };
+                let opened = diff.opened_text().map_or(String::new(), |text| format!("; warning: {text}"));
+                format!("reloaded {path} ({revision}): {changed}{opened}{later}{kept}")
+            }
+            Self::Rejected { problems, error } => {
+                let why = error.clone().unwrap_or_else(|| ProblemCounts::of(problems).to_string());
+                format!("not reloaded: {why}; still serving revision {serving}")
+            }
+        }
+    }
+
+    /// The same as an event, with what has triggered the reload, and the first error.
+    fn event(&self, path: &Path, by: &str, running: &RunningNode) -> Event {
+        let (path, gateway) = (path.display(), running.gateway());
+        let mut text = format!("{} ({by})", self.summary(&path, &gateway.revision.0));
+        let (what, about) = match self {
+            // Nodes that have got the same files report the same event.
+            Self::Applied { .. } => ("reloaded", gateway.shared_revision().0.to_string()),
+            Self::Rejected { problems, error } => {
+                if let Some(first) = problems.iter().find(|problem| problem.is_error() && error.is_none()) {
+                    text += &format!(": {} {} {}", first.place, first.code, first.message);
+                }
+                ("not_reloaded", path.to_string())
+            }
+        };
+        Event::new(EventKind::Config, what, about, text, running.world().wall_time())
+    }
+
+    fn result(&self) -> ReloadResult {
+        match self {
+            Self::Applied { revision, diff } => {
+                let (changed, warning) = (diff.to_string(), diff.opened_text());
+                Ok(json!({ "revision": revision, "changed": changed, "later": diff.later, "kept": diff.kept, "warning": warning }))
+            }
+            Self::Rejected { error: Some(error), .. } => Err(error.clone()),
+            Self::Rejected { problems, error: None } => {
+                let errors = problems.iter().filter(|problem| problem.severity == config::Severity::Error);
+                let errors: Vec<String> = errors.map(|problem| format!("{} {} {}", problem.place, problem.code, problem.message)).collect();
+                Err(errors.join("; "))
+            }
+        }
+    }
+}
+
+/// Returns an error if the new configuration has no listener or no route while the current one has some: it is probably incomplete.
+fn missing_section(current: &config::GatewayConfig, new: &config::GatewayConfig) -> Option<String> {
+    let parts = [("listener", current.listeners.len(), new.listeners.len()), ("route", current.routes.len(), new.routes.len())];
+    let (part, served, _) = parts.into_iter().find(|(_, served, new)| *served > 0 && *new == 0)?;
+    Some(format!("it has no {part}, and {served} are served now; if that is intended, use `shoal reload --allow-empty`"))
+}
+
+/// Returns once the files have stayed the same for [`SETTLE_INTERVAL`], or after [`SETTLE_CHECKS_MAX`] of these intervals.
+async fn wait_until_unchanged(world: &Arc<dyn World>, watched: &[PathBuf], mut last: FileStamps) {
+    for _ in 0..SETTLE_CHECKS_MAX {
+        tokio::time::sleep(SETTLE_INTERVAL).await;
+        let now = stamps(world, watched).await;
+        if now == last {
+            return;
+        }
+        last = now;
+    }
+}
+
+/// The files of a refused configuration are watched together with those of the current one, so that a correction is noticed.
+fn watched(running: &RunningNode, files: Vec<PathBuf>) -> Vec<PathBuf> {
+    let mut watched = files;
+    watched.extend(running.gateway().files.iter().cloned());
+    watched.sort();
+    watched.dedup();
+    watched
+}
+
+/// The stamps from when the files were read (`before`), so that later changes are noticed at the next check.
+async fn stamps_as_read(world: &Arc<dyn World>, watched: &[PathBuf], before: FileStamps) -> FileStamps {
+    let mut seen = stamps(world, watched).await;
+    seen.extend(before);
+    seen.retain(|file, _| watched.binary_search(file).is_ok());
+    seen
+}
+
+async fn stamps(world: &Arc<dyn World>, files: &[PathBuf]) -> FileStamps {
+    let (disk, files) = (world.disk(), files.to_vec());
+    offload(&**world, move || {
+        files
+            .into_iter()
+            .map(|file| {
+                // A missing file is not an error: its removal is a change.
+                let stamp = disk.stamp(&file).ok();
+                (file, stamp)
+            })
+            .collect()
+    })
+    .await
+}
+
+/// Reads configurations from the disk of a [`World`].
+struct DiskSource {
+    disk: Arc<dyn cluster::Disk>,
+    environment: Arc<std::collections::HashMap<String, String>>,
+}
+
+impl ConfigSource for DiskSource {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.disk.read(path)
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        self.disk.list(folder)
+    }
+
+    fn env(&self, name: &str) -> Option<String> {
+        self.environment.get(name).cloned()
+    }
+}
+
+/// As [`DiskSource`], but variables, secrets and certificates are taken to be there.
+struct SourceWithoutSecrets(DiskSource);
+
+impl ConfigSource for SourceWithoutSecrets {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.0.read(path)
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        self.0.list(folder)
+    }
+
+    fn env(&self, name: &str) -> Option<String> {
+        self.0.env(name)
+    }
+
+    fn has_external_values(&self) -> bool {
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::RealWorld;
+    use cluster::{
+        BoxFuture, BoxStream, Disk, Listener,
+        dns::{DnsQuery, DnsResponse},
+    };
+    use std::{
+        net::SocketAddr,
+        sync::Mutex,
+        time::{Instant, SystemTime},
+    };
+
+    const MAIN: &str = "include = [\"a.toml\", \"b.toml\"]\n[admin]\nenabled = false\n[telemetry]\naccess_log = { to = \"off\" }\n";
+
+    /// A world with two included files. Both are replaced right after certain reads of the first one.
+    struct DeployingWorld {
+        real: RealWorld,
+        disk: Arc<DeployedDisk>,
+    }
+
+    struct DeployedDisk {
+        /// Of the first file.
+        reads: Mutex<u64>,
+        /// Whether a new revision is deployed after this read.
+        deploys: fn(u64) -> bool,
+        revision: Mutex<u64>,
+    }
+
+    impl World for DeployingWorld {
+        fn now(&self) -> Instant {
+            self.real.now()
+        }
+
+        fn wall_time(&self) -> SystemTime {
+            self.real.wall_time()
+        }
+
+        fn random_u64(&self) -> u64 {
+            self.real.random_u64()
+        }
+
+        fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
+            self.real.listen(address)
+        }
+
+        fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
+            self.real.connect(address)
+        }
+
+        fn lookup<'a>(&'a self, servers: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
+            self.real.lookup(servers, question)
+        }
+
+        fn offload(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
+            work();
+            Box::pin(std::future::ready(()))
+        }
+
+        fn disk(&self) -> Arc<dyn Disk> {
+            self.disk.clone()
+        }
+    }
+
+    impl Disk for DeployedDisk {
+        fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+            let mut revision = self.revision.lock().expect("no test panics in here");
+            let name = path.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
+            if name == "main" {
+                return Ok(MAIN.into());
+            }
+            let route = format!("[[route]]\nid = \"{name}\"\nmatch = \"/{name}\"\nrespond = {{ body = \"{revision}\" }}\n");
+            if name == "a" {
+                let mut reads = self.reads.lock().expect("no test panics in here");
+                *reads += 1;
+                *revision += u64::from((self.deploys)(*reads));
+            }
+            Ok(route.into())
+        }
+
+        fn replace(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn replace_secret(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn open(&self, _: &Path) -> io::Result<Box<dyn cluster::DiskFile>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn append(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn stamp(&self, _: &Path) -> io::Result<FileStamp> {
+            let revision = *self.revision.lock().expect("no test panics in here");
+            Ok(FileStamp { modified: Duration::ZERO, changed: Duration::ZERO, length: 0, identity: revision })
+        }
+    }
+
+    /// `expected` are the revisions from which the two routes were read.
+    async fn check(deploys: fn(u64) -> bool, expected: [&str; 2]) {
+        let disk = Arc::new(DeployedDisk { reads: Mutex::default(), deploys, revision: Mutex::new(1) });
+        let world: Arc<dyn World> = Arc::new(DeployingWorld { real: RealWorld::new(), disk });
+        let files = ConfigFiles { path: "main.toml".into(), environment: Arc::default() };
+        let watched = ["main.toml", "a.toml", "b.toml"].map(PathBuf::from);
+        let (loaded, _) = files.load_consistent(&world, &watched).await;
+        let gateway = loaded.gateway.unwrap_or_else(|| panic!("{:?}", loaded.problems));
+        let bodies: Vec<String> = gateway
+            .routes
+            .iter()
+            .map(|route| match &route.action {
+                config::RouteAction::Respond(respond) => respond.body.to_string(),
+                other => panic!("{other:?}"),
+            })
+            .collect();
+        assert_eq!(bodies, expected);
+    }
+
+    #[tokio::test]
+    async fn a_deployment_is_not_read_by_half() {
+        check(|_| false, ["1", "1"]).await;
+        check(|reads| reads == 1, ["2", "2"]).await;
+        check(|reads| reads <= 2, ["3", "3"]).await;
+        check(|_| true, ["4", "5"]).await;
+    }
+}

@@ -1,0 +1,192 @@
+//! Makes a configuration ready to serve, and then live.
+//!
+//! The first step may fail or panic, and changes nothing: [`Preparation`] reads certificates and builds the next snapshot, and [`Rollout::bind`] opens
+//! the sockets that are new. The second step, [`Rollout::commit`], cannot fail.
+//!
+//! A start commits the first configuration of a node, a reload the next one, which takes over what has not changed. `shoal check` and
+//! `shoal explain` stop before [`Rollout::bind`] (`dry_run.rs`).
+
+mod listeners;
+
+pub(crate) use listeners::{HeldAddresses, bind};
+
+use crate::{
+    listener::ListenerSettings,
+    live::{
+        snapshot::{FnvHasher, SharedState, Snapshot},
+        start_error::{StartError, StartProblem, prepare_part},
+        supervision,
+    },
+    node::Node,
+    outbound::redis,
+    protocol::tls::{ReadFile, ServerTls},
+};
+use actors::limiter::Limiter;
+use cluster::{World, offload};
+use config::{GatewayConfig, ListenerConfig, ListenerTls};
+use listeners::NewSocket;
+use std::{path::Path, sync::Arc, time::SystemTime};
+
+/// What could be made ready of a configuration, part by part, and the problems of the other parts.
+pub(crate) struct Preparation {
+    pub(crate) snapshot: Result<Snapshot, Vec<StartProblem>>,
+    pub(crate) listeners: Vec<Result<Arc<ListenerSettings>, StartProblem>>,
+    pub(crate) admin_tls: Result<Option<Arc<ServerTls>>, StartError>,
+}
+
+/// A configuration that can be served.
+pub(crate) struct Rollout {
+    pub(crate) snapshot: Arc<Snapshot>,
+    pub(crate) listeners: Vec<Arc<ListenerSettings>>,
+    /// A reload keeps the previous certificate if there is an error.
+    pub(crate) admin_tls: Result<Option<Arc<ServerTls>>, StartError>,
+    sockets: Vec<NewSocket>,
+}
+
+impl Preparation {
+    /// Blocks on files. `previous` are the listeners that serve: TLS whose files have not changed is taken over from them, with the keys of
+    /// its session tickets.
+    pub(crate) fn new(gateway: &Arc<GatewayConfig>, shared: &SharedState<'_>, previous: &[Arc<ListenerSettings>]) -> Self {
+        let (disk, wall) = (shared.world.disk(), shared.world.wall_time());
+        let read = |path: &Path| disk.read(path);
+        let prepare = || Self {
+            snapshot: Snapshot::prepare(gateway.clone(), shared, &read, wall),
+            listeners: listener_settings(&gateway.listeners, previous, &read, wall),
+            admin_tls: gateway.admin.tls.as_ref().map(|tls| server_tls("[admin]", tls, true, false, &read, wall)).transpose(),
+        };
+        // Services, providers and certificates report their own panics, with their names. This is for all the rest.
+        prepare_part("the configuration", || Ok(prepare())).unwrap_or_else(|error| Self {
+            snapshot: Err(vec![StartProblem { place: None, error }]),
+            listeners: Vec::new(),
+            admin_tls: Ok(None),
+        })
+    }
+
+    /// The problems of all parts, in the order in which a start would meet them.
+    pub(crate) fn into_problems(self) -> Vec<StartProblem> {
+        let services = self.snapshot.err().into_iter().flatten();
+        let listeners = self.listeners.into_iter().filter_map(Result::err);
+        let admin = self.admin_tls.err().map(|error| StartProblem { place: None, error });
+        services.chain(listeners).chain(admin).collect()
+    }
+
+    /// Returns the first problem if there is one in what serves requests.
+    pub(crate) fn into_rollout(self) -> Result<Rollout, StartError> {
+        let snapshot = self.snapshot.map_err(|problems| problems.into_iter().next().expect("a snapshot fails for a reason").error)?;
+        let listeners = self.listeners.into_iter().collect::<Result<_, _>>().map_err(|problem| problem.error)?;
+        Ok(Rollout { snapshot: Arc::new(snapshot), listeners, admin_tls: self.admin_tls, sockets: Vec::new() })
+    }
+}
+
+impl Rollout {
+    /// For a start, which needs the certificate of the admin listener.
+    pub(crate) fn require_admin_tls(self) -> Result<Self, StartError> {
+        let admin_tls = Ok(self.admin_tls?);
+        Ok(Self { admin_tls, ..self })
+    }
+
+    /// Opens the sockets that the node does not have yet. They accept nothing before [`Rollout::commit`].
+    pub(crate) async fn bind(&mut self, world: &dyn World, held: &HeldAddresses) -> Result<(), StartError> {
+        self.sockets = listeners::bind_new(world, &self.listeners, held).await?;
+        Ok(())
+    }
+
+    /// Makes the configuration live. Connections stay open; those of a listener that is gone are drained.
+    pub(crate) async fn commit(self, node: &Arc<Node>) {
+        let gateway = self.snapshot.gateway.clone();
+        if let Ok(tls) = self.admin_tls {
+            node.admin_tls.store(tls);
+        }
+        node.metrics.set_series_max(gateway.telemetry.max_series);
+        node.access_log.send_to(&gateway.telemetry.access_log.to);
+        node.access_log.set_exported(self.snapshot.otlp.sends_logs());
+        node.upstreams.name_servers.set(&gateway.node.dns);
+        node.redis_store.configure(gateway.redis.as_ref());
+        if node.cluster_node.is_none() {
+            set_limiter_seed(&node.limiter, &gateway);
+        }
+        self.snapshot.activate_limits(&node.limiter, &*node.world);
+        rescale_buckets(node, true).await;
+        let replaced = node.snapshot.swap(self.snapshot);
+        node.revisions.send_replace(());
+        node.pods.retain(&gateway);
+        rescale_buckets(node, false).await;
+        listeners::replace_listeners(node, &self.listeners, self.sockets, gateway.node.drain_bound);
+        let admin_tls = node.admin_tls.load_full();
+        let certificates = self.listeners.iter().filter_map(|settings| settings.tls.as_deref()).chain(admin_tls.as_deref());
+        node.stats.set_revision(&gateway.revision, certificates);
+        // With thousands of services and routes this takes too long for a thread that serves, and so does freeing the old ones.
+        let node = node.clone();
+        let world = node.world.clone();
+        offload(&*world, move || {
+            supervision::log_unsupervised(&node.supervision.apply(&node));
+            node.remove_stale_series();
+            drop(replaced);
+        })
+        .await;
+    }
+}
+
+/// Looks at every key that is counted, which takes too long for a thread that serves.
+async fn rescale_buckets(node: &Node, slower: bool) {
+    let (limiter, world) = (node.limiter.clone(), node.world.clone());
+    offload(&*node.world, move || limiter.rescale_buckets(slower, || world.now())).await;
+}
+
+/// Nodes without a cluster that share a Redis have to hash the keys of limits alike.
+fn set_limiter_seed(limiter: &Limiter, gateway: &GatewayConfig) {
+    if let Some(redis) = &gateway.redis {
+        limiter.set_cluster_seed(redis::limiter_seed(redis));
+    }
+}
+
+fn listener_settings(
+    listeners: &[Arc<ListenerConfig>],
+    previous: &[Arc<ListenerSettings>],
+    read: ReadFile<'_>,
+    wall: SystemTime,
+) -> Vec<Result<Arc<ListenerSettings>, StartProblem>> {
+    let mut all: Vec<Result<Arc<ListenerSettings>, StartProblem>> = Vec::new();
+    for listener in listeners {
+        let ListenerConfig { http1, http2, .. } = **listener;
+        let fingerprint = listener.tls.as_ref().map_or(0, |tls| fingerprint(tls, http1, http2, read));
+        let same = |settings: &&Arc<ListenerSettings>| settings.tls_fingerprint == fingerprint;
+        let known = all.iter().flatten().chain(previous).find(same).and_then(|settings| settings.tls.clone());
+        let tls = match (&listener.tls, known) {
+            (None, _) => Ok(None),
+            (Some(_), Some(known)) => Ok(Some(known)),
+            (Some(tls), None) => server_tls(&format!("[listen.{}] tls", listener.name), tls, http1, http2, read, wall).map(Some),
+        };
+        all.push(match tls {
+            Ok(tls) => Ok(Arc::new(ListenerSettings { listener: listener.clone(), tls, tls_fingerprint: fingerprint })),
+            Err(error) => Err(StartProblem { place: Some(listener.place.clone()), error }),
+        });
+    }
+    all
+}
+
+/// A hash over the TLS settings of a listener and the content of their files. It is never 0, which stands for no TLS.
+fn fingerprint(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>) -> u64 {
+    let mut hash = FnvHasher::default();
+    hash.add(format!("{tls:?} {http1} {http2}").as_bytes());
+    let files = tls.certificates.iter().flat_map(|files| [&files.cert, &files.key]).chain(&tls.client_ca);
+    for file in files {
+        // A file that cannot be read is reported when the certificate is loaded.
+        hash.add(&read(file).unwrap_or_default());
+    }
+    hash.finish().max(1)
+}
+
+fn server_tls(
+    part: &str,
+    tls: &ListenerTls,
+    http1: bool,
+    http2: bool,
+    read: ReadFile<'_>,
+    wall: SystemTime,
+) -> Result<Arc<ServerTls>, StartError> {
+    prepare_part(part, || {
+        let loaded = ServerTls::load(tls, http1, http2, read, wall);
+        loaded.map(Arc::new).map_err(|error| StartError::Tls { part: part.to_string(), error })
+    })
+}

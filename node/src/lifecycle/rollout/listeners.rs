@@ -1,0 +1,164 @@
+//! Changes what a node listens on from one configuration to the next, without refusing a connection in between.
+//!
+//! A listener that keeps its address keeps its socket, even if its name changes. One that is gone finishes its requests within the
+//! configuration's `drain_bound`.
+
+use crate::{
+    lifecycle::shutdown::{DrainStage, DrainState},
+    listener::{self, ListenerSettings, LiveListener},
+    live::start_error::StartError,
+    node::Node,
+    telemetry::metrics::ListenerMetrics,
+};
+use arc_swap::ArcSwap;
+use cluster::{Listener, World};
+use config::ListenerName;
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize},
+    },
+    time::Duration,
+};
+use tokio::sync::watch;
+
+/// The addresses on which a node listens already; none before its start.
+#[derive(Default)]
+pub(crate) struct HeldAddresses {
+    listeners: Vec<HeldAddress>,
+    admin: Option<SocketAddr>,
+}
+
+struct HeldAddress {
+    listener: ListenerName,
+    /// As the configuration says it, perhaps with port 0.
+    configured: SocketAddr,
+    bound: SocketAddr,
+}
+
+/// An open socket that accepts nothing yet.
+pub(super) struct NewSocket {
+    settings: Arc<ListenerSettings>,
+    configured: SocketAddr,
+    socket: Box<dyn Listener>,
+}
+
+impl HeldAddresses {
+    pub(crate) fn of(node: &Node, admin: Option<SocketAddr>) -> Self {
+        let listeners = node.listeners();
+        let held = listeners.iter().map(|((name, configured), live)| HeldAddress {
+            listener: name.clone(),
+            configured: *configured,
+            bound: live.borrow().address,
+        });
+        Self { listeners: held.collect(), admin }
+    }
+
+    /// Whether the node has a socket for this address, under this name or another one. Port 0 is another port for each name.
+    fn contains(&self, name: &ListenerName, address: SocketAddr) -> bool {
+        self.listeners.iter().any(|held| held.configured == address && (held.listener == *name || address.port() != 0))
+    }
+
+    /// An address of this node beside which the new one cannot be bound.
+    fn conflicting(&self, address: SocketAddr) -> Option<SocketAddr> {
+        let held = self.listeners.iter().map(|held| held.bound);
+        held.chain(self.admin).find(|held| config::is_bind_conflict(*held, address))
+    }
+}
+
+/// Opens a socket for each address that is not in `held`.
+pub(super) async fn bind_new(
+    world: &dyn World,
+    listeners: &[Arc<ListenerSettings>],
+    held: &HeldAddresses,
+) -> Result<Vec<NewSocket>, StartError> {
+    let mut sockets = Vec::new();
+    for settings in listeners {
+        let name = &settings.listener.name;
+        for address in settings.listener.bind.iter().copied().filter(|address| !held.contains(name, *address)) {
+            let part = format!("[listen.{name}]");
+            if let Some(held) = held.conflicting(address) {
+                return Err(StartError::AddressConflict { part, address, held });
+            }
+            let socket = bind(world, part, address).await?;
+            sockets.push(NewSocket { settings: settings.clone(), configured: address, socket });
+        }
+    }
+    Ok(sockets)
+}
+
+pub(crate) async fn bind(world: &dyn World, part: String, address: SocketAddr) -> Result<Box<dyn Listener>, StartError> {
+    world.listen(address).await.map_err(|error| StartError::Bind { part, address, error })
+}
+
+/// Has the node listen on what `settings` say and on nothing else.
+pub(super) fn replace_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], sockets: Vec<NewSocket>, drain_bound: Duration) {
+    rename_listeners(node, settings, drain_bound);
+    update_or_close_listeners(node, settings, drain_bound);
+    for NewSocket { settings, configured, socket } in sockets {
+        let name = settings.listener.name.clone();
+        let (sender, current) = watch::channel(live_listener(node, settings, socket.address()));
+        node.listeners().insert((name, configured), sender);
+        tokio::spawn(listener::accept(node.clone(), current, socket));
+    }
+}
+
+/// Hands the sockets of listeners that are gone to listeners of other names at the same address. They accept all the time.
+fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_bound: Duration) {
+    let mut listeners = node.listeners();
+    for settings in settings {
+        let name = &settings.listener.name;
+        for address in settings.listener.bind.iter().filter(|address| address.port() != 0) {
+            if listeners.contains_key(&(name.clone(), *address)) {
+                continue;
+            }
+            let other = listeners.keys().find(|(_, configured)| configured == address).cloned();
+            let Some(sender) = other.and_then(|other| listeners.remove(&other)) else { continue };
+            let next = live_listener(node, settings.clone(), sender.borrow().address);
+            let previous = sender.send_replace(next);
+            listeners.insert((name.clone(), *address), sender);
+            // Its connections keep its settings, and end with their next response.
+            previous.drain.advance(DrainStage::Announced);
+            abort_after(node, previous, drain_bound);
+        }
+    }
+}
+
+fn update_or_close_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_bound: Duration) {
+    let mut closed = Vec::new();
+    node.listeners().retain(|(name, address), live| {
+        let kept = settings.iter().find(|settings| settings.listener.name == *name && settings.listener.bind.contains(address));
+        match kept {
+            Some(settings) => live.borrow().settings.store(settings.clone()),
+            None => closed.push(live.borrow().clone()),
+        }
+        kept.is_some()
+    });
+    for live in closed {
+        live.drain.advance(DrainStage::Closed);
+        abort_after(node, live, drain_bound);
+    }
+}
+
+fn live_listener(node: &Node, settings: Arc<ListenerSettings>, address: SocketAddr) -> Arc<LiveListener> {
+    let name = settings.listener.name.clone();
+    Arc::new(LiveListener {
+        address,
+        metrics: ListenerMetrics::new(&node.metrics, name.as_str()),
+        name,
+        settings: ArcSwap::new(settings),
+        drain: DrainState::default(),
+        open_connections: AtomicUsize::new(0),
+        is_accepting: AtomicBool::new(true),
+    })
+}
+
+/// Ends the connections of a listener that is gone after `bound`, or when the node ends if that is earlier.
+fn abort_after(node: &Arc<Node>, live: Arc<LiveListener>, bound: Duration) {
+    let node = node.clone();
+    tokio::spawn(async move {
+        let _ = tokio::time::timeout(bound, node.drain.wait_for(DrainStage::Aborted)).await;
+        live.drain.advance(DrainStage::Aborted);
+    });
+}

@@ -1,0 +1,126 @@
+//! A node that serves, as the program sees it that has started it: what it listens on, reloads, and requests of operators to end it.
+//! How it ends is in `shutdown.rs`.
+
+use crate::{
+    lifecycle::{
+        reload::ReloadRequest,
+        rollout::{HeldAddresses, Preparation},
+        saved_configuration,
+        shutdown::ShutdownMode,
+    },
+    live::start_error::StartError,
+    node::Node,
+};
+use actors::root_watchdog::RootWatchdog;
+use cluster::{World, offload, planted};
+use config::{ConfigDiff, GatewayConfig, ListenerName, ListenerTls, Secret};
+use std::{net::SocketAddr, sync::Arc};
+use tokio::{
+    sync::{Mutex, mpsc},
+    task::JoinHandle,
+};
+
+pub struct RunningNode {
+    pub(crate) node: Arc<Node>,
+    pub(crate) admin: Option<SocketAddr>,
+    pub(crate) admin_token: Secret,
+    /// As at the start.
+    pub(crate) admin_tls_settings: Option<ListenerTls>,
+    pub(crate) tasks: Vec<JoinHandle<()>>,
+    pub(crate) root_watchdog: RootWatchdog,
+    /// Two reloads at once would both bind the new listeners.
+    pub(crate) reload_lock: Mutex<()>,
+}
+
+impl RunningNode {
+    /// The address of each listener, in the order of names.
+    pub fn addresses(&self) -> Vec<(ListenerName, SocketAddr)> {
+        let listeners = self.node.listeners();
+        listeners.values().map(|live| live.borrow().clone()).map(|live| (live.name.clone(), live.address)).collect()
+    }
+
+    /// The cluster's name, the address at which other nodes reach this one, and the address that is bound for them.
+    pub fn cluster(&self) -> Option<(Arc<str>, SocketAddr, SocketAddr)> {
+        let cluster_node = self.node.cluster_node.as_ref()?;
+        let (advertised, bound) = cluster_node.addresses();
+        Some((cluster_node.cluster_name().clone(), advertised, bound))
+    }
+
+    pub fn admin_address(&self) -> Option<SocketAddr> {
+        self.admin
+    }
+
+    /// The token that the admin listener asks for: the configured one, or the one made at the start.
+    pub fn admin_token(&self) -> &Secret {
+        &self.admin_token
+    }
+
+    pub fn gateway(&self) -> Arc<GatewayConfig> {
+        self.node.snapshot.load().gateway.clone()
+    }
+
+    pub fn world(&self) -> &Arc<dyn World> {
+        &self.node.world
+    }
+
+    /// Sends the reloads that operators request on the admin API to `sender`.
+    pub fn set_reload_sender(&self, sender: mpsc::Sender<ReloadRequest>) {
+        let _ = self.node.reload_requests.set(sender);
+    }
+
+    /// Returns when an operator has requested on the admin API that the node ends. The caller should then drain it.
+    pub async fn shutdown_requested(&self) -> ShutdownMode {
+        let mut requested = self.node.shutdown_requested.subscribe();
+        let mode = requested.wait_for(Option::is_some).await.ok().and_then(|mode| *mode);
+        mode.expect("the node holds the sender, and is held by this")
+    }
+
+    /// Open connections on all listeners.
+    pub fn connection_count(&self) -> usize {
+        self.node.connection_counts.total()
+    }
+
+    /// Counts a revision that was not applied.
+    pub fn count_rejected_revision(&self) {
+        self.node.stats.node.config_rejected.add(1);
+    }
+
+    /// Makes a revision live, or changes nothing and returns why.
+    ///
+    /// Connections stay open. Those on a listener that is gone are drained.
+    pub async fn apply(&self, gateway: GatewayConfig) -> Result<ConfigDiff, StartError> {
+        let _one_at_a_time = self.reload_lock.lock().await;
+        let applied = self.apply_locked(Arc::new(gateway)).await;
+        match &applied {
+            Ok(diff) if diff.kept.is_some() => self.node.stats.node.config_partly.add(1),
+            Ok(_) => self.node.stats.node.config_applied.add(1),
+            Err(_) => self.count_rejected_revision(),
+        }
+        applied
+    }
+
+    async fn apply_locked(&self, gateway: Arc<GatewayConfig>) -> Result<ConfigDiff, StartError> {
+        let node = &self.node;
+        let previous = node.snapshot.load_full();
+        let mut diff = config::diff(&previous.gateway, &gateway);
+        diff.later = node.startup_settings.pending_changes(&gateway);
+        node.pods.begin(&gateway).await;
+        // Thousands of routes take too long for a thread that serves.
+        let mut rollout = offload(&*node.world, {
+            let (node, gateway) = (node.clone(), gateway.clone());
+            move || Preparation::new(&gateway, &node.shared_state(&previous), &node.listener_settings()).into_rollout()
+        })
+        .await?;
+        if self.admin_tls_settings != gateway.admin.tls {
+            // Renewed certificates are taken over. All other changes of [admin] need a restart.
+            rollout.admin_tls = Ok(node.admin_tls.load_full());
+        }
+        diff.kept = rollout.admin_tls.as_ref().err().map(ToString::to_string);
+        rollout.bind(&*node.world, &HeldAddresses::of(node, self.admin)).await?;
+        rollout.commit(node).await;
+        if !planted("only-the-first-is-kept") {
+            saved_configuration::save(&*node.world, node.node_store.as_ref(), &gateway).await;
+        }
+        Ok(diff)
+    }
+}

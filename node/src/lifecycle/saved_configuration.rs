@@ -1,0 +1,126 @@
+//! Saves the last good configuration in the node's `state_dir`, for a start at which its files are missing or have errors.
+//!
+//! The texts of its files are saved. Secrets and certificates are not: a start reads them from where the texts refer to.
+
+use crate::telemetry::log;
+use cluster::{
+    Disk, World, offload,
+    store::{NodeStore, StoreError},
+};
+use config::{ConfigSource, GatewayConfig, LoadResult};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, HashMap},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// The texts of a configuration's files.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct SavedConfiguration {
+    /// The file that includes the others.
+    pub(crate) main: PathBuf,
+    texts: BTreeMap<PathBuf, Arc<str>>,
+}
+
+impl SavedConfiguration {
+    /// `None` for a configuration that was not read from files.
+    pub(crate) fn from_gateway(gateway: &GatewayConfig) -> Option<Self> {
+        let (main, _) = gateway.sources.first()?;
+        Some(Self { main: main.clone(), texts: gateway.sources.iter().cloned().collect() })
+    }
+
+    pub(crate) fn read(store: &NodeStore) -> Option<Self> {
+        serde_json::from_slice(&store.configuration()?).ok()
+    }
+
+    pub(crate) fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("paths and texts that were read as text are JSON")
+    }
+
+    /// Reads and checks it again, with the secrets and certificates that there are now.
+    pub(crate) fn load(self, disk: Arc<dyn Disk>, environment: Arc<HashMap<String, String>>) -> LoadResult {
+        let main = self.main.clone();
+        config::load(&main, &SavedSource { saved: self, disk, environment })
+    }
+}
+
+/// Saves the configuration that serves. An error is written to standard error.
+pub(crate) async fn save(world: &dyn World, store: Option<&Arc<NodeStore>>, gateway: &GatewayConfig) {
+    let (Some(store), Some(saved)) = (store.cloned(), SavedConfiguration::from_gateway(gateway)) else { return };
+    // A configuration without `state_dir` has a warning of its own.
+    if let Err(error) = offload(world, move || store.keep_configuration(&saved.to_json())).await
+        && error != StoreError::NoStateDir
+    {
+        log::write_line(format_args!("memory: {error}; the configuration is served, and could not be restored if its files were lost"));
+    }
+}
+
+/// Returns what the node with this `state_dir` served last, and the file from which it was read. `None` if nothing is saved.
+pub fn load_saved_configuration(
+    disk: &Arc<dyn Disk>,
+    folder: &Path,
+    environment: &Arc<HashMap<String, String>>,
+) -> Option<(PathBuf, LoadResult)> {
+    let store = NodeStore::open_shared(disk.clone(), Some(folder)).ok()?;
+    let saved = SavedConfiguration::read(&store)?;
+    Some((saved.main.clone(), saved.load(disk.clone(), environment.clone())))
+}
+
+/// Reads the configuration's files from `saved`, and all other files from the disk.
+struct SavedSource {
+    saved: SavedConfiguration,
+    disk: Arc<dyn Disk>,
+    environment: Arc<HashMap<String, String>>,
+}
+
+impl ConfigSource for SavedSource {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        match self.saved.texts.get(path) {
+            Some(text) => Ok(text.as_bytes().to_vec()),
+            None => self.disk.read(path),
+        }
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(self.saved.texts.keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
+    }
+
+    fn env(&self, name: &str) -> Option<String> {
+        self.environment.get(name).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_saved_configuration_is_read_when_its_files_are_broken() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let world = crate::world::RealWorld::new();
+        let write = |name: &str, text: &str| world.disk().replace(&folder.path().join(name), text.as_bytes()).expect("the disk takes it");
+        write(
+            "shoal.toml",
+            "include = [\"routes.d/*.toml\"]\n[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\ntoken = { file = \"token\" }\n",
+        );
+        std::fs::create_dir(folder.path().join("routes.d")).expect("a folder");
+        write("routes.d/a.toml", "[[route]]\nmatch = \"/a\"\nrespond = { status = 204 }\n");
+        write("token", "0123456789abcdef0123456789abcdef");
+        let files = crate::lifecycle::reload::ConfigFiles { path: folder.path().join("shoal.toml"), environment: Arc::default() };
+        let gateway = files.load(&world).gateway.expect("it is good");
+        let saved = SavedConfiguration::from_gateway(&gateway).expect("it was read from files");
+        assert!(!String::from_utf8_lossy(&saved.to_json()).contains("0123456789abcdef"), "secrets are not saved");
+
+        let saved: SavedConfiguration = serde_json::from_slice(&saved.to_json()).expect("it is JSON");
+        for name in ["shoal.toml", "routes.d/a.toml"] {
+            write(name, "this is no configuration");
+        }
+        let again = saved.clone().load(world.disk(), Arc::default()).gateway.expect("it was good");
+        assert_eq!((again.revision, again.routes.len()), (gateway.revision, 1));
+
+        std::fs::remove_file(folder.path().join("token")).expect("it is there");
+        assert!(saved.load(world.disk(), Arc::default()).gateway.is_none(), "what it refers to has to be there");
+    }
+}

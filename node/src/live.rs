@@ -1,0 +1,11 @@
+//! What a revision of the configuration is while it serves: routes, services, providers and listeners, and the actors that maintain them.
+
+pub(crate) mod auth;
+pub(crate) mod connection_counts;
+pub(crate) mod full_addresses;
+pub(crate) mod grpc_methods;
+pub(crate) mod grpc_reflection;
+pub(crate) mod loop_marks;
+pub(crate) mod snapshot;
+pub(crate) mod start_error;
+pub(crate) mod supervision;

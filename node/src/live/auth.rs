@@ -1,0 +1,111 @@
+//! Verifies credentials other than shoal's own API keys: tokens, passwords, and what an external service decides.
+//!
+//! [`request::identify`](crate::request) asks the providers of a route. What can be decided from memory is decided at once; the rest waits for
+//! an issuer's keys, a slow hash or a service.
+
+mod external;
+mod issuer;
+mod issuer_document;
+mod issuer_keys;
+mod password_file;
+mod saved_keys;
+
+pub(crate) use external::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers};
+pub(crate) use issuer::Issuer;
+pub(crate) use issuer_keys::{FetchedKeys, IssuerKeysTask, serve_to_peer};
+pub(crate) use password_file::{LoginAttempt, PasswordFile, PasswordRefusal};
+
+use crate::{
+    live::snapshot::{LiveProvider, SharedState},
+    protocol::tls::{ReadFile, TlsError, UpstreamTls},
+};
+use config::{AuthMethod, AuthProvider, EndpointProtocol, EndpointTls};
+use issuer::IssuerSetup;
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::SystemTime,
+};
+
+/// What verifies the credentials of a provider.
+pub(crate) enum LiveAuthMethod {
+    ApiKey,
+    Token(Arc<Issuer>),
+    Basic(Arc<PasswordFile>),
+    External(Arc<ExternalAuth>),
+}
+
+/// Why a provider cannot be used.
+#[derive(Debug)]
+pub(crate) enum AuthSetupError {
+    Tls(TlsError),
+    Unreadable { file: PathBuf, error: io::Error },
+    Content { file: Option<PathBuf>, why: String },
+}
+
+impl LiveAuthMethod {
+    /// Reads the files of a provider. Keys and verified credentials of the previous revision stay in use if nothing about them has changed.
+    pub(crate) fn prepare(
+        provider: &AuthProvider,
+        previous: Option<&LiveProvider>,
+        shared: &SharedState<'_>,
+        state_dir: Option<&Path>,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Self, AuthSetupError> {
+        let unchanged = previous.filter(|previous| previous.provider.method == provider.method).map(|previous| &previous.method);
+        Ok(match &provider.method {
+            AuthMethod::ApiKey => Self::ApiKey,
+            AuthMethod::Token(policy) => {
+                // Its keys are good whatever else has changed about the provider.
+                let before = if let Some(Self::Token(issuer)) = previous.map(|previous| &previous.method) { Some(issuer) } else { None };
+                let tls = || load_tls(policy.ca.clone(), EndpointProtocol::Auto, shared, read, wall);
+                let setup = IssuerSetup { before, records: shared.keys, state_dir, read, now: shared.now, wall };
+                Self::Token(Issuer::prepare(&provider.name, policy, &setup, tls)?)
+            }
+            AuthMethod::Basic { file } => {
+                let before = if let Some(Self::Basic(passwords)) = unchanged { Some(passwords) } else { None };
+                let content = read(file).map_err(|error| AuthSetupError::Unreadable { file: file.clone(), error })?;
+                match before.filter(|before| before.was_read_from(&content)) {
+                    Some(before) => Self::Basic(before.clone()),
+                    None => {
+                        let parsed = PasswordFile::parse(&content, [shared.world.random_u64(), shared.world.random_u64()]);
+                        let parsed = parsed.map_err(|why| AuthSetupError::Content { file: Some(file.clone()), why })?;
+                        Self::Basic(Arc::new(parsed))
+                    }
+                }
+            }
+            AuthMethod::External(policy) => {
+                if let Some(Self::External(service)) = unchanged.filter(|_| policy.ca.is_none()) {
+                    return Ok(Self::External(service.clone()));
+                }
+                let name_servers = shared.upstreams.name_servers.clone();
+                let tls = |protocol| load_tls(policy.ca.clone(), protocol, shared, read, wall);
+                Self::External(Arc::new(ExternalAuth::prepare(&provider.name, policy, name_servers, tls)?))
+            }
+        })
+    }
+}
+
+fn load_tls(
+    ca: Option<PathBuf>,
+    protocol: EndpointProtocol,
+    shared: &SharedState<'_>,
+    read: ReadFile<'_>,
+    wall: SystemTime,
+) -> Result<UpstreamTls, AuthSetupError> {
+    let tls = EndpointTls { ca, identity: None, server_name: None };
+    UpstreamTls::load(&tls, protocol, shared.roots, read, wall).map_err(AuthSetupError::Tls)
+}
+
+impl fmt::Display for AuthSetupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tls(error) => write!(f, "{error}"),
+            Self::Unreadable { file, error } => write!(f, "`{}` cannot be read: {error}", file.display()),
+            Self::Content { file: Some(file), why } => write!(f, "`{}` cannot be used: {why}", file.display()),
+            Self::Content { file: None, why } => f.write_str(why),
+        }
+    }
+}

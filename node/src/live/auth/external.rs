@@ -1,0 +1,226 @@
+//! Asks an external service whether a request may pass.
+//!
+//! [`http_check`] has the exchanges that are judged by their status, as nginx, Traefik and Envoy have them, [`grpc_check`] that of Envoy over
+//! gRPC, and [`opa_check`] that of Open Policy Agent: what the service is told, and what its answer means.
+//! [`connections`] keeps connections to the service open. The service is on the same network, so it is never
+//! asked through a proxy.
+
+mod connections;
+mod grpc_check;
+mod header_edit;
+mod http_check;
+mod opa_check;
+mod told_caller;
+
+pub(crate) use header_edit::{HeaderEdit, edit_headers};
+
+use super::AuthSetupError;
+use crate::{
+    outbound::{
+        http_client::{HttpClientError, parse_url},
+        upstream::OutageHistory,
+    },
+    protocol::tls::UpstreamTls,
+    telemetry::log,
+    world::resolve::NameServers,
+};
+use actors::identity::Identity;
+use bytes::Bytes;
+use cluster::World;
+use config::{EndpointProtocol, ExternalAuthPolicy, ExternalAuthProtocol, ProviderName};
+use connections::ServiceConnections;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, Once, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::SystemTime,
+};
+
+/// The most bytes of an answer's body that are read.
+const BODY_MAX: usize = 64 * 1024;
+
+pub(crate) struct ExternalAuth {
+    provider: ProviderName,
+    policy: Arc<ExternalAuthPolicy>,
+    /// The path and query of the service's address.
+    path: String,
+    connections: ServiceConnections,
+    /// Whether the service failed to decide about the last request. Checked without a lock.
+    is_failing: AtomicBool,
+    outages: Mutex<OutageHistory>,
+    has_logged_undefined: Once,
+}
+
+/// What the service is told of a request.
+pub(crate) struct ExternalAuthRequest<'a> {
+    /// The caller as the other providers of the route have found it, where all have to accept it.
+    pub(crate) caller: Option<&'a Identity>,
+    /// The id of the route.
+    pub(crate) route: &'a str,
+    pub(crate) method: &'a Method,
+    /// Those that an endpoint would receive.
+    pub(crate) headers: HeaderMap,
+    /// `http` or `https`.
+    pub(crate) scheme: &'a str,
+    /// The host that the caller asked for, with a port if it has sent one. Empty if it has named none.
+    pub(crate) host: &'a str,
+    pub(crate) path_and_query: &'a str,
+    pub(crate) client_ip: IpAddr,
+    pub(crate) request_id: &'a str,
+    pub(crate) is_h1: bool,
+    pub(crate) received: SystemTime,
+}
+
+/// What the service says of a request that it accepts.
+#[derive(Debug, Default)]
+pub(crate) struct ExternalAccept {
+    pub(crate) caller: ToldCaller,
+    /// Changes to what the endpoint receives.
+    pub(crate) request_edits: Vec<HeaderEdit>,
+    /// Changes to what the caller receives: cookies that renew a session.
+    pub(crate) response_edits: Vec<HeaderEdit>,
+}
+
+/// What the service says of the caller, in the headers that such services use.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ToldCaller {
+    pub(crate) user: Option<Arc<str>>,
+    pub(crate) groups: Vec<Arc<str>>,
+}
+
+#[derive(Debug)]
+pub(crate) enum ExternalRefusal {
+    /// What the caller gets.
+    Refused(RefusedResponse),
+    /// The service does not answer in time, or not as it should. Operators find the reason in the log.
+    Unavailable,
+}
+
+pub(crate) type RefusedResponse = Arc<Response<Bytes>>;
+
+/// What an answer means, or why it means nothing.
+type Judgement = Result<Result<ExternalAccept, RefusedResponse>, String>;
+
+impl ExternalAuthRequest<'_> {
+    /// Whether shoal has written this header to say who calls. The service gets it also if it is to have few headers.
+    fn names_caller(&self, name: &HeaderName) -> bool {
+        self.caller.is_some_and(|caller| caller.header_fields().any(|(known, _)| known == name))
+    }
+
+    /// The headers as Envoy describes them: by name, with several values joined, and with those that HTTP/2 has for the request line. A value
+    /// that is not UTF-8 is sent with `�` in it, because there is only text here.
+    fn header_texts(&self, policy: &ExternalAuthPolicy) -> HashMap<String, String> {
+        let chosen = &policy.request_headers;
+        let line = [(":method", self.method.as_str()), (":scheme", self.scheme), (":authority", self.host), (":path", self.path_and_query)];
+        let mut texts: HashMap<_, _> = line.into_iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        for name in self.headers.keys().filter(|name| chosen.is_empty() || chosen.contains(name) || self.names_caller(name)) {
+            let values: Vec<_> = self.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+            texts.insert(name.to_string(), values.join(","));
+        }
+        texts
+    }
+
+    /// The length of the body; -1 if it is not declared.
+    fn size(&self) -> i64 {
+        self.headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok()).unwrap_or(-1)
+    }
+
+    fn protocol(&self) -> &'static str {
+        if self.is_h1 { "HTTP/1.1" } else { "HTTP/2" }
+    }
+}
+
+impl ExternalAuth {
+    /// `load_tls` is called if the service speaks TLS.
+    pub(crate) fn prepare(
+        provider: &ProviderName,
+        policy: &Arc<ExternalAuthPolicy>,
+        name_servers: NameServers,
+        load_tls: impl FnOnce(EndpointProtocol) -> Result<UpstreamTls, AuthSetupError>,
+    ) -> Result<Self, AuthSetupError> {
+        let (address, path) = parse_url(&policy.url).map_err(|why| AuthSetupError::Content { file: None, why })?;
+        let protocol = match policy.protocol {
+            ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp | ExternalAuthProtocol::Opa => EndpointProtocol::H1,
+            ExternalAuthProtocol::Grpc => EndpointProtocol::H2,
+        };
+        let tls = address.tls.then(|| load_tls(protocol)).transpose()?;
+        Ok(Self {
+            provider: provider.clone(),
+            policy: policy.clone(),
+            path,
+            connections: ServiceConnections::new(address.endpoint(protocol, name_servers), tls),
+            is_failing: AtomicBool::new(false),
+            outages: Mutex::default(),
+            has_logged_undefined: Once::new(),
+        })
+    }
+
+    pub(crate) async fn ask(&self, world: &dyn World, asked: &ExternalAuthRequest<'_>) -> Result<ExternalAccept, ExternalRefusal> {
+        let judged = match tokio::time::timeout(self.policy.timeout, self.exchange(world, asked)).await {
+            Ok(judged) => judged,
+            Err(_elapsed) => {
+                self.connections.forget_shared();
+                Err(HttpClientError::TimedOut.to_string())
+            }
+        };
+        self.record(judged.as_ref().err(), world);
+        match judged {
+            Ok(decided) => decided.map_err(ExternalRefusal::Refused),
+            Err(_) => Err(ExternalRefusal::Unavailable),
+        }
+    }
+
+    async fn exchange(&self, world: &dyn World, asked: &ExternalAuthRequest<'_>) -> Judgement {
+        let request = match self.policy.protocol {
+            ExternalAuthProtocol::Http => http_check::request(&self.policy, &self.path, asked),
+            ExternalAuthProtocol::EnvoyHttp => http_check::envoy_request(&self.policy, &self.path, asked)?,
+            ExternalAuthProtocol::Opa => opa_check::request(&self.policy, &self.path, asked),
+            ExternalAuthProtocol::Grpc => grpc_check::request(&self.policy, asked),
+        };
+        let answer = self.connections.send(world, request).await.map_err(|error| error.to_string())?;
+        match self.policy.protocol {
+            ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp => http_check::judge(&self.policy, asked, answer),
+            ExternalAuthProtocol::Opa => opa_check::judge(asked, &answer, || self.log_undefined()),
+            ExternalAuthProtocol::Grpc => grpc_check::judge(asked, answer),
+        }
+    }
+
+    fn log_undefined(&self) {
+        let (provider, path) = (&self.provider, &self.path);
+        let help = "see whether that rule exists, and give it a default";
+        self.has_logged_undefined
+            .call_once(|| log::write_line(format_args!("auth: {provider}: OPA has no result at {path}, so the caller gets 403; {help}")));
+    }
+
+    /// Tells operators when the service begins to fail and when it works again, and not of each request.
+    fn record(&self, failure: Option<&String>, world: &dyn World) {
+        if failure.is_none() && !self.is_failing.load(Relaxed) {
+            return;
+        }
+        self.is_failing.store(failure.is_some(), Relaxed);
+        let mut outages = self.outages.lock().unwrap_or_else(PoisonError::into_inner);
+        let (provider, service) = (&self.provider, self.connections.service_name());
+        match failure {
+            Some(why) if outages.record_failure(why.as_str().into(), world.now()) => {
+                log::write_line(format_args!("auth: {provider}: {service} does not decide about callers, so they get 503: {why}"));
+            }
+            None if outages.record_success() => log::write_line(format_args!("auth: {provider}: {service} decides about callers again")),
+            _ => {}
+        }
+    }
+}
+
+/// What the caller gets. `headers` say nothing about the length of the body.
+fn refusal(status: StatusCode, mut headers: HeaderMap, body: Bytes, method: &Method) -> RefusedResponse {
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
+    // A stored refusal would outlast the login.
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let mut response = Response::new(if *method == Method::HEAD { Bytes::new() } else { body });
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+    Arc::new(response)
+}

@@ -1,0 +1,207 @@
+//! The exchange over HTTP: a GET request without a body, which has the headers of the caller's request and says what the caller asked for.
+//! A 2xx accepts the request. Any other answer goes to the caller, except for errors of the service itself.
+//!
+//! A service that is written for Envoy reads method, host and path from the request itself, and accepts by 200 alone.
+
+use super::{BODY_MAX, ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
+use crate::{outbound::http_client::HttpResponse, protocol::request_target, request::LOGIN_REDIRECT};
+use bytes::Bytes;
+use config::{ExternalAuthPolicy, ExternalAuthProtocol};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use http_body_util::Full;
+
+/// Headers of the caller's request that the service never gets, unless it is to have them by name. They are about the body, which is not sent,
+/// or would have the service answer 304 or 206.
+const UNSENT: [HeaderName; 12] = [
+    header::CONTENT_TYPE,
+    header::CONTENT_ENCODING,
+    header::CONTENT_LANGUAGE,
+    header::CONTENT_RANGE,
+    header::TE,
+    header::RANGE,
+    header::IF_RANGE,
+    header::IF_MATCH,
+    header::IF_NONE_MATCH,
+    header::IF_MODIFIED_SINCE,
+    header::IF_UNMODIFIED_SINCE,
+    header::EXPECT,
+];
+
+/// These would change what this exchange is.
+const NEVER_SENT: [HeaderName; 3] = [header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
+
+const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+
+/// What shoal itself has written about the request's origin. The service gets it also if it is to have few headers of the caller.
+const ORIGIN: [HeaderName; 3] = [X_FORWARDED_FOR, X_FORWARDED_PROTO, X_FORWARDED_HOST];
+
+/// Headers of a refusal that the caller gets.
+const REFUSAL: [HeaderName; 7] = [
+    header::LOCATION,
+    header::WWW_AUTHENTICATE,
+    header::SET_COOKIE,
+    header::CONTENT_TYPE,
+    header::CONTENT_ENCODING,
+    header::CONTENT_LANGUAGE,
+    header::RETRY_AFTER,
+];
+
+/// `path` is that of the service.
+pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalAuthRequest<'_>) -> Request<Full<Bytes>> {
+    let mut request = Request::new(Full::default());
+    *request.uri_mut() = path.parse().expect("the path of a checked URL");
+    let headers = request.headers_mut();
+    let chosen = &policy.request_headers;
+    let is_sent = |name: &HeaderName| match chosen.as_slice() {
+        // Some services take `x_original_url` for `x-original-url`.
+        [] => !UNSENT.contains(name) && !name.as_str().contains('_'),
+        chosen => chosen.contains(name) || ORIGIN.contains(name) || asked.names_caller(name),
+    };
+    for (name, value) in asked.headers.iter().filter(|(name, _)| is_sent(name) && !NEVER_SENT.contains(name)) {
+        headers.append(name, value.clone());
+    }
+    let method = HeaderValue::try_from(asked.method.as_str()).expect("a method is a token");
+    let target = text(asked.path_and_query);
+    for (name, value) in [
+        ("x-forwarded-method", method.clone()),
+        ("x-forwarded-uri", target.clone()),
+        ("x-original-method", method),
+        ("x-original-uri", target),
+        ("x-original-url", text(&asked.url())),
+        ("x-real-ip", text(&asked.client_ip.to_string())),
+        ("x-request-id", text(asked.request_id)),
+    ] {
+        headers.insert(name, value);
+    }
+    request
+}
+
+/// The same with the caller's method and host, and its path after `prefix`.
+pub(super) fn envoy_request(
+    policy: &ExternalAuthPolicy,
+    prefix: &str,
+    asked: &ExternalAuthRequest<'_>,
+) -> Result<Request<Full<Bytes>>, String> {
+    let mut request = request(policy, prefix, asked);
+    let target = [prefix.trim_end_matches('/'), asked.path_and_query].concat();
+    *request.uri_mut() = target.parse().map_err(|_| "a caller's path is too long to follow its own")?;
+    // A WebSocket over HTTP/2, which would open a tunnel here.
+    *request.method_mut() = if asked.method == Method::CONNECT { Method::GET } else { asked.method.clone() };
+    let headers = request.headers_mut();
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+    if !asked.host.is_empty() {
+        headers.insert(header::HOST, text(asked.host));
+    }
+    Ok(request)
+}
+
+fn text(text: &str) -> HeaderValue {
+    HeaderValue::try_from(text).expect("a normalised address has no control characters")
+}
+
+impl ExternalAuthRequest<'_> {
+    /// The address that the caller asked for; without scheme and host if it has named no host.
+    fn url(&self) -> String {
+        match self.host {
+            "" => self.path_and_query.to_string(),
+            host => format!("{}://{host}{}", self.scheme, self.path_and_query),
+        }
+    }
+
+    /// Whether a browser shows the answer to a person, who could log in. A script or an API client needs the 401 instead of a login page.
+    fn is_navigation(&self) -> bool {
+        let value = |name: &str| self.headers.get(name).map(HeaderValue::as_bytes);
+        match value("sec-fetch-mode") {
+            Some(mode) => mode == b"navigate",
+            // Browsers leave it out where the page has no TLS. Scripts ask for `*/*` unless they say otherwise.
+            None => {
+                let accepts_html =
+                    value("accept").is_some_and(|accept| accept.to_ascii_lowercase().windows(9).any(|part| part == b"text/html"));
+                accepts_html && value("x-requested-with").is_none()
+            }
+        }
+    }
+}
+
+pub(super) fn judge(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>, answer: HttpResponse) -> Judgement {
+    let status = answer.status;
+    // Envoy would pass it on, and the caller would take it for the endpoint's success.
+    if status.is_success() && status != StatusCode::OK && policy.protocol == ExternalAuthProtocol::EnvoyHttp {
+        return Err(format!("it answers {}, and with `envoy_http` only 200 accepts", status.as_u16()));
+    }
+    if status.is_success() {
+        return Ok(Ok(accept(policy, &answer.headers)));
+    }
+    if status.is_server_error() || status == StatusCode::NOT_MODIFIED {
+        return Err(format!("it answers {}", status.as_u16()));
+    }
+    if answer.body.len() > BODY_MAX {
+        return Err(format!("it answers {} with more than {} KiB", status.as_u16(), BODY_MAX / 1024));
+    }
+    Ok(Err(refuse(policy, asked, answer)))
+}
+
+/// The caller's own headers of these names are removed in any case, so all values of the service are added.
+fn accept(policy: &ExternalAuthPolicy, answer: &HeaderMap) -> ExternalAccept {
+    let adding = |names: &[HeaderName]| {
+        let values =
+            |name: &HeaderName| answer.get_all(name).iter().map(|value| HeaderEdit::Add(name.clone(), value.clone())).collect::<Vec<_>>();
+        names.iter().flat_map(values).collect()
+    };
+    ExternalAccept {
+        caller: ToldCaller::read(answer),
+        request_edits: adding(&policy.endpoint_headers),
+        response_edits: adding(&[header::SET_COOKIE]),
+    }
+}
+
+fn refuse(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>, answer: HttpResponse) -> RefusedResponse {
+    match login(policy, asked, &answer) {
+        Some(location) => {
+            let mut headers = select(&answer.headers, &[header::SET_COOKIE]);
+            headers.insert(header::LOCATION, location);
+            refusal(LOGIN_REDIRECT, headers, Bytes::new(), asked.method)
+        }
+        None if policy.protocol == ExternalAuthProtocol::EnvoyHttp => {
+            let mut headers = HeaderMap::new();
+            edit_headers(&mut headers, answer.headers.iter().map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone())).collect());
+            refusal(answer.status, headers, answer.body.into(), asked.method)
+        }
+        None => refusal(answer.status, select(&answer.headers, &REFUSAL), answer.body.into(), asked.method),
+    }
+}
+
+/// Where the caller goes instead of getting a 401 that says nothing about how to log in.
+fn login(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>, answer: &HttpResponse) -> Option<HeaderValue> {
+    let login = policy.login.as_ref().filter(|_| answer.status == StatusCode::UNAUTHORIZED && asked.is_navigation())?;
+    // A browser asks for the password itself if the service wants `Basic` or the like. It cannot answer `Bearer`.
+    let is_bearer =
+        |challenge: &HeaderValue| challenge.as_bytes().first_chunk::<6>().is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer"));
+    if answer.headers.contains_key(header::LOCATION) || !answer.headers.get_all(header::WWW_AUTHENTICATE).iter().all(is_bearer) {
+        return None;
+    }
+    let escaped = |text: &str| {
+        let mut escaped = String::new();
+        request_target::push_encoded(&mut escaped, text);
+        escaped
+    };
+    // oauth2-proxy refuses to return to a path with `//` anywhere in it. In a query, the escape means the same.
+    let path = match asked.path_and_query.split_once('?') {
+        Some((path, query)) => format!("{path}?{}", query.replace('/', "%2F")),
+        None => asked.path_and_query.to_string(),
+    };
+    HeaderValue::try_from(login.replace("{url}", &escaped(&asked.url())).replace("{path}", &escaped(&path))).ok()
+}
+
+/// The headers of these names, with all values of each.
+fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
+    let mut selected = HeaderMap::new();
+    for name in names {
+        for value in headers.get_all(name) {
+            selected.append(name, value.clone());
+        }
+    }
+    selected
+}

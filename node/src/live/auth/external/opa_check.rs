@@ -1,0 +1,149 @@
+//! The exchange with the REST API of Open Policy Agent: a POST with `input` to the address of a rule.
+//!
+//! OPA answers 200 whatever the rule says, so only `result` decides, and a rule that is undefined refuses. Input and result have the form that
+//! OPA's plugin for Envoy gives them, so that the same policies work.
+
+use super::{BODY_MAX, ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
+use crate::{outbound::http_client::HttpResponse, protocol::request_target::unescape, request::REFUSED_BY_SERVICE};
+use bytes::Bytes;
+use config::ExternalAuthPolicy;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use http_body_util::Full;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// `path` is that of the rule.
+pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalAuthRequest<'_>) -> Request<Full<Bytes>> {
+    let mut request = Request::new(Full::from(json!({ "input": input(policy, asked) }).to_string()));
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = path.parse().expect("the path of a checked URL");
+    request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
+    if let Some(mut token) = policy.token.as_ref().and_then(|token| HeaderValue::try_from(format!("Bearer {}", token.reveal())).ok()) {
+        token.set_sensitive(true);
+        request.headers_mut().insert(header::AUTHORIZATION, token);
+    }
+    request
+}
+
+fn input(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Value {
+    let (path, query) = asked.path_and_query.split_once('?').unwrap_or((asked.path_and_query, ""));
+    let plain = |escaped: &str| String::from_utf8_lossy(&unescape(escaped)).into_owned();
+    // A plus is a space only in the query.
+    let segments: Vec<_> = path.trim_start_matches('/').split('/').map(|segment| plain(&segment.replace('+', "%2B"))).collect();
+    let mut parameters = BTreeMap::<_, Vec<_>>::new();
+    for (name, value) in query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, ""))) {
+        parameters.entry(plain(name)).or_default().push(plain(value));
+    }
+    let http = json!({
+        "id": asked.request_id,
+        "method": asked.method.as_str(),
+        "headers": asked.header_texts(policy),
+        "path": asked.path_and_query,
+        "host": asked.host,
+        "scheme": asked.scheme,
+        "size": asked.size(),
+        "protocol": asked.protocol(),
+    });
+    let source = json!({ "address": { "socketAddress": { "address": asked.client_ip } } });
+    let mut input =
+        json!({ "attributes": { "source": source, "request": { "http": http } }, "parsed_path": segments, "parsed_query": parameters });
+    input["route"] = asked.route.into();
+    if let Some(caller) = asked.caller {
+        input["identity"] = json!({
+            "client": caller.client.name,
+            "key": caller.credential.id(),
+            "scopes": caller.scopes,
+            "roles": caller.roles,
+            "claims": caller.claims.members(),
+        });
+    }
+    input
+}
+
+/// `undefined` is called if there is no result, which is also what a mistyped address gives.
+pub(super) fn judge(asked: &ExternalAuthRequest<'_>, answer: &HttpResponse, undefined: impl FnOnce()) -> Judgement {
+    if answer.body.len() > BODY_MAX {
+        return Err(format!("it answers with more than {} KiB; name a rule in `url`, not a whole package", BODY_MAX / 1024));
+    }
+    let document = serde_json::from_slice::<Value>(&answer.body).ok().filter(Value::is_object);
+    if answer.status != StatusCode::OK {
+        let said = document.as_ref().and_then(|document| document["message"].as_str());
+        let said = said.map(|message| format!(": {}", message.escape_debug().take(200).collect::<String>())).unwrap_or_default();
+        return Err(format!("it answers {}{said}", answer.status.as_u16()));
+    }
+    let result = &document.ok_or("its answer is no JSON object")?["result"];
+    // Envoy's policies say `allowed`, those for Kong and APISIX `allow`.
+    let verdicts: Vec<&Value> = match result {
+        Value::Object(members) => ["allowed", "allow"].into_iter().filter_map(|name| members.get(name)).collect(),
+        Value::Null => {
+            undefined();
+            Vec::new()
+        }
+        verdict => vec![verdict],
+    };
+    if !verdicts.iter().all(|verdict| verdict.is_boolean()) {
+        return Err("its result is neither true nor false, nor an object whose `allowed` is".to_string());
+    }
+    if !verdicts.is_empty() && verdicts.iter().all(|verdict| **verdict == true) {
+        accept(result).map(Ok)
+    } else {
+        refuse(asked, result).map(Err)
+    }
+}
+
+fn accept(result: &Value) -> Result<ExternalAccept, String> {
+    if ["query_parameters_to_set", "query_parameters_to_remove"].iter().any(|name| !result[name].is_null()) {
+        return Err("it changes query parameters, which is not supported".to_string());
+    }
+    let set = headers(&result["headers"])?;
+    let removed = result["request_headers_to_remove"].as_array().into_iter().flatten();
+    let removed = removed.filter_map(|name| HeaderName::try_from(name.as_str()?).ok()).chain(set.keys().cloned());
+    Ok(ExternalAccept {
+        caller: ToldCaller::read(&set),
+        request_edits: removed.map(HeaderEdit::Remove).chain(additions(&set)).collect(),
+        response_edits: additions(&headers(&result["response_headers_to_add"])?).collect(),
+    })
+}
+
+fn refuse(asked: &ExternalAuthRequest<'_>, result: &Value) -> Result<RefusedResponse, String> {
+    let first = |names: [&str; 3]| names.into_iter().map(|name| &result[name]).find(|value| !value.is_null());
+    let status = first(["http_status", "status_code", "status"]).and_then(|status| u16::try_from(status.as_u64()?).ok());
+    // A policy may give the status of success whatever it decides.
+    let status = status.filter(|status| (300..600).contains(status)).and_then(|status| StatusCode::from_u16(status).ok());
+    let mut fields = HeaderMap::new();
+    edit_headers(&mut fields, additions(&headers(&result["headers"])?).collect());
+    let (kind, body) = match first(["body", "reason", "message"]) {
+        Some(Value::String(text)) => ("text/plain; charset=utf-8", text.clone()),
+        Some(value) => ("application/json", value.to_string()),
+        None => ("", String::new()),
+    };
+    if !body.is_empty() {
+        fields.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static(kind));
+    }
+    Ok(refusal(status.unwrap_or(REFUSED_BY_SERVICE), fields, body.into(), asked.method))
+}
+
+fn additions(headers: &HeaderMap) -> impl Iterator<Item = HeaderEdit> {
+    headers.iter().map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone()))
+}
+
+/// Reads an object, or a list of them, whose members are texts or lists of texts.
+fn headers(written: &Value) -> Result<HeaderMap, String> {
+    fn entries(value: &Value) -> &[Value] {
+        value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    }
+    let mut headers = HeaderMap::new();
+    for (name, values) in entries(written).iter().filter_map(Value::as_object).flatten() {
+        let wrong = || format!("it sets the header `{}`, whose name or value is not valid", name.escape_default());
+        for value in entries(values) {
+            let text = match value {
+                Value::String(text) => text.clone(),
+                Value::Number(_) | Value::Bool(_) => value.to_string(),
+                _ => return Err(wrong()),
+            };
+            headers.append(HeaderName::try_from(name).map_err(|_| wrong())?, HeaderValue::try_from(text).map_err(|_| wrong())?);
+        }
+    }
+    Ok(headers)
+}

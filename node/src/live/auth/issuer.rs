@@ -1,0 +1,325 @@
+//! An issuer of tokens: verifies them, and lets a token that no known key has signed wait until the issuer's keys have been fetched again.
+
+use super::{AuthSetupError, saved_keys::SavedKeys};
+use crate::protocol::tls::{ReadFile, UpstreamTls};
+use actors::{
+    api_keys::ApiKeyRegistry,
+    identity::Identity,
+    token_verifier::{
+        KeySet, TokenRefusal, TokenVerifier, UnusedKey,
+        key_refresh::{KeyRefresh, UnknownKey},
+    },
+};
+use config::{ProviderName, TokenIssuer, TokenKeySource, TokenPolicy};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant, SystemTime},
+};
+use tokio::sync::{Notify, watch};
+
+/// How long a token waits for an unknown key.
+const WAIT: Duration = Duration::from_secs(5);
+
+/// Requests that may wait for the keys of one issuer. Further ones are refused at once.
+const WAITING_MAX: usize = 1_000;
+
+/// Reads keys from the content of a file.
+type ReadKeys = fn(&[u8]) -> Result<KeySet, String>;
+
+pub(crate) struct Issuer {
+    name: ProviderName,
+    verifier: TokenVerifier,
+    /// `None` if the keys are in the configuration or in a file.
+    remote: Option<RemoteKeys>,
+}
+
+/// What an issuer is made from, beside its provider.
+pub(super) struct IssuerSetup<'a> {
+    /// The provider's issuer in the previous revision. It stays if nothing has changed, and otherwise hands over its keys.
+    pub(super) before: Option<&'a Arc<Issuer>>,
+    pub(super) records: &'a Arc<ApiKeyRegistry>,
+    pub(super) state_dir: Option<&'a Path>,
+    pub(super) read: ReadFile<'a>,
+    pub(super) now: Instant,
+    pub(super) wall: SystemTime,
+}
+
+/// Keys that are fetched.
+pub(super) struct RemoteKeys {
+    state: Mutex<FetchState>,
+    /// Wakes the task that fetches.
+    pub(super) wanted: Notify,
+    /// The number of the last fetch that has ended. They are numbered by their begin.
+    ended: watch::Sender<u64>,
+    waiting: AtomicUsize,
+    pub(super) tls: UpstreamTls,
+    /// Where they are kept for the next start. `None` without a `state_dir`.
+    pub(super) file: Option<PathBuf>,
+}
+
+pub(super) struct FetchState {
+    pub(super) refresh: KeyRefresh,
+    /// Ids of keys that tokens wait for.
+    wanted_ids: BTreeSet<String>,
+    begun: u64,
+    /// From the issuer's configuration.
+    pub(super) key_set_url: Option<String>,
+    pub(super) last_error: Option<String>,
+    /// Whether another member relies on this node for the next fetch.
+    pub(super) fetches_for_others: bool,
+    /// The node whose fetch gave the keys; `None` for this one.
+    pub(super) fetched_by: Option<Arc<str>>,
+    /// Whether the keys are those of an earlier run.
+    pub(super) is_restored: bool,
+}
+
+/// The end of a wait for an issuer's keys.
+pub(super) enum KeyWait {
+    Fetched,
+    /// The issuer did not have the key a moment ago.
+    NotFound,
+    /// The issuer is away, too slow, or too many requests wait for it.
+    Failed,
+}
+
+/// What operators see of an issuer.
+pub(crate) struct IssuerStatus {
+    /// Id and type of each key.
+    pub(crate) keys: Vec<(Option<String>, &'static str)>,
+    pub(crate) unused_keys: Vec<UnusedKey>,
+    pub(crate) source: String,
+    pub(crate) fetched: Option<Instant>,
+    pub(crate) next_fetch: Option<Instant>,
+    pub(crate) fetched_by: Option<Arc<str>>,
+    pub(crate) last_error: Option<String>,
+}
+
+impl Issuer {
+    /// Blocks on files.
+    pub(super) fn prepare(
+        name: &ProviderName,
+        policy: &Arc<TokenPolicy>,
+        setup: &IssuerSetup<'_>,
+        tls: impl FnOnce() -> Result<UpstreamTls, AuthSetupError>,
+    ) -> Result<Arc<Self>, AuthSetupError> {
+        let IssuerSetup { before, records, read, .. } = *setup;
+        let unchanged = before.filter(|before| before.verifier.policy() == policy);
+        let (file, read_keys) = match &policy.keys {
+            TokenKeySource::Discovery(address) | TokenKeySource::Url(address) => {
+                return match unchanged {
+                    Some(before) => Ok(before.clone()),
+                    None => Ok(Self::with_remote_keys(name, policy, address, tls()?, setup)),
+                };
+            }
+            TokenKeySource::Cluster => {
+                let verifier = || TokenVerifier::of_cluster(policy.clone(), records.clone());
+                return Ok(unchanged.cloned().unwrap_or_else(|| Arc::new(Self { name: name.clone(), verifier: verifier(), remote: None })));
+            }
+            TokenKeySource::Secret(secret) | TokenKeySource::Base64Secret(secret) => {
+                let is_text = matches!(policy.keys, TokenKeySource::Secret(_));
+                let set = if is_text { KeySet::from_secret(secret) } else { KeySet::from_base64_secret(secret) };
+                let set = set.map_err(|why| AuthSetupError::Content { file: None, why: why.to_string() })?;
+                return Ok(unchanged.cloned().unwrap_or_else(|| Self::with_local_keys(name, policy, &[], set)));
+            }
+            TokenKeySource::File(file) => (file, KeySet::parse as ReadKeys),
+            TokenKeySource::PublicKey(file) => (file, KeySet::from_pem as ReadKeys),
+        };
+        let content = read(file).map_err(|error| AuthSetupError::Unreadable { file: file.clone(), error })?;
+        if let Some(before) = unchanged.filter(|before| before.verifier.has_keys_of(&content)) {
+            return Ok(before.clone());
+        }
+        let set = read_keys(&content).map_err(|why| AuthSetupError::Content { file: Some(file.clone()), why })?;
+        Ok(Self::with_local_keys(name, policy, &content, set))
+    }
+
+    fn with_local_keys(name: &ProviderName, policy: &Arc<TokenPolicy>, source: &[u8], set: KeySet) -> Arc<Self> {
+        let verifier = TokenVerifier::new(policy.clone());
+        verifier.set_keys(source, set);
+        Arc::new(Self { name: name.clone(), verifier, remote: None })
+    }
+
+    /// An issuer whose keys are fetched. Those of the previous revision or run are used until then if they come from the same address.
+    fn with_remote_keys(
+        name: &ProviderName,
+        policy: &Arc<TokenPolicy>,
+        address: &str,
+        tls: UpstreamTls,
+        setup: &IssuerSetup<'_>,
+    ) -> Arc<Self> {
+        let verifier = TokenVerifier::new(policy.clone());
+        let take = |source: &[u8]| KeySet::parse(source).map(|set| verifier.set_keys(source, set)).is_ok();
+        let file = setup.state_dir.map(|folder| SavedKeys::file(folder, name));
+        let (mut refresh, mut is_restored) = (KeyRefresh::new(setup.now), false);
+        if let Some(before) = setup.before.filter(|before| before.verifier.policy().keys == policy.keys) {
+            before.verifier.key_source().inspect(|source| _ = take(source));
+            if let Some(state) = before.remote.as_ref().map(RemoteKeys::lock) {
+                (refresh, is_restored) = (state.refresh.clone(), state.is_restored);
+            }
+        } else if let Some((source, age)) = file.as_ref().and_then(|file| SavedKeys::read(file, address, setup.read, setup.wall))
+            && take(&source)
+        {
+            refresh.restored(setup.now.checked_sub(age).unwrap_or(setup.now));
+            is_restored = true;
+        }
+        let state = FetchState {
+            refresh,
+            is_restored,
+            wanted_ids: BTreeSet::new(),
+            begun: 0,
+            key_set_url: None,
+            last_error: None,
+            fetches_for_others: false,
+            fetched_by: None,
+        };
+        let remote = RemoteKeys {
+            state: Mutex::new(state),
+            wanted: Notify::new(),
+            ended: watch::Sender::new(0),
+            waiting: AtomicUsize::new(0),
+            tls,
+            file,
+        };
+        Arc::new(Self { name: name.clone(), verifier, remote: Some(remote) })
+    }
+
+    pub(crate) fn name(&self) -> &ProviderName {
+        &self.name
+    }
+
+    pub(super) fn verifier(&self) -> &TokenVerifier {
+        &self.verifier
+    }
+
+    pub(super) fn remote(&self) -> Option<&RemoteKeys> {
+        self.remote.as_ref()
+    }
+
+    /// Verifies a token with the keys at hand.
+    pub(crate) fn verify(&self, token: &[u8], wall: SystemTime) -> Result<Arc<Identity>, TokenRefusal> {
+        self.verifier.verify(token, wall)
+    }
+
+    /// Whether a token that is refused for this reason may be accepted once the keys have been fetched.
+    pub(crate) fn may_have_new_keys(&self, refusal: &TokenRefusal) -> bool {
+        self.remote.is_some()
+            && matches!(refusal, TokenRefusal::NoKeys | TokenRefusal::UnknownKey(_) | TokenRefusal::UnusedKey(_) | TokenRefusal::Signature)
+    }
+
+    /// Verifies a token after the next fetch of the keys, if there can be one soon.
+    pub(crate) async fn verify_with_new_keys(
+        &self,
+        token: &[u8],
+        refusal: TokenRefusal,
+        now: Instant,
+        wall: SystemTime,
+    ) -> Result<Arc<Identity>, TokenRefusal> {
+        let (id, is_probably_good) = match &refusal {
+            TokenRefusal::NoKeys => (None, true),
+            TokenRefusal::UnknownKey(Some(id)) if !self.verifier.knows_key(id) => (Some(id.clone()), true),
+            _ => (self.verifier.other_keys(), false),
+        };
+        match self.wait_for_keys(id.as_deref(), now).await {
+            KeyWait::NotFound => Err(refusal),
+            // Its caller should come again, and not give the token up.
+            KeyWait::Failed if is_probably_good => self.verify(token, wall).map_err(|_| TokenRefusal::NoKeys),
+            KeyWait::Fetched | KeyWait::Failed => self.verify(token, wall),
+        }
+    }
+
+    /// Waits for a fetch that begins after this call, or for the key to arrive by an earlier one.
+    pub(super) async fn wait_for_keys(&self, id: Option<&str>, now: Instant) -> KeyWait {
+        let Some(remote) = &self.remote else { return KeyWait::NotFound };
+        let mut ended = remote.ended.subscribe();
+        let has_arrived = || id.map_or_else(|| self.verifier.with_keys(|keys| !keys.is_empty()), |id| self.verifier.knows_key(id));
+        let needed = {
+            let mut state = remote.lock();
+            if has_arrived() {
+                return KeyWait::Fetched;
+            }
+            if state.refresh.unknown_key(id.unwrap_or_default(), now) == UnknownKey::NotFound {
+                return KeyWait::NotFound;
+            }
+            state.wanted_ids.extend(id.map(str::to_string));
+            state.begun + 1
+        };
+        let _place = WaitingPlace(&remote.waiting);
+        if remote.waiting.fetch_add(1, Relaxed) >= WAITING_MAX {
+            return KeyWait::Failed;
+        }
+        remote.wanted.notify_one();
+        let arrival = ended.wait_for(|ended| *ended >= needed || has_arrived());
+        let is_fetched = tokio::time::timeout(WAIT, arrival).await.is_ok() && (has_arrived() || remote.lock().last_error.is_none());
+        if is_fetched { KeyWait::Fetched } else { KeyWait::Failed }
+    }
+
+    pub(crate) fn status(&self, wall: SystemTime) -> IssuerStatus {
+        self.verifier.follow_records(wall);
+        let state = self.remote.as_ref().map(RemoteKeys::lock);
+        IssuerStatus {
+            keys: self.verifier.with_keys(|keys| keys.iter().map(|key| (key.id.clone(), key.type_name())).collect()),
+            unused_keys: self.verifier.unused_keys(),
+            source: match &self.verifier.policy().keys {
+                TokenKeySource::Discovery(url) | TokenKeySource::Url(url) => url.to_string(),
+                TokenKeySource::File(file) | TokenKeySource::PublicKey(file) => file.display().to_string(),
+                TokenKeySource::Secret(_) | TokenKeySource::Base64Secret(_) => "secret".to_string(),
+                TokenKeySource::Cluster => "cluster".to_string(),
+            },
+            fetched: state.as_ref().and_then(|state| state.refresh.fetched()),
+            next_fetch: state.as_ref().map(|state| state.refresh.due()),
+            fetched_by: state.as_ref().and_then(|state| state.fetched_by.clone()),
+            last_error: state.as_ref().and_then(|state| state.last_error.clone()),
+        }
+    }
+
+    /// The issuer as tokens name it, for operators.
+    pub(crate) fn issuer_text(&self) -> String {
+        match &self.verifier.policy().issuer {
+            TokenIssuer::Any if self.verifier.policy().keys == TokenKeySource::Cluster => "cluster".to_string(),
+            TokenIssuer::Any => "any".to_string(),
+            TokenIssuer::Exact(issuer) => issuer.to_string(),
+            TokenIssuer::Entra(entra) if entra.tenants.is_empty() => format!("{} (all organisations)", entra.cloud.authority()),
+            TokenIssuer::Entra(entra) => format!("{} ({})", entra.cloud.authority(), entra.tenants.join(", ")),
+        }
+    }
+}
+
+/// Gives a place back, also if the caller goes while it waits.
+struct WaitingPlace<'a>(&'a AtomicUsize);
+
+impl Drop for WaitingPlace<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+impl FetchState {
+    /// Tokens may have begun to wait while the keys were under way. Returns whether none of them needs another fetch.
+    pub(super) fn forget_arrived(&mut self, issuer: &Issuer) -> bool {
+        self.wanted_ids.retain(|id| !issuer.verifier.knows_key(id));
+        self.wanted_ids.is_empty()
+    }
+}
+
+impl RemoteKeys {
+    pub(super) fn lock(&self) -> MutexGuard<'_, FetchState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A fetch begins. Returns its number, and the ids that tokens wait for.
+    pub(super) fn begin(&self, now: Instant) -> (u64, Vec<String>) {
+        let mut state = self.lock();
+        state.refresh.started(now);
+        state.begun += 1;
+        (state.begun, std::mem::take(&mut state.wanted_ids).into_iter().collect())
+    }
+
+    /// A fetch has ended, and what it brought is in use: tokens that waited for it go on.
+    pub(super) fn end(&self, number: u64) {
+        self.ended.send_replace(number);
+    }
+}

@@ -1,0 +1,247 @@
+//! Fetches the keys of all issuers, each when [`KeyRefresh`](actors::token_verifier::key_refresh::KeyRefresh) says so.
+//!
+//! In a cluster, one member asks an issuer, and the others get the keys from it. A node that cannot reach that member asks the issuer itself.
+
+use super::{
+    LiveAuthMethod,
+    issuer::{Issuer, RemoteKeys},
+    issuer_document,
+    saved_keys::SavedKeys,
+};
+use crate::{
+    node::Node,
+    outbound::http_client::{BodyLimit, FetchOptions, fetch},
+    telemetry::log,
+};
+use actors::{
+    background_task::BackgroundTask,
+    token_verifier::{KeySet, key_refresh::FETCH_INTERVAL},
+};
+use bytes::Bytes;
+use cluster::{BoxFuture, offload};
+use config::{EndpointProtocol, TokenKeySource};
+use futures_util::future::join_all;
+use http::{Request, StatusCode, header};
+use serde_json::{Value, json};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+/// For each document of an issuer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest document that is read.
+const DOCUMENT_MAX: usize = 256 << 10;
+
+/// Keys that have not changed are written to disk no more often than this.
+const SAVE_INTERVAL: Duration = Duration::from_secs(4 * 60);
+
+/// Keys that have been fetched.
+pub(crate) struct FetchedKeys {
+    pub(crate) source: Vec<u8>,
+    /// How long they may be used before they are fetched again. `None` if the issuer does not say.
+    pub(crate) lifetime: Option<Duration>,
+    /// The member that has fetched them; `None` for this node.
+    pub(crate) by: Option<Arc<str>>,
+}
+
+/// Keeps the keys of all issuers fresh.
+pub(crate) struct IssuerKeysTask(pub(crate) Weak<Node>);
+
+impl BackgroundTask for IssuerKeysTask {
+    fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
+        Box::pin(async move {
+            let Some(mut revisions) = self.0.upgrade().map(|node| node.revisions.subscribe()) else { return "the node ends".into() };
+            loop {
+                revisions.mark_unchanged();
+                let Some(issuers) = self.issuers() else { return "the node ends".into() };
+                let mut keeping = pin!(async {
+                    join_all(issuers.iter().filter_map(|issuer| Some(keep_fresh(&self.0, issuer, issuer.remote()?)))).await;
+                    pending::<()>().await;
+                });
+                // A revision with the same issuers does not interrupt a fetch.
+                while self
+                    .issuers()
+                    .is_some_and(|now| now.len() == issuers.len() && now.iter().zip(&issuers).all(|(a, b)| Arc::ptr_eq(a, b)))
+                {
+                    tokio::select! {
+                        () = &mut keeping => {}
+                        changed = revisions.changed() => if changed.is_err() { return "the node ends".into() },
+                    }
+                }
+            }
+        })
+    }
+
+    fn inspect(&self, _now: Instant) -> Value {
+        json!({ "issuers": self.issuers().map_or(0, |issuers| issuers.len()) })
+    }
+}
+
+impl IssuerKeysTask {
+    /// `None` once the node has ended.
+    fn issuers(&self) -> Option<Vec<Arc<Issuer>>> {
+        self.0.upgrade().map(|node| remote_issuers(&node).collect())
+    }
+}
+
+fn remote_issuers(node: &Node) -> impl Iterator<Item = Arc<Issuer>> {
+    let snapshot = node.snapshot.load_full();
+    let issuer = |at: usize| match &snapshot.providers[at].method {
+        LiveAuthMethod::Token(issuer) if issuer.remote().is_some() => Some(issuer.clone()),
+        _ => None,
+    };
+    (0..snapshot.providers.len()).filter_map(issuer).collect::<Vec<_>>().into_iter()
+}
+
+async fn keep_fresh(node: &Weak<Node>, issuer: &Issuer, remote: &RemoteKeys) {
+    // When the keys were saved, and which ones.
+    let mut saved: Option<(Instant, Option<String>)> = None;
+    while let Some(node) = node.upgrade() {
+        let due = remote.lock().refresh.due();
+        let wait = due.saturating_duration_since(node.world.now());
+        if !wait.is_zero() {
+            drop(node);
+            // A token that waits may have made it due earlier.
+            let _ = tokio::time::timeout(wait, remote.wanted.notified()).await;
+            continue;
+        }
+        let (number, wanted_ids) = remote.begin(node.world.now());
+        let fetched = fetch_keys(&node, issuer, remote, &wanted_ids).await;
+        take_over(&node, issuer, remote, wanted_ids, fetched);
+        remote.end(number);
+        let (now, keys) = (node.world.now(), issuer.verifier().other_keys());
+        let is_saved = saved.as_ref().is_some_and(|(at, which)| *which == keys && now.saturating_duration_since(*at) < SAVE_INTERVAL);
+        if !is_saved && remote.lock().last_error.is_none() {
+            saved = Some((now, keys));
+            save(&node, issuer, remote).await;
+        }
+    }
+}
+
+async fn save(node: &Node, issuer: &Issuer, remote: &RemoteKeys) {
+    let (TokenKeySource::Discovery(address) | TokenKeySource::Url(address)) = &issuer.verifier().policy().keys else { return };
+    let (Some(file), Some(source)) = (remote.file.clone(), issuer.verifier().key_source()) else { return };
+    let (disk, content) = (node.world.disk(), SavedKeys::encode(address, &source, node.world.wall_time()));
+    // A disk that hangs must not hold up the next fetch.
+    if let Ok(Err(error)) = tokio::time::timeout(FETCH_INTERVAL, offload(&*node.world, move || disk.replace(&file, &content))).await {
+        log::write_line(format_args!("auth: the keys of {} are used, and could not be kept for the next start: {error}", issuer.name()));
+    }
+}
+
+fn take_over(node: &Node, issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetched: Result<FetchedKeys, String>) {
+    let now = node.world.now();
+    let parsed = fetched.and_then(|fetched| match KeySet::parse(&fetched.source) {
+        Ok(set) => Ok((fetched, set)),
+        Err(why) => Err(format!("its key set cannot be used: {why}")),
+    });
+    match parsed {
+        Ok((fetched, set)) => {
+            issuer.verifier().set_keys(&fetched.source, set);
+            let missing = wanted_ids.into_iter().filter(|id| !issuer.verifier().knows_key(id));
+            let mut state = remote.lock();
+            state.is_restored = false;
+            state.refresh.succeeded(fetched.lifetime, missing, now);
+            if state.forget_arrived(issuer) {
+                state.refresh.wanted_keys_arrived();
+            }
+            state.fetched_by = fetched.by;
+            if state.last_error.take().is_some() {
+                log::write_line(format_args!("auth: the keys of {} have arrived again", issuer.name()));
+            }
+        }
+        Err(why) => {
+            let mut state = remote.lock();
+            state.refresh.failed(now);
+            // The address of the keys may have changed.
+            state.key_set_url = None;
+            if state.refresh.is_stale(now) {
+                issuer.verifier().clear_keys();
+            }
+            if state.last_error.as_ref() != Some(&why) {
+                log::write_line(format_args!("auth: the keys of {} cannot be fetched: {why}", issuer.name()));
+            }
+            state.last_error = Some(why);
+        }
+    }
+}
+
+/// Gets the keys from the member that fetches them for all, or else from the issuer: this node may reach it when the other cannot.
+async fn fetch_keys(node: &Node, issuer: &Issuer, remote: &RemoteKeys, wanted_ids: &[String]) -> Result<FetchedKeys, String> {
+    let (TokenKeySource::Discovery(source) | TokenKeySource::Url(source)) = &issuer.verifier().policy().keys else {
+        return Err("it has no address".to_string());
+    };
+    let is_asked_for_others = std::mem::take(&mut remote.lock().fetches_for_others);
+    if !is_asked_for_others
+        && let Some(cluster_node) = &node.cluster_node
+        && let Some(Ok(fetched)) = cluster_node.issuer_keys(source, wanted_ids).await
+    {
+        return Ok(fetched);
+    }
+    let url = match &issuer.verifier().policy().keys {
+        TokenKeySource::Discovery(issuer) => {
+            let known = remote.lock().key_set_url.clone();
+            match known {
+                Some(url) => url,
+                None => {
+                    let (document, _) = get(node, remote, &issuer_document::configuration_url(issuer)).await?;
+                    let url = issuer_document::key_set_url(issuer, &document)?;
+                    remote.lock().key_set_url = Some(url.clone());
+                    url
+                }
+            }
+        }
+        _ => source.to_string(),
+    };
+    let (source, lifetime) = get(node, remote, &url).await?;
+    Ok(FetchedKeys { source, lifetime, by: None })
+}
+
+/// Returns a document and how long it may be kept.
+async fn get(node: &Node, remote: &RemoteKeys, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
+    let request = Request::get(url).header(header::ACCEPT, "application/json").header(header::USER_AGENT, "shoal");
+    let request = request.body(http_body_util::Full::<Bytes>::default()).map_err(|error| format!("`{url}` is no address: {error}"))?;
+    let options = FetchOptions {
+        protocol: EndpointProtocol::Auto,
+        tls: Some(&remote.tls),
+        proxy: &node.proxy,
+        name_servers: &node.upstreams.name_servers,
+        within: TIMEOUT,
+        body: BodyLimit::Whole(DOCUMENT_MAX),
+    };
+    let response = fetch(&*node.world, request, options).await.map_err(|error| format!("{url}: {error}"))?;
+    if response.status != StatusCode::OK {
+        let note = if response.status.is_redirection() { "; redirects are not followed" } else { "" };
+        return Err(format!("{url} answers {}{note}", response.status.as_u16()));
+    }
+    Ok((response.body, issuer_document::lifetime(&response.headers)))
+}
+
+/// The keys of an issuer for another member: what this node has, after a new fetch if an id is unknown. `None` if this node does not have the
+/// issuer.
+pub(crate) async fn serve_to_peer(node: &Arc<Node>, source: &str, wanted_ids: &[String]) -> Option<Result<FetchedKeys, String>> {
+    let is_meant = |issuer: &Arc<Issuer>| matches!(&issuer.verifier().policy().keys, TokenKeySource::Discovery(url) | TokenKeySource::Url(url) if **url == *source);
+    let issuer = remote_issuers(node).find(is_meant)?;
+    let remote = issuer.remote()?;
+    let is_missing = |id: &&String| !issuer.verifier().knows_key(id);
+    // The other member would take the keys of an earlier run for fresh ones.
+    let is_restored = remote.lock().is_restored;
+    let unknown = wanted_ids.iter().find(is_missing).cloned().or_else(|| issuer.verifier().other_keys().filter(|_| is_restored));
+    if unknown.is_some() || issuer.verifier().key_source().is_none() {
+        // Two members may take each other for the one that fetches, while their views differ.
+        remote.lock().fetches_for_others = true;
+        issuer.wait_for_keys(unknown.as_deref(), node.world.now()).await;
+    }
+    let state = remote.lock();
+    match (issuer.verifier().key_source().filter(|_| !state.is_restored), &state.last_error) {
+        (Some(source), None) => {
+            let lifetime = state.refresh.due().saturating_duration_since(node.world.now());
+            Some(Ok(FetchedKeys { source, lifetime: Some(lifetime), by: None }))
+        }
+        (_, Some(error)) => Some(Err(error.clone())),
+        (None, None) => Some(Err("its keys have not arrived yet".to_string())),
+    }
+}

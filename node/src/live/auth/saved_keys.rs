@@ -1,0 +1,57 @@
+//! Keeps the keys of an issuer in the node's `state_dir`, for a start while the issuer is away.
+//!
+//! They count only for the address that they came from, and for as long after their fetch as they would have in a node that went on running.
+
+use crate::protocol::tls::ReadFile;
+use actors::token_verifier::key_refresh::STALE_MAX;
+use config::ProviderName;
+use serde::{Deserialize, Serialize};
+use std::{
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedKeys {
+    address: String,
+    /// In seconds since 1970.
+    fetched_at: u64,
+    /// As the issuer has sent it.
+    key_set: String,
+}
+
+impl SavedKeys {
+    pub(super) fn file(state_dir: &Path, provider: &ProviderName) -> PathBuf {
+        state_dir.join(format!("issuer-{provider}.json"))
+    }
+
+    pub(super) fn encode(address: &str, key_set: &[u8], fetched: SystemTime) -> Vec<u8> {
+        let fetched_at = fetched.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let saved = Self { address: address.to_string(), fetched_at, key_set: String::from_utf8_lossy(key_set).into_owned() };
+        serde_json::to_vec(&saved).expect("texts and a number are JSON")
+    }
+
+    /// Returns the key set and its age. `None` if the file is missing, damaged, too old, or of another address.
+    pub(super) fn read(file: &Path, address: &str, read: ReadFile<'_>, wall: SystemTime) -> Option<(Vec<u8>, Duration)> {
+        let saved: Self = serde_json::from_slice(&read(file).ok()?).ok()?;
+        let now = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        // A clock that was set back must not keep keys for longer.
+        let age = Duration::from_secs(now.abs_diff(saved.fetched_at));
+        (saved.address == address && age <= STALE_MAX).then(|| (saved.key_set.into_bytes(), age))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn saved_keys_count_for_a_day_and_only_for_their_address() {
+        let fetched = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
+        let content = SavedKeys::encode("https://a.example", b"{}", fetched);
+        let read = |address, wall| SavedKeys::read(Path::new("file"), address, &|_: &Path| Ok(content.clone()), wall);
+        assert_eq!(read("https://a.example", fetched + STALE_MAX), Some((b"{}".to_vec(), STALE_MAX)));
+        assert_eq!(read("https://a.example", fetched + STALE_MAX + Duration::from_secs(1)), None);
+        assert_eq!(read("https://b.example", fetched), None);
+    }
+}

@@ -1,0 +1,411 @@
+//! The node's tree of actors: built at the start, updated with each configuration, stopped in a drain.
+//!
+//! Each service has an actor, and so has the connection pool of each endpoint. Requests do not depend on them: they read upstreams, loads and
+//! cells, which outlive the actors. An actor keeps its id in the tree through reloads and restarts.
+//!
+//! The actor of a pool whose endpoint is gone stays until the last connection has ended, and the branch of a service that is gone stays until
+//! its last pool has.
+
+mod pool_slot;
+mod service_environment;
+
+use self::{pool_slot::PoolSlot, service_environment::NodeServiceEnvironment};
+use crate::{
+    live::{
+        auth::IssuerKeysTask,
+        grpc_methods::GrpcMethods,
+        grpc_reflection::{ReflectedMethods, ReflectionTask},
+        snapshot::LiveService,
+    },
+    membership::{cluster_node::ClusterNode, quotas::QuotaTask},
+    node::Node,
+    outbound::{
+        upstream::Upstream,
+        upstream_credentials::{ServiceCredentials, TokenKeeper, TokenTask},
+    },
+    records::RecordWriter,
+    telemetry::log,
+};
+use actors::{
+    background_task::{self, BackgroundTask},
+    inspect::{ActorPath, ActorTree},
+    limiter::{self, ClusterHandle, Limiter, ShardHandles},
+    mailbox::MailboxSender,
+    root_watchdog::RootWatchdog,
+    runtime::ActorEnvironment,
+    service::{self, DrainCommand, DrainError, DrainResult, endpoint_list::LocatedEndpoint},
+    supervisor::{AddChildError, Child, SupervisorHandle, SupervisorPolicy},
+};
+use cluster::World;
+use config::{PoolPolicy, ServiceConfig, ServiceName};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+/// How long each part of the tree may take to stop. Each has more time than the parts below it.
+const STOP_SERVICE: Duration = Duration::from_secs(2);
+const STOP_GROUP: Duration = Duration::from_secs(5);
+const STOP_ROOT: Duration = Duration::from_secs(10);
+
+/// How long requests may go on at an address that DNS no longer lists. The endpoint may well be healthy: for names of large services each
+/// DNS response lists only some of the addresses.
+const REMOVED_ENDPOINT_DRAIN: Duration = Duration::from_secs(24 * 60 * 60);
+
+pub(crate) struct Supervision {
+    environment: ActorEnvironment,
+    root: Arc<SupervisorHandle>,
+    services: Arc<SupervisorHandle>,
+    /// The actors of the limiter, one for each shard.
+    pub(crate) shards: ShardHandles,
+    services_by_name: Mutex<BTreeMap<ServiceName, ServiceActors>>,
+}
+
+/// The actors of one service.
+struct ServiceActors {
+    branch: Arc<SupervisorHandle>,
+    /// `None` once the configuration does not have the service any more.
+    service_actor: Option<MailboxSender<service::ServiceCommand>>,
+    /// The token that an actor renews, with that actor's id.
+    tokens: Option<(ActorPath, Arc<TokenKeeper>)>,
+    /// The methods that an actor asks for, with that actor's id.
+    methods: Option<(ActorPath, Arc<ReflectedMethods>)>,
+    /// By endpoint name.
+    pools: BTreeMap<String, Arc<PoolSlot>>,
+    is_configured: bool,
+}
+
+/// An actor that could not be added to the tree. What it would maintain serves without it.
+#[derive(Debug)]
+pub(crate) struct UnsupervisedActor {
+    id: ActorPath,
+    why: AddChildError,
+}
+
+impl fmt::Display for UnsupervisedActor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { id, why } = self;
+        write!(f, "actors: {id} could not be started, and what it maintains is served without it: {why}")
+    }
+}
+
+/// Writes the first to standard error, and how many others there are.
+pub(crate) fn log_unsupervised(failed: &[UnsupervisedActor]) {
+    let more = failed.len().saturating_sub(1);
+    if let Some(first) = failed.first() {
+        log::write_line(format_args!("{first}{}", if more > 0 { format!(" (and {more} others)") } else { String::new() }));
+    }
+}
+
+impl Supervision {
+    /// The tree of a node without services. No actor runs before [`Supervision::start`].
+    pub(crate) fn new(world: Arc<dyn World>, limiter: &Arc<Limiter>, cluster_node: Option<&Arc<ClusterNode>>) -> Arc<Self> {
+        let within = |stop_within| SupervisorPolicy { stop_within, ..SupervisorPolicy::default() };
+        let root = SupervisorHandle::new(ActorPath::root(), within(STOP_ROOT));
+        let limits = SupervisorHandle::new(root.id().child("limits"), within(STOP_GROUP));
+        let services = SupervisorHandle::new(root.id().child("services"), within(STOP_GROUP));
+        let add_shard = |shard| {
+            let cluster = cluster_node.map(|node| node.clone() as Arc<dyn ClusterHandle>);
+            let (child, shard) = limiter::child(&limits, limiter, shard, cluster);
+            limits.add(child).expect("a new branch has room for the shards");
+            shard
+        };
+        let shards = (0..limiter::SHARDS).map(add_shard).collect();
+        for branch in [&limits, &services] {
+            root.add(Child::supervisor(branch)).expect("a new branch has room for two others");
+        }
+        let environment = ActorEnvironment { world, tree: Arc::new(ActorTree::new()) };
+        Arc::new(Self { environment, root, services, shards, services_by_name: Mutex::default() })
+    }
+
+    /// Adds the task that opens the windows of quotas and saves their counts.
+    pub(crate) fn start_quotas(&self, node: &Arc<Node>) -> Vec<UnsupervisedActor> {
+        self.add_background_task("quotas", Arc::new(QuotaTask(Arc::downgrade(node))))
+    }
+
+    /// Adds the task that fetches the keys of issuers.
+    pub(crate) fn start_issuer_keys(&self, node: &Arc<Node>) -> Vec<UnsupervisedActor> {
+        self.add_background_task("issuers", Arc::new(IssuerKeysTask(Arc::downgrade(node))))
+    }
+
+    /// Adds the task that writes records to the disk and removes old ones.
+    pub(crate) fn start_record_writer(&self, node: &Arc<Node>) -> Vec<UnsupervisedActor> {
+        self.add_background_task("archive", Arc::new(RecordWriter(Arc::downgrade(node))))
+    }
+
+    fn add_background_task(&self, name: &str, task: Arc<impl BackgroundTask>) -> Vec<UnsupervisedActor> {
+        let added = self.root.add(background_task::child(&self.root, name, "duty", task));
+        added.err().map(|why| UnsupervisedActor { id: self.root.id().child(name), why }).into_iter().collect()
+    }
+
+    /// Adds the tasks of a cluster's member.
+    pub(crate) fn start_cluster(&self, node: &Arc<Node>, cluster_node: &Arc<ClusterNode>) -> Vec<UnsupervisedActor> {
+        let branch = SupervisorHandle::new(
+            self.root.id().child("cluster"),
+            SupervisorPolicy { stop_within: STOP_GROUP, ..SupervisorPolicy::default() },
+        );
+        let added = cluster_node.start(node, &branch).and_then(|()| self.root.add(Child::supervisor(&branch)));
+        added.err().map(|why| UnsupervisedActor { id: branch.id().clone(), why }).into_iter().collect()
+    }
+
+    pub(crate) fn start(&self) -> RootWatchdog {
+        RootWatchdog::start(self.environment.clone(), &self.root)
+    }
+
+    pub(crate) fn tree(&self) -> &ActorTree {
+        &self.environment.tree
+    }
+
+    /// Adds and removes actors as the revision that serves demands. Returns those that could not be added.
+    pub(crate) fn apply(self: &Arc<Self>, node: &Arc<Node>) -> Vec<UnsupervisedActor> {
+        let now = self.environment.world.now();
+        let mut failed = Vec::new();
+        let mut services = self.lock_services();
+        let snapshot = node.snapshot.load_full();
+        let wanted: BTreeSet<&ServiceName> = snapshot.services.iter().map(|live| &live.service.name).collect();
+        for (_, entry) in services.iter_mut().filter(|(name, _)| !wanted.contains(name)) {
+            entry.is_configured = false;
+            if let Some(actor) = entry.service_actor.take() {
+                entry.branch.remove(actor.id());
+            }
+            if let Some((id, _)) = entry.tokens.take() {
+                entry.branch.remove(&id);
+            }
+            if let Some((id, _)) = entry.methods.take() {
+                entry.branch.remove(&id);
+            }
+            // Addresses that DNS dropped earlier may have up to a day left. They now end with their service.
+            entry.pools.values().map(|slot| slot.upstream()).for_each(|upstream| upstream.retire(now, upstream.drain_time()));
+            self.update_pools(entry, &[], None, now, &mut failed);
+        }
+        for live in &snapshot.services {
+            self.update_service(&mut services, node, live, now, &mut failed);
+        }
+        self.remove_unused_services(&mut services);
+        failed
+    }
+
+    /// Adds the actors that a service does not have yet, and tells its own actor of the new configuration.
+    fn update_service(
+        self: &Arc<Self>,
+        services: &mut BTreeMap<ServiceName, ServiceActors>,
+        node: &Arc<Node>,
+        live: &LiveService,
+        now: Instant,
+        failed: &mut Vec<UnsupervisedActor>,
+    ) {
+        let name = &live.service.name;
+        if !services.contains_key(name) {
+            let policy = SupervisorPolicy { stop_within: STOP_SERVICE, ..SupervisorPolicy::default() };
+            let branch = SupervisorHandle::new(self.services.id().child(name.as_str()), policy);
+            if let Err(why) = self.services.add(Child::supervisor(&branch)) {
+                return failed.push(UnsupervisedActor { id: branch.id().clone(), why });
+            }
+            let actors =
+                ServiceActors { branch, service_actor: None, tokens: None, methods: None, pools: BTreeMap::new(), is_configured: true };
+            services.insert(name.clone(), actors);
+        }
+        let entry = services.get_mut(name).expect("a service without an entry has just been given one");
+        entry.is_configured = true;
+        self.update_endpoints(entry, live, None, now, failed);
+        self.update_tokens(entry, node, live, failed);
+        self.update_methods(entry, node, live, failed);
+        match &entry.service_actor {
+            // Fails only if the supervisor has stopped, with the node.
+            Some(actor) => drop(actor.send(service::ServiceCommand::EndpointsChanged)),
+            None => {
+                let (child, actor) = service::child(&entry.branch, &live.state, NodeServiceEnvironment::new(node));
+                match entry.branch.add(child) {
+                    Ok(()) => entry.service_actor = Some(actor),
+                    Err(why) => failed.push(UnsupervisedActor { id: actor.id().clone(), why }),
+                }
+            }
+        }
+    }
+
+    /// Gives the token for the service's endpoints an actor, unless it has one from an earlier revision.
+    fn update_tokens(&self, entry: &mut ServiceActors, node: &Arc<Node>, live: &LiveService, failed: &mut Vec<UnsupervisedActor>) {
+        let wanted = live.credentials.as_ref().and_then(ServiceCredentials::tokens);
+        let is_same = match (&entry.tokens, wanted) {
+            (Some((_, tokens)), Some(wanted)) => Arc::ptr_eq(tokens, wanted),
+            (before, wanted) => before.is_none() && wanted.is_none(),
+        };
+        if is_same {
+            return;
+        }
+        if let Some((id, _)) = entry.tokens.take() {
+            entry.branch.remove(&id);
+        }
+        let Some(tokens) = wanted else { return };
+        let id = entry.branch.id().child("credentials");
+        let task = TokenTask {
+            service: live.service.name.clone(),
+            tokens: tokens.clone(),
+            world: node.world.clone(),
+            name_servers: node.upstreams.name_servers.clone(),
+            proxy: node.proxy.clone(),
+        };
+        match entry.branch.add(background_task::child(&entry.branch, "credentials", "duty", Arc::new(task))) {
+            Ok(()) => entry.tokens = Some((id, tokens.clone())),
+            Err(why) => failed.push(UnsupervisedActor { id, why }),
+        }
+    }
+
+    /// Gives a service that describes its methods itself an actor that asks for them, unless it has one from an earlier revision.
+    fn update_methods(&self, entry: &mut ServiceActors, node: &Arc<Node>, live: &LiveService, failed: &mut Vec<UnsupervisedActor>) {
+        let wanted = live.methods.as_ref().and_then(GrpcMethods::reflected);
+        if entry.methods.as_ref().map(|(_, methods)| Arc::as_ptr(methods)) == wanted.map(Arc::as_ptr) {
+            return;
+        }
+        if let Some((id, _)) = entry.methods.take() {
+            entry.branch.remove(&id);
+        }
+        let Some(methods) = wanted else { return };
+        let id = entry.branch.id().child("methods");
+        let task = ReflectionTask { service: live.service.name.clone(), methods: methods.clone(), node: Arc::downgrade(node) };
+        match entry.branch.add(background_task::child(&entry.branch, "methods", "duty", Arc::new(task))) {
+            Ok(()) => entry.methods = Some((id, methods.clone())),
+            Err(why) => failed.push(UnsupervisedActor { id, why }),
+        }
+    }
+
+    /// Makes these the endpoints of a service, unless a reload has replaced `service` since they were looked up.
+    ///
+    /// The lock on the services keeps a reload from being applied at the same time.
+    fn publish(self: &Arc<Self>, node: &Node, service: &Arc<ServiceConfig>, located: Arc<[LocatedEndpoint]>) -> Vec<UnsupervisedActor> {
+        let now = self.environment.world.now();
+        let mut failed = Vec::new();
+        let mut services = self.lock_services();
+        let snapshot = node.snapshot.load_full();
+        let live = snapshot.service(&service.name).filter(|live| Arc::ptr_eq(&live.service, service));
+        if let (Some(live), Some(entry)) = (live, services.get_mut(&service.name)) {
+            live.set_endpoints(located, &node.upstreams, &snapshot.gateway.node, now);
+            self.update_endpoints(entry, live, Some(REMOVED_ENDPOINT_DRAIN), now, &mut failed);
+        }
+        failed
+    }
+
+    /// Carries out an operator's command for one endpoint. The actor of its service then distributes the requests anew.
+    pub(crate) fn drain(&self, live: &LiveService, endpoint: &str, command: DrainCommand) -> Result<DrainResult, DrainError> {
+        let drained = live.state.drain(endpoint, command, self.environment.world.now())?;
+        if let Some(entry) = self.lock_services().get(&live.service.name) {
+            // Fails only if the supervisor has stopped, with the node.
+            let _ = entry.service_actor.as_ref().map(|actor| actor.send(service::ServiceCommand::EndpointsChanged));
+            if let Some(slot) = entry.pools.get(endpoint) {
+                slot.wake();
+            }
+        }
+        Ok(drained)
+    }
+
+    /// Ranks the endpoints of these services again, because the health of a region has changed.
+    pub(crate) fn reorder(self: &Arc<Self>, node: &Node, names: &BTreeSet<Arc<str>>) -> Vec<UnsupervisedActor> {
+        let now = self.environment.world.now();
+        let mut failed = Vec::new();
+        let mut services = self.lock_services();
+        let snapshot = node.snapshot.load_full();
+        for live in snapshot.services.iter().filter(|live| names.contains(live.service.name.as_str())) {
+            let located = live.endpoints.load().located.clone();
+            live.set_endpoints(located, &node.upstreams, &snapshot.gateway.node, now);
+            if let Some(entry) = services.get_mut(&live.service.name) {
+                self.update_endpoints(entry, live, None, now, &mut failed);
+                // The actor decides the shares of priority levels. It is gone only if the node ends.
+                let _ = entry.service_actor.as_ref().map(|actor| actor.send(service::ServiceCommand::EndpointsChanged));
+            }
+        }
+        failed
+    }
+
+    /// Updates health checks and pools for the endpoints that the service has now.
+    ///
+    /// Requests at endpoints that are gone may go on for `within`, or for the `drain` time of their pool if it is `None`.
+    fn update_endpoints(
+        self: &Arc<Self>,
+        entry: &mut ServiceActors,
+        live: &LiveService,
+        within: Option<Duration>,
+        now: Instant,
+        failed: &mut Vec<UnsupervisedActor>,
+    ) {
+        live.activate(&self.environment.world);
+        let endpoints = live.endpoints.load();
+        for (at, upstream) in endpoints.upstreams.iter().enumerate() {
+            let pool = live.service.pool;
+            // An endpoint without weight gets no requests, and needs no idle connections.
+            let gets_requests = endpoints.balancer.level_of(at).is_some();
+            upstream.reconfigure(if gets_requests { pool } else { PoolPolicy { warm: 0, ..pool } });
+        }
+        self.update_pools(entry, &endpoints.upstreams, within, now, failed);
+    }
+
+    /// Gives each of these upstreams a pool actor, and retires the other upstreams of the service.
+    fn update_pools(
+        self: &Arc<Self>,
+        entry: &mut ServiceActors,
+        upstreams: &[Arc<Upstream>],
+        within: Option<Duration>,
+        now: Instant,
+        failed: &mut Vec<UnsupervisedActor>,
+    ) {
+        let mut others: BTreeMap<String, Arc<PoolSlot>> = std::mem::take(&mut entry.pools);
+        for upstream in upstreams {
+            let endpoint = upstream.target.endpoint_name();
+            let slot = match others.remove(&endpoint) {
+                Some(slot) if Arc::ptr_eq(slot.upstream(), upstream) => {
+                    upstream.reinstate();
+                    slot.wake();
+                    Ok(slot)
+                }
+                Some(before) => {
+                    // The way to connect has changed, for instance its TLS: the new connections get the actor's id.
+                    entry.branch.remove(before.id());
+                    before.drain_detached(now, self.environment.world.clone());
+                    PoolSlot::add(self, &entry.branch, &endpoint, upstream)
+                }
+                None => PoolSlot::add(self, &entry.branch, &endpoint, upstream),
+            };
+            match slot {
+                Ok(slot) => drop(entry.pools.insert(endpoint, slot)),
+                Err(why) => failed.push(UnsupervisedActor { id: pool_slot::pool_id(&entry.branch, &endpoint), why }),
+            }
+        }
+        for (endpoint, slot) in others {
+            let upstream = slot.upstream();
+            upstream.retire(now, within.unwrap_or_else(|| upstream.policy().drain));
+            slot.wake();
+            entry.pools.insert(endpoint, slot);
+        }
+    }
+
+    /// Removes the actor of a pool whose last connection has ended, unless its endpoint is back by now.
+    fn pool_closed(&self, id: &ActorPath) {
+        let mut services = self.lock_services();
+        for entry in services.values_mut().filter(|entry| entry.branch.id().covers(id)) {
+            let branch = &entry.branch;
+            entry.pools.retain(|_, slot| {
+                let over = slot.id() == id && slot.upstream().retired_at().is_some();
+                if over {
+                    branch.remove(id);
+                }
+                !over
+            });
+        }
+        self.remove_unused_services(&mut services);
+    }
+
+    fn remove_unused_services(&self, services: &mut BTreeMap<ServiceName, ServiceActors>) {
+        services.retain(|_, entry| {
+            let kept = entry.is_configured || !entry.pools.is_empty();
+            if !kept {
+                self.services.remove(entry.branch.id());
+            }
+            kept
+        });
+    }
+
+    fn lock_services(&self) -> MutexGuard<'_, BTreeMap<ServiceName, ServiceActors>> {
+        self.services_by_name.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,121 @@
+//! The place of a connection pool in the tree of actors, and what its actor may do to the connections.
+
+use super::Supervision;
+use crate::outbound::upstream::Upstream;
+use actors::{
+    inspect::ActorPath,
+    mailbox::MailboxSender,
+    pool_controller::{self, ConnectionPool, PoolCommand, PoolObservation, ReapCriteria},
+    supervisor::{AddChildError, SupervisorHandle},
+};
+use cluster::{BoxFuture, World};
+use config::PoolPolicy;
+use std::{
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+/// How long opening an idle connection may take. No request waits for it.
+const WARM_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct PoolSlot {
+    upstream: Arc<Upstream>,
+    actor: MailboxSender<PoolCommand>,
+}
+
+/// What the actor sees of the node.
+struct UpstreamConnectionPool {
+    id: ActorPath,
+    upstream: Arc<Upstream>,
+    world: Arc<dyn World>,
+    /// Weak, because the supervision holds the actor.
+    supervision: Weak<Supervision>,
+}
+
+pub(super) fn pool_id(service: &SupervisorHandle, endpoint: &str) -> ActorPath {
+    service.id().child(&format!("pool:{endpoint}"))
+}
+
+impl PoolSlot {
+    pub(super) fn add(
+        supervision: &Arc<Supervision>,
+        service: &SupervisorHandle,
+        endpoint: &str,
+        upstream: &Arc<Upstream>,
+    ) -> Result<Arc<Self>, AddChildError> {
+        let connections = UpstreamConnectionPool {
+            id: pool_id(service, endpoint),
+            upstream: upstream.clone(),
+            world: supervision.environment.world.clone(),
+            supervision: Arc::downgrade(supervision),
+        };
+        let (child, actor) = pool_controller::child(service, endpoint, Arc::new(connections));
+        service.add(child)?;
+        upstream.reinstate();
+        Ok(Arc::new(Self { upstream: upstream.clone(), actor }))
+    }
+
+    pub(super) fn id(&self) -> &ActorPath {
+        self.actor.id()
+    }
+
+    pub(super) fn upstream(&self) -> &Arc<Upstream> {
+        &self.upstream
+    }
+
+    pub(super) fn wake(&self) {
+        // Fails only if the supervisor has stopped, with the node.
+        let _ = self.actor.send(PoolCommand::ConnectionsChanged);
+    }
+
+    /// Ends the connections as the actor would. It is gone, because another pool has taken its id.
+    pub(super) fn drain_detached(&self, now: Instant, world: Arc<dyn World>) {
+        let upstream = self.upstream.clone();
+        upstream.retire(now, upstream.drain_time());
+        let until = now + upstream.drain_time();
+        tokio::spawn(async move {
+            while upstream.retired_at().is_some() && upstream.open_connections() > 0 {
+                if world.now() >= until {
+                    return upstream.close_all();
+                }
+                upstream.close_idle(ReapCriteria::ALL);
+                tokio::time::sleep(pool_controller::OBSERVE_INTERVAL).await;
+            }
+        });
+    }
+}
+
+impl ConnectionPool for UpstreamConnectionPool {
+    fn observe(&self) -> PoolObservation {
+        self.upstream.pool_counts()
+    }
+
+    fn policy(&self) -> PoolPolicy {
+        let policy = self.upstream.policy();
+        // An endpoint that is drained needs no idle connections. Those that are open then show how many requests are left.
+        if self.upstream.load.is_leaving() { PoolPolicy { warm: 0, idle: Duration::ZERO, ..policy } } else { policy }
+    }
+
+    fn retired_at(&self) -> Option<Instant> {
+        self.upstream.retired_at()
+    }
+
+    fn reap(&self, reap: ReapCriteria) {
+        self.upstream.close_idle(reap);
+    }
+
+    fn open(&self) -> BoxFuture<'static, bool> {
+        let (upstream, world) = (self.upstream.clone(), self.world.clone());
+        Box::pin(async move { upstream.open_idle(&world, WARM_TIMEOUT).await })
+    }
+
+    fn close_all(&self) {
+        self.upstream.close_all();
+    }
+
+    fn on_drained(&self) {
+        if let Some(supervision) = self.supervision.upgrade() {
+            supervision.pool_closed(&self.id);
+        }
+    }
+}

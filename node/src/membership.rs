@@ -1,0 +1,13 @@
+//! This node as a member of its cluster: its certificate, the authentication of peers, and its tasks for the cluster.
+
+pub mod authority;
+mod certificate_renewal;
+pub(crate) mod cluster_node;
+pub mod enrolment;
+pub mod join_method;
+pub(crate) mod quotas;
+pub mod region_secret;
+pub mod tls;
+
+#[cfg(test)]
+mod test_cluster;

@@ -1,0 +1,518 @@
+//! The cluster side of a node: its certificate, its links to peers, gossip, and the data that it shares with them.
+//!
+//! Requests need none of this. A node without peers is a complete gateway, and so is one whose certificate is still missing, whose disk
+//! is full, or whose gossip has failed. Each of these is a background task below `root/cluster`, which is restarted on its own and logs
+//! its errors.
+//!
+//! | task          | what it does                                                                            |
+//! |---------------|-----------------------------------------------------------------------------------------|
+//! | `certificate` | gets a certificate with a token, renews it before it expires, reloads files that changed |
+//! | `door`        | accepts connections of peers                                                            |
+//! | `links`       | connects to peers                                                                       |
+//! | `seeds`       | looks for nodes that are not known yet, and reports remembered ones that stay away      |
+//! | `membership`  | runs gossip                                                                             |
+//! | `records`     | keeps the records of this node and its peers equal                                      |
+//! | `course`      | applies changes of the membership: which peers to link, which regions are healthy       |
+//! | `store`      | stores the known peers, and reloads a keyring that an operator has changed              |
+//! | `news`        | publishes changes of this node by gossip                                                |
+
+mod admin_backend;
+mod background_tasks;
+mod certificate;
+mod departed_peers;
+mod issuer_keys;
+mod limit_messages;
+mod log_throttle;
+mod member_log;
+mod metrics;
+mod missing_peers;
+mod mutual_view;
+mod peer_handler;
+mod quota_fetch;
+mod record_sync;
+
+use super::{
+    enrolment::EnrolmentServer,
+    join_method::{JoinMethod, JoinMethodError},
+    tls::TlsAuthenticator,
+};
+use crate::{
+    admin::DemoControl,
+    node::Node,
+    outbound::http_client::ProxySettings,
+    protocol::tls::ReadFile,
+    records::CatchUpReason,
+    telemetry::{
+        events::{Event, EventKind},
+        log,
+    },
+};
+use actors::{
+    api_keys::ApiKeyRegistry,
+    background_task,
+    limiter::{Limiter, RemoteDecisions},
+    supervisor::{AddChildError, SupervisorHandle},
+};
+use background_tasks::ClusterTask;
+use cluster::{
+    BoxFuture, BoxStream, FileStamp, Listener, World,
+    gossip::{self, Gossip, Membership},
+    join_token::JoinToken,
+    keyring::Keyring,
+    member::{MemberInfo, MemberLiveness, MemberState},
+    offload,
+    peer_authenticator::{InsecureAuthenticator, PeerAuthenticator, PeerIdentity},
+    peers::{self, LocalPeer, Peers},
+    planted,
+    remembered_peers::RememberedPeers,
+    store::{NodeStore, StoreError},
+};
+use config::{GatewayConfig, Secret, SeedAddress};
+use departed_peers::DepartedPeers;
+use limit_messages::MessageRoutes;
+pub(crate) use limit_messages::RemoteDecisionResult;
+use log_throttle::LogThrottle;
+use member_log::MemberReport;
+use record_sync::ReceivedBatches;
+use std::{
+    collections::BTreeMap,
+    fmt, io,
+    net::SocketAddr,
+    path::Path,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+use tokio::sync::Notify;
+
+const BUILD: &str = env!("CARGO_PKG_VERSION");
+
+/// How long the messages that announce a leave have to get out.
+const LEAVE_WAIT: Duration = Duration::from_millis(300);
+
+/// What a node is told besides its configuration: options of the command line, and the proxy from the environment.
+#[derive(Clone, Debug, Default)]
+pub struct StartOptions {
+    /// Peers do not authenticate. Only for loopback and simulations.
+    pub insecure_dev: bool,
+    /// Join token; takes precedence over the one in the configuration.
+    pub token: Option<Secret>,
+    /// For requests to issuers and token endpoints.
+    pub proxy: ProxySettings,
+    /// The buttons of the console in `shoal demo`.
+    pub demo: Option<Arc<dyn DemoControl>>,
+}
+
+/// Why a node with a `[cluster]` does not start.
+#[derive(Debug)]
+pub enum ClusterStartError {
+    JoinMethod(JoinMethodError),
+    Bind { address: SocketAddr, error: io::Error },
+}
+
+pub(crate) struct ClusterNode {
+    world: Arc<dyn World>,
+    cluster_config: config::ClusterConfig,
+    node_config: config::NodeConfig,
+    generation: u64,
+    store: Arc<NodeStore>,
+    enrolment: EnrolmentServer,
+    authenticator: Arc<DeferredAuthenticator>,
+    /// Where the certificate comes from.
+    certificate_source: Mutex<CertificateSource>,
+    peers: Peers,
+    gossip: Arc<Gossip>,
+    /// Also counts shared limits together with other nodes.
+    limiter: Arc<Limiter>,
+    /// Peers over which messages about limits reach members of other regions.
+    message_routes: Mutex<MessageRoutes>,
+    /// Records that peers have sent and that are not merged yet.
+    received_batches: ReceivedBatches,
+    /// Gets the peppers of the keyring.
+    keys: Arc<ApiKeyRegistry>,
+    remote_decisions: RemoteDecisions,
+    /// How many other nodes this one knew when it was stopped, and when it was started.
+    known_at_start: (usize, Instant),
+    remembered: Mutex<RememberedPeers>,
+    /// Whether there is a link to any peer.
+    is_linked: AtomicBool,
+    /// Stored peers at whose addresses no node is expected.
+    departed: Mutex<DepartedPeers>,
+    /// Bound at the start, until the task `door` takes it.
+    listener: Mutex<Option<Box<dyn Listener>>>,
+    bound: SocketAddr,
+    /// Addresses that operators have given with `shoal join`.
+    operator_seeds: Mutex<Vec<SeedAddress>>,
+    /// A join token that was not needed, because there was a certificate.
+    spare_token: Mutex<Option<JoinToken>>,
+    /// Notified when a link fails because the two nodes have different secrets.
+    keyring_mismatch: Notify,
+    /// Makes the task `seeds` look at once.
+    seek_now: Notify,
+    node: OnceLock<Weak<Node>>,
+    log_throttle: Mutex<LogThrottle>,
+    renewals: AtomicU64,
+    /// How long the region that is silent for the longest time has been silent, in milliseconds.
+    region_silence: AtomicU64,
+    /// State of the store's file when it was read last.
+    file_stamp: Mutex<Option<FileStamp>>,
+}
+
+/// Where this node's certificate for peers comes from.
+enum CertificateSource {
+    /// None is needed: `--insecure-dev`.
+    None,
+    Token(JoinToken),
+    /// Signed by an authority of the cluster, and renewed by this node.
+    Cluster(Arc<TlsAuthenticator>),
+    /// Files that an operator provides and renews.
+    External(Arc<TlsAuthenticator>),
+}
+
+/// Authenticates peers once this node has a certificate, and refuses them before.
+#[derive(Default)]
+struct DeferredAuthenticator(OnceLock<Arc<dyn PeerAuthenticator>>);
+
+impl ClusterNode {
+    /// Opens what the cluster needs, chooses how to join, and binds. Problems that can be solved while the node runs are no errors.
+    pub(crate) async fn open(
+        world: &Arc<dyn World>,
+        gateway: &GatewayConfig,
+        options: &StartOptions,
+        store: Option<&Arc<NodeStore>>,
+        limiter: &Arc<Limiter>,
+        keys: &Arc<ApiKeyRegistry>,
+    ) -> Result<Option<Arc<Self>>, ClusterStartError> {
+        let (Some(cluster_config), Some(store)) = (gateway.cluster.clone(), store.cloned()) else { return Ok(None) };
+        let node_config = gateway.node.clone();
+        let (method, generation, stored_peers) = offload(&**world, {
+            let (world, cluster_config, node_config, options, store) =
+                (world.clone(), cluster_config.clone(), node_config.clone(), options.clone(), store.clone());
+            move || {
+                let disk = world.disk();
+                let read = |path: &Path| disk.read(path);
+                let read: ReadFile<'_> = &read;
+                let method =
+                    JoinMethod::choose(&cluster_config, &node_config, options.insecure_dev, options.token.as_ref(), &store, read, &world);
+                let method = method.map_err(ClusterStartError::JoinMethod)?;
+                let generation = store.begin_generation(world.wall_time());
+                Ok((method, generation, store.peers()))
+            }
+        })
+        .await?;
+        let listener =
+            world.listen(cluster_config.bind).await.map_err(|error| ClusterStartError::Bind { address: cluster_config.bind, error })?;
+        let bound = listener.address();
+        let mut address = cluster_config.advertise;
+        if address.port() == 0 {
+            address.set_port(bound.port());
+        }
+
+        let authenticator = Arc::new(DeferredAuthenticator::default());
+        let (certificate_source, keyring) = match method {
+            JoinMethod::Insecure { keyring } => {
+                authenticator.set(Arc::new(InsecureAuthenticator::new(node_config.name.clone(), Some(node_config.region.clone()))));
+                (CertificateSource::None, Some(keyring))
+            }
+            JoinMethod::Certificate { tls, keyring, own, .. } => {
+                let tls = Arc::new(tls);
+                authenticator.set(tls.clone());
+                (if own { CertificateSource::Cluster(tls) } else { CertificateSource::External(tls) }, Some(keyring))
+            }
+            JoinMethod::Token(token) => (CertificateSource::Token(token), None),
+        };
+        let token = options
+            .token
+            .as_ref()
+            .or(cluster_config.token.as_ref())
+            .filter(|_| matches!(certificate_source, CertificateSource::Cluster(_)));
+        let spare_token = token.and_then(|token| token.reveal().parse::<JoinToken>().ok());
+        // A token that this node has already joined with brings nothing new.
+        let spare_token = spare_token.filter(|token| {
+            token.unverified_grant().region == node_config.region && store.join_token_number() != Some(token.unverified_grant().number)
+        });
+        if let Some(keyring) = &keyring {
+            limiter.set_cluster_seed(keyring.limit_hash_seed());
+            keys.set_peppers(keyring);
+        }
+        let me = local_node(&cluster_config, &node_config, generation, address, keyring.as_ref());
+        let info = member_info(&cluster_config, &node_config, address, gateway.shared_revision().0, MemberState::Joining);
+        Ok(Some(Arc::new_cyclic(|cluster_node: &Weak<Self>| Self {
+            peers: Peers::new(
+                world.clone(),
+                authenticator.clone(),
+                me,
+                Arc::new(peer_handler::ClusterPeerHandler(cluster_node.clone())),
+                peers::PeerOptions::default(),
+            ),
+            gossip: Arc::new(Gossip::new(
+                world.clone(),
+                Arc::new(peer_handler::LinkGossipTransport(cluster_node.clone())),
+                gossip::GossipIdentity { cluster: cluster_config.name.clone(), node: node_config.name.clone(), generation },
+                info,
+            )),
+            limiter: limiter.clone(),
+            message_routes: Mutex::default(),
+            received_batches: ReceivedBatches::default(),
+            keys: keys.clone(),
+            remote_decisions: RemoteDecisions::new(node_config.name.clone(), node_config.region.clone()),
+            known_at_start: (stored_peers.len(), world.now()),
+            remembered: Mutex::new(RememberedPeers::new(stored_peers, world.now())),
+            is_linked: AtomicBool::new(false),
+            departed: Mutex::default(),
+            enrolment: EnrolmentServer::new(cluster_config.name.clone(), store.clone()),
+            world: world.clone(),
+            cluster_config,
+            node_config,
+            generation,
+            store,
+            authenticator,
+            certificate_source: Mutex::new(certificate_source),
+            listener: Mutex::new(Some(listener)),
+            bound,
+            operator_seeds: Mutex::default(),
+            spare_token: Mutex::new(spare_token),
+            keyring_mismatch: Notify::new(),
+            seek_now: Notify::new(),
+            node: OnceLock::new(),
+            log_throttle: Mutex::default(),
+            renewals: AtomicU64::new(0),
+            region_silence: AtomicU64::new(0),
+            file_stamp: Mutex::default(),
+        })))
+    }
+
+    /// Starts the background tasks, as children of `branch`.
+    pub(crate) fn start(self: &Arc<Self>, node: &Arc<Node>, branch: &Arc<SupervisorHandle>) -> Result<(), AddChildError> {
+        // A node starts once, so that this is the first value.
+        let _ = self.node.set(Arc::downgrade(node));
+        let (other_nodes, _) = self.known_at_start;
+        if matches!(*self.certificate_source(), CertificateSource::Token(_)) || other_nodes > 0 && node.records.is_blank() {
+            node.records.start_catching_up(CatchUpReason::Joined);
+        } else if other_nodes > 0 && !node.snapshot.load().gateway.providers.is_empty() {
+            node.records.start_catching_up(CatchUpReason::Restarted);
+        }
+        // A missing `state_dir` is reported by the check of the configuration.
+        if let Some(trouble) = self.store.trouble().filter(|trouble| *trouble != StoreError::NoStateDir) {
+            self.log("memory", &trouble.to_string());
+        }
+        for damaged in self.store.damaged() {
+            self.log(&format!("memory {damaged}"), &format!("the stored {damaged} is damaged and is ignored"));
+        }
+        self.report_missing_peppers();
+        for work in ClusterTask::ALL {
+            branch.add(background_task::child(branch, work.name(), "duty", background_tasks::background_task(self, work)))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the address that other nodes connect to, and the one that is bound.
+    pub(crate) fn addresses(&self) -> (SocketAddr, SocketAddr) {
+        (self.peers.me().address, self.bound)
+    }
+
+    pub(crate) fn node_name(&self) -> &Arc<str> {
+        &self.node_config.name
+    }
+
+    pub(crate) fn membership(&self) -> &dyn Membership {
+        &*self.gossip
+    }
+
+    pub(crate) fn cluster_name(&self) -> &Arc<str> {
+        &self.cluster_config.name
+    }
+
+    /// Announces by gossip and on all links that this node leaves, so that peers do not wait for it.
+    pub(crate) async fn leave(&self) {
+        if planted("no-goodbye") {
+            return;
+        }
+        self.gossip.leave();
+        self.peers.leave();
+        if !self.peers.links().is_empty() {
+            tokio::time::sleep(LEAVE_WAIT).await;
+        }
+    }
+
+    /// Uses another keyring from now on.
+    fn use_keyring(&self, keyring: &Keyring) {
+        self.limiter.set_cluster_seed(keyring.limit_hash_seed());
+        self.keys.set_peppers(keyring);
+        self.report_missing_peppers();
+        let me = self.peers.me();
+        self.peers.set_local_peer(local_node(&self.cluster_config, &self.node_config, self.generation, me.address, Some(keyring)));
+    }
+
+    fn report_missing_peppers(&self) {
+        let unverifiable = self.keys.count_unverifiable(self.world.wall_time());
+        if unverifiable > 0 {
+            let line =
+                format!("{unverifiable} API keys are refused: their pepper is not in the keyring; restore the pepper, or create new keys");
+            self.log("pepper", &line);
+        }
+    }
+
+    /// How long a region has been unreachable, or the other nodes of this one. Keys that were revoked there may still be accepted here.
+    pub(crate) fn region_silence(&self) -> Duration {
+        Duration::from_millis(self.region_silence.load(Relaxed))
+    }
+
+    fn update_region_silence(&self) {
+        let (view, now) = (self.gossip.view(), self.world.now());
+        let mut silent: BTreeMap<&Arc<str>, Duration> = BTreeMap::new();
+        for member in view.members.values().filter(|member| member.name != view.me) {
+            let since = match member.liveness {
+                MemberLiveness::Alive => Duration::ZERO,
+                MemberLiveness::Gone { since } => now.saturating_duration_since(since),
+                MemberLiveness::Left => continue,
+            };
+            let least = silent.entry(&member.info.region).or_insert(since);
+            *least = since.min(*least);
+        }
+        // A node that knows of others and has not reached any since its start counts as cut off.
+        let (other_nodes, begun) = self.known_at_start;
+        let alone = if silent.is_empty() && other_nodes > 0 { now.saturating_duration_since(begun) } else { Duration::ZERO };
+        let longest = silent.into_values().max().unwrap_or_default().max(alone);
+        self.region_silence.store(u64::try_from(longest.as_millis()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    fn node(&self) -> Option<Arc<Node>> {
+        self.node.get().and_then(Weak::upgrade)
+    }
+
+    fn file_stamp(&self) -> MutexGuard<'_, Option<FileStamp>> {
+        self.file_stamp.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn certificate_source(&self) -> MutexGuard<'_, CertificateSource> {
+        self.certificate_source.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Logs a line on standard error. The same line `about` the same thing is logged once a minute, and the total is limited: see
+    /// [`LogThrottle`].
+    fn log(&self, about: &str, line: &str) {
+        self.log_as(about, line, line);
+    }
+
+    /// Like [`Self::log`], for lines that contain changing values: `gist` is compared instead of the line.
+    fn log_as(&self, about: &str, gist: &str, line: &str) {
+        let admitted = self.log_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(about, gist, self.world.now());
+        let Some(suppressed) = admitted else { return };
+        let more = if suppressed > 0 { format!(" ({suppressed} earlier lines were suppressed)") } else { String::new() };
+        log::write_line(format_args!("cluster: {line}{more}"));
+        let (kind, what) = match about {
+            "certificate" => (EventKind::Certificate, "not_renewed"),
+            "keyring" => (EventKind::Config, "keyring_changed"),
+            "name" => (EventKind::Member, "same_name"),
+            // Members are reported one by one, and all else is for this node's log only.
+            _ => return,
+        };
+        self.add_event(Event::new(kind, what, &*self.node_config.name, line, self.world.wall_time()));
+    }
+
+    /// Logs which members have come or gone, also as events.
+    fn log_members(&self, report: &MemberReport) {
+        self.log("members", &report.line());
+        let at = self.world.wall_time() - self.world.now().saturating_duration_since(report.at);
+        for (about, text) in report.events() {
+            self.add_event(Event::new(EventKind::Member, report.what(), about, text, at));
+        }
+    }
+
+    fn add_event(&self, event: Event) {
+        if let Some(node) = self.node() {
+            node.events.add(event);
+        }
+    }
+
+    /// How often this node's certificate was renewed.
+    pub(crate) fn renewals(&self) -> u64 {
+        self.renewals.load(Relaxed)
+    }
+}
+
+fn local_node(
+    cluster_config: &config::ClusterConfig,
+    node_config: &config::NodeConfig,
+    generation: u64,
+    address: SocketAddr,
+    keyring: Option<&Keyring>,
+) -> LocalPeer {
+    LocalPeer {
+        cluster: cluster_config.name.clone(),
+        node: node_config.name.clone(),
+        generation,
+        region: node_config.region.clone(),
+        zone: node_config.announced_zone(),
+        address,
+        keyring_fingerprint: keyring.map(Keyring::fingerprint).unwrap_or_default(),
+        accepted_fingerprints: keyring.map(|keyring| keyring.fingerprints().collect()).unwrap_or_default(),
+        build: BUILD.into(),
+    }
+}
+
+fn member_info(
+    cluster_config: &config::ClusterConfig,
+    node_config: &config::NodeConfig,
+    address: SocketAddr,
+    configuration: Arc<str>,
+    state: MemberState,
+) -> MemberInfo {
+    MemberInfo {
+        region: node_config.region.clone(),
+        zone: node_config.announced_zone(),
+        address,
+        protocol: peers::protocols(),
+        build: BUILD.into(),
+        state,
+        configuration,
+        load: 0,
+        forget_after: cluster_config.forget_after,
+        health: BTreeMap::new(),
+    }
+}
+
+impl DeferredAuthenticator {
+    /// Only the first call has an effect. That authenticator can replace its certificate.
+    fn set(&self, authenticator: Arc<dyn PeerAuthenticator>) {
+        let _ = self.0.set(authenticator);
+    }
+}
+
+impl PeerAuthenticator for DeferredAuthenticator {
+    fn accept(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
+        match self.0.get() {
+            Some(authenticator) => authenticator.accept(stream),
+            None => Box::pin(async { Err(not_enrolled_yet()) }),
+        }
+    }
+
+    fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
+        match self.0.get() {
+            Some(authenticator) => authenticator.connect(stream),
+            None => Box::pin(async { Err(not_enrolled_yet()) }),
+        }
+    }
+}
+
+/// An error that does not count as a failed authentication: the certificate will be there soon.
+fn not_enrolled_yet() -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, "this node has no certificate yet")
+}
+
+impl fmt::Display for ClusterStartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::JoinMethod(error) => write!(f, "[cluster]: {error}"),
+            Self::Bind { address, error } if error.kind() == io::ErrorKind::AddrInUse => {
+                write!(f, "[cluster] bind: {address} is in use by another process; stop it or bind elsewhere")
+            }
+            Self::Bind { address, error } => write!(f, "[cluster] bind: {address} cannot be bound: {error}"),
+        }
+    }
+}
+
+impl std::error::Error for ClusterStartError {}

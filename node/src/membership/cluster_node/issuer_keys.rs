@@ -1,0 +1,78 @@
+//! Shares the keys of issuers between members, so that an issuer is asked by one node and not by all of them.
+
+use super::ClusterNode;
+use crate::{
+    live::auth::{FetchedKeys, serve_to_peer},
+    node::Node,
+};
+use bytes::Bytes;
+use cluster::{
+    gossip::Membership as _,
+    limits::placement,
+    peers::{AskReply, AskRequest},
+};
+use serde::{Deserialize, Serialize};
+use std::{sync::Arc, time::Duration};
+
+/// Path of a page that is served to peers only.
+pub(super) const PAGE_PATH: &str = "/issuer-keys";
+
+/// How long a member may take. It may have to fetch the keys first.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Serialize, Deserialize)]
+struct KeysQuery {
+    source: String,
+    ids: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum KeysReply {
+    Keys { set: String, lifetime_s: u64 },
+    Error(String),
+}
+
+/// Returns the page; `None` if this node does not know the issuer.
+pub(super) async fn page(node: &Arc<Node>, query: &str) -> Option<Bytes> {
+    let KeysQuery { source, ids } = serde_json::from_str(query).ok()?;
+    let reply = match serve_to_peer(node, &source, &ids).await? {
+        Ok(fetched) => KeysReply::Keys {
+            set: String::from_utf8(fetched.source).ok()?,
+            lifetime_s: fetched.lifetime.map_or(0, |lifetime| lifetime.as_secs()),
+        },
+        Err(error) => KeysReply::Error(error),
+    };
+    serde_json::to_vec(&reply).ok().map(Bytes::from)
+}
+
+impl ClusterNode {
+    /// The living member that does something for all. Members that see each other choose the same one.
+    fn chosen_member(&self, task: &str) -> Option<Arc<str>> {
+        let view = self.gossip.view();
+        let members: Vec<&Arc<str>> = view.members.iter().filter(|(_, member)| member.is_alive()).map(|(name, _)| name).collect();
+        let slot = placement::hash_slot(placement::member_id(task));
+        Some(members[placement::owner(slot, members.iter().map(|name| &***name))?].clone())
+    }
+
+    /// Whether this node does something for all members.
+    pub(crate) fn is_chosen_for(&self, task: &str) -> bool {
+        self.chosen_member(task).is_some_and(|member| member == self.gossip.view().me)
+    }
+
+    /// Gets an issuer's keys from the member that fetches them for all. `None` if that is this node, or if the member does not reply.
+    pub(crate) async fn issuer_keys(&self, source: &str, ids: &[String]) -> Option<Result<FetchedKeys, String>> {
+        let fetching = self.chosen_member(source).filter(|member| *member != self.gossip.view().me)?;
+        let query = serde_json::to_string(&KeysQuery { source: source.to_string(), ids: ids.to_vec() }).ok()?;
+        let ask = AskRequest { to: fetching.to_string(), path: PAGE_PATH.into(), query, hops_left: super::peer_handler::HOPS };
+        let AskReply { status: 200, body, .. } = tokio::time::timeout(REPLY_TIMEOUT, self.forward_ask(None, ask)).await.ok()?.ok()? else {
+            return None;
+        };
+        Some(match serde_json::from_slice(&body).ok()? {
+            KeysReply::Keys { set, lifetime_s } => {
+                Ok(FetchedKeys { source: set.into_bytes(), lifetime: Some(Duration::from_secs(lifetime_s)), by: Some(fetching.clone()) })
+            }
+            KeysReply::Error(error) => Err(error),
+        })
+    }
+}

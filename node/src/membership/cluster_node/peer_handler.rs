@@ -1,0 +1,295 @@
+//! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
+
+use super::{ClusterNode, issuer_keys, quota_fetch, record_sync};
+use crate::{
+    admin::{self, MemberPageReply},
+    membership::enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
+    telemetry::request_id::RequestId,
+};
+use bytes::Bytes;
+use cluster::{
+    BoxFuture,
+    gossip::{self, GossipDestination, GossipSender, GossipTransport, Membership},
+    offload,
+    peer_authenticator::PeerIdentity,
+    peers::{
+        AskReply, AskRequest, EnrolReply, EnrolRequest, Frame, LinkEndReason, LinkRefusal, PeerCallError, PeerHandler, PeerInfo, Reason,
+        Refusal, Ring, refusal,
+    },
+    topology::next_hops,
+};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+};
+
+/// How often a question about a member may be forwarded: to a representative of this region, of one in between, of the member's region,
+/// and to the member.
+pub(super) const HOPS: u32 = 4;
+
+/// Most members that are asked whether they can sign a certificate.
+const SIGNERS_ASKED_MAX: usize = 8;
+
+pub(super) struct ClusterPeerHandler(pub(super) Weak<ClusterNode>);
+
+impl PeerHandler for ClusterPeerHandler {
+    fn on_frame(&self, from: &PeerInfo, frame: Frame) {
+        let Some(cluster_node) = self.0.upgrade() else { return };
+        match frame {
+            Frame::Gossip { ring, bytes } => {
+                let sender = GossipSender { node: from.node.clone(), region: from.region.clone(), address: from.address };
+                let ring = match ring {
+                    Ring::Region => gossip::RingScope::Region,
+                    Ring::World => gossip::RingScope::World,
+                };
+                cluster_node.gossip.receive(&sender, ring, bytes);
+            }
+            Frame::Leave => cluster_node.gossip.peer_left(&from.node, from.generation),
+            Frame::Limits(message) => cluster_node.receive_limit_message(from, message),
+            Frame::Records { root, batch } => cluster_node.receive_batch(from, root, batch),
+            // The link handles the other kinds of frames, and counts unknown ones.
+            _ => {}
+        }
+    }
+
+    fn on_link_up(&self, peer: &PeerInfo) {
+        if let Some(cluster_node) = self.0.upgrade() {
+            cluster_node.update_linked_peers();
+            cluster_node.send_root(&peer.node);
+        }
+    }
+
+    fn region_addresses(&self, region: &str) -> Vec<SocketAddr> {
+        let Some(cluster_node) = self.0.upgrade() else { return Vec::new() };
+        cluster_node.gossip.view().of_region(region).filter(|member| member.is_alive()).map(|member| member.info.address).collect()
+    }
+
+    fn on_link_down(&self, peer: &PeerInfo, why: &LinkEndReason) {
+        let Some(cluster_node) = self.0.upgrade() else { return };
+        cluster_node.update_linked_peers();
+        if let LinkEndReason::Malformed(why) = why {
+            cluster_node.log(&format!("frames of {}", peer.node), &format!("{} sent an invalid frame: {why}", peer.node));
+        }
+    }
+
+    fn on_overload(&self) {
+        let Some(cluster_node) = self.0.upgrade() else { return };
+        let line =
+            "too many connections at the cluster's port have not authenticated yet: some are closed at once, and joining may take longer";
+        cluster_node.log("door", line);
+    }
+
+    fn on_link_refused(&self, refused: &LinkRefusal) {
+        let Some(cluster_node) = self.0.upgrade() else { return };
+        if refused.reason == Reason::Secrets {
+            cluster_node.keyring_mismatch.notify_one();
+        }
+        let name = refused.node.as_deref().map(|node| format!("{node} at ")).unwrap_or_default();
+        let address = refused.address;
+        let verb = if refused.by_us { "is refused here" } else { "refuses this node" };
+        let text = format!("{verb}: {}", refused.message);
+        // Incoming connections have another source port each time, so that the port is not part of the key.
+        cluster_node.log_as(&format!("link {name}{} {verb}", address.ip()), &text, &format!("{name}{address} {text}"));
+    }
+
+    fn ask(&self, from: &PeerIdentity, ask: AskRequest) -> BoxFuture<'_, AskReply> {
+        let cluster_node = self.0.upgrade();
+        let from = from.node.clone();
+        Box::pin(async move {
+            match cluster_node {
+                Some(cluster_node) => cluster_node.member_page(&from, ask).await,
+                None => to_peer_reply(MemberPageReply::Unreachable { why: "the node ends".into(), gone: None }),
+            }
+        })
+    }
+
+    fn enrol(&self, from: Option<&PeerIdentity>, request: EnrolRequest) -> BoxFuture<'_, Result<EnrolReply, Refusal>> {
+        let cluster_node = self.0.upgrade();
+        let from = from.map(|identity| identity.node.clone());
+        Box::pin(async move {
+            match cluster_node {
+                Some(cluster_node) => cluster_node.enrol(from, request).await,
+                None => Err(refusal(Reason::Unable, "the node ends")),
+            }
+        })
+    }
+}
+
+pub(super) struct LinkGossipTransport(pub(super) Weak<ClusterNode>);
+
+impl GossipTransport for LinkGossipTransport {
+    fn send(&self, to: GossipDestination, ring: gossip::RingScope, bytes: Bytes) {
+        let Some(cluster_node) = self.0.upgrade() else { return };
+        let framed = match ring {
+            gossip::RingScope::Region => Ring::Region,
+            gossip::RingScope::World => Ring::World,
+        };
+        let address = match to {
+            GossipDestination::Member(address) => Some(address),
+            GossipDestination::Anyone => cluster_node.random_peer(ring),
+        };
+        if let Some(address) = address {
+            // Without a link the message is lost, and later ones contain the same.
+            let _ = cluster_node.peers.send_to_address(address, Frame::Gossip { ring: framed, bytes });
+        }
+    }
+}
+
+impl ClusterNode {
+    /// Returns a random linked peer: of this region for its ring, of another region for the ring of the world.
+    fn random_peer(&self, ring: gossip::RingScope) -> Option<SocketAddr> {
+        let mut peers: Vec<Arc<PeerInfo>> = self.peers.links().into_iter().map(|link| link.peer).collect();
+        peers.retain(|peer| (peer.region == self.node_config.region) == (ring == gossip::RingScope::Region));
+        let at = usize::try_from(self.world.random_u64() % peers.len().max(1) as u64).unwrap_or_default();
+        peers.get(at).map(|peer| peer.address)
+    }
+
+    fn update_linked_peers(&self) {
+        let links = self.peers.links();
+        self.is_linked.store(!links.is_empty(), Relaxed);
+        self.gossip.set_linked_peers(links.into_iter().map(|link| (link.peer.node.clone(), link.peer.region.clone())).collect());
+    }
+
+    pub(super) fn linked_peers(&self) -> BTreeSet<Arc<str>> {
+        self.peers.links().into_iter().map(|link| link.peer.node.clone()).collect()
+    }
+
+    /// Returns a page of this node, or asks the member for it.
+    async fn member_page(self: &Arc<Self>, from: &str, ask: AskRequest) -> AskReply {
+        if *ask.to == *self.node_config.name {
+            return self.own_page(ask).await;
+        }
+        let Some(hops_left) = ask.hops_left.min(HOPS).checked_sub(1) else {
+            return to_peer_reply(MemberPageReply::Unreachable { why: "there is no route to it".into(), gone: None });
+        };
+        match self.forward_ask(Some(from), AskRequest { hops_left, ..ask.clone() }).await {
+            Ok(reply) => reply,
+            Err(unreachable) => to_peer_reply(self.unreachable_reply(&ask.to, &unreachable)),
+        }
+    }
+
+    /// Sends a question towards a member, over the nearest peer first, until one responds.
+    pub(super) async fn forward_ask(&self, from: Option<&str>, ask: AskRequest) -> Result<AskReply, PeerCallError> {
+        let view = self.gossip.view();
+        let mut last = PeerCallError::Unknown;
+        for next in next_hops(&view, &self.linked_peers(), &ask.to).into_iter().filter(|next| from != Some(&**next)) {
+            match self.peers.ask(&next, ask.clone()).await {
+                // A node on the route has no route itself. Another one may have.
+                Ok(reply) if reply.status == u32::from(http::StatusCode::GATEWAY_TIMEOUT.as_u16()) && *next != *ask.to => {
+                    last = PeerCallError::Failed(format!("{next} does not reach it either"));
+                }
+                Ok(reply) => return Ok(reply),
+                Err(unreachable) => last = unreachable,
+            }
+        }
+        Err(last)
+    }
+
+    async fn own_page(self: &Arc<Self>, ask: AskRequest) -> AskReply {
+        let Some(node) = self.node() else {
+            return to_peer_reply(MemberPageReply::Unreachable { why: "the node is starting".into(), gone: None });
+        };
+        if let Some(page) = ask.path.strip_prefix(record_sync::PAGE_PREFIX) {
+            return match record_sync::page(&node, page, &ask.query).await {
+                Some(body) => AskReply { status: http::StatusCode::OK.as_u16().into(), content_type: String::new(), body },
+                None => AskReply { status: http::StatusCode::NOT_FOUND.as_u16().into(), ..AskReply::default() },
+            };
+        }
+        if ask.path == issuer_keys::PAGE_PATH {
+            return match issuer_keys::page(&node, &ask.query).await {
+                Some(body) => AskReply { status: http::StatusCode::OK.as_u16().into(), content_type: String::new(), body },
+                None => AskReply { status: http::StatusCode::NOT_FOUND.as_u16().into(), ..AskReply::default() },
+            };
+        }
+        if ask.path == quota_fetch::PAGE_PATH {
+            return match quota_fetch::page(&node, &ask.query).await {
+                Some(body) => AskReply { status: http::StatusCode::OK.as_u16().into(), content_type: String::new(), body },
+                None => AskReply { status: http::StatusCode::NOT_FOUND.as_u16().into(), ..AskReply::default() },
+            };
+        }
+        let request_id = RequestId::new(self.world.wall_time(), [self.world.random_u64(), self.world.random_u64()]);
+        let response = admin::server::serve_peer_page(&node, ask.path, ask.query, request_id).await;
+        let content_type = response.headers().get(http::header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        AskReply {
+            status: response.status().as_u16().into(),
+            content_type: content_type.unwrap_or_default().to_string(),
+            body: response.body().clone(),
+        }
+    }
+
+    /// Certifies a new node, or forwards its request to a member that can.
+    async fn enrol(self: Arc<Self>, from: Option<Arc<str>>, mut request: EnrolRequest) -> Result<EnrolReply, Refusal> {
+        // The sender may be untrusted, and a high number would make all members forward the request.
+        request.hops_left = request.hops_left.min(super::certificate::HOPS);
+        let certificate_request = CertificateRequest::from_wire(&request)?;
+        // A forwarded request has the member that forwarded it as `from`, so only whether there is a certificate can be checked here.
+        if let (EnrolmentProof::Renewal { .. }, None) = (&certificate_request.proof, &from) {
+            return Err(refusal(Reason::Anonymous, "a certificate can be renewed only over a connection that it authenticates"));
+        }
+        let enrolled = offload(&*self.world, {
+            let cluster_node = self.clone();
+            move || {
+                let view = cluster_node.gossip.view();
+                let alive = |name: &str| view.members.get(name).is_some_and(|member| member.is_alive());
+                cluster_node.enrolment.enrol(&certificate_request, alive, cluster_node.world.wall_time())
+            }
+        })
+        .await;
+        let grant = match enrolled {
+            Ok(grant) => grant,
+            Err(EnrolRefusal::NoSigner { .. }) if request.hops_left > 0 => return self.forward_enrolment(from, request).await,
+            Err(no) => return Err(no.to_wire()),
+        };
+        let view = self.gossip.view();
+        let peers = view.alive().map(|member| member.info.address.to_string()).take(SIGNERS_ASKED_MAX * 8).collect();
+        Ok(grant.to_wire(&self.cluster_config.name, peers))
+    }
+
+    async fn forward_enrolment(&self, from: Option<Arc<str>>, request: EnrolRequest) -> Result<EnrolReply, Refusal> {
+        let view = self.gossip.view();
+        let mut candidates: Vec<Arc<str>> = self.linked_peers().into_iter().filter(|name| Some(name) != from.as_ref()).collect();
+        let in_other_region = |name: &Arc<str>| view.members.get(name).is_none_or(|member| *member.info.region != *request.region);
+        candidates.sort_by_key(|name| (in_other_region(name), name.clone()));
+        let mut last = refusal(Reason::Unable, format!("no reachable member can sign for the region {}", request.region));
+        for name in candidates.into_iter().take(SIGNERS_ASKED_MAX) {
+            let passed = EnrolRequest { hops_left: request.hops_left - 1, ..request.clone() };
+            match self.peers.enrol(&name, passed).await {
+                Ok(reply) => return Ok(reply),
+                Err(PeerCallError::Refused(no)) => match no.reason() {
+                    // A member that has missed a rotation of the keys does not know a new token.
+                    Reason::Token => last = no,
+                    Reason::Unable => last = if last.reason() == Reason::Token { last } else { no },
+                    _ => return Err(no),
+                },
+                // Another member may respond.
+                Err(_) => {}
+            }
+        }
+        Err(last)
+    }
+
+    /// Builds the reply for a member that did not respond.
+    pub(super) fn unreachable_reply(&self, name: &str, why: &PeerCallError) -> MemberPageReply {
+        let view = self.operator_view();
+        let gone = match view.members.get(name).map(|member| member.liveness) {
+            Some(cluster::member::MemberLiveness::Gone { since }) => Some(self.world.now().saturating_duration_since(since)),
+            _ => None,
+        };
+        MemberPageReply::Unreachable { why: why.to_string(), gone }
+    }
+}
+
+fn to_peer_reply(reply: MemberPageReply) -> AskReply {
+    match reply {
+        MemberPageReply::Page { status, content_type, body } => AskReply { status: status.into(), content_type, body },
+        MemberPageReply::Unreachable { why, gone } => {
+            let gone = gone.map(|gone| format!("; not seen for {} s", gone.as_secs())).unwrap_or_default();
+            AskReply {
+                status: http::StatusCode::GATEWAY_TIMEOUT.as_u16().into(),
+                content_type: "text/plain; charset=utf-8".into(),
+                body: format!("{why}{gone}\n").into(),
+            }
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Decides how a node joins its cluster, from its options, its configuration and what it has stored.
+
+use super::{
+    authority::{AuthorityError, CertificateSigner},
+    region_secret::{RegionSecret, RegionSecretError},
+    tls::{CertificateNames, CredentialsError, TlsAuthenticator},
+};
+use crate::protocol::tls::ReadFile;
+use ::cluster::{
+    World,
+    join_token::{JoinToken, JoinTokenError},
+    keyring::{Keyring, KeyringError, SecretKey},
+    store::{Credentials, NodeStore},
+};
+use aws_lc_rs::digest;
+use config::{ClusterConfig, Secret};
+use std::{fmt, net::SocketAddr, path::PathBuf, sync::Arc};
+
+/// How a node joins its cluster, and authenticates peers.
+pub enum JoinMethod {
+    /// Without authentication: `--insecure-dev`.
+    Insecure { keyring: Keyring },
+    /// With a certificate. `own` is whether an authority of the cluster has signed it.
+    Certificate { tls: TlsAuthenticator, credentials: Credentials, keyring: Keyring, own: bool },
+    /// With a token, because there is no certificate yet.
+    Token(JoinToken),
+}
+
+/// Why a node cannot join its cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum JoinMethodError {
+    /// `--insecure-dev` with an address that other machines can reach.
+    InsecureAddress {
+        address: SocketAddr,
+    },
+    /// There is neither a certificate nor a token.
+    NoCredentials,
+    /// The stored certificate is for another node, and there is no token.
+    OtherNode {
+        certificate: Arc<str>,
+        configured: Arc<str>,
+    },
+    Unreadable {
+        file: PathBuf,
+        why: Arc<str>,
+    },
+    Credentials(CredentialsError),
+    /// `[cluster] authority`.
+    RegionSecret(RegionSecretError),
+    /// The node could sign its own certificate, but the authority of its region is not valid.
+    Authority(AuthorityError),
+    Keyring(KeyringError),
+    /// There is a certificate and no keyring.
+    NoKeyring,
+    Token(JoinTokenError),
+    /// The token is for another region than `[node] region`.
+    OtherRegion {
+        token: Arc<str>,
+        configured: Arc<str>,
+    },
+}
+
+impl JoinMethod {
+    /// `given` is the token of the command line, which takes precedence over the configuration.
+    pub fn choose(
+        cluster: &ClusterConfig,
+        node: &config::NodeConfig,
+        insecure_dev: bool,
+        given: Option<&Secret>,
+        store: &NodeStore,
+        read: ReadFile<'_>,
+        world: &Arc<dyn World>,
+    ) -> Result<Self, JoinMethodError> {
+        if insecure_dev {
+            let exposed = [cluster.bind, cluster.advertise].into_iter().find(|address| !address.ip().is_loopback());
+            return match exposed {
+                Some(address) => Err(JoinMethodError::InsecureAddress { address }),
+                None => Ok(Self::Insecure { keyring: insecure_keyring(&cluster.name) }),
+            };
+        }
+        if let Some(files) = &cluster.tls {
+            let text = |file: &PathBuf| -> Result<String, JoinMethodError> {
+                let unreadable = |why: String| JoinMethodError::Unreadable { file: file.clone(), why: why.into() };
+                let content = read(file).map_err(|error| unreadable(error.to_string()))?;
+                String::from_utf8(content).map_err(|_| unreadable("it is not PEM".to_string()))
+            };
+            let credentials = Credentials {
+                chain: text(&files.identity.cert)?.into(),
+                key: Secret::new(text(&files.identity.key)?),
+                roots: text(&files.ca)?.into(),
+            };
+            let keyring = cluster.secrets.as_ref().ok_or(JoinMethodError::NoKeyring)?.reveal().parse().map_err(JoinMethodError::Keyring)?;
+            return certified(CertificateNames::External, credentials, keyring, node, world);
+        }
+        let names = CertificateNames::Cluster { cluster: cluster.name.clone() };
+        if let Some(secret) = &cluster.authority {
+            let secret = secret.reveal().parse().and_then(|secret: RegionSecret| secret.for_region(&cluster.name, &node.region));
+            let RegionSecret { authority, keyring } = secret.map_err(JoinMethodError::RegionSecret)?;
+            let own = CertificateSigner::open(&cluster.name, &authority)
+                .and_then(|signer| signer.issue_first(&node.name, world.wall_time()))
+                .map_err(JoinMethodError::Authority)?;
+            // With them the node renews its certificate, and lets others join. If they cannot be stored, that has to wait for the next start.
+            let _ = store.save_region_authority(&authority);
+            let _ = store.keep_keyring(&keyring);
+            let _ = store.keep_credentials(&own);
+            return certified(names, own, keyring, node, world);
+        }
+        let token = given.or(cluster.token.as_ref());
+        let stored = store.credentials().map(|credentials| {
+            let keyring = store.keyring().ok_or(JoinMethodError::NoKeyring)?;
+            let method = certified(names.clone(), credentials, keyring.clone(), node, world);
+            let outdated = matches!(method, Err(JoinMethodError::Credentials(CredentialsError::Expired | CredentialsError::NotYetValid)));
+            // A node that can sign for its region creates a new certificate itself, however long it was off or however wrong its clock
+            // was.
+            let Some(signer) = store.region_authority(&node.region).filter(|_| outdated) else { return method };
+            let own =
+                CertificateSigner::open(&cluster.name, &signer).and_then(|authority| authority.issue_first(&node.name, world.wall_time()));
+            let own = own.map_err(JoinMethodError::Authority)?;
+            // If it cannot be stored, the next start creates another one.
+            let _ = store.keep_credentials(&own);
+            certified(names, own, keyring, node, world)
+        });
+        match (stored, token) {
+            (Some(Ok(method)), _) => Ok(method),
+            (Some(Err(error)), None) => Err(error),
+            (None, None) => Err(JoinMethodError::NoCredentials),
+            // The stored certificate cannot be used, so the node joins with the token like a new one.
+            (Some(Err(_)) | None, Some(token)) => {
+                let token: JoinToken = token.reveal().parse().map_err(JoinMethodError::Token)?;
+                let region = &token.unverified_grant().region;
+                if *region != node.region {
+                    return Err(JoinMethodError::OtherRegion { token: region.clone(), configured: node.region.clone() });
+                }
+                Ok(Self::Token(token))
+            }
+        }
+    }
+}
+
+fn certified(
+    names: CertificateNames,
+    credentials: Credentials,
+    keyring: Keyring,
+    node: &config::NodeConfig,
+    world: &Arc<dyn World>,
+) -> Result<JoinMethod, JoinMethodError> {
+    let own = names != CertificateNames::External;
+    let tls = TlsAuthenticator::new(world.clone(), names, &credentials).map_err(JoinMethodError::Credentials)?;
+    let identity = tls.identity();
+    let named = |node: &str, region: &Option<Arc<str>>| region.as_ref().map_or(node.to_string(), |region| format!("{node}` in `{region}"));
+    if identity.node != node.name || identity.region.as_ref().is_some_and(|region| *region != node.region) {
+        let configured = named(&node.name, &identity.region.as_ref().map(|_| node.region.clone()));
+        return Err(JoinMethodError::OtherNode {
+            certificate: named(&identity.node, &identity.region).into(),
+            configured: configured.into(),
+        });
+    }
+    Ok(JoinMethod::Certificate { tls, credentials, keyring, own })
+}
+
+/// Returns a keyring that only depends on the name of the cluster, because all nodes need the same one. It protects nothing.
+fn insecure_keyring(cluster: &str) -> Keyring {
+    Keyring::new(["hash", "pepper", "token"].map(|purpose| {
+        let bits = digest::digest(&digest::SHA256, format!("insecure-dev {cluster} {purpose}").as_bytes());
+        SecretKey::new(bits.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }))
+}
+
+impl fmt::Display for JoinMethodError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::InsecureAddress { address } => write!(
+                f,
+                "--insecure-dev accepts any program that can reach {address}, and works on loopback only: bind there, or create \
+                 certificates with `shoal cluster init`"
+            ),
+            Self::NoCredentials => f.write_str(
+                "the node has no certificate for its cluster: `shoal cluster init` creates a new cluster, `shoal cluster token` on \
+                 one of its nodes prints a token for --join-token, and [cluster] tls uses certificate files from elsewhere; to try \
+                 shoal on one machine, use --insecure-dev",
+            ),
+            Self::OtherNode { certificate, configured } => write!(
+                f,
+                "the certificate is for node `{certificate}`, and this one is called `{configured}`; change [node] back, or join \
+                 again with a token"
+            ),
+            Self::Unreadable { file, why } => write!(f, "{} cannot be read: {why}", file.display()),
+            Self::Credentials(error) => write!(f, "{error}"),
+            Self::RegionSecret(error) => write!(f, "[cluster] authority: {error}"),
+            Self::Authority(error) => write!(f, "this node cannot renew its certificate, which is not valid now: {error}"),
+            Self::Keyring(error) => write!(f, "[cluster] secrets: {error}"),
+            Self::NoKeyring => f.write_str("the node has a certificate and no keyring; it has to join again with a token"),
+            Self::Token(error) => write!(f, "{error}"),
+            Self::OtherRegion { token, configured } => {
+                write!(f, "the join token is for region `{token}`, and [node] region is `{configured}`")
+            }
+        }
+    }
+}
+
+impl std::error::Error for JoinMethodError {}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,152 @@
+//! The secret of a region: its authority, and the keyring that all nodes of the cluster share.
+//!
+//! A node that has it in its configuration signs its own certificate at each start. Containers without a disk need that, because after an
+//! outage of the whole region there would be no member left that could let them join.
+
+use super::authority::{AuthorityError, CertificateSigner};
+use ::cluster::{
+    keyring::{Keyring, KeyringError},
+    store::RegionAuthority,
+};
+use config::Secret;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::{fmt, str::FromStr, sync::Arc, time::Duration};
+
+/// The longest text, in bytes. One has about 2,500.
+const LENGTH_MAX: usize = 16 * 1024;
+
+#[derive(Clone, Debug)]
+pub struct RegionSecret {
+    pub authority: RegionAuthority,
+    pub keyring: Keyring,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RegionSecretError {
+    /// The text does not have the form of a region's secret.
+    Malformed(&'static str),
+    Keyring(KeyringError),
+    Authority(AuthorityError),
+    OtherRegion {
+        secret: Arc<str>,
+        configured: Arc<str>,
+    },
+    OtherCluster {
+        secret: Arc<str>,
+        configured: Arc<str>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+struct RegionSecretJson {
+    version: u32,
+    region: Arc<str>,
+    chain: Arc<str>,
+    key: String,
+    life_seconds: u64,
+    keyring: Value,
+}
+
+impl RegionSecret {
+    /// Returns the secret if a node of this cluster and region can use it.
+    pub fn for_region(self, cluster: &str, region: &Arc<str>) -> Result<Self, RegionSecretError> {
+        if self.authority.region != *region {
+            return Err(RegionSecretError::OtherRegion { secret: self.authority.region, configured: region.clone() });
+        }
+        let signer = CertificateSigner::open(cluster, &self.authority).map_err(RegionSecretError::Authority)?;
+        match signer.names_cluster() {
+            Some(other) if other != cluster => Err(RegionSecretError::OtherCluster { secret: other.into(), configured: cluster.into() }),
+            _ => Ok(self),
+        }
+    }
+
+    /// The whole secret as JSON.
+    pub fn reveal(&self) -> Secret {
+        let written = RegionSecretJson {
+            version: 1,
+            region: self.authority.region.clone(),
+            chain: self.authority.chain.clone(),
+            key: self.authority.key.reveal().to_string(),
+            life_seconds: self.authority.life.as_secs(),
+            keyring: serde_json::from_str(self.keyring.reveal().reveal()).expect("a keyring is written as JSON"),
+        };
+        Secret::new(serde_json::to_string(&written).expect("text and numbers are JSON"))
+    }
+}
+
+impl FromStr for RegionSecret {
+    type Err = RegionSecretError;
+
+    fn from_str(text: &str) -> Result<Self, RegionSecretError> {
+        if text.len() > LENGTH_MAX {
+            return Err(RegionSecretError::Malformed("it is too long"));
+        }
+        // The error of serde is not passed on, because it may quote the text.
+        let read: RegionSecretJson =
+            serde_json::from_str(text.trim()).map_err(|_| RegionSecretError::Malformed("it is not the JSON of one"))?;
+        if read.version != 1 {
+            return Err(RegionSecretError::Malformed("it is of another version"));
+        }
+        Ok(Self {
+            authority: RegionAuthority {
+                region: read.region,
+                chain: read.chain,
+                key: Secret::new(read.key),
+                life: Duration::from_secs(read.life_seconds),
+            },
+            keyring: read.keyring.to_string().parse().map_err(RegionSecretError::Keyring)?,
+        })
+    }
+}
+
+impl fmt::Display for RegionSecretError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Malformed(why) => write!(f, "it is not the secret of a region: {why}; `shoal kubernetes init` makes one"),
+            Self::Keyring(error) => write!(f, "its keyring cannot be used: {error}"),
+            Self::Authority(error) => write!(f, "it cannot sign certificates: {error}"),
+            Self::OtherCluster { secret, configured } => {
+                write!(f, "it is a secret of cluster `{secret}`, and [cluster] name is `{configured}`")
+            }
+            Self::OtherRegion { secret, configured } => {
+                write!(f, "it is the secret of region `{secret}`, and [node] region is `{configured}`")
+            }
+        }
+    }
+}
+
+impl std::error::Error for RegionSecretError {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::test_cluster::{TestCluster, TestWorld, keyring};
+
+    #[test]
+    fn a_secret_is_read_as_it_was_written() {
+        let shop = TestCluster::new(&TestWorld::new());
+        let authority = shop.store("west").region_authority("west").expect("its own authority");
+        let written = RegionSecret { authority, keyring: keyring(1) }.reveal();
+        let read: RegionSecret = format!("{}\n", written.reveal()).parse().expect("what was written");
+        assert_eq!(read.reveal().reveal(), written.reveal());
+        assert!(read.clone().for_region("shop", &"west".into()).is_ok());
+        let foreign = read.clone().for_region("mall", &"west".into()).expect_err("another cluster");
+        assert_eq!(foreign.to_string(), "it is a secret of cluster `shop`, and [cluster] name is `mall`");
+        let other = read.for_region("shop", &"east".into()).expect_err("another region");
+        assert_eq!(other.to_string(), "it is the secret of region `west`, and [node] region is `east`");
+    }
+
+    #[test]
+    fn anything_else_is_refused_without_being_quoted() {
+        for (text, expected) in [
+            ("", "it is not the JSON of one"),
+            ("-----BEGIN CERTIFICATE-----", "it is not the JSON of one"),
+            (r#"{"version":2,"region":"a","chain":"","key":"","life_seconds":1,"keyring":{}}"#, "it is of another version"),
+            (r#"{"version":1,"region":"a","chain":"","key":"","life_seconds":1,"keyring":{}}"#, "its keyring cannot be used"),
+        ] {
+            let error = text.parse::<RegionSecret>().expect_err("not a secret").to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The headers that shoal adds to every request that it forwards.
+//!
+//! To put them among the caller's headers costs a tenth of a request. So they are written straight into the head that an endpoint gets,
+//! unless the configuration names one of them: then they are among the others, where routes, limits and edits find them.
+
+use crate::{
+    live::loop_marks::CDN_LOOP,
+    protocol::caller_address::{Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
+    telemetry::request_id::{RequestId, X_REQUEST_ID},
+};
+use config::{AuthMethod, BalancePolicy, GatewayConfig, KeyPart, Route, RouteAction, UpstreamCredentials, VersionSource};
+use http::{HeaderMap, HeaderName, HeaderValue, header::HOST};
+
+#[derive(Clone, Copy)]
+pub(crate) struct AddedHeaders<'a> {
+    /// The requested host in normal form. It replaces `Host`, which may spell it differently.
+    pub(crate) host: Option<&'a HeaderValue>,
+    /// The caller's address and scheme, unless the headers have them already, as they do behind a trusted proxy.
+    pub(crate) caller: Option<(&'a [u8], Scheme)>,
+    /// Replaces the caller's.
+    pub(crate) request_id: &'a RequestId,
+    /// Is added to the marks of other gateways.
+    pub(crate) loop_mark: Option<&'a HeaderValue>,
+}
+
+impl AddedHeaders<'_> {
+    /// Puts all but the host among other headers.
+    pub(crate) fn insert_into(&self, headers: &mut HeaderMap) {
+        if let Some((address, scheme)) = self.caller {
+            headers.insert(X_FORWARDED_FOR, HeaderValue::from_bytes(address).expect("an address is a value"));
+            headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme.as_str()));
+            if let Some(host) = self.host {
+                headers.insert(X_FORWARDED_HOST, host.clone());
+            }
+        }
+        headers.insert(&X_REQUEST_ID, self.request_id.header());
+        if let Some(mark) = self.loop_mark {
+            headers.append(CDN_LOOP, mark.clone());
+        }
+    }
+
+    /// Writes the same as lines of HTTP/1.1.
+    pub(crate) fn write_lines(&self, out: &mut Vec<u8>) {
+        if let Some((address, scheme)) = self.caller {
+            write_line(b"x-forwarded-for: ", address, out);
+            write_line(b"x-forwarded-proto: ", scheme.as_str().as_bytes(), out);
+            if let Some(host) = self.host {
+                write_line(b"x-forwarded-host: ", host.as_bytes(), out);
+            }
+        }
+        write_line(b"x-request-id: ", self.request_id.as_bytes(), out);
+        if let Some(mark) = self.loop_mark {
+            write_line(b"cdn-loop: ", mark.as_bytes(), out);
+        }
+    }
+}
+
+#[inline(always)]
+fn write_line<const N: usize>(name: &[u8; N], value: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(name);
+    out.extend_from_slice(value);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Whether anything in a configuration may read or change one of these headers.
+pub(crate) fn names_added_header(gateway: &GatewayConfig) -> bool {
+    let by_provider = gateway.providers.iter().any(|provider| {
+        // An external service gets the headers of the request, and may change any of them.
+        matches!(provider.method, AuthMethod::External(_)) || is_added(&provider.header)
+    });
+    let by_service = gateway.services.iter().any(|service| {
+        matches!(&service.balance, BalancePolicy::Hash { key, .. } if is_added_key(key))
+            || matches!(&service.credentials, Some(UpstreamCredentials::Header { name, .. }) if is_added(name))
+    });
+    by_provider || by_service || gateway.routes.iter().any(|route| is_named_by(route))
+}
+
+fn is_named_by(route: &Route) -> bool {
+    let edits = &route.request.headers;
+    route.matcher.headers.iter().any(|(name, _)| is_added(name))
+        || edits.remove.iter().chain(edits.set.iter().chain(&edits.add).map(|(name, _)| name)).any(is_added)
+        || route.limits.iter().flat_map(|limit| limit.key.iter()).any(is_added_key)
+        || matches!(&route.action, RouteAction::Forward(to) if to.sticky.as_ref().is_some_and(is_added_key))
+        || route.versions.as_ref().is_some_and(|versions| {
+            versions.sources.iter().any(|source| matches!(source, VersionSource::Header(name) if is_added(name)))
+                || versions.routes.iter().any(|route| is_named_by(route))
+        })
+}
+
+fn is_added_key(key: &KeyPart) -> bool {
+    matches!(key, KeyPart::Header(name) if is_added(name))
+}
+
+fn is_added(name: &HeaderName) -> bool {
+    [&HOST, &X_FORWARDED_FOR, &X_FORWARDED_PROTO, &X_FORWARDED_HOST, &X_REQUEST_ID, &CDN_LOOP].contains(&name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::caller_address::{ConnectionFacts, RequestOrigin, address_text};
+    use config::{OsSource, load_text};
+    use std::{path::Path, time::UNIX_EPOCH};
+
+    fn lines(headers: &HeaderMap) -> String {
+        headers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().expect("text"))).collect()
+    }
+
+    #[test]
+    fn an_endpoint_gets_the_same_headers_whenever_they_are_added() {
+        let (host, mark) = (HeaderValue::from_static("shop.example:8443"), HeaderValue::from_static("shoal-1"));
+        let request_id = &RequestId::new(UNIX_EPOCH, [1, 2]);
+        for (peer, tls, host) in [("203.0.113.9", true, Some(&host)), ("2001:db8::1", false, None), ("::ffff:10.0.0.1", false, Some(&host))]
+        {
+            let facts = ConnectionFacts { peer: peer.parse().expect("an address"), proxied: None, tls };
+            let origin = RequestOrigin::determine(facts, &HeaderMap::new(), &[]);
+            let address = address_text(origin.client_ip);
+            let added = AddedHeaders { host, caller: Some((address.as_bytes(), origin.scheme)), request_id, loop_mark: Some(&mark) };
+            let (mut early, mut late, mut written) = (HeaderMap::new(), HeaderMap::new(), Vec::new());
+            origin.write_headers(&mut early, host);
+            AddedHeaders { caller: None, ..added }.insert_into(&mut early);
+            added.insert_into(&mut late);
+            added.write_lines(&mut written);
+            assert_eq!(lines(&late), lines(&early));
+            assert_eq!(String::from_utf8_lossy(&written), lines(&early));
+            assert!(early.keys().all(is_added));
+        }
+    }
+
+    #[test]
+    fn every_place_that_can_name_a_header_is_looked_at() {
+        const TO_A: &str = "service = \"a\"\n";
+        for (service, route) in [
+            ("", format!("{TO_A}headers = {{ NAME = \"https\" }}")),
+            ("", format!("{TO_A}request.remove = [\"NAME\"]")),
+            ("", format!("{TO_A}request.set = {{ NAME = \"a\" }}")),
+            ("", format!("{TO_A}request.add = {{ NAME = \"a\" }}")),
+            ("", format!("{TO_A}limit = [\"1/s per header:NAME\"]")),
+            ("", format!("{TO_A}limit = [\"l\"]\n[limit.l]\nrate = \"1/s\"\nkey = \"header:NAME\"")),
+            ("", format!("{TO_A}[auth.k]\ntype = \"api_key\"\nheader = \"NAME\"")),
+            (
+                "[service.b]\nendpoints = [\"http://127.0.0.1:3\"]",
+                "split = [{ service = \"a\" }, { service = \"b\" }]\nsticky = \"header:NAME\"".to_string(),
+            ),
+            ("balance = { hash = \"header:NAME\" }", TO_A.to_string()),
+            ("credentials = { type = \"header\", name = \"NAME\", value = { env = \"SECRET\" } }", TO_A.to_string()),
+            ("", format!("api = \"o\"\n[api.o]\nfrom = \"header:NAME\"\n[api.o.versions.v1]\n{TO_A}")),
+            ("", format!("api = \"o\"\n[api.o]\nfrom = \"query:v\"\n[api.o.versions.v1]\n{TO_A}request.remove = [\"NAME\"]")),
+        ] {
+            for (name, expected) in [("x-request-id", true), ("x-tenant", false)] {
+                let text = format!(
+                    "[listen.main]\nbind = \"127.0.0.1:1\"\n[service.a]\nendpoints = [\"http://127.0.0.1:2\"]\n{service}\n[[route]]\nmatch = \"/**\"\n{route}"
+                );
+                let source = OsSource::new([("SECRET".into(), "a long secret".into())]);
+                let loaded = load_text(Path::new("shoal.toml"), &text.replace("NAME", name), &source);
+                let gateway = loaded.gateway.unwrap_or_else(|| panic!("{text}: {:?}", loaded.problems));
+                assert_eq!(names_added_header(&gateway), expected, "{name} in {text}");
+            }
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Signs in to Redis with a password, or with a token as Azure's Redis takes those of Microsoft Entra ID: the user is the object id in the
+//! token, and the password is the token itself. Azure closes a connection whose token has ended, so each new token is sent in `AUTH` again.
+
+use super::{PROBE_INTERVAL, RedisDialer, log_change};
+use crate::outbound::upstream_credentials::{TOKEN_WAIT, TokenFetcher, TokenKeeper};
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use cluster::World;
+use config::{RedisConfig, RedisServer, Secret};
+use redis::{RedisConnectionInfo, RedisError, aio::MultiplexedConnection};
+use serde_json::Value;
+use std::{convert::Infallible, future::pending, sync::Arc};
+use tokio::time::{sleep, timeout};
+
+/// How connections sign in under one set of settings.
+#[derive(Clone, Copy)]
+pub(super) struct SignIn<'a> {
+    pub(super) settings: &'a RedisConfig,
+    /// `None` without `credentials`.
+    pub(super) tokens: Option<&'a TokenKeeper>,
+    pub(super) world: &'a dyn World,
+}
+
+/// What one `AUTH` sends.
+pub(super) struct RedisLogin {
+    user: Option<Arc<str>>,
+    password: Option<Secret>,
+}
+
+impl SignIn<'_> {
+    pub(super) async fn fetch_tokens(self, dialer: RedisDialer<'_>) -> Infallible {
+        let Some(tokens) = self.tokens else { return pending().await };
+        let RedisDialer { world, roots, upstreams, proxy } = dialer;
+        let fetcher = TokenFetcher { holder: "[redis]", tokens, world, name_servers: &upstreams.name_servers, proxy };
+        fetcher.run(|| tokens.load_tls(roots, &|path| world.disk().read(path), world.wall_time())).await
+    }
+
+    /// What a new connection signs in with, or why there is nothing.
+    pub(super) async fn login(self) -> Result<RedisLogin, String> {
+        let Some(tokens) = self.tokens else {
+            return Ok(RedisLogin { user: self.settings.user.clone(), password: self.settings.password.clone() });
+        };
+        let token = timeout(TOKEN_WAIT, tokens.next_token(None, self.world)).await.map_err(|_| {
+            format!("there is no token to sign in with: {}", tokens.last_error().as_deref().unwrap_or("its endpoint does not answer"))
+        })?;
+        self.token_login(token)
+    }
+
+    /// Sends each token that follows the one of `login`. A refusal leaves the connection signed in as it was, so it stays in use.
+    pub(super) async fn stay_signed_in(self, mut link: MultiplexedConnection, server: &RedisServer, login: RedisLogin) -> Infallible {
+        let Some(tokens) = self.tokens else { return pending().await };
+        let (mut accepted, mut is_reported) = (login.password, false);
+        loop {
+            let token = tokens.next_token(accepted.as_ref(), self.world).await;
+            match self.send_token(&mut link, &token).await {
+                Ok(()) => (accepted, is_reported) = (Some(token), false),
+                Err(why) => {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        log_change(server, &format!("{why}; the connection goes on with the token before"));
+                    }
+                    sleep(PROBE_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Says why signing in has failed, and has a refused token renewed. The server's own words are left out, because they may quote it.
+    pub(super) fn failed(self, login: &RedisLogin, error: &RedisError) -> String {
+        let (Some(tokens), Some(user), Some(token), Some(code)) = (self.tokens, &login.user, &login.password, error.code()) else {
+            return error.to_string();
+        };
+        tokens.token_refused(token, self.world.now());
+        format!(
+            "it refuses the token of user {user} ({code}): give this identity access to the Redis, and ask for a token that is meant for it"
+        )
+    }
+
+    async fn send_token(self, link: &mut MultiplexedConnection, token: &Secret) -> Result<(), String> {
+        let login = self.token_login(token.clone())?;
+        let sent = redis::cmd("AUTH").arg(login.user.as_deref()).arg(token.reveal()).exec_async(link).await;
+        sent.map_err(|error| self.failed(&login, &error))
+    }
+
+    fn token_login(self, token: Secret) -> Result<RedisLogin, String> {
+        let user = self.settings.user.clone().or_else(|| object_id(token.reveal()));
+        let user = user.ok_or("the token has no object id (`oid`) to sign in as: write `user` into [redis]")?;
+        Ok(RedisLogin { user: Some(user), password: Some(token) })
+    }
+}
+
+impl RedisLogin {
+    pub(super) fn connection_info(&self, database: u16) -> RedisConnectionInfo {
+        let mut info = RedisConnectionInfo::default().set_db(database.into()).set_skip_set_lib_name();
+        if let Some(user) = &self.user {
+            info = info.set_username(user);
+        }
+        if let Some(password) = &self.password {
+            info = info.set_password(password.reveal());
+        }
+        info
+    }
+}
+
+/// The claim `oid` of a JWT. Its signature is for Redis to check.
+fn object_id(token: &str) -> Option<Arc<str>> {
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?.trim_end_matches('=')).ok()?;
+    serde_json::from_slice::<Value>(&claims).ok()?["oid"].as_str().filter(|id| !id.is_empty()).map(Arc::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_user_is_the_object_id_of_a_token_that_has_one() {
+        let jwt = |claims: &str| format!("e30.{}.c2ln", BASE64_URL_SAFE_NO_PAD.encode(claims));
+        assert_eq!(object_id(&jwt(r#"{"sub":"a","oid":"1-2"}"#)).as_deref(), Some("1-2"));
+        for token in [jwt(r#"{"sub":"a"}"#), jwt(r#"{"oid":""}"#), jwt("[]"), "opaque".into(), "a.?.c".into()] {
+            assert_eq!(object_id(&token), None, "{token}");
+        }
+    }
+}

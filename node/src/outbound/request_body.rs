@@ -1,0 +1,555 @@
+//! The caller's body on its way to an endpoint: counted, limited in size and pace, and kept while it may have to be sent again.
+
+use crate::{
+    protocol::{
+        head_checks,
+        incoming_body::IncomingBody,
+        transcoding::{CallRefusal, RequestStream},
+    },
+    request::Rejection,
+};
+use bytes::{Bytes, BytesMut};
+use cluster::World;
+use http::HeaderMap;
+use http_body::{Body, Frame, SizeHint};
+use std::{
+    collections::VecDeque,
+    error::Error,
+    fmt,
+    future::{Future, poll_fn},
+    pin::Pin,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock,
+        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed},
+    },
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+use tokio::time::Sleep;
+
+/// How much of a body is kept for another attempt, in bytes. A longer body cannot be sent again.
+const KEPT_MAX: usize = 64 * 1024;
+
+/// The memory that each kept frame takes beside its bytes.
+const FRAME_OVERHEAD: usize = 64;
+
+/// How long the caller may be waited for before the listener's `body_rate_min` applies.
+const RATE_GRACE: Duration = Duration::from_secs(10);
+
+/// The shortest time between two checks of whether a paused body may still pause.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How much of an unneeded body is read and discarded, so that the connection can carry another request.
+const DISCARDED_MAX: u64 = 64 * 1024;
+
+/// How long discarding may take.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many times messages are made of one frame before other tasks get their turn. Few compressed bytes can be much work.
+const BATCHES_MAX: u8 = 2;
+
+/// What one attempt sends.
+pub(crate) enum UploadBody {
+    Empty,
+    /// Sent once. This is the only copy.
+    Once(Box<LimitedUpload>),
+    /// Sent once for each attempt, while the buffer still has all of it.
+    Replayable {
+        kept: Arc<ReplayBuffer>,
+        next: usize,
+    },
+}
+
+/// What the request's context knows of a body that an attempt reads.
+#[derive(Default)]
+pub(crate) struct UploadStatus {
+    bytes: AtomicU64,
+    end_code: AtomicU8,
+    /// Whether the caller is waited for, rather than the endpoint.
+    is_waiting_for_caller: AtomicBool,
+    /// Whether the body may pause: a response has begun, or the protocol lets both sides pause.
+    may_pause: AtomicBool,
+    /// When the whole body had come from the caller.
+    completed_at: OnceLock<Instant>,
+    /// Why a message of the body is none that the method takes.
+    refusal: OnceLock<CallRefusal>,
+}
+
+/// Why the caller's body ended early.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum UploadFailure {
+    TooLarge,
+    TooSlow,
+    /// The caller closed the connection, or the body was malformed.
+    Broken,
+    /// A message of the body is none that the method takes.
+    Refused,
+}
+
+/// The value of `end_code` when the whole body has come.
+const COMPLETE: u8 = u8::MAX;
+
+impl UploadStatus {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
+    pub(crate) fn failure(&self) -> Option<UploadFailure> {
+        match self.end_code.load(Relaxed) {
+            1 => Some(UploadFailure::TooLarge),
+            2 => Some(UploadFailure::TooSlow),
+            3 => Some(UploadFailure::Broken),
+            4 => Some(UploadFailure::Refused),
+            _ => None,
+        }
+    }
+
+    /// What the caller is told if its body ended early.
+    pub(crate) fn rejection(&self) -> Option<Rejection> {
+        let failure = self.failure()?;
+        Some(self.refusal.get().map_or_else(|| Rejection::of_upload(failure), |why| why.clone().into()))
+    }
+
+    /// Whether the whole body was read.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.end_code.load(Relaxed) == COMPLETE
+    }
+
+    pub(crate) fn completed_at(&self) -> Option<Instant> {
+        self.completed_at.get().copied()
+    }
+
+    fn complete(&self, now: Instant) {
+        self.end_code.store(COMPLETE, Relaxed);
+        // The end of a body may be reported more than once.
+        let _ = self.completed_at.set(now);
+    }
+
+    pub(crate) fn is_waiting_for_caller(&self) -> bool {
+        self.is_waiting_for_caller.load(Relaxed)
+    }
+
+    /// Whether the endpoint may be waiting for the rest of the body, so that the time says nothing about it.
+    pub(crate) fn holds_up_endpoint(&self) -> bool {
+        self.is_waiting_for_caller() || self.failure().is_some()
+    }
+
+    /// Lets the body pause. The response's idle timeout still bounds how long both sides may be silent.
+    pub(crate) fn allow_pauses(&self) {
+        self.may_pause.store(true, Relaxed);
+    }
+
+    /// Ends the permission, because another attempt begins or the response is over.
+    pub(crate) fn forbid_pauses(&self) {
+        self.may_pause.store(false, Relaxed);
+    }
+
+    fn may_pause(&self) -> bool {
+        self.may_pause.load(Relaxed)
+    }
+
+    /// The deadline has passed while the caller was waited for. The caller was too slow, unless it may pause.
+    pub(crate) fn deadline_passed(&self) {
+        if !self.may_pause() {
+            self.fail(UploadFailure::TooSlow);
+        }
+    }
+
+    fn fail(&self, failure: UploadFailure) -> UploadError {
+        self.end_code.store(failure as u8 + 1, Relaxed);
+        UploadError(failure)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct UploadError(UploadFailure);
+
+impl fmt::Display for UploadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.0 {
+            UploadFailure::TooLarge => "the body is larger than allowed",
+            UploadFailure::TooSlow => "the body came too slowly",
+            UploadFailure::Broken => "the body ended early",
+            UploadFailure::Refused => "a message is none that the method takes",
+        })
+    }
+}
+
+impl Error for UploadError {}
+
+/// The limits of one body.
+#[derive(Clone, Copy)]
+pub(crate) struct UploadLimits {
+    /// In bytes; `u64::MAX` means unlimited.
+    pub(crate) size_max: u64,
+    pub(crate) idle: Duration,
+    pub(crate) rate_min: u64,
+}
+
+/// The caller's body within its limits. Only time spent waiting for the caller counts against it.
+pub(crate) struct LimitedUpload {
+    incoming: IncomingBody,
+    limits: UploadLimits,
+    status: Arc<UploadStatus>,
+    world: Arc<dyn World>,
+    /// A frame that was read and counted, and could not be sent.
+    unsent: Bytes,
+    waiting_since: Option<Instant>,
+    waited: Duration,
+    idle: Option<Pin<Box<Sleep>>>,
+    translation: Option<Box<Translation>>,
+}
+
+/// Makes messages of gRPC of a body.
+struct Translation {
+    messages: RequestStream,
+    /// They follow the last message.
+    trailers: Option<HeaderMap>,
+    /// How many times messages were made since the caller was read or other tasks had their turn.
+    batches: u8,
+}
+
+impl LimitedUpload {
+    pub(crate) fn new(incoming: IncomingBody, limits: UploadLimits, status: Arc<UploadStatus>, world: Arc<dyn World>) -> Self {
+        Self {
+            incoming,
+            limits,
+            status,
+            world,
+            unsent: Bytes::new(),
+            waiting_since: None,
+            waited: Duration::ZERO,
+            idle: None,
+            translation: None,
+        }
+    }
+
+    /// Has each message of the body sent in another form, as soon as it has come.
+    pub(crate) fn translate(&mut self, messages: RequestStream) {
+        self.translation = Some(Box::new(Translation { messages, trailers: None, batches: 0 }));
+    }
+
+    pub(crate) fn remove_size_limit(&mut self) {
+        self.limits.size_max = u64::MAX;
+    }
+
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+        if !self.unsent.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.unsent)))));
+        }
+        if self.translation.is_some() { self.poll_translated(cx) } else { self.poll_incoming(cx) }
+    }
+
+    fn poll_translated(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+        while let Some(translation) = &mut self.translation {
+            if translation.batches == BATCHES_MAX {
+                translation.batches = 0;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            match translation.messages.next() {
+                Ok(Some(messages)) => {
+                    translation.batches += 1;
+                    return Poll::Ready(Some(Ok(Frame::data(messages))));
+                }
+                Ok(None) if translation.messages.has_ended() => {
+                    return Poll::Ready(translation.trailers.take().map(|fields| Ok(Frame::trailers(fields))));
+                }
+                Ok(None) => translation.batches = 0,
+                Err(why) => return Poll::Ready(Some(Err(self.refuse(why)))),
+            }
+            let frame = ready!(self.poll_incoming(cx)).transpose()?;
+            if let Some(translation) = &mut self.translation {
+                translation.take(frame);
+            }
+        }
+        self.poll_incoming(cx)
+    }
+
+    fn poll_incoming(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+        let frame = match Pin::new(&mut self.incoming).poll_frame(cx) {
+            Poll::Ready(frame) => frame,
+            Poll::Pending => return self.poll_idle(cx),
+        };
+        if let Some(since) = self.waiting_since.take() {
+            self.status.is_waiting_for_caller.store(false, Relaxed);
+            self.waited += self.world.now().saturating_duration_since(since);
+        }
+        Poll::Ready(self.filter(frame.transpose().map_err(|_| UploadFailure::Broken)))
+    }
+
+    /// Every frame of the body passes this function, and then its end (`None`), before it is sent to an endpoint or kept for another
+    /// attempt. Filters over the byte stream belong here. One that changes the length also has to change [`Self::is_end_stream`] and
+    /// [`Self::size_hint`].
+    fn filter(&mut self, frame: Result<Option<Frame<Bytes>>, UploadFailure>) -> Option<Result<Frame<Bytes>, UploadError>> {
+        match frame {
+            Ok(Some(frame)) => Some(self.check_frame(frame)),
+            Ok(None) => {
+                self.status.complete(self.world.now());
+                None
+            }
+            Err(failure) => Some(Err(self.status.fail(failure))),
+        }
+    }
+
+    fn refuse(&self, why: CallRefusal) -> UploadError {
+        // Only the first reason counts.
+        let _ = self.status.refusal.set(why);
+        self.status.fail(UploadFailure::Refused)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        // A translated body has to be looked at once more, for a message that is not complete.
+        self.unsent.is_empty() && self.translation.is_none() && self.incoming.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        if self.translation.is_some() {
+            return SizeHint::default();
+        }
+        let hint = self.incoming.size_hint();
+        hint.exact().map_or(hint, |length| SizeHint::with_exact(length + self.unsent.len() as u64))
+    }
+
+    fn check_frame(&self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, UploadError> {
+        let frame = match frame.into_trailers() {
+            Ok(mut trailers) => {
+                // Trailers end the body, and the consumer may not poll again.
+                self.status.complete(self.world.now());
+                head_checks::clean_trailers(&mut trailers);
+                return Ok(Frame::trailers(trailers));
+            }
+            Err(frame) => frame,
+        };
+        let Some(data) = frame.data_ref() else { return Ok(frame) };
+        let total = self.status.bytes.fetch_add(data.len() as u64, Relaxed) + data.len() as u64;
+        if total > self.limits.size_max {
+            return Err(self.status.fail(UploadFailure::TooLarge));
+        }
+        let due = (self.limits.rate_min as f64 * self.waited.as_secs_f64()) as u64;
+        if self.waited > RATE_GRACE && total < due && !self.status.may_pause() {
+            return Err(self.status.fail(UploadFailure::TooSlow));
+        }
+        if self.incoming.is_end_stream() {
+            self.status.complete(self.world.now());
+        }
+        Ok(frame)
+    }
+
+    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+        let idle = self.limits.idle;
+        if self.waiting_since.is_none() {
+            self.waiting_since = Some(self.world.now());
+            self.status.is_waiting_for_caller.store(true, Relaxed);
+            match &mut self.idle {
+                Some(sleep) => {
+                    let until = sleep.deadline().max(self.waiting_since.map_or(sleep.deadline(), |now| (now + idle).into()));
+                    sleep.as_mut().reset(until);
+                }
+                None => self.idle = Some(Box::pin(tokio::time::sleep(idle))),
+            }
+        }
+        let sleep = self.idle.get_or_insert_with(|| Box::pin(tokio::time::sleep(idle)));
+        loop {
+            ready!(sleep.as_mut().poll(cx));
+            if !self.status.may_pause() {
+                return Poll::Ready(Some(Err(self.status.fail(UploadFailure::TooSlow))));
+            }
+            // Checks again later: another attempt ends the permission to pause.
+            sleep.as_mut().reset((self.world.now() + idle.max(PAUSE_CHECK_INTERVAL)).into());
+        }
+    }
+}
+
+impl Translation {
+    /// Takes the next frame of the body, or its end.
+    fn take(&mut self, frame: Option<Frame<Bytes>>) {
+        match frame.map(Frame::into_data) {
+            Some(Ok(data)) => self.messages.push(data),
+            end => {
+                self.trailers = end.and_then(Result::err).and_then(|frame| frame.into_trailers().ok());
+                self.messages.end();
+            }
+        }
+    }
+}
+
+/// Reads a body to its end and discards it. Returns false if it exceeds `DISCARDED_MAX` or `DISCARD_TIMEOUT`.
+pub(crate) async fn discard_body(body: &mut IncomingBody) -> bool {
+    if body.size_hint().lower() > DISCARDED_MAX {
+        return false;
+    }
+    let reading = async {
+        let mut read = 0;
+        while let Some(frame) = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
+            let Ok(frame) = frame else { return false };
+            read += frame.data_ref().map_or(0, |data| data.len() as u64);
+            if read > DISCARDED_MAX {
+                return false;
+            }
+        }
+        true
+    };
+    tokio::time::timeout(DISCARD_TIMEOUT, reading).await.unwrap_or(false)
+}
+
+/// Reads a short body, which has to arrive within this time as a whole. `None` if it is longer than `max` bytes; the rest is not read.
+pub(crate) async fn read_whole(mut body: IncomingBody, max: usize, within: Duration) -> Result<Option<Bytes>, Rejection> {
+    let reading = async {
+        let mut whole = BytesMut::new();
+        while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+            let frame = frame.map_err(|_| Rejection::CallerGone)?;
+            let data = frame.data_ref().map_or(&[][..], |data| data);
+            if whole.len() + data.len() > max {
+                return Ok(None);
+            }
+            whole.extend_from_slice(data);
+        }
+        Ok(Some(whole.freeze()))
+    };
+    tokio::time::timeout(within, reading).await.unwrap_or(Err(Rejection::BodyTooSlow))
+}
+
+/// A body that several attempts can send: the frames so far, and the rest of it.
+pub(crate) struct ReplayBuffer {
+    length: SizeHint,
+    state: Mutex<ReplayState>,
+}
+
+struct ReplayState {
+    rest: Option<Box<LimitedUpload>>,
+    frames: VecDeque<Bytes>,
+    size: usize,
+    /// The number of frames dropped because the body grew past `KEPT_MAX`.
+    lost: usize,
+    trailers: Option<HeaderMap>,
+}
+
+impl ReplayBuffer {
+    pub(crate) fn new(limited: Box<LimitedUpload>) -> Arc<Self> {
+        let length = limited.size_hint();
+        let state = ReplayState { rest: Some(limited), frames: VecDeque::new(), size: 0, lost: 0, trailers: None };
+        Arc::new(Self { length, state: Mutex::new(state) })
+    }
+
+    /// A body that has come as a whole. It is kept whatever its length.
+    pub(crate) fn whole(body: Bytes) -> Arc<Self> {
+        let length = SizeHint::with_exact(body.len() as u64);
+        let state = ReplayState { rest: None, size: body.len(), frames: VecDeque::from([body]), lost: 0, trailers: None };
+        Arc::new(Self { length, state: Mutex::new(state) })
+    }
+
+    /// Takes the caller's body out again, before any attempt has read it.
+    pub(crate) fn take_unread(&self) -> Option<Box<LimitedUpload>> {
+        self.lock().rest.take()
+    }
+
+    /// Whether another attempt could still send the whole body.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.lock().lost == 0
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ReplayState> {
+        self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+}
+
+impl ReplayState {
+    fn poll_frame(&mut self, next: &mut usize, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+        if *next < self.lost {
+            // Only an attempt that began although `is_complete` was false comes here.
+            return Poll::Ready(Some(Err(UploadError(UploadFailure::Broken))));
+        }
+        if let Some(data) = self.frames.get(*next - self.lost) {
+            *next += 1;
+            return Poll::Ready(Some(Ok(Frame::data(data.clone()))));
+        }
+        let Some(rest) = &mut self.rest else {
+            let first = *next == self.lost + self.frames.len();
+            *next += usize::from(first);
+            return Poll::Ready(self.trailers.clone().filter(|_| first).map(|trailers| Ok(Frame::trailers(trailers))));
+        };
+        let frame = ready!(rest.poll_frame(cx));
+        match &frame {
+            None => self.rest = None,
+            Some(Ok(frame)) => {
+                *next += 1;
+                if let Some(data) = frame.data_ref() {
+                    self.remember(data);
+                } else if let Some(trailers) = frame.trailers_ref() {
+                    (self.trailers, self.rest) = (Some(trailers.clone()), None);
+                }
+            }
+            Some(Err(_)) => {}
+        }
+        Poll::Ready(frame)
+    }
+
+    fn remember(&mut self, data: &Bytes) {
+        self.size += data.len() + FRAME_OVERHEAD;
+        if self.size > KEPT_MAX {
+            self.lost += self.frames.len() + 1;
+            self.frames = VecDeque::new();
+            return;
+        }
+        // A copy, because a frame of one byte would keep the whole read buffer alive.
+        self.frames.push_back(Bytes::copy_from_slice(data));
+    }
+}
+
+impl UploadBody {
+    /// Takes back a frame that was read and could not be sent.
+    pub(crate) fn restore_piece(&mut self, piece: Bytes) {
+        match self {
+            Self::Empty => {}
+            Self::Once(limited) => limited.unsent = piece,
+            Self::Replayable { next, .. } => *next = next.saturating_sub(usize::from(!piece.is_empty())),
+        }
+    }
+}
+
+impl Body for UploadBody {
+    type Data = Bytes;
+    type Error = UploadError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+        match self.get_mut() {
+            Self::Empty => Poll::Ready(None),
+            Self::Once(limited) => limited.poll_frame(cx),
+            Self::Replayable { kept, next } => kept.lock().poll_frame(next, cx),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Empty => true,
+            Self::Once(limited) => limited.is_end_stream(),
+            Self::Replayable { .. } => false,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Empty => SizeHint::with_exact(0),
+            Self::Once(limited) => limited.size_hint(),
+            Self::Replayable { kept, .. } => kept.length,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kept_frames_do_not_keep_the_read_buffer_alive() {
+        let mut state = ReplayState { rest: None, frames: VecDeque::new(), size: 0, lost: 0, trailers: None };
+        let read_buffer = Bytes::from(vec![b'x'; 8 * 1024]);
+        (0..100).for_each(|_| state.remember(&read_buffer.slice(..1)));
+        assert!(read_buffer.is_unique());
+        assert_eq!((state.frames.len(), state.lost), (100, 0));
+        // Each frame counts with its overhead, so that small ones reach the bound, too.
+        (0..KEPT_MAX).for_each(|_| state.remember(&read_buffer.slice(..1)));
+        assert_eq!((state.frames.len(), state.lost), (0, 100 + KEPT_MAX));
+    }
+}

@@ -1,0 +1,315 @@
+//! Writes the heads of HTTP/1.1 requests and parses those of responses (RFC 9112).
+
+use super::{body::BodyDecoder, keep_alive};
+use crate::{
+    outbound::added_headers::AddedHeaders,
+    protocol::{header_map, json::write_number},
+    telemetry::request_id::X_REQUEST_ID,
+};
+use bytes::Bytes;
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version,
+    header::{self, CONTENT_LENGTH, HOST, TRANSFER_ENCODING},
+    response::Parts,
+    uri::PathAndQuery,
+};
+use hyper::ext::ReasonPhrase;
+use std::{error::Error, fmt, mem::MaybeUninit, time::Duration};
+
+/// The maximum number of fields in a response.
+const FIELDS_MAX: usize = 200;
+
+/// Room for the fields that shoal adds to most responses: the request's id, and what is left of its limits.
+const ADDED_ROOM: usize = 3;
+
+/// The head of a request as it is sent to an endpoint.
+pub(crate) struct RequestHead<'a> {
+    pub(crate) method: &'a Method,
+    pub(crate) path: &'a PathAndQuery,
+    /// Replaces the path's query, byte for byte.
+    pub(crate) query: Option<&'a [u8]>,
+    pub(crate) host: &'a HeaderValue,
+    /// Fields for the host and the body's length are skipped; both are written from the other arguments.
+    pub(crate) headers: &'a HeaderMap,
+    /// `None` if they are among `headers`.
+    pub(crate) added: Option<AddedHeaders<'a>>,
+    /// Further fields that say who the caller is, each with its line end.
+    pub(crate) identity_fields: &'a [u8],
+    /// Whether the request asks for an upgrade.
+    pub(crate) upgrade: bool,
+}
+
+/// How a request's body is delimited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Framing {
+    None,
+    Length(u64),
+    Chunked,
+}
+
+/// The properties of a request that decide how its response is parsed.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct ResponseExpectation {
+    head_only: bool,
+    upgrade: bool,
+}
+
+impl RequestHead<'_> {
+    pub(super) fn response_expectation(&self) -> ResponseExpectation {
+        ResponseExpectation { head_only: *self.method == Method::HEAD, upgrade: self.upgrade }
+    }
+
+    /// Selects the framing for a body of `length` bytes. `Content-Length: 0` is sent only for methods that expect a body (RFC 9110, section
+    /// 8.6), and if the caller has sent it.
+    pub(super) fn framing(&self, length: Option<u64>) -> Framing {
+        let expects_body = matches!(*self.method, Method::POST | Method::PUT | Method::PATCH);
+        match length {
+            Some(0) if expects_body => Framing::Length(0),
+            Some(0) => Framing::None,
+            Some(length) => Framing::Length(length),
+            None => Framing::Chunked,
+        }
+    }
+
+    pub(super) fn write(&self, mut framing: Framing, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.method.as_str().as_bytes());
+        out.push(b' ');
+        match self.query {
+            None => out.extend_from_slice(self.path.as_str().as_bytes()),
+            Some(query) => out.extend_from_slice(&[self.path.path().as_bytes(), b"?", query].concat()),
+        }
+        out.extend_from_slice(b" HTTP/1.1\r\nhost: ");
+        out.extend_from_slice(self.host.as_bytes());
+        out.extend_from_slice(b"\r\n");
+        for (name, value) in self.headers {
+            let is_replaced = self.added.is_some() && *name == X_REQUEST_ID;
+            if *name == CONTENT_LENGTH {
+                framing = if framing == Framing::None { Framing::Length(0) } else { framing };
+            } else if *name != HOST && *name != TRANSFER_ENCODING && !is_replaced {
+                write_field(name, value, out);
+            }
+        }
+        if let Some(added) = &self.added {
+            added.write_lines(out);
+        }
+        out.extend_from_slice(self.identity_fields);
+        match framing {
+            Framing::None => {}
+            Framing::Length(length) => {
+                out.extend_from_slice(b"content-length: ");
+                write_number(out, length);
+                out.extend_from_slice(b"\r\n");
+            }
+            Framing::Chunked => out.extend_from_slice(b"transfer-encoding: chunked\r\n"),
+        }
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
+#[inline]
+pub(super) fn write_field(name: &HeaderName, value: &HeaderValue, out: &mut Vec<u8>) {
+    out.extend_from_slice(name.as_str().as_bytes());
+    out.extend_from_slice(b": ");
+    out.extend_from_slice(value.as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+/// The result of parsing the bytes received so far.
+#[derive(Debug)]
+pub(super) enum ParsedHead {
+    /// The head is incomplete.
+    Partial,
+    /// An interim response (1xx) of this many bytes. The final one is still to come.
+    Interim(usize),
+    Final(ResponseHead),
+}
+
+#[derive(Debug)]
+pub(super) struct ResponseHead {
+    pub(super) head: Parts,
+    /// The size of the head in bytes.
+    pub(super) length: usize,
+    pub(super) remaining: BodyDecoder,
+    /// Whether the connection can carry another request afterwards.
+    pub(super) persistent: bool,
+    /// How long the connection may be idle before it is reused, if the endpoint sends that.
+    pub(super) idle_max: Option<Duration>,
+}
+
+/// Why a response is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ResponseHeadError {
+    Malformed(httparse::Error),
+    TooLarge,
+    /// Too many interim responses.
+    Interim,
+    /// An upgrade that the request did not ask for.
+    Upgrade,
+    /// `Content-Length` is not a number, or there are several.
+    Length,
+    /// `Transfer-Encoding` is not `chunked`, or is combined with a length, or is used with HTTP/1.0, which does not have it.
+    Encoding,
+}
+
+impl fmt::Display for ResponseHeadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Malformed(error) => write!(f, "{error}"),
+            Self::TooLarge => f.write_str("it is too large"),
+            Self::Interim => f.write_str("too many interim responses came before it"),
+            Self::Upgrade => f.write_str("it switches protocols although the request did not ask for that"),
+            Self::Length => f.write_str("its Content-Length is not one number"),
+            Self::Encoding => f.write_str("its Transfer-Encoding is not chunked alone"),
+        }
+    }
+}
+
+impl Error for ResponseHeadError {}
+
+/// The fields of a response that decide where its body ends and whether the connection stays open.
+#[derive(Default)]
+struct BodyLengthFields {
+    length: Option<u64>,
+    chunked: bool,
+    close: bool,
+    keep_alive: bool,
+    idle_max: Option<Duration>,
+}
+
+impl BodyLengthFields {
+    /// Returns whether the field is of any further use. Those that concern only this connection would be removed from the response anyway.
+    fn read(&mut self, name: &HeaderName, value: &[u8]) -> Result<bool, ResponseHeadError> {
+        match name.as_str() {
+            "content-length" => {
+                let length = read_length(value).ok_or(ResponseHeadError::Length)?;
+                if self.length.replace(length).is_some() { Err(ResponseHeadError::Length) } else { Ok(true) }
+            }
+            "transfer-encoding" if self.chunked || !value.eq_ignore_ascii_case(b"chunked") => Err(ResponseHeadError::Encoding),
+            "transfer-encoding" => {
+                self.chunked = true;
+                Ok(false)
+            }
+            "connection" if matches!(value, b"keep-alive" | b"Keep-Alive") => {
+                self.keep_alive = true;
+                Ok(false)
+            }
+            // It may name other fields, which have to be removed with it.
+            "connection" => {
+                for token in value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
+                    self.close |= token.eq_ignore_ascii_case(b"close");
+                    self.keep_alive |= token.eq_ignore_ascii_case(b"keep-alive");
+                }
+                Ok(true)
+            }
+            "keep-alive" => {
+                self.idle_max = keep_alive::idle_max(value);
+                Ok(false)
+            }
+            _ => Ok(true),
+        }
+    }
+}
+
+fn read_length(value: &[u8]) -> Option<u64> {
+    let append = |length: u64, byte: &u8| length.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
+    value.iter().try_fold(0, append).filter(|_| !value.is_empty())
+}
+
+/// The names that nearly every response has are recognised as they are usually written, which saves changing them to lower case.
+fn field_name(written: &str) -> Option<HeaderName> {
+    match written {
+        "Date" | "date" => Some(header::DATE),
+        "Server" | "server" => Some(header::SERVER),
+        "Connection" | "connection" => Some(header::CONNECTION),
+        "Content-Type" | "content-type" => Some(header::CONTENT_TYPE),
+        "Content-Length" | "content-length" => Some(CONTENT_LENGTH),
+        _ => HeaderName::from_bytes(written.as_bytes()).ok(),
+    }
+}
+
+/// Parses the head at the beginning of `bytes`.
+///
+/// The end of the body is determined as in RFC 9112, section 6.3. Errors that this section allows a recipient to repair are refused here,
+/// because the caller's parser might repair them differently.
+pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<ParsedHead, ResponseHeadError> {
+    // httparse would skip empty lines, and parse them all again whenever another one arrives.
+    if matches!(bytes.first(), Some(b'\r' | b'\n')) {
+        return Err(ResponseHeadError::Malformed(httparse::Error::NewLine));
+    }
+    let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+    let mut read = httparse::Response::new(&mut []);
+    let status = httparse::ParserConfig::default().parse_response_with_uninit_headers(&mut read, bytes, &mut fields);
+    let length = match status.map_err(ResponseHeadError::Malformed)? {
+        httparse::Status::Partial => return Ok(ParsedHead::Partial),
+        httparse::Status::Complete(length) => length,
+    };
+    let malformed = || ResponseHeadError::Malformed(httparse::Error::Status);
+    let status = read.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or_else(malformed)?;
+    if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(ParsedHead::Interim(length));
+    }
+    let switches = status == StatusCode::SWITCHING_PROTOCOLS;
+    if switches && !expectation.upgrade {
+        return Err(ResponseHeadError::Upgrade);
+    }
+
+    let mut length_fields = BodyLengthFields::default();
+    let mut headers = header_map::with_capacity(read.headers.len() + ADDED_ROOM);
+    for field in &*read.headers {
+        let name = field_name(field.name).ok_or(ResponseHeadError::Malformed(httparse::Error::HeaderName))?;
+        if !length_fields.read(&name, field.value)? {
+            continue;
+        }
+        let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value))
+            .map_err(|_| ResponseHeadError::Malformed(httparse::Error::HeaderValue))?;
+        headers.append(name, value);
+    }
+    let is_http10 = read.version == Some(0);
+    if length_fields.chunked && (is_http10 || length_fields.length.is_some()) {
+        return Err(ResponseHeadError::Encoding);
+    }
+    let has_no_body = expectation.head_only || switches || status == StatusCode::NO_CONTENT || status == StatusCode::NOT_MODIFIED;
+    let remaining = match length_fields.length {
+        _ if has_no_body => BodyDecoder::Done,
+        _ if length_fields.chunked => BodyDecoder::chunked(),
+        Some(length) => BodyDecoder::length(length),
+        None => BodyDecoder::UntilClose,
+    };
+    // The endpoint may send the body that it announced although a 204 has none. It would be taken for the next response.
+    let may_have_extra_body =
+        status == StatusCode::NO_CONTENT && (length_fields.chunked || length_fields.length.is_some_and(|length| length > 0));
+    let persistent = !length_fields.close
+        && (!is_http10 || length_fields.keep_alive)
+        && !switches
+        && !may_have_extra_body
+        && !matches!(remaining, BodyDecoder::UntilClose);
+    let idle_max = length_fields.idle_max;
+    let persistent = persistent && idle_max != Some(Duration::ZERO);
+
+    let (mut head, ()) = Response::new(()).into_parts();
+    head.status = status;
+    head.version = if is_http10 { Version::HTTP_10 } else { Version::HTTP_11 };
+    head.headers = headers;
+    if let Some(reason) = read.reason.filter(|reason| Some(*reason) != status.canonical_reason())
+        && let Ok(reason) = ReasonPhrase::try_from(bytes.slice_ref(reason.as_bytes()))
+    {
+        head.extensions.insert(reason);
+    }
+    Ok(ParsedHead::Final(ResponseHead { head, length, remaining, persistent, idle_max }))
+}
+
+/// Parses an interim response for a caller that accepts them. Returns `None` if a field is malformed.
+pub(super) fn read_interim(bytes: &Bytes) -> Option<Response<()>> {
+    let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
+    let mut read = httparse::Response::new(&mut fields);
+    read.parse(bytes).ok()?;
+    let mut response = Response::new(());
+    *response.status_mut() = StatusCode::from_u16(read.code?).ok()?;
+    for field in &*read.headers {
+        response.headers_mut().append(HeaderName::from_bytes(field.name.as_bytes()).ok()?, HeaderValue::from_bytes(field.value).ok()?);
+    }
+    Some(response)
+}
+
+#[cfg(test)]
+mod tests;

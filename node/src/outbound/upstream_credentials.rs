@@ -1,0 +1,93 @@
+//! The credentials that requests carry to the endpoints of a service, `[service.NAME] credentials`.
+//!
+//! A fixed value is at hand from the start. Tokens are fetched by a background task of the service ([`TokenTask`]), ahead of time, so that
+//! requests only read them. Only requests that come before the first token wait for it. `[redis]` gets its tokens in the same way.
+
+mod renewal;
+mod token_fetcher;
+mod token_keeper;
+mod token_request;
+mod token_response;
+
+pub(crate) use token_fetcher::{TokenFetcher, TokenTask};
+pub(crate) use token_keeper::{TOKEN_WAIT, TokenKeeper};
+
+use crate::protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls};
+use config::UpstreamCredentials;
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use serde_json::{Value, json};
+use std::{
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
+use token_request::{basic_authorization, secret_value};
+
+/// The credentials of one service in one revision of the configuration.
+pub(crate) enum ServiceCredentials {
+    /// The same header for as long as the revision serves.
+    Fixed { name: HeaderName, value: HeaderValue },
+    Token {
+        tokens: Arc<TokenKeeper>,
+        /// For the token endpoint, with the certificate authorities as this revision has read them.
+        tls: Option<Arc<UpstreamTls>>,
+    },
+}
+
+impl ServiceCredentials {
+    /// Blocks on files. A token is taken over from `before` if it was issued for the same settings.
+    pub(crate) fn prepare(
+        credentials: &UpstreamCredentials,
+        before: Option<&Self>,
+        roots: &SystemRoots,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+        now: Instant,
+    ) -> Result<Self, TlsError> {
+        match credentials {
+            UpstreamCredentials::Basic { user, password } => {
+                return Ok(Self::Fixed { name: header::AUTHORIZATION, value: basic_authorization(user, password.reveal()) });
+            }
+            UpstreamCredentials::Header { name, value } => {
+                let value = secret_value(value.reveal()).expect("the configuration has checked the value");
+                return Ok(Self::Fixed { name: name.clone(), value });
+            }
+            UpstreamCredentials::Oauth2(_)
+            | UpstreamCredentials::AzureManagedIdentity(_)
+            | UpstreamCredentials::AzureWorkloadIdentity(_) => {}
+        }
+        let tokens = TokenKeeper::of(credentials, before.and_then(Self::tokens), now).expect("all other types have tokens");
+        let tls = tokens.load_tls(roots, read, wall)?;
+        Ok(Self::Token { tokens, tls })
+    }
+
+    /// Has further tokens fetched with the certificate authorities of this revision. To be called when it serves.
+    pub(crate) fn activate(&self) {
+        if let Self::Token { tokens, tls } = self {
+            tokens.set_tls(tls.clone());
+        }
+    }
+
+    /// What has to be fetched, if anything.
+    pub(crate) fn tokens(&self) -> Option<&Arc<TokenKeeper>> {
+        match self {
+            Self::Fixed { .. } => None,
+            Self::Token { tokens, .. } => Some(tokens),
+        }
+    }
+
+    /// Removes what the caller has in the header of the credentials, and adds those that need no token. To be called before the route's edits, which come first.
+    pub(crate) fn replace(&self, headers: &mut HeaderMap) {
+        match self {
+            Self::Fixed { name, value } => _ = headers.insert(name, value.clone()),
+            Self::Token { .. } => _ = headers.remove(header::AUTHORIZATION),
+        }
+    }
+
+    /// The state for operators, without any secret.
+    pub(crate) fn describe(&self, now: Instant) -> Value {
+        match self {
+            Self::Fixed { name, .. } => json!({ "header": name.as_str() }),
+            Self::Token { tokens, .. } => tokens.describe(now),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Fetches a token whenever its [`TokenKeeper`] says that one is due, and logs why there is none.
+
+use super::{
+    TokenKeeper,
+    token_request::TokenGrant,
+    token_response::{IssuedToken, TokenError, read_token},
+};
+use crate::{
+    outbound::http_client::{BodyLimit, FetchOptions, ProxySettings, fetch},
+    protocol::tls::{TlsError, UpstreamTls},
+    telemetry::log,
+    world::resolve::NameServers,
+};
+use actors::background_task::BackgroundTask;
+use cluster::{BoxFuture, World, offload};
+use config::{EndpointProtocol, Secret, ServiceName, WorkloadIdentity};
+use serde_json::Value;
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// How long a fetch may take.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest response that is read. Tokens with many claims have some kilobytes.
+const RESPONSE_MAX: usize = 64 * 1024;
+
+/// Fetches the tokens of a service for as long as it is configured.
+pub(crate) struct TokenTask {
+    pub(crate) service: ServiceName,
+    pub(crate) tokens: Arc<TokenKeeper>,
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) name_servers: NameServers,
+    pub(crate) proxy: ProxySettings,
+}
+
+impl BackgroundTask for TokenTask {
+    fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
+        Box::pin(async move {
+            let Self { service, tokens, world, name_servers, proxy } = &*self;
+            let holder = format!("service {service}");
+            let fetcher = TokenFetcher { holder: &holder, tokens, world: &**world, name_servers, proxy };
+            match fetcher.run(|| Ok(tokens.tls())).await {}
+        })
+    }
+
+    fn inspect(&self, now: Instant) -> Value {
+        self.tokens.describe(now)
+    }
+}
+
+pub(crate) struct TokenFetcher<'a> {
+    /// What the tokens are for, as the log names it.
+    pub(crate) holder: &'a str,
+    pub(crate) tokens: &'a TokenKeeper,
+    pub(crate) world: &'a dyn World,
+    pub(crate) name_servers: &'a NameServers,
+    pub(crate) proxy: &'a ProxySettings,
+}
+
+impl TokenFetcher<'_> {
+    /// `tls` is called for each fetch, so that new authorities count.
+    pub(crate) async fn run(self, tls: impl Fn() -> Result<Option<Arc<UpstreamTls>>, TlsError>) -> Infallible {
+        loop {
+            self.tokens.until_due(self.world).await;
+            let asked = self.world.now();
+            let fetched = self.fetch(tls()).await;
+            self.keep(asked, fetched);
+        }
+    }
+
+    /// A reason is logged once, and not with each attempt.
+    fn keep(&self, asked: Instant, fetched: Result<IssuedToken, TokenError>) {
+        let (holder, before) = (self.holder, self.tokens.last_error());
+        match &fetched {
+            Ok(_) if before.is_some() => log::write_line(format_args!("credentials: {holder} has a new token")),
+            Err(TokenError { what, .. }) if before.as_deref() != Some(what) => {
+                log::write_line(format_args!("credentials: no new token for {holder} from {}: {what}", self.tokens.grant().server()));
+            }
+            Ok(_) | Err(_) => {}
+        }
+        self.tokens.keep(asked, fetched, self.world.now(), self.world.random_u64());
+    }
+
+    async fn fetch(&self, tls: Result<Option<Arc<UpstreamTls>>, TlsError>) -> Result<IssuedToken, TokenError> {
+        let grant = self.tokens.grant();
+        let assertion = match grant {
+            TokenGrant::WorkloadIdentity(identity) => self.read_assertion(identity).await?,
+            TokenGrant::OAuth(_) | TokenGrant::ManagedIdentity(_) => Secret::new(""),
+        };
+        let request = grant.request(&assertion).map_err(|error| TokenError::soon(format!("the request cannot be written: {error}")))?;
+        // Azure does not support a proxy before its metadata service.
+        let direct = ProxySettings::default();
+        let proxy = if matches!(grant, TokenGrant::ManagedIdentity(_)) { &direct } else { self.proxy };
+        let tls = tls.map_err(|error| TokenError::soon(error.to_string()))?;
+        let options = FetchOptions {
+            protocol: EndpointProtocol::Auto,
+            tls: tls.as_deref(),
+            proxy,
+            name_servers: self.name_servers,
+            within: FETCH_TIMEOUT,
+            body: BodyLimit::Whole(RESPONSE_MAX),
+        };
+        let response = fetch(self.world, request, options).await.map_err(|error| TokenError::soon(error.to_string()))?;
+        read_token(&response, self.world.wall_time()).map_err(|error| {
+            // A server may quote the request in its description of an error.
+            let secrets = grant.secrets().into_iter().chain([&assertion]).filter(|secret| !secret.reveal().is_empty());
+            TokenError { what: secrets.fold(error.what, |what, secret| what.replace(secret.reveal(), "••••")), ..error }
+        })
+    }
+
+    async fn read_assertion(&self, identity: &WorkloadIdentity) -> Result<Secret, TokenError> {
+        let (disk, file) = (self.world.disk(), identity.token_file_in_effect().to_owned());
+        let unreadable = |why: &str| TokenError::soon(format!("{} cannot be used: {why}", identity.token_file_in_effect().display()));
+        let content = offload(self.world, move || disk.read(&file)).await.map_err(|error| unreadable(&error.to_string()))?;
+        let text = String::from_utf8(content).map_err(|_| unreadable("it is not text"))?;
+        match text.trim() {
+            "" => Err(unreadable("it is empty")),
+            token => Ok(Secret::new(token)),
+        }
+    }
+}

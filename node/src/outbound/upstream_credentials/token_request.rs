@@ -1,0 +1,238 @@
+//! The requests by which tokens are fetched, as the standards and Microsoft's documentation describe them.
+
+use crate::protocol::request_target::push_encoded;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use config::{ManagedIdentity, OAuthClient, Secret, SecretPlace, TokenParameter, UpstreamCredentials, WorkloadIdentity};
+use http::{HeaderValue, Request, header};
+use http_body_util::Full;
+use std::path::Path;
+
+/// What is exchanged for a token.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum TokenGrant {
+    OAuth(OAuthClient),
+    ManagedIdentity(ManagedIdentity),
+    WorkloadIdentity(WorkloadIdentity),
+}
+
+impl TokenGrant {
+    /// `None` for credentials with a fixed value.
+    pub(super) fn of(credentials: &UpstreamCredentials) -> Option<Self> {
+        match credentials {
+            UpstreamCredentials::Basic { .. } | UpstreamCredentials::Header { .. } => None,
+            UpstreamCredentials::Oauth2(client) => Some(Self::OAuth(client.clone())),
+            UpstreamCredentials::AzureManagedIdentity(identity) => Some(Self::ManagedIdentity(identity.clone())),
+            UpstreamCredentials::AzureWorkloadIdentity(identity) => Some(Self::WorkloadIdentity(identity.clone())),
+        }
+    }
+
+    /// The file with the authorities of the server. `None` means the system's.
+    pub(super) fn ca(&self) -> Option<&Path> {
+        match self {
+            Self::OAuth(client) => client.ca.as_deref(),
+            Self::ManagedIdentity(_) => None,
+            Self::WorkloadIdentity(identity) => identity.ca.as_deref(),
+        }
+    }
+
+    /// Builds the request. `assertion` is the content of the token file of a workload identity.
+    pub(super) fn request(&self, assertion: &Secret) -> http::Result<Request<Full<Bytes>>> {
+        match self {
+            Self::OAuth(client) => client_credentials(client),
+            Self::ManagedIdentity(identity) => managed_identity(identity),
+            Self::WorkloadIdentity(identity) => federated_token(identity, assertion),
+        }
+    }
+
+    /// The URL, as errors name it.
+    pub(super) fn server(&self) -> &str {
+        match self {
+            Self::OAuth(client) => &client.token_url,
+            Self::ManagedIdentity(identity) => &identity.endpoint,
+            Self::WorkloadIdentity(identity) => identity.authority_in_effect(),
+        }
+    }
+
+    /// The secrets that a response might repeat.
+    pub(super) fn secrets(&self) -> Vec<&Secret> {
+        match self {
+            Self::OAuth(client) => {
+                let further = client.parameters.values().filter_map(|parameter| match parameter {
+                    TokenParameter::Plain(_) => None,
+                    TokenParameter::Secret(secret) => Some(secret),
+                });
+                further.chain([&client.client_secret]).collect()
+            }
+            Self::ManagedIdentity(identity) => identity.identity_header.iter().collect(),
+            Self::WorkloadIdentity(_) => Vec::new(),
+        }
+    }
+}
+
+/// OAuth 2.0 client credentials (RFC 6749, section 4.4).
+fn client_credentials(client: &OAuthClient) -> http::Result<Request<Full<Bytes>>> {
+    let grant_type = client.parameters.get("grant_type").map_or("client_credentials", parameter_text);
+    let mut fields = vec![("grant_type", grant_type)];
+    let scopes = client.scopes.join(" ");
+    if !scopes.is_empty() {
+        fields.push(("scope", &scopes));
+    }
+    if let Some(audience) = &client.audience {
+        fields.push(("audience", audience));
+    }
+    if let Some(resource) = &client.resource {
+        fields.push(("resource", resource));
+    }
+    let further = client.parameters.iter().map(|(name, value)| (&**name, parameter_text(value)));
+    fields.extend(further.filter(|(name, _)| *name != "grant_type"));
+    match client.secret_in {
+        SecretPlace::Body => {
+            fields.extend([("client_id", &*client.client_id), ("client_secret", client.client_secret.reveal())]);
+            post_form(&client.token_url, &fields)
+        }
+        SecretPlace::Header => {
+            let mut request = post_form(&client.token_url, &fields)?;
+            // Section 2.3.1 has both parts escaped before they are joined.
+            let login = basic_authorization(&encoded(&client.client_id), &encoded(client.client_secret.reveal()));
+            request.headers_mut().insert(header::AUTHORIZATION, login);
+            Ok(request)
+        }
+    }
+}
+
+fn parameter_text(parameter: &TokenParameter) -> &str {
+    match parameter {
+        TokenParameter::Plain(text) => text,
+        TokenParameter::Secret(secret) => secret.reveal(),
+    }
+}
+
+/// The metadata service of a virtual machine, or the similar one of App Service and Container Apps, which asks for a header of its own.
+fn managed_identity(identity: &ManagedIdentity) -> http::Result<Request<Full<Bytes>>> {
+    let version = if identity.identity_header.is_some() { "2019-08-01" } else { "2018-02-01" };
+    let mut fields = vec![("api-version", version), ("resource", &*identity.resource)];
+    if let Some(client_id) = &identity.client_id {
+        fields.push(("client_id", client_id));
+    }
+    let separator = if identity.endpoint.contains('?') { '&' } else { '?' };
+    let request = Request::get(format!("{}{separator}{}", identity.endpoint, form(&fields)));
+    match &identity.identity_header {
+        Some(value) => request.header("x-identity-header", value.reveal()),
+        None => request.header("metadata", "true"),
+    }
+    .body(Full::default())
+}
+
+/// Entra ID's client credentials with a federated credential instead of a secret.
+fn federated_token(identity: &WorkloadIdentity, assertion: &Secret) -> http::Result<Request<Full<Bytes>>> {
+    let url = format!("{}/{}/oauth2/v2.0/token", identity.authority_in_effect().trim_end_matches('/'), encoded(&identity.tenant));
+    let fields = [
+        ("grant_type", "client_credentials"),
+        ("client_id", &*identity.client_id),
+        ("scope", &identity.scopes.join(" ")),
+        ("client_assertion_type", "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"),
+        ("client_assertion", assertion.reveal()),
+    ];
+    post_form(&url, &fields)
+}
+
+fn post_form(url: &str, fields: &[(&str, &str)]) -> http::Result<Request<Full<Bytes>>> {
+    let request = Request::post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+    request.header(header::ACCEPT, "application/json").body(Full::from(form(fields)))
+}
+
+fn form(fields: &[(&str, &str)]) -> String {
+    fields.iter().map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect::<Vec<_>>().join("&")
+}
+
+fn encoded(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    push_encoded(&mut encoded, text);
+    encoded
+}
+
+/// The value of `Authorization` for a user and a password (RFC 7617).
+pub(super) fn basic_authorization(user: &str, password: &str) -> HeaderValue {
+    secret_value(&format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))).expect("base64 is a header value")
+}
+
+/// A header value that is neither printed nor kept in the tables of HTTP/2.
+pub(super) fn secret_value(text: &str) -> Option<HeaderValue> {
+    let mut value = HeaderValue::from_str(text).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt as _;
+
+    /// Checks the method and URL, the headers and the body of a request, in this order.
+    async fn check(grant: TokenGrant, expected: [&str; 3]) {
+        let request = grant.request(&Secret::new("a.b.c")).expect("a request");
+        let (head, body) = request.into_parts();
+        let body = body.collect().await.expect("a body in memory").to_bytes();
+        let headers = head.headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")));
+        let headers: Vec<_> = headers.filter(|line| !line.starts_with("content-type") && !line.starts_with("accept")).collect();
+        let found = [format!("{} {}", head.method, head.uri), headers.join("\n"), String::from_utf8(body.to_vec()).expect("text")];
+        assert_eq!(found, expected);
+    }
+
+    fn client(secret_in: SecretPlace) -> OAuthClient {
+        OAuthClient {
+            token_url: "https://login.test/token".into(),
+            client_id: "shop api".into(),
+            client_secret: Secret::new("a:b+c"),
+            secret_in,
+            scopes: vec!["orders.read".into(), "orders.write".into()],
+            audience: None,
+            resource: None,
+            parameters: [].into(),
+            ca: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn the_secret_of_a_client_is_in_the_header_or_in_the_body() {
+        let form = "grant_type=client_credentials&scope=orders.read%20orders.write";
+        let login = format!("authorization: Basic {}", STANDARD.encode("shop%20api:a%3Ab%2Bc"));
+        check(TokenGrant::OAuth(client(SecretPlace::Header)), ["POST https://login.test/token", &login, form]).await;
+        let client = OAuthClient { scopes: Vec::new(), audience: Some("https://orders.test".into()), ..client(SecretPlace::Body) };
+        let form = "grant_type=client_credentials&audience=https%3A%2F%2Forders.test&client_id=shop%20api&client_secret=a%3Ab%2Bc";
+        check(TokenGrant::OAuth(client), ["POST https://login.test/token", "", form]).await;
+    }
+
+    #[tokio::test]
+    async fn a_managed_identity_asks_the_metadata_service() {
+        let machine = ManagedIdentity {
+            resource: "https://vault.azure.net".into(),
+            client_id: None,
+            endpoint: "http://metadata.test/metadata/identity/oauth2/token".into(),
+            identity_header: None,
+        };
+        let resource = "resource=https%3A%2F%2Fvault.azure.net";
+        let url = format!("GET {}?api-version=2018-02-01&{resource}", machine.endpoint);
+        check(TokenGrant::ManagedIdentity(machine.clone()), [&url, "metadata: true", ""]).await;
+        let app = ManagedIdentity { client_id: Some("1-2".into()), identity_header: Some(Secret::new("s3cret")), ..machine };
+        let url = format!("GET {}?api-version=2019-08-01&{resource}&client_id=1-2", app.endpoint);
+        check(TokenGrant::ManagedIdentity(app), [&url, "x-identity-header: s3cret", ""]).await;
+    }
+
+    #[tokio::test]
+    async fn a_workload_identity_exchanges_its_token() {
+        let identity = WorkloadIdentity {
+            authority: "https://login.test/".into(),
+            tenant: "contoso.test".into(),
+            client_id: "1-2".into(),
+            token_file: "token".into(),
+            scopes: vec!["api://orders/.default".into()],
+            ca: None,
+            from_environment: Default::default(),
+        };
+        let form = "grant_type=client_credentials&client_id=1-2&scope=api%3A%2F%2Forders%2F.default\
+             &client_assertion_type=urn%3Aietf%3Aparams%3Aoauth%3Aclient-assertion-type%3Ajwt-bearer&client_assertion=a.b.c";
+        check(TokenGrant::WorkloadIdentity(identity), ["POST https://login.test/contoso.test/oauth2/v2.0/token", "", form]).await;
+    }
+}

@@ -1,0 +1,541 @@
+//! Determines where a request comes from, and writes the forwarded headers for the endpoint.
+//!
+//! The connection gives the address of the peer; forwarded headers give the addresses before it. They are believed only as far as trusted
+//! proxies wrote them: the chain is walked from its near end, and the first address that is not trusted is the caller's. What that caller
+//! wrote itself is dropped. By default no network is trusted, so every forwarded header is overwritten.
+//!
+//! If a trusted proxy sends both `X-Forwarded-For` and `Forwarded` (RFC 7239), the former counts: a proxy that knows only `X-Forwarded-For`
+//! passes on the other as its caller wrote it.
+
+mod forwarded;
+mod header_text;
+
+pub(crate) use self::header_text::HeaderText;
+use super::request_target;
+use http::{HeaderMap, HeaderName, HeaderValue, header::FORWARDED};
+use ipnet::IpNet;
+use std::net::IpAddr;
+
+pub(crate) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+/// Some endpoints read this header instead of the chain.
+const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+pub(crate) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+
+/// The most proxies of a chain that are followed.
+const HOPS_MAX: usize = 20;
+
+/// What the connection says about its peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConnectionFacts {
+    pub peer: IpAddr,
+    /// The source address of the PROXY header, which is read only from peers that may send one.
+    pub proxied: Option<IpAddr>,
+    pub tls: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scheme {
+    Http,
+    Https,
+}
+
+impl Scheme {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Https => "https",
+        }
+    }
+
+    fn read(text: &str) -> Option<Self> {
+        match text {
+            _ if text.eq_ignore_ascii_case("https") => Some(Self::Https),
+            _ if text.eq_ignore_ascii_case("http") => Some(Self::Http),
+            _ => None,
+        }
+    }
+}
+
+/// Where a request comes from, by the connection and by trusted proxies.
+#[derive(Clone, Debug)]
+pub struct RequestOrigin {
+    /// The caller's address. An IPv4 address is never in its IPv6-mapped form.
+    pub client_ip: IpAddr,
+    /// The scheme that the caller used towards the first trusted proxy, or towards shoal.
+    pub scheme: Scheme,
+    /// The host that the caller asked that proxy for, if the proxy sends a valid one. `None` means the request's own `Host`.
+    pub host: Option<HeaderValue>,
+    /// The address that sent the request to shoal.
+    hop: IpAddr,
+    hop_trusted: bool,
+    chain: ForwardedChain,
+}
+
+/// The header that lists the addresses between the caller and shoal, and how many of them are believed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ForwardedChain {
+    None,
+    XForwardedFor(usize),
+    Forwarded(usize),
+}
+
+impl RequestOrigin {
+    /// Walks the chain of addresses from the connection's peer on. Headers are read only if the peer is trusted.
+    pub fn determine(connected: ConnectionFacts, headers: &HeaderMap, trusted: &[IpNet]) -> Self {
+        let hop = connected.proxied.unwrap_or(connected.peer).to_canonical();
+        let scheme = if connected.tls { Scheme::Https } else { Scheme::Http };
+        let mut origin = Self { client_ip: hop, scheme, host: None, hop, hop_trusted: false, chain: ForwardedChain::None };
+        if is_trusted(hop, trusted) {
+            origin.hop_trusted = true;
+            origin.read_headers(headers, trusted);
+        }
+        origin
+    }
+
+    // Not inlined, so that requests of other callers do not set up what it needs.
+    #[inline(never)]
+    fn read_headers(&mut self, headers: &HeaderMap, trusted: &[IpNet]) {
+        if headers.contains_key(X_FORWARDED_FOR) {
+            self.chain = ForwardedChain::XForwardedFor(self.walk(addresses(headers), trusted));
+        } else if let Some(elements) = forwarded::parse(headers) {
+            let believed = self.walk(elements.nearest_first().map(|element| element.address), trusted);
+            self.chain = ForwardedChain::Forwarded(believed);
+            if let Some(first) = elements.nearest_first().take(believed).last() {
+                self.scheme = first.scheme.unwrap_or(self.scheme);
+                self.host = first.host.and_then(|host| HeaderValue::from_str(host).ok());
+            }
+        }
+        if let Some(scheme) = nearest(headers, &X_FORWARDED_PROTO).and_then(Scheme::read) {
+            self.scheme = scheme;
+        }
+        if let Some(value) = headers.get_all(X_FORWARDED_HOST).iter().next_back()
+            && value.to_str().is_ok_and(|text| request_target::parse_host(text).is_ok())
+        {
+            self.host = Some(value.clone());
+        }
+    }
+
+    /// Moves the caller's address along `hops` while the one before is trusted. Returns the number of hops passed.
+    fn walk(&mut self, hops: impl Iterator<Item = Option<IpAddr>>, trusted: &[IpNet]) -> usize {
+        let mut believed = 0;
+        for hop in hops.take(HOPS_MAX) {
+            let Some(hop) = hop else { break };
+            self.client_ip = hop;
+            believed += 1;
+            if !is_trusted(hop, trusted) {
+                break;
+            }
+        }
+        believed
+    }
+
+    /// Whether a trusted proxy sent the request.
+    pub fn is_from_trusted_proxy(&self) -> bool {
+        self.hop_trusted
+    }
+
+    /// Rewrites the forwarded headers for the endpoint, so that they say only what is believed. `host` is the request's own `Host`.
+    /// Allocates once, and once more if a trusted proxy sent `Forwarded`.
+    pub fn write_headers(&self, headers: &mut HeaderMap, host: Option<&HeaderValue>) {
+        let (chain, hops) = self.trusted_chain(headers);
+        let chain = &chain[..hops];
+        let rewrite_forwarded = headers.contains_key(FORWARDED) && self.hop_trusted && forwarded::parse(headers).is_some();
+
+        let addresses = if chain.is_empty() { address_text(self.hop).value() } else { list(chain, self.hop) };
+        headers.insert(X_FORWARDED_FOR, addresses);
+        headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(self.scheme.as_str()));
+        if self.hop_trusted && headers.contains_key(X_REAL_IP) {
+            // A trusted proxy may pass on its caller's `X-Real-IP`. Its last line counts only if it sends no other header about its caller.
+            let has_other_header = self.chain != ForwardedChain::None || headers.contains_key(FORWARDED);
+            let real_ip = nearest(headers, &X_REAL_IP).filter(|_| !has_other_header).and_then(address);
+            headers.insert(X_REAL_IP, address_text(real_ip.unwrap_or(self.client_ip)).value());
+        }
+        let host = self.host.as_ref().or(host);
+        match host {
+            Some(host) => headers.insert(X_FORWARDED_HOST, host.clone()),
+            None => headers.remove(X_FORWARDED_HOST),
+        };
+        if rewrite_forwarded {
+            headers.insert(FORWARDED, self.forwarded(chain, host));
+        } else {
+            headers.remove(FORWARDED);
+        }
+    }
+
+    /// The believed part of the chain, farthest address first, and its length.
+    fn trusted_chain(&self, headers: &HeaderMap) -> ([IpAddr; HOPS_MAX], usize) {
+        let mut chain = [self.hop; HOPS_MAX];
+        let mut hops = 0;
+        let mut keep = |address: Option<IpAddr>| {
+            if let Some(address) = address {
+                chain[hops] = address;
+                hops += 1;
+            }
+        };
+        match self.chain {
+            ForwardedChain::None => {}
+            ForwardedChain::XForwardedFor(believed) => addresses(headers).take(believed).for_each(&mut keep),
+            ForwardedChain::Forwarded(believed) => {
+                let elements = forwarded::parse(headers);
+                elements.iter().flat_map(|elements| elements.nearest_first().take(believed)).for_each(|element| keep(element.address));
+            }
+        }
+        chain[..hops].reverse();
+        (chain, hops)
+    }
+
+    fn forwarded(&self, chain: &[IpAddr], host: Option<&HeaderValue>) -> HeaderValue {
+        let mut text = HeaderText::<2048>::new();
+        for (at, address) in chain.iter().chain([&self.hop]).enumerate() {
+            text.separate(", ");
+            match address {
+                IpAddr::V4(_) => text.push("for="),
+                IpAddr::V6(_) => text.push("for=\"["),
+            }
+            text.push_address(*address);
+            if address.is_ipv6() {
+                text.push("]\"");
+            }
+            if at == 0 {
+                text.push(";proto=");
+                text.push(self.scheme.as_str());
+                if let Some(host) = host.and_then(|host| host.to_str().ok()) {
+                    text.push(";host=\"");
+                    text.push(host);
+                    text.push("\"");
+                }
+            }
+        }
+        text.value()
+    }
+}
+
+/// Has room for the longest address.
+pub(crate) type AddressText = HeaderText<48>;
+
+pub(crate) fn address_text(address: IpAddr) -> AddressText {
+    let mut text = HeaderText::new();
+    text.push_address(address);
+    text
+}
+
+fn list(far: &[IpAddr], near: IpAddr) -> HeaderValue {
+    let mut text = HeaderText::<1024>::new();
+    for address in far.iter().chain([&near]) {
+        text.separate(", ");
+        text.push_address(*address);
+    }
+    text.value()
+}
+
+/// The entries of `X-Forwarded-For`, nearest first; `None` for one that is not an address.
+fn addresses(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
+    let values = headers.get_all(X_FORWARDED_FOR).into_iter().rev();
+    let entries = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
+    entries.filter(|entry| !entry.is_empty()).map(|entry| str::from_utf8(entry).ok().and_then(address))
+}
+
+/// Parses an address as proxies write it: bare, in brackets, or with a port.
+fn address(text: &str) -> Option<IpAddr> {
+    let read = match text.strip_prefix('[') {
+        Some(bracketed) => {
+            let (inside, behind) = bracketed.split_once(']')?;
+            let port = behind.strip_prefix(':');
+            (behind.is_empty() || port.is_some_and(is_port)).then_some(())?;
+            IpAddr::V6(inside.parse().ok()?)
+        }
+        None => match text.split_once(':') {
+            Some((before, port)) if is_port(port) => IpAddr::V4(before.parse().ok()?),
+            _ => text.parse().ok()?,
+        },
+    };
+    Some(read.to_canonical())
+}
+
+fn is_port(text: &str) -> bool {
+    (1..=5).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// The value that the nearest proxy wrote: the last item of the last line.
+fn nearest<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+    let line = headers.get_all(name).iter().next_back()?.to_str().ok()?;
+    Some(line.rsplit(',').next().unwrap_or(line).trim())
+}
+
+fn is_trusted(address: IpAddr, trusted: &[IpNet]) -> bool {
+    trusted.iter().any(|network| network.contains(&address))
+}
+
+/// The bytes by which a limit counts an address: all of an IPv4 address, and the /64 network of an IPv6 address, because a caller usually
+/// has at least that many.
+pub fn address_key(address: IpAddr) -> [u8; 17] {
+    let mut key = [0; 17];
+    // A NAT64 translator maps all IPv4 addresses into one IPv6 network (RFC 6052, section 2.1), so they are counted as IPv4.
+    let translated = |address: IpAddr| match address {
+        IpAddr::V6(six) if six.octets().starts_with(&[0, 0x64, 0xff, 0x9b, 0, 0, 0, 0, 0, 0, 0, 0]) => {
+            let [.., a, b, c, d] = six.octets();
+            IpAddr::from([a, b, c, d])
+        }
+        _ => address,
+    };
+    match translated(address.to_canonical()) {
+        IpAddr::V4(address) => {
+            key[0] = 4;
+            key[1..5].copy_from_slice(&address.octets());
+        }
+        IpAddr::V6(address) => {
+            key[0] = 6;
+            key[1..9].copy_from_slice(&address.octets()[..8]);
+        }
+    }
+    key
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const TRUSTED: &str = "10.0.0.0/8 fd00::/8";
+
+    fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        for (name, value) in lines {
+            headers.append(HeaderName::from_static(name), HeaderValue::from_str(value).expect("the test's value is one"));
+        }
+        headers
+    }
+
+    fn find(peer: &str, headers: &HeaderMap) -> RequestOrigin {
+        let trusted: Vec<IpNet> = TRUSTED.split(' ').map(|network| network.parse().expect("a network")).collect();
+        RequestOrigin::determine(ConnectionFacts { peer: peer.parse().expect("an address"), proxied: None, tls: false }, headers, &trusted)
+    }
+
+    /// `lines` arrive from `peer`. Checks the caller's address and all headers that the endpoint receives.
+    fn check(peer: &str, lines: &[(&'static str, &str)], client: &str, expected: &[(&'static str, &str)]) {
+        let mut headers = headers(lines);
+        let origin = find(peer, &headers);
+        assert_eq!(origin.client_ip.to_string(), client, "{lines:?}");
+        origin.write_headers(&mut headers, Some(&HeaderValue::from_static("shop.example")));
+        let mut received: Vec<(&str, &str)> = headers.iter().map(|(name, value)| (name.as_str(), value.to_str().expect("text"))).collect();
+        received.sort_unstable();
+        let mut expected = expected.to_vec();
+        expected.sort_unstable();
+        assert_eq!(received, expected, "from {peer}: {lines:?}");
+    }
+
+    #[test]
+    fn forwarded_headers_of_untrusted_callers_are_replaced() {
+        check(
+            "192.0.2.1",
+            &[
+                ("x-forwarded-for", "198.51.100.7"),
+                ("x-forwarded-proto", "https"),
+                ("x-forwarded-host", "evil"),
+                ("forwarded", "for=198.51.100.7"),
+            ],
+            "192.0.2.1",
+            &[("x-forwarded-for", "192.0.2.1"), ("x-forwarded-proto", "http"), ("x-forwarded-host", "shop.example")],
+        );
+    }
+
+    #[test]
+    fn the_walk_ends_at_the_first_address_that_is_not_trusted() {
+        for (sent, client, real_ip) in [
+            ("198.51.100.7", "198.51.100.7", "198.51.100.7, 10.0.0.1"),
+            ("203.0.113.9, 198.51.100.7", "198.51.100.7", "198.51.100.7, 10.0.0.1"),
+            ("203.0.113.9,198.51.100.7 , 10.0.0.2", "198.51.100.7", "198.51.100.7, 10.0.0.2, 10.0.0.1"),
+            ("10.0.0.3, 10.0.0.2", "10.0.0.3", "10.0.0.3, 10.0.0.2, 10.0.0.1"),
+            ("198.51.100.7, garbage, 10.0.0.2", "10.0.0.2", "10.0.0.2, 10.0.0.1"),
+            ("unknown", "10.0.0.1", "10.0.0.1"),
+            ("", "10.0.0.1", "10.0.0.1"),
+            ("198.51.100.7:4711,,", "198.51.100.7", "198.51.100.7, 10.0.0.1"),
+            ("[2001:db8::7]:4711", "2001:db8::7", "2001:db8::7, 10.0.0.1"),
+            ("2001:db8::7, fd00::1", "2001:db8::7", "2001:db8::7, fd00::1, 10.0.0.1"),
+            ("::ffff:198.51.100.7", "198.51.100.7", "198.51.100.7, 10.0.0.1"),
+        ] {
+            check(
+                "10.0.0.1",
+                &[("x-forwarded-for", sent)],
+                client,
+                &[("x-forwarded-for", real_ip), ("x-forwarded-proto", "http"), ("x-forwarded-host", "shop.example")],
+            );
+        }
+    }
+
+    #[test]
+    fn x_real_ip_is_the_believed_address_whatever_a_proxy_passed_on() {
+        check(
+            "10.0.0.1",
+            &[("x-forwarded-for", "198.51.100.7"), ("x-real-ip", "127.0.0.1")],
+            "198.51.100.7",
+            &[
+                ("x-forwarded-for", "198.51.100.7, 10.0.0.1"),
+                ("x-forwarded-proto", "http"),
+                ("x-forwarded-host", "shop.example"),
+                ("x-real-ip", "198.51.100.7"),
+            ],
+        );
+    }
+
+    #[test]
+    fn x_real_ip_of_a_trusted_proxy_counts_if_it_sends_nothing_else() {
+        check(
+            "10.0.0.1",
+            &[("x-real-ip", "198.51.100.7")],
+            "10.0.0.1",
+            &[
+                ("x-real-ip", "198.51.100.7"),
+                ("x-forwarded-for", "10.0.0.1"),
+                ("x-forwarded-proto", "http"),
+                ("x-forwarded-host", "shop.example"),
+            ],
+        );
+    }
+
+    #[test]
+    fn no_caller_can_forge_x_real_ip_through_a_proxy() {
+        let real_ip = |lines: &[(&'static str, &str)]| {
+            let mut headers = headers(lines);
+            find("10.0.0.1", &headers).write_headers(&mut headers, None);
+            headers[&X_REAL_IP].to_str().expect("an address").to_string()
+        };
+        let forged = ("x-real-ip", "127.0.0.1");
+        assert_eq!(real_ip(&[("forwarded", "for=198.51.100.7; proto=https"), forged]), "10.0.0.1", "what it tells cannot be read");
+        assert_eq!(real_ip(&[forged, ("x-real-ip", "198.51.100.7")]), "198.51.100.7", "it has added its line to the caller's");
+        assert_eq!(real_ip(&[("x-real-ip", "localhost")]), "10.0.0.1");
+    }
+
+    #[test]
+    fn callers_behind_a_nat64_translator_are_counted_apart() {
+        let key = |text: &str| address_key(text.parse().expect("an address"));
+        assert_eq!(key("64:ff9b::198.51.100.7"), key("198.51.100.7"));
+        assert_ne!(key("64:ff9b::198.51.100.7"), key("64:ff9b::198.51.100.8"));
+        assert_eq!(key("2001:db8::1"), key("2001:db8::2"));
+    }
+
+    #[test]
+    fn repeated_headers_are_read_as_one_list() {
+        check(
+            "10.0.0.1",
+            &[("x-forwarded-for", "203.0.113.9"), ("x-forwarded-for", "198.51.100.7, 10.0.0.2")],
+            "198.51.100.7",
+            &[("x-forwarded-for", "198.51.100.7, 10.0.0.2, 10.0.0.1"), ("x-forwarded-proto", "http"), ("x-forwarded-host", "shop.example")],
+        );
+    }
+
+    #[test]
+    fn a_trusted_proxy_gives_the_scheme_and_the_host() {
+        for (proto, host, told_proto, told_host) in [
+            ("https", "www.example", "https", "www.example"),
+            ("http, HTTPS", "www.example:8443", "https", "www.example:8443"),
+            ("gopher", "not a host", "http", "shop.example"),
+        ] {
+            check(
+                "10.0.0.1",
+                &[("x-forwarded-proto", proto), ("x-forwarded-host", host)],
+                "10.0.0.1",
+                &[("x-forwarded-for", "10.0.0.1"), ("x-forwarded-proto", told_proto), ("x-forwarded-host", told_host)],
+            );
+        }
+    }
+
+    #[test]
+    fn forwarded_is_read_and_written_if_a_trusted_proxy_sends_it() {
+        check(
+            "10.0.0.1",
+            &[("forwarded", "for=203.0.113.9, for=\"[2001:db8::7]:47\";proto=https;host=www.example, for=10.0.0.2;proto=http")],
+            "2001:db8::7",
+            &[
+                ("forwarded", "for=\"[2001:db8::7]\";proto=https;host=\"www.example\", for=10.0.0.2, for=10.0.0.1"),
+                ("x-forwarded-for", "2001:db8::7, 10.0.0.2, 10.0.0.1"),
+                ("x-forwarded-proto", "https"),
+                ("x-forwarded-host", "www.example"),
+            ],
+        );
+    }
+
+    #[test]
+    fn x_forwarded_for_counts_where_both_are_sent() {
+        check(
+            "10.0.0.1",
+            &[("forwarded", "for=203.0.113.9"), ("x-forwarded-for", "198.51.100.7")],
+            "198.51.100.7",
+            &[
+                ("forwarded", "for=198.51.100.7;proto=http;host=\"shop.example\", for=10.0.0.1"),
+                ("x-forwarded-for", "198.51.100.7, 10.0.0.1"),
+                ("x-forwarded-proto", "http"),
+                ("x-forwarded-host", "shop.example"),
+            ],
+        );
+    }
+
+    #[test]
+    fn a_caller_cannot_invalidate_what_a_trusted_proxy_adds() {
+        check(
+            "10.0.0.1",
+            &[("forwarded", "for=\"oops"), ("forwarded", "garbage, for=198.51.100.7;proto=https")],
+            "198.51.100.7",
+            &[
+                ("forwarded", "for=198.51.100.7;proto=https;host=\"shop.example\", for=10.0.0.1"),
+                ("x-forwarded-for", "198.51.100.7, 10.0.0.1"),
+                ("x-forwarded-proto", "https"),
+                ("x-forwarded-host", "shop.example"),
+            ],
+        );
+    }
+
+    #[test]
+    fn a_malformed_forwarded_is_dropped() {
+        check(
+            "10.0.0.1",
+            &[("forwarded", "for=198.51.100.7;for=203.0.113.9")],
+            "10.0.0.1",
+            &[("x-forwarded-for", "10.0.0.1"), ("x-forwarded-proto", "http"), ("x-forwarded-host", "shop.example")],
+        );
+    }
+
+    #[test]
+    fn no_more_than_twenty_hops_are_walked() {
+        let sent = vec!["10.9.9.9"; 30].join(", ");
+        let headers = headers(&[("x-forwarded-for", &sent)]);
+        let origin = find("10.0.0.1", &headers);
+        assert_eq!(origin.chain, ForwardedChain::XForwardedFor(HOPS_MAX));
+        assert_eq!(origin.trusted_chain(&headers).1, HOPS_MAX);
+    }
+
+    #[test]
+    fn the_address_of_a_proxy_header_replaces_the_peer() {
+        let connected =
+            ConnectionFacts { peer: "10.0.0.1".parse().expect("an address"), proxied: "::ffff:192.0.2.1".parse().ok(), tls: true };
+        let origin = RequestOrigin::determine(
+            connected,
+            &headers(&[("x-forwarded-for", "203.0.113.9")]),
+            &["10.0.0.0/8".parse().expect("a network")],
+        );
+        assert_eq!((origin.client_ip.to_string().as_str(), origin.scheme), ("192.0.2.1", Scheme::Https));
+    }
+
+    #[test]
+    fn a_limit_counts_an_ipv6_caller_by_its_network() {
+        let key = |text: &str| address_key(text.parse().expect("an address"));
+        assert_eq!(key("2001:db8:1:2:3:4:5:6"), key("2001:db8:1:2::1"));
+        assert_ne!(key("2001:db8:1:2::1"), key("2001:db8:1:3::1"));
+        assert_ne!(key("192.0.2.1"), key("192.0.2.2"));
+        assert_eq!(key("192.0.2.1"), key("::ffff:192.0.2.1"));
+    }
+
+    proptest! {
+        #[test]
+        fn the_first_forwarded_address_is_the_caller(sent in "[0-9a-f.:, \\[\\]]{0,60}", peer in prop::sample::select(vec!["10.0.0.1", "192.0.2.1"])) {
+            let mut headers = headers(&[("x-forwarded-for", &sent)]);
+            let origin = find(peer, &headers);
+            origin.write_headers(&mut headers, None);
+            let client = origin.client_ip.to_string();
+            let real_ip = headers[X_FORWARDED_FOR].to_str().expect("text").to_string();
+            prop_assert_eq!(real_ip.split(", ").next(), Some(client.as_str()));
+            prop_assert!(real_ip.ends_with(peer));
+        }
+    }
+}

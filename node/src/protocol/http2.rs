@@ -1,0 +1,23 @@
+//! Shared by HTTP/2 connections to callers and to endpoints: receiving bodies, sending bodies, and flow-control windows that grow with the
+//! bandwidth.
+
+mod body_receiver;
+mod body_sender;
+mod flow_control;
+
+pub(crate) use body_receiver::{BodyReceiver, ReceivedBody};
+pub(crate) use body_sender::{BodySender, SendError};
+pub(crate) use flow_control::{FlowControlWindows, WindowBudget};
+
+use crate::protocol::header_map::remove_all;
+use http::{HeaderMap, header::CONTENT_LENGTH};
+
+/// The body length that a message declares.
+pub(crate) fn declared_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
+/// Removes the fields that HTTP/2 forbids. Received messages have none left at this point, but the configuration may have added some.
+pub(crate) fn remove_connection_headers(headers: &mut HeaderMap) {
+    remove_all(headers, |name| matches!(name.as_str(), "connection" | "transfer-encoding" | "upgrade" | "keep-alive" | "proxy-connection"));
+}

@@ -1,0 +1,107 @@
+//! The body of a request as its connection delivers it, and interim responses to its caller.
+
+use crate::{
+    protocol::{head_checks, http2::ReceivedBody},
+    request::connection_timer::ConnectionTimer,
+};
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+use http::{Response, StatusCode};
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use std::{
+    error::Error,
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll},
+};
+
+pub(crate) enum IncomingBody {
+    Empty,
+    H1(Incoming),
+    H2 {
+        body: ReceivedBody,
+        /// Set while the caller waits for `100 Continue`, which is sent when the body is first read.
+        expects: Option<Arc<InterimResponses>>,
+        stream: u32,
+        pulse: Arc<ConnectionTimer>,
+    },
+}
+
+impl Body for IncomingBody {
+    type Data = Bytes;
+    type Error = Box<dyn Error + Send + Sync>;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        match self.get_mut() {
+            Self::Empty => Poll::Ready(None),
+            Self::H1(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
+            Self::H2 { body, expects, stream, pulse: timer } => {
+                let frame = Pin::new(body).poll_frame(cx);
+                if frame.is_pending()
+                    && let Some(interims) = expects.take()
+                {
+                    interims.send(interim(StatusCode::CONTINUE));
+                }
+                if matches!(&frame, Poll::Ready(Some(Ok(frame))) if frame.is_trailers()) && timer.has_malformed_trailers(*stream) {
+                    return Poll::Ready(Some(Err("its trailers have a pseudo-header field".into())));
+                }
+                frame.map_err(Into::into)
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Empty => true,
+            Self::H1(body) => body.is_end_stream(),
+            Self::H2 { body, .. } => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Empty => SizeHint::with_exact(0),
+            Self::H1(body) => body.size_hint(),
+            Self::H2 { body, .. } => body.size_hint(),
+        }
+    }
+}
+
+/// Interim responses for one HTTP/2 stream, until the stream's task sends them.
+///
+/// Callers of HTTP/1.1 receive only `100 Continue`: some of them take a 103 for the final response.
+#[derive(Default)]
+pub(crate) struct InterimResponses {
+    waiting: Mutex<Vec<Response<()>>>,
+    waker: AtomicWaker,
+}
+
+impl InterimResponses {
+    /// Forwards an interim response of an endpoint.
+    pub(crate) fn forward(&self, response: &Response<()>) {
+        // shoal sends `100 Continue` itself.
+        if response.status() != StatusCode::CONTINUE {
+            let mut response = response.clone();
+            head_checks::strip_response(response.headers_mut());
+            self.send(response);
+        }
+    }
+
+    fn send(&self, response: Response<()>) {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).push(response);
+        self.waker.wake();
+    }
+
+    /// Returns the pending responses, and has later ones wake the task.
+    pub(crate) fn take(&self, cx: &Context<'_>) -> Vec<Response<()>> {
+        self.waker.register(cx.waker());
+        std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+fn interim(status: StatusCode) -> Response<()> {
+    let mut response = Response::new(());
+    *response.status_mut() = status;
+    response
+}

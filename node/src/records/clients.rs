@@ -1,0 +1,482 @@
+//! Admin commands for clients and their API keys: each becomes edits of records, or an error.
+//!
+//! A client is identified by its name, so that two nodes that create the same client while they are disconnected have created one client.
+//! The id of a key is random, or derived from the `Idempotency-Key` of the command, so that a repeated command creates one key.
+
+mod changes;
+pub(crate) mod import;
+mod public_keys;
+mod record_json;
+mod secrets;
+mod sessions;
+#[cfg(test)]
+mod tests;
+mod tokens;
+pub(crate) mod users;
+mod verify;
+
+pub(crate) use self::{
+    changes::{ApiKeyChange, ClientChange},
+    public_keys::{NewPublicKeys, remove_public_keys, set_public_keys},
+    record_json::{client_json, conflicts, format_date, key_json, record_json, user_json},
+    secrets::renew_secret,
+    sessions::sign_in,
+    tokens::{create_token, revoke_token, tokens},
+    verify::verify_key,
+};
+
+use self::changes::{NOTE_MAX, list, name, present, reference, scope, text};
+use crate::records::{RecordWriteError, ReplicatedRecords, audit::AuditChanges};
+use actors::api_keys::{
+    ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id,
+    record_content::{
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, USER_PASSWORD_GROUP,
+        USER_TERMS_GROUP, UserPassword, UserTerms, from_json, to_json, unix_millis,
+    },
+};
+use bytes::Bytes;
+use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, Replica};
+use config::Secret;
+use serde_json::{Value, json};
+use std::{sync::Arc, time::Duration};
+
+/// Members whose old and new values are in the audit log.
+const AUDITED: [&str; 14] = [
+    "client",
+    "name",
+    "state",
+    "plan",
+    "ref",
+    "public_keys",
+    "scopes",
+    "roles",
+    "admin_roles",
+    "password_set",
+    "networks",
+    "methods",
+    "expires",
+    "env",
+];
+
+/// How long a rotated key stays valid beside its replacement, by default.
+pub(crate) const OVERLAP: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Name in the audit log for another node that forwards a request of an operator.
+pub(crate) const PEER: &str = "peer";
+
+/// Returns the record of the client with this name, or of the last one that was revoked.
+pub(crate) fn find_client(replica: &Replica, name: &str) -> Option<Record> {
+    let numbered = (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(name, number)));
+    let mut last = None;
+    for record in numbered {
+        let over = record.end.is_some();
+        last = Some(record);
+        if !over {
+            break;
+        }
+    }
+    last
+}
+
+/// Whether this is the key of a client, and of the given client and source if there are any. Tokens of operators belong to no client.
+pub(crate) fn belongs_to(record: &Record, client: Option<&str>, source: Option<&str>) -> bool {
+    let is_theirs = |proof: ApiKeyProof| {
+        *proof.env != *OPERATOR_ENV
+            && client.is_none_or(|client| *proof.client == *client)
+            && source.is_none_or(|source| proof.source.as_deref() == Some(source))
+    };
+    from_json(record.content(API_KEY_PROOF_GROUP)).is_some_and(is_theirs)
+}
+
+/// Returns the path of a key, a token, a client or a user in the admin API.
+pub(crate) fn resource_path(json: &Value) -> String {
+    let name = json["name"].as_str().unwrap_or_default();
+    match json["id"].as_str() {
+        Some(id) if json["type"] == "token" => format!("/v1/tokens/{id}"),
+        Some(id) => format!("/v1/apikeys/{id}"),
+        None if json["admin_roles"].is_array() => format!("/v1/users/{name}"),
+        None => format!("/v1/clients/{name}"),
+    }
+}
+
+/// A key to be created. Only the client is required.
+#[derive(Clone, Debug)]
+pub(crate) struct NewApiKey {
+    client: String,
+    env: Option<String>,
+    change: ApiKeyChange,
+}
+
+impl NewApiKey {
+    pub(crate) fn parse(mut body: Value) -> Result<Self, String> {
+        let members = body.as_object_mut().ok_or("the body is an object with a `client`")?;
+        let mut text = |name: &str| match members.remove(name) {
+            None => Ok(None),
+            Some(Value::String(text)) => Ok(Some(text)),
+            Some(_) => Err(format!("`{name}` is a string")),
+        };
+        let (client, env) = (text("client")?, text("env")?);
+        let client = client.ok_or("`client` is required: it is the client that the key belongs to")?;
+        let change = serde_json::from_value(body).map_err(|error| error.to_string())?;
+        Ok(Self { client, env, change })
+    }
+}
+
+/// Why an admin command was refused.
+#[derive(Debug)]
+pub(crate) enum ChangeError {
+    /// The message says what is wrong, and what is valid.
+    Invalid(String),
+    NoClient(String),
+    NoUser(String),
+    NoApiKey(String),
+    /// It was revoked, which is final.
+    Revoked(String),
+    /// A different command has used the same `Idempotency-Key`.
+    IdempotencyKeyReused,
+    /// The record has changed since the caller read it.
+    PreconditionFailed,
+    /// This operator has not the role `admin`, which the change needs.
+    NotAdmin(Arc<str>),
+    NotWritten(RecordWriteError),
+}
+
+impl From<RecordWriteError> for ChangeError {
+    fn from(why: RecordWriteError) -> Self {
+        Self::NotWritten(why)
+    }
+}
+
+/// Result of a command.
+pub(crate) struct AppliedChange {
+    pub(crate) record: Record,
+    pub(crate) json: Value,
+    /// All records that were changed, for replication to other nodes.
+    pub(crate) changed: Vec<Record>,
+    /// Old and new values for the audit log.
+    pub(crate) changes: Option<AuditChanges>,
+}
+
+/// Whether the content that the entity tag is made of matches the caller's precondition.
+pub(crate) type StateCheck<'a> = dyn Fn(&[u8]) -> bool + 'a;
+
+/// Who gave a command, and its preconditions.
+pub(crate) struct ChangeContext<'a> {
+    pub(crate) author: &'a Arc<str>,
+    /// Whether the author has the role `admin`.
+    pub(crate) is_admin: bool,
+    /// The `Idempotency-Key`, which identifies a repeated command.
+    pub(crate) idempotency_key: Option<&'a str>,
+    /// The state of the record that the command requires.
+    pub(crate) expected_state: Option<&'a StateCheck<'a>>,
+}
+
+/// Creates a key, and its client if there is none.
+pub(crate) fn make(
+    records: &ReplicatedRecords,
+    command: NewApiKey,
+    body: &[u8],
+    context: &ChangeContext<'_>,
+) -> Result<AppliedChange, ChangeError> {
+    let wall = records.wall();
+    let client: Arc<str> = name("client", &command.client)?.into();
+    let env = command.env.unwrap_or_else(|| "live".into());
+    let plain = (1..=ENV_MAX).contains(&env.len()) && env.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+    if !plain || env == OPERATOR_ENV {
+        return Err(ChangeError::Invalid(format!(
+            "`env` is up to {ENV_MAX} lower-case letters and digits, as in \"live\" or \"test\", and not `{OPERATOR_ENV}`"
+        )));
+    }
+    let terms = command.change.applied(ApiKeyTerms::default(), wall)?;
+    let (id, wish) = new_key_id(records, body, context)?;
+    if let Some(before) = made_before(records, id, wish.as_ref())? {
+        return Ok(before);
+    }
+    let (client_edit, owner) = client_for(records, &client, context)?;
+    let generated = records.keys.generate(&env, id, &records.chance()).ok_or_else(unready)?;
+    let proof = ApiKeyProof { wish, ..generated.to_proof(client, owner, env.into(), wall) };
+    let edits = client_edit.into_iter().chain([first(&generated, &proof, &terms, context.author)]).collect();
+    apply_edits(records, edits, generated.id.record_id(), Some(&generated.secret))
+}
+
+/// Returns the id of a new key, which follows from the `Idempotency-Key` if there is one, and a hash that distinguishes its command from
+/// others.
+fn new_key_id(
+    records: &ReplicatedRecords,
+    command: &[u8],
+    context: &ChangeContext<'_>,
+) -> Result<(ApiKeyId, Option<Arc<str>>), ChangeError> {
+    let Some(idempotency_key) = context.idempotency_key else { return Ok((ApiKeyId::new(u128::from_be_bytes(records.chance())), None)) };
+    // Different operators may use the same `Idempotency-Key`.
+    let hashes = records.keys.keyed_hash(format!("{} {idempotency_key}", context.author).as_bytes()).zip(records.keys.keyed_hash(command));
+    let (id, wish) = hashes.ok_or_else(unready)?;
+    Ok((ApiKeyId::new(id), Some(format!("{wish:032x}").into())))
+}
+
+/// Returns the result of a repeated command. The secret of the key is not shown again.
+fn made_before(records: &ReplicatedRecords, id: ApiKeyId, wish: Option<&Arc<str>>) -> Result<Option<AppliedChange>, ChangeError> {
+    let Some(before) = records.with_replica(|replica| replica.get(id.record_id())) else { return Ok(None) };
+    let proof: Option<ApiKeyProof> = from_json(before.content(API_KEY_PROOF_GROUP));
+    if wish.is_none() || proof.and_then(|proof| proof.wish).as_ref() != wish {
+        return Err(ChangeError::IdempotencyKeyReused);
+    }
+    let mut json = key_json(records, &before).ok_or_else(unready)?;
+    json["key"] = Value::Null;
+    Ok(Some(AppliedChange { record: before, json, changed: Vec::new(), changes: None }))
+}
+
+fn unready() -> ChangeError {
+    ChangeError::Invalid("this node does not have the secrets of its cluster yet; wait until it has joined".into())
+}
+
+fn first(generated: &GeneratedApiKey, proof: &ApiKeyProof, terms: &ApiKeyTerms, author: &Arc<str>) -> RecordEdit {
+    let groups = vec![(API_KEY_PROOF_GROUP, to_json(proof)), (API_KEY_TERMS_GROUP, to_json(terms))];
+    RecordEdit { id: generated.id.record_id(), kind: RecordKind::API_KEY, author: author.clone(), groups, end: false }
+}
+
+/// Writes the edits, and returns the new state of record `of`.
+fn apply_edits(
+    records: &ReplicatedRecords,
+    edits: Vec<RecordEdit>,
+    of: RecordId,
+    secret: Option<&Secret>,
+) -> Result<AppliedChange, ChangeError> {
+    let describe = |record: &Record| if record.kind == RecordKind::API_KEY { key_json(records, record) } else { client_json(record) };
+    apply_edits_as(records, edits, of, secret, describe)
+}
+
+fn apply_edits_as(
+    records: &ReplicatedRecords,
+    edits: Vec<RecordEdit>,
+    of: RecordId,
+    secret: Option<&Secret>,
+    describe: impl Fn(&Record) -> Option<Value>,
+) -> Result<AppliedChange, ChangeError> {
+    let before = records.with_replica(|replica| replica.get(of)).as_ref().and_then(&describe).unwrap_or_default();
+    let changed = records.write(edits)?;
+    let record = changed.iter().find(|record| record.id == of).cloned().ok_or_else(unready)?;
+    let mut json = describe(&record).ok_or_else(unready)?;
+    let changes = AuditChanges::between(&before, &json, &AUDITED);
+    if let Some(secret) = secret {
+        json["key"] = json!(secret.reveal());
+    }
+    Ok(AppliedChange { record, json, changed, changes })
+}
+
+/// Returns the id of the client with this name, and the edit that creates it if it does not exist.
+fn client_for(
+    records: &ReplicatedRecords,
+    name: &Arc<str>,
+    context: &ChangeContext<'_>,
+) -> Result<(Option<RecordEdit>, RecordId), ChangeError> {
+    match records.with_replica(|replica| client_name_status(replica, name)) {
+        ClientNameStatus::Taken(record) => Ok((None, record.id)),
+        ClientNameStatus::Free(id) if records.keys.is_client_missing(id) => Err(ChangeError::Invalid(format!(
+            "there are keys of a client `{name}` whose record is missing or still on its way; a new client of that name would make these \
+             keys valid again: wait a moment, or use another name"
+        ))),
+        ClientNameStatus::Free(id) => {
+            let profile = ClientProfile { name: name.clone(), ..ClientProfile::default() };
+            let groups = vec![(CLIENT_PROFILE_GROUP, to_json(&profile))];
+            Ok((Some(RecordEdit { id, kind: RecordKind::CLIENT, author: context.author.clone(), groups, end: false }), id))
+        }
+        ClientNameStatus::Exhausted => Err(ChangeError::Invalid(format!("`{name}` was revoked too often; use another name"))),
+    }
+}
+
+enum ClientNameStatus {
+    Taken(Record),
+    /// No client has the name. A new one would get this record.
+    Free(RecordId),
+    Exhausted,
+}
+
+fn client_name_status(replica: &Replica, name: &str) -> ClientNameStatus {
+    for number in 0..CLIENT_NUMBERS_MAX {
+        let id = client_record_id(name, number);
+        match replica.get(id) {
+            None => return ClientNameStatus::Free(id),
+            Some(record) if record.end.is_none() => return ClientNameStatus::Taken(record),
+            Some(_) => {}
+        }
+    }
+    ClientNameStatus::Exhausted
+}
+
+/// Returns the client that had the name last, if it was revoked.
+fn last_revoked(replica: &Replica, name: &str) -> Option<Record> {
+    let of_name = (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(name, number)));
+    of_name.last().filter(|record| record.end.is_some())
+}
+
+/// Creates a key with the terms of another one, which stays valid for `overlap`.
+pub(crate) fn rotate(
+    records: &ReplicatedRecords,
+    id: &str,
+    overlap: Duration,
+    context: &ChangeContext<'_>,
+) -> Result<AppliedChange, ChangeError> {
+    let wall = records.wall();
+    let (new, wish) = new_key_id(records, format!("rotate {id} {}", overlap.as_millis()).as_bytes(), context)?;
+    if let Some(mut done) = made_before(records, new, wish.as_ref())? {
+        let old: Option<ApiKeyTerms> = find_key(records, id, false).and_then(|record| from_json(record.content(API_KEY_TERMS_GROUP)));
+        done.json["replaces"] = json!({ "id": id, "expires": old.and_then(|old| old.expires_at()).map(format_date) });
+        return Ok(done);
+    }
+    let before = key_record(records, id, context)?;
+    let (proof, terms): (Option<ApiKeyProof>, Option<ApiKeyTerms>) =
+        (from_json(before.content(API_KEY_PROOF_GROUP)), from_json(before.content(API_KEY_TERMS_GROUP)));
+    let (proof, terms) = proof.zip(terms).ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
+    let generated = records.keys.generate(&proof.env, new, &records.chance()).ok_or_else(unready)?;
+    let ends = unix_millis(wall + overlap);
+    let old = ApiKeyTerms { retires: Some(terms.retires.map_or(ends, |retires| retires.min(ends))), ..terms.clone() };
+    let terms = ApiKeyTerms { retires: None, ..terms };
+    let retire = RecordEdit {
+        id: before.id,
+        kind: RecordKind::API_KEY,
+        author: context.author.clone(),
+        groups: vec![(API_KEY_TERMS_GROUP, to_json(&old))],
+        end: false,
+    };
+    let owner = RecordId::parse(&proof.owner).ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
+    let proof = ApiKeyProof { wish, is_secret: proof.is_secret, ..generated.to_proof(proof.client, owner, proof.env, wall) };
+    let mut done =
+        apply_edits(records, vec![retire, first(&generated, &proof, &terms, context.author)], new.record_id(), Some(&generated.secret))?;
+    done.json["replaces"] = json!({ "id": id, "expires": old.expires_at().map(format_date) });
+    Ok(done)
+}
+
+pub(crate) fn change_key(
+    records: &ReplicatedRecords,
+    id: &str,
+    change: ApiKeyChange,
+    context: &ChangeContext<'_>,
+) -> Result<AppliedChange, ChangeError> {
+    let before = key_record(records, id, context)?;
+    let terms = change.applied(from_json(before.content(API_KEY_TERMS_GROUP)).unwrap_or_default(), records.wall())?;
+    edit(records, &before, vec![(API_KEY_TERMS_GROUP, to_json(&terms))], false, context)
+}
+
+pub(crate) fn revoke_key(records: &ReplicatedRecords, id: &str, context: &ChangeContext<'_>) -> Result<AppliedChange, ChangeError> {
+    if let Some(over) = find_key(records, id, false).filter(|record| record.end.is_some()) {
+        return already_revoked(records, over);
+    }
+    let before = key_record(records, id, context)?;
+    edit(records, &before, Vec::new(), true, context)
+}
+
+/// Revoking again changes nothing and succeeds, so that a caller can repeat it until all members have the change.
+fn already_revoked(records: &ReplicatedRecords, over: Record) -> Result<AppliedChange, ChangeError> {
+    let json = if over.kind == RecordKind::API_KEY { key_json(records, &over) } else { client_json(&over) };
+    Ok(AppliedChange { json: json.ok_or_else(unready)?, record: over, changed: Vec::new(), changes: None })
+}
+
+pub(crate) fn change_client(
+    records: &ReplicatedRecords,
+    name: &str,
+    change: ClientChange,
+    context: &ChangeContext<'_>,
+) -> Result<AppliedChange, ChangeError> {
+    let before = client_record_of(records, name, context)?;
+    let profile = change.applied(from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default())?;
+    edit(records, &before, vec![(CLIENT_PROFILE_GROUP, to_json(&profile))], false, context)
+}
+
+/// Creates a client without a key. Fails if the client exists.
+pub(crate) fn create_client(
+    records: &ReplicatedRecords,
+    name: &str,
+    change: ClientChange,
+    context: &ChangeContext<'_>,
+) -> Result<AppliedChange, ChangeError> {
+    let name: Arc<str> = self::name("name", name)?.into();
+    let (edit, _) = client_for(records, &name, context)?;
+    let Some(mut edit) = edit else { return Err(ChangeError::PreconditionFailed) };
+    let profile = change.applied(ClientProfile { name, ..ClientProfile::default() })?;
+    edit.groups = vec![(CLIENT_PROFILE_GROUP, to_json(&profile))];
+    let id = edit.id;
+    apply_edits(records, vec![edit], id, None)
+}
+
+/// Revokes a client and all of its keys. The client's end already makes the keys invalid; each key also gets an end of its own, so that
+/// its record expires. A key that another node creates at the same moment gets none, and is invalid as well.
+pub(crate) fn revoke_client(records: &ReplicatedRecords, name: &str, context: &ChangeContext<'_>) -> Result<AppliedChange, ChangeError> {
+    if let Some(over) = records.with_replica(|replica| last_revoked(replica, name)) {
+        return already_revoked(records, over);
+    }
+    let before = client_record_of(records, name, context)?;
+    let owner = before.id.to_string();
+    let end = |id, kind| RecordEdit { id, kind, author: context.author.clone(), groups: Vec::new(), end: true };
+    let is_theirs = |key: &Record| from_json::<ApiKeyProof>(key.content(API_KEY_PROOF_GROUP)).is_some_and(|proof| *proof.owner == *owner);
+    let mut client = end(before.id, before.kind);
+    if before.content(USER_PASSWORD_GROUP).is_some() {
+        client.groups.push((USER_PASSWORD_GROUP, to_json(&UserPassword::default())));
+    }
+    let mut edits = vec![client];
+    records.with_replica(|replica| {
+        let keys = replica.iter().filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
+        edits.extend(keys.filter(is_theirs).map(|key| end(key.id, key.kind)));
+    });
+    apply_edits(records, edits, before.id, None)
+}
+
+fn edit(
+    records: &ReplicatedRecords,
+    of: &Record,
+    groups: Vec<(u32, Bytes)>,
+    end: bool,
+    context: &ChangeContext<'_>,
+) -> Result<AppliedChange, ChangeError> {
+    apply_edits(records, vec![RecordEdit { id: of.id, kind: of.kind, author: context.author.clone(), groups, end }], of.id, None)
+}
+
+/// Returns a client's key that can still be changed.
+fn key_record(records: &ReplicatedRecords, id: &str, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
+    let record = record_of(records, id, false, context)?;
+    let secret = from_json(record.content(API_KEY_PROOF_GROUP)).filter(|proof: &ApiKeyProof| proof.is_secret);
+    let owner = secret.and_then(|proof| records.with_replica(|replica| replica.get(RecordId::parse(&proof.owner)?)));
+    owner.map_or(Ok(()), |owner| check_may_change(&owner, context))?;
+    Ok(record)
+}
+
+fn record_of(records: &ReplicatedRecords, id: &str, operators: bool, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
+    let record = find_key(records, id, operators).ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
+    current(record, id, context)
+}
+
+/// Returns the record of a client's key, or of an operator's token.
+pub(crate) fn find_key(records: &ReplicatedRecords, id: &str, operators: bool) -> Option<Record> {
+    let found = records.with_replica(|replica| replica.get(ApiKeyId::parse(id)?.record_id()))?;
+    (found.kind == RecordKind::API_KEY && tokens::is_operators(&found) == operators).then_some(found)
+}
+
+fn client_record_of(records: &ReplicatedRecords, name: &str, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
+    match records.with_replica(|replica| client_name_status(replica, name)) {
+        ClientNameStatus::Taken(record) => {
+            check_may_change(&record, context)?;
+            current(record, name, context)
+        }
+        ClientNameStatus::Free(_) | ClientNameStatus::Exhausted => Err(ChangeError::NoClient(name.into())),
+    }
+}
+
+/// Protects the users who are operators: with another password or secret, their roles could be taken over.
+fn check_may_change(client: &Record, context: &ChangeContext<'_>) -> Result<(), ChangeError> {
+    let terms: UserTerms = from_json(client.content(USER_TERMS_GROUP)).unwrap_or_default();
+    if terms.admin_roles.is_empty() || context.is_admin { Ok(()) } else { Err(ChangeError::NotAdmin(context.author.clone())) }
+}
+
+fn current(record: Record, called: &str, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
+    if record.end.is_some() {
+        return Err(ChangeError::Revoked(called.into()));
+    }
+    match context.expected_state {
+        Some(state) if !state(&etag_content(&record)) => Err(ChangeError::PreconditionFailed),
+        _ => Ok(record),
+    }
+}
+
+/// Returns the content that the entity tag of a record is made of. It changes with every change of the record.
+pub(crate) fn etag_content(record: &Record) -> Vec<u8> {
+    record.encode().to_vec()
+}

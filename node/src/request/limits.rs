@@ -1,0 +1,300 @@
+//! Admits a request by its network address and by the limits of its route.
+
+mod headers;
+mod remote_decision;
+
+pub(crate) use headers::{RateLimitFields, quoted_string};
+pub(crate) use remote_decision::LimitDeciders;
+
+use crate::{
+    admin::explain::{is_secret_key_part, key_part_value},
+    live::snapshot::{FnvHasher, LiveLimit, LiveRoute},
+    protocol::caller_address::address_key,
+    request::{
+        context::RemainingLimit,
+        cookies::{cookies, decoded_cookie},
+        rejection::{LimitRejection, Rejection},
+    },
+};
+use actors::{
+    identity::{Credential, Identity},
+    limiter::{Decision, KeyHash, KeyHasher, LimitCheck},
+};
+use config::{BalancePolicy, KeyPart, Limit, MissingKeyPolicy, NetworkRules, Route};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use smallvec::SmallVec;
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+/// The longest value that operators are shown, in characters.
+const SHOWN_MAX: usize = 80;
+
+/// A request that repeats headers or cookies of a limit's key counts once for each combination of their values. With more combinations than
+/// this it is refused.
+const VALUES_MAX: usize = 8;
+
+/// `deny` takes precedence; an empty `allow` allows all addresses.
+pub(crate) fn check_network(networks: &NetworkRules, client: IpAddr) -> Result<(), Rejection> {
+    let denied = networks.deny.iter().any(|network| network.contains(&client));
+    let allowed = networks.allow.is_empty() || networks.allow.iter().any(|network| network.contains(&client));
+    if denied || !allowed { Err(Rejection::NetworkDenied) } else { Ok(()) }
+}
+
+/// The values of one request from which the keys of limits and hashing balancers are made.
+pub(crate) struct KeyInputs<'a> {
+    pub(crate) client_ip: IpAddr,
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) host: &'a [u8],
+    /// Normalised.
+    pub(crate) path: &'a str,
+    pub(crate) route: &'a Route,
+    /// `None` where the caller has proven nothing.
+    pub(crate) identity: Option<&'a Identity>,
+}
+
+impl KeyInputs<'_> {
+    /// Passes the value of one part to `take`; returns false where the request has none.
+    pub(crate) fn read_part(&self, part: &KeyPart, take: &mut impl FnMut(&[u8])) -> bool {
+        self.value(part, ValueChoice::Only, take)
+    }
+
+    fn value(&self, part: &KeyPart, which: ValueChoice, take: &mut impl FnMut(&[u8])) -> bool {
+        let found = match part {
+            KeyPart::ClientIp => {
+                take(&address_key(self.client_ip));
+                return true;
+            }
+            KeyPart::Client => self.identity.map(|identity| identity.client.name.as_bytes()),
+            KeyPart::ApiKey => self.identity.map(|identity| match &identity.credential {
+                Credential::ApiKey(id) => &id.bytes()[..],
+                credential => credential.id().as_bytes(),
+            }),
+            KeyPart::Claim(name) => {
+                let value = self.identity.and_then(|identity| identity.claims.text(name));
+                return value.map(|value| take(value.as_bytes())).is_some();
+            }
+            KeyPart::Header(name) => {
+                let value = which.of(self.headers.get_all(name).iter()).map(HeaderValue::as_bytes);
+                if *name == header::AUTHORIZATION { value.map(credentials) } else { value }
+            }
+            KeyPart::Cookie(name) => {
+                let value = which.of(cookies(self.headers, name)).map(decoded_cookie);
+                return value.filter(|value| !value.is_empty()).map(|value| take(&value)).is_some();
+            }
+            KeyPart::Path(name) => self.route.matcher.path.capture(self.path, name).map(str::as_bytes),
+            KeyPart::Host => Some(self.host),
+            KeyPart::Route => Some(self.route.id.as_str().as_bytes()),
+        };
+        // An empty value counts as absent, so that a caller does not get a bucket of its own with an empty header.
+        match found.filter(|value| !value.is_empty()) {
+            Some(value) => take(value),
+            None => return false,
+        }
+        true
+    }
+
+    /// A hash of the value that is the same on every node; `None` where there is no value.
+    pub(crate) fn hash_part(&self, part: &KeyPart) -> Option<u64> {
+        let mut hash = FnvHasher::default();
+        let found = self.read_part(part, &mut |value| hash.add(value));
+        found.then(|| hash.mixed())
+    }
+
+    /// The number that chooses a service of a split: a hash of the sticky value or, without one, a random number.
+    pub(crate) fn split_number(&self, sticky: Option<&KeyPart>, chance: impl FnOnce() -> u64) -> u64 {
+        sticky.and_then(|part| self.hash_part(part)).unwrap_or_else(chance)
+    }
+
+    /// The hash by which a hashing balancer chooses an endpoint; `None` for other balancers.
+    pub(crate) fn affinity(&self, balance: &BalancePolicy) -> Option<u64> {
+        match balance {
+            BalancePolicy::Hash { key, .. } => self.hash_part(key),
+            _ => None,
+        }
+    }
+
+    /// The key that a limit counts the request by, as operators are shown it. Secret values are replaced by a short hash.
+    pub(crate) fn displayed_key(&self, live: &LiveLimit, redact: &[HeaderName]) -> Vec<String> {
+        let one = |part: &KeyPart| {
+            if is_secret_key_part(part, redact) {
+                let mut hasher = live.policy.key_hasher();
+                self.read_part(part, &mut |value| _ = hasher.value(value));
+                return format!("#{:08x}", hasher.finish().parts().0 >> 32);
+            }
+            key_part_value(self, part, redact).map_or_else(|| "-".into(), |value| value.chars().take(SHOWN_MAX).collect())
+        };
+        live.limit.key.iter().map(one).collect()
+    }
+
+    /// The plan of the credential or its client, or else that of the first provider of the route that has one.
+    pub(crate) fn plan(&self) -> Option<Arc<str>> {
+        self.identity?.plan().or_else(|| self.route.providers.iter().find_map(|provider| provider.plan.clone()))
+    }
+
+    /// Whether the limit counts this caller.
+    fn is_subject_to(&self, limit: &Limit, identified: bool) -> bool {
+        let counts_identity = || limit.key.iter().any(|part| matches!(part, KeyPart::Client | KeyPart::ApiKey | KeyPart::Claim(_)));
+        match &limit.plan {
+            Some(plan) => self.plan().is_some_and(|theirs| theirs == *plan),
+            None => identified || !counts_identity(),
+        }
+    }
+
+    /// The keys of a request that repeats a header or cookie of the limit's key, one for each combination of values: it is not known which
+    /// of them the endpoint reads. `None` where there are more than `VALUES_MAX`; empty where nothing is repeated.
+    fn keys_of_repeated_values(&self, limited: &LiveLimit) -> Option<Vec<KeyHash>> {
+        let parts = &limited.limit.key;
+        let sent = |part: &KeyPart| match part {
+            KeyPart::Header(name) => self.headers.get_all(name).iter().count().max(1),
+            KeyPart::Cookie(name) => cookies(self.headers, name).count().max(1),
+            _ => 1,
+        };
+        let combinations = parts.iter().map(sent).fold(1, usize::saturating_mul);
+        if combinations > VALUES_MAX {
+            return None;
+        }
+        let mut several = Vec::new();
+        for combination in (0..combinations).filter(|_| combinations > 1) {
+            let (mut rest, mut hasher) = (combination, limited.policy.key_hasher());
+            let complete = parts.iter().all(|part| {
+                let count = sent(part);
+                let nth = rest % count;
+                rest /= count;
+                self.value(part, ValueChoice::Nth(nth), &mut |value| _ = hasher.value(value))
+            });
+            let key = hasher.finish();
+            if complete && !several.contains(&key) {
+                several.push(key);
+            }
+        }
+        Some(several)
+    }
+
+    /// The key that a limit counts the request by; `None` where a part of it is missing.
+    pub(super) fn limit_key(&self, limited: &LiveLimit) -> Option<KeyHash> {
+        let mut hasher = limited.policy.key_hasher();
+        self.hash(&limited.limit.key, &mut hasher).then(|| hasher.finish())
+    }
+
+    fn hash(&self, parts: &[KeyPart], hasher: &mut KeyHasher) -> bool {
+        let mut complete = true;
+        for part in parts {
+            let found = self.read_part(part, &mut |value| {
+                hasher.value(value);
+            });
+            if !found {
+                hasher.absent();
+                complete = false;
+            }
+        }
+        complete
+    }
+}
+
+/// Which one of several values to read.
+#[derive(Clone, Copy)]
+enum ValueChoice {
+    Only,
+    Nth(usize),
+}
+
+impl ValueChoice {
+    fn of<T>(self, mut values: impl Iterator<Item = T>) -> Option<T> {
+        match self {
+            Self::Only => only_value(values),
+            Self::Nth(nth) => values.nth(nth),
+        }
+    }
+}
+
+/// Returns the value if there is exactly one. The endpoint might read any of several, and a caller must not be counted by one value and
+/// served by another.
+pub(super) fn only_value<T>(mut values: impl Iterator<Item = T>) -> Option<T> {
+    values.next().filter(|_| values.next().is_none())
+}
+
+/// The credentials of an `Authorization` without the scheme, which callers spell in different ways (RFC 9110, section 11.4).
+fn credentials(value: &[u8]) -> &[u8] {
+    value.iter().position(|byte| *byte == b' ').map_or(value, |at| value[at..].trim_ascii())
+}
+
+/// The decision of a route's limits, and what the caller is told about them.
+pub(crate) struct LimitResult<'a> {
+    live: &'a LiveRoute,
+    /// `None` where no limit applies, and while the decision is pending. Boxed, because every request moves this struct several times.
+    decision: Option<Box<Decision>>,
+    /// The indices of the limits that were checked; `None` where all of them were.
+    checked_limits: Option<Vec<usize>>,
+    /// The keys for all checks, while another node or a store has to decide some of them.
+    undecided_keys: Vec<KeyHash>,
+}
+
+/// Checks a request against all limits of its route that apply, by `take`: either all of them admit it, or it is refused and none counts
+/// it. Limits by client or API key do not apply to a caller that is not `identified`.
+pub(crate) fn check_limits<'a>(
+    live: &'a LiveRoute,
+    keys: &KeyInputs<'_>,
+    identified: bool,
+    take: impl FnOnce(&[LimitCheck<'_>]) -> Option<Decision>,
+) -> Result<LimitResult<'a>, Rejection> {
+    let mut result = LimitResult { live, decision: None, checked_limits: None, undecided_keys: Vec::new() };
+    if live.limits.is_empty() {
+        return Ok(result);
+    }
+    let mut checks = SmallVec::<[LimitCheck<'_>; 4]>::new();
+    for (index, limited) in live.limits.iter().enumerate() {
+        let mut hasher = limited.policy.key_hasher();
+        let complete = keys.hash(&limited.limit.key, &mut hasher);
+        if !keys.is_subject_to(&limited.limit, identified) {
+            result.checked_limits.get_or_insert_with(|| (0..index).collect());
+            continue;
+        }
+        let check = |key| LimitCheck { policy: &limited.policy, key, cost: live.route.cost };
+        match (complete, limited.limit.missing) {
+            (false, MissingKeyPolicy::Skip) => {
+                let several = keys.keys_of_repeated_values(limited).ok_or(Rejection::LimitKey)?;
+                let checked = result.checked_limits.get_or_insert_with(|| (0..index).collect());
+                checked.extend(several.iter().map(|_| index));
+                checks.extend(several.into_iter().map(check));
+                continue;
+            }
+            (false, MissingKeyPolicy::Refuse) => return Err(Rejection::LimitKey),
+            _ => {}
+        }
+        if let Some(checked) = &mut result.checked_limits {
+            checked.push(index);
+        }
+        checks.push(check(hasher.finish()));
+    }
+    if checks.is_empty() {
+        return Ok(result);
+    }
+    let Some(decision) = take(&checks) else {
+        result.undecided_keys = checks.iter().map(|check| check.key).collect();
+        return Ok(result);
+    };
+    let granted = decision.is_granted();
+    result.decision = Some(Box::new(decision));
+    if granted { Ok(result) } else { Err(Rejection::Limited(result.refusal())) }
+}
+
+impl<'a> LimitResult<'a> {
+    fn limit(&self, take: usize) -> &'a LiveLimit {
+        &self.live.limits[self.checked_limits.as_ref().map_or(take, |checked| checked[take])]
+    }
+
+    /// The limit with the least left; `None` where no limit decided.
+    pub(crate) fn remaining(&self) -> Option<RemainingLimit> {
+        let decision = self.decision.as_ref()?;
+        let tightest = decision.tightest()?;
+        let verdict = decision.verdicts().nth(tightest)?;
+        let index = self.checked_limits.as_ref().map_or(tightest, |checked| checked[tightest]);
+        Some(RemainingLimit { index, left: verdict.remaining(), burst: verdict.burst() })
+    }
+
+    fn refusal(&self) -> LimitRejection {
+        let decision = self.decision.as_ref().expect("what has been refused has been decided");
+        let tightest = decision.tightest().expect("only a limit that is enforced refuses");
+        let retry_after = decision.retry_after().unwrap_or(Duration::from_secs(u32::MAX.into()));
+        LimitRejection { policy: self.limit(tightest).limit.name.clone(), retry_after, fields: self.fields().map(Box::new) }
+    }
+}

@@ -1,0 +1,113 @@
+//! The headers that tell callers about their limits.
+
+use super::LimitResult;
+use crate::{live::snapshot::limit_policies, protocol::json::decimal, request::rejection::seconds_rounded_up};
+use actors::limiter::LimitVerdict;
+use config::LimitHeaderFormat;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use smallvec::SmallVec;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+static RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
+static RATELIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
+static X_RATELIMIT_LIMIT: HeaderName = HeaderName::from_static("x-ratelimit-limit");
+static X_RATELIMIT_REMAINING: HeaderName = HeaderName::from_static("x-ratelimit-remaining");
+static X_RATELIMIT_RESET: HeaderName = HeaderName::from_static("x-ratelimit-reset");
+
+/// The rate limit headers of one response.
+#[derive(Clone, Debug)]
+pub(crate) struct RateLimitFields {
+    /// `RateLimit-Policy` and `RateLimit`.
+    standard: Option<(HeaderValue, HeaderValue)>,
+    legacy: Option<LegacyFields>,
+}
+
+/// `X-RateLimit-Limit`, `-Remaining` and `-Reset`, of the limit with the least left.
+#[derive(Clone, Copy, Debug)]
+struct LegacyFields {
+    /// Whether the reset is a Unix time rather than a number of seconds from now.
+    epoch: bool,
+    limit: u64,
+    remaining: u64,
+    /// How long until there are more permits.
+    wait: Duration,
+}
+
+impl RateLimitFields {
+    pub(crate) fn write_to(self, headers: &mut HeaderMap, began: SystemTime) {
+        if let Some((policy, state)) = self.standard {
+            // Both fields are lists, so what an endpoint says of its own limits stays.
+            headers.append(&RATELIMIT_POLICY, policy);
+            headers.append(&RATELIMIT, state);
+        }
+        if let Some(LegacyFields { epoch, limit, remaining, wait }) = self.legacy {
+            let reset = if epoch { (began + wait).duration_since(UNIX_EPOCH).unwrap_or_default() } else { wait };
+            headers.insert(&X_RATELIMIT_LIMIT, limit.into());
+            headers.insert(&X_RATELIMIT_REMAINING, remaining.into());
+            headers.insert(&X_RATELIMIT_RESET, seconds_rounded_up(reset).into());
+        }
+    }
+}
+
+impl LimitResult<'_> {
+    /// Adds the rate limit headers that the route asks for. `began` is when the request came.
+    pub(crate) fn add_headers(&self, headers: &mut HeaderMap, began: SystemTime) {
+        if let Some(fields) = self.fields() {
+            fields.write_to(headers, began);
+        }
+    }
+
+    /// The headers to write; `None` where no limit decided.
+    pub(super) fn fields(&self) -> Option<RateLimitFields> {
+        let decision = self.decision.as_ref()?;
+        let families = &self.live.route.limit_headers;
+        let tightest = decision.tightest()?;
+        let verdict = decision.verdicts().nth(tightest)?;
+        let wait = if verdict.granted() { verdict.next_token_in() } else { verdict.retry_after().unwrap_or(verdict.reset()) };
+        let standard = if families.contains(&LimitHeaderFormat::Standard) { Some(self.standard(tightest, verdict, wait)?) } else { None };
+        let legacy = families.iter().find(|family| **family != LimitHeaderFormat::Standard);
+        let legacy = legacy.map(|family| LegacyFields {
+            epoch: *family == LimitHeaderFormat::Epoch,
+            limit: verdict.burst(),
+            remaining: verdict.remaining(),
+            wait,
+        });
+        Some(RateLimitFields { standard, legacy })
+    }
+
+    /// `RateLimit-Policy` and `RateLimit` (draft-ietf-httpapi-ratelimit-headers-11).
+    fn standard(&self, tightest: usize, verdict: &LimitVerdict, wait: Duration) -> Option<(HeaderValue, HeaderValue)> {
+        let policy = match &self.checked_limits {
+            // Limits for other plans are not shown.
+            Some(checked) if self.live.limits.iter().any(|live| live.limit.plan.is_some()) => {
+                let mut checked = checked.clone();
+                checked.dedup();
+                limit_policies(checked.iter().map(|index| &self.live.limits[*index]))?
+            }
+            _ => self.live.limit_policies.clone()?,
+        };
+        // A value that takes over a `Vec` with room to spare needs a second allocation.
+        let mut text = SmallVec::<[u8; 64]>::new();
+        text.extend_from_slice(self.limit(tightest).quoted_name.as_bytes());
+        text.extend_from_slice(b";r=");
+        text.extend_from_slice(decimal(verdict.remaining(), &mut [0; 20]));
+        text.extend_from_slice(b";t=");
+        text.extend_from_slice(decimal(seconds_rounded_up(wait), &mut [0; 20]));
+        Some((policy, HeaderValue::from_bytes(&text).ok()?))
+    }
+}
+
+/// Writes a name as a structured field's string (RFC 9651, section 3.3.3). Characters that are not allowed there become `?`.
+pub(crate) fn quoted_string(name: &str) -> String {
+    let mut quoted = String::with_capacity(name.len() + 2);
+    quoted.push('"');
+    for character in name.chars() {
+        match character {
+            '"' | '\\' => quoted.extend(['\\', character]),
+            ' '..='~' => quoted.push(character),
+            _ => quoted.push('?'),
+        }
+    }
+    quoted.push('"');
+    quoted
+}

@@ -1,0 +1,105 @@
+//! How a client proves itself: with its secret, in a header or in the form, or with an assertion that it has signed.
+
+use super::{
+    TokenRequest,
+    assertion::{self, ASSERTION_TYPE},
+    form::Form,
+    oauth_error::OAuthError,
+};
+use crate::{node::Node, protocol::request_target::unescape};
+use actors::{
+    api_keys::{ApiKey, RefusedApiKey},
+    identity::{Client, Credential},
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use cluster::replica::RecordId;
+use config::TokensConfig;
+use http::{HeaderMap, Method, header};
+use std::sync::Arc;
+
+/// A client or user, and what its tokens may have.
+pub(super) struct AuthenticatedClient {
+    pub(super) client: Arc<Client>,
+    pub(super) record: RecordId,
+    pub(super) scopes: Vec<Arc<str>>,
+    pub(super) roles: Vec<Arc<str>>,
+    pub(super) plan: Option<Arc<str>>,
+}
+
+/// Returns the client, or `None` if the request has no proof of one.
+pub(super) fn authenticate(
+    node: &Node,
+    config: &TokensConfig,
+    request: &TokenRequest<'_>,
+    form: &Form,
+) -> Result<Option<AuthenticatedClient>, OAuthError> {
+    let basic = basic_credentials(request.headers)?;
+    let (assertion, secret) = (form.get("client_assertion"), form.get("client_secret"));
+    if [basic.is_some(), assertion.is_some(), secret.is_some()].into_iter().filter(|shown| *shown).count() > 1 {
+        return Err(OAuthError::invalid_request("a client proves itself in one way, not in several"));
+    }
+    if let Some(assertion) = assertion {
+        if form.get("client_assertion_type") != Some(ASSERTION_TYPE) {
+            return Err(OAuthError::invalid_request(format!("`client_assertion_type` is `{ASSERTION_TYPE}`")));
+        }
+        return assertion::authenticate(node, config, request, form.get("client_id"), assertion).map(Some);
+    }
+    let (name, secret) = match (&basic, secret) {
+        // Some libraries send the name of a client that has no secret.
+        (Some((_, secret)), _) if secret.is_empty() => return Ok(None),
+        (Some((name, secret)), _) => (&**name, &**secret),
+        (None, Some(secret)) => (form.require("client_id")?, secret),
+        (None, None) => return Ok(None),
+    };
+    if form.get("client_id").is_some_and(|other| other != name) {
+        return Err(OAuthError::invalid_request("`client_id` is not the client of `Authorization`"));
+    }
+    authenticate_by_secret(node, request, name, secret).map(Some)
+}
+
+fn authenticate_by_secret(node: &Node, request: &TokenRequest<'_>, name: &str, secret: &str) -> Result<AuthenticatedClient, OAuthError> {
+    let (now, wall, from) = (node.world.now(), node.world.wall_time(), request.client_ip);
+    let guessed = format!("client:{name}");
+    let registry = &node.records.keys;
+    let named = registry.client_named(name);
+    let refused = |why: OAuthError| {
+        if let Some((_, client)) = &named {
+            request.identified(client, Credential::Password(client.name.clone()));
+        }
+        why
+    };
+    node.login_throttle.check(&guessed, from, now).map_err(|wait| refused(OAuthError::throttled(wait)))?;
+    let is_theirs = |key: &ApiKey| named.as_ref().is_some_and(|(_, client)| Arc::ptr_eq(client, &key.client));
+    let key = match registry.authenticate_client_secret(secret.as_bytes(), wall) {
+        Ok(key) if is_theirs(&key) => key,
+        // A secret that was replaced is no guess: the program that still has it must not lock out the others of its client.
+        Err(RefusedApiKey { key: Some(key), .. }) if is_theirs(&key) => return Err(refused(OAuthError::wrong_client(request.headers))),
+        _ => {
+            node.login_throttle.record_failure(&guessed, from, now);
+            return Err(refused(OAuthError::wrong_client(request.headers)));
+        }
+    };
+    node.login_throttle.record_success(&guessed, from, now);
+    if key.check_access(from, &Method::POST).is_err() {
+        return Err(refused(OAuthError::wrong_client(request.headers)));
+    }
+    let (record, client) = named.expect("the secret is its own");
+    request.identified(&client, Credential::ApiKey(key.id));
+    let terms = &key.terms;
+    Ok(AuthenticatedClient { client, record, scopes: terms.scopes.clone(), roles: Vec::new(), plan: terms.plan.clone() })
+}
+
+/// Name and secret of `Authorization: Basic`. Both are encoded like a form's values first (RFC 6749, section 2.3.1).
+fn basic_credentials(headers: &HeaderMap) -> Result<Option<(String, String)>, OAuthError> {
+    let mut values = headers.get_all(header::AUTHORIZATION).iter();
+    let Some(value) = values.next() else { return Ok(None) };
+    let wrong = || OAuthError::invalid_request("`Authorization` is `Basic` with the client's name and secret");
+    let (scheme, encoded) = value.as_bytes().split_at_checked(6).filter(|_| values.next().is_none()).ok_or_else(wrong)?;
+    if !scheme.eq_ignore_ascii_case(b"basic ") {
+        return Err(wrong());
+    }
+    let plain = STANDARD.decode(encoded.trim_ascii()).ok().and_then(|text| String::from_utf8(text).ok()).ok_or_else(wrong)?;
+    let (name, secret) = plain.split_once(':').ok_or_else(wrong)?;
+    let text = |part| String::from_utf8(unescape(part)).map_err(|_| wrong());
+    Ok(Some((text(name)?, text(secret)?)))
+}

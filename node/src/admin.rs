@@ -47,7 +47,7 @@ pub use console::{Console, DemoControl};
 pub use events::EventFilter;
 pub use limits::{KeyLookupError, KeyUsageReport, PendingKeyReset};
 pub(crate) use limits::{add_owner_usage, key_owner};
-pub use members::{ClusterBackend, ForgetRequest, MemberAnswer, MemberLocation, MemberPageReply, MemberPageRequest, MembersQuestion};
+pub use members::MembersQuestion;
 pub use requests::RequestFilter;
 
 use self::{
@@ -62,6 +62,7 @@ use self::{
     roles::Operator,
 };
 use crate::{
+    membership::member_pages::{ClusterBackend, MemberPageRequest},
     records::{ReplicatedRecords, audit::AuditEvent},
     telemetry::{metrics, request_id::X_REQUEST_ID},
 };

@@ -41,8 +41,6 @@ mod version;
 mod versions;
 mod workers;
 
-pub(crate) use error::meaning as error_meaning;
-
 use crate::{
     StartError,
     lifecycle::problem_counts::{ProblemCounts, count},

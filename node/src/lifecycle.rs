@@ -3,6 +3,7 @@
 pub(crate) mod dry_run;
 pub(crate) mod problem_counts;
 pub mod reload;
+mod reload_audit;
 pub(crate) mod rollout;
 pub(crate) mod running_node;
 pub(crate) mod saved_configuration;

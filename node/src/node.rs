@@ -2,13 +2,11 @@
 
 use crate::{
     admin::Console,
-    lifecycle::{
-        reload::ReloadRequest,
-        shutdown::{DrainStage, DrainState, ShutdownMode},
-    },
-    listener::{ListenerSettings, LiveListener},
     live::{
         connection_counts::{ConnectionCountLimits, ConnectionCounts},
+        drain::{DrainStage, DrainState, ShutdownMode},
+        listeners::{ListenerSettings, LiveListener},
+        reload_request::ReloadRequest,
         snapshot::{LiveService, SharedState, Snapshot},
         supervision::Supervision,
     },
@@ -57,9 +55,6 @@ use tokio::sync::{mpsc, watch};
 
 /// The classes of actors, as metrics name them.
 const CLASSES: [&str; 5] = ["duty", "pool", "service", "shard", "supervisor"];
-
-/// By name, and by the address as it is configured. The sender tells the accepting task which listener it serves.
-pub(crate) type ListenerMap = BTreeMap<(ListenerName, SocketAddr), watch::Sender<Arc<LiveListener>>>;
 
 /// One shoal process, or one of several in a simulation.
 pub(crate) struct Node {

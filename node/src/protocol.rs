@@ -1,6 +1,9 @@
 //! Formats and protocols: heads, paths, TLS, HTTP/2, JSON and gRPC. Nothing here knows of a node or of its state.
 
 pub mod caller_address;
+pub(crate) mod content_coding;
+pub(crate) mod error_codes;
+pub(crate) mod field_values;
 pub mod head_checks;
 pub(crate) mod header_map;
 pub(crate) mod http2;

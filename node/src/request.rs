@@ -4,7 +4,9 @@
 //! its caller, for its endpoint and, where another node or a store decides a limit, for that decision.
 
 mod api_version;
+mod caller_body;
 mod compression;
+pub(crate) mod connection;
 pub(crate) mod connection_timer;
 mod context;
 mod cookies;
@@ -13,7 +15,7 @@ mod forward;
 mod grpc_call;
 mod grpc_web;
 mod identify;
-mod limits;
+pub(crate) mod limits;
 mod listener_pages;
 pub(crate) mod open_streams;
 mod redirect;
@@ -26,18 +28,17 @@ mod tunnel;
 mod unparsed_head;
 
 use crate::{
-    listener::{ConnectionContext, ConnectionInfo},
     live::{
         auth::{self, LoginAttempt},
         snapshot::{LiveAction, LiveProvider, LiveRoute, LiveService, Snapshot},
     },
-    outbound::request_body,
     protocol::{
         caller_address::RequestOrigin,
         head_checks,
         incoming_body::{IncomingBody, InterimResponses},
         request_target,
     },
+    request::connection::{ConnectionContext, ConnectionInfo},
     telemetry::request_id::{RequestId, X_REQUEST_ID},
 };
 use actors::{
@@ -47,8 +48,8 @@ use actors::{
     token_verifier::TokenRefusal,
 };
 use api_version::VersionRequest;
+pub(crate) use compression::CompressionMemory;
 use compression::ResponseCompression;
-pub(crate) use compression::{CompressionMemory, ContentCoding};
 use config::{CorsPolicy, DirectResponse, RedirectAction, Route, RoutingRequest, RoutingTable};
 pub(crate) use context::RequestContext;
 use forward::UpstreamRequest;
@@ -56,10 +57,10 @@ use grpc_call::CallRequest;
 use http::{HeaderName, HeaderValue, Method, Response, Uri, header, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;
 use identify::{Identification, PendingIdentity};
-pub(crate) use limits::{KeyInputs, quoted_string};
+pub(crate) use limits::KeyInputs;
 use limits::{LimitDeciders, LimitResult};
 pub(crate) use listener_pages::{HealthProbe, LimitStatusCache, ListenerPage};
-pub(crate) use rejection::{CredentialRefusal, LOGIN_REDIRECT, REFUSED_BY_SERVICE, REJECTION_CODES, Rejection, seconds_rounded_up};
+pub(crate) use rejection::{CredentialRefusal, Rejection};
 pub(crate) use response_body::ResponseBody;
 use std::{
     sync::Arc,
@@ -158,7 +159,7 @@ async fn handle(
         // A caller that sends `Expect: 100-continue` is not told to go on, so its body is not read. HTTP/2 ends this stream alone, and the
         // connection stays open.
         let skippable = context.is_h1() && !parts.headers.contains_key(header::EXPECT);
-        context.has_unread_body = !(skippable && Box::pin(request_body::discard_body(&mut body)).await);
+        context.has_unread_body = !(skippable && Box::pin(caller_body::discard_body(&mut body)).await);
     }
     let Ok(RoutingDecision::Routed(routed)) = &mut decision else {
         return Box::pin(respond_unrouted(decision?, parts, body, context)).await;
@@ -170,8 +171,8 @@ async fn handle(
         ResolvedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
         ResolvedAction::Redirect(redirect, location) => redirect::response(redirect.status, location.clone()),
         ResolvedAction::Forward(target) => {
-            if transform::declares_no_body(parts, &body) {
-                body = Box::pin(transform::confirm_no_body(body, connection.settings.listener.bounds.body_idle)).await?;
+            if caller_body::declares_no_body(parts, &body) {
+                body = Box::pin(caller_body::confirm_no_body(body, connection.settings.listener.bounds.body_idle)).await?;
             }
             let (service, affinity) = (target.service, target.affinity);
             let mut outbound =

@@ -1,13 +1,13 @@
 //! Implements [`AdminBackend`] for the node.
 
 use super::{
-    AdminBackend, ClusterBackend, Console, EventFilter, KeyLookupError, KeyUsageReport, NodeHealth, PendingKeyReset, RequestFilter, auth,
-    clients, events, limits, requests, traffic, upstreams, versions,
+    AdminBackend, Console, EventFilter, KeyLookupError, KeyUsageReport, NodeHealth, PendingKeyReset, RequestFilter, auth, clients, events,
+    limits, requests, traffic, upstreams, versions,
 };
 use crate::{
     admin::explain,
-    lifecycle::shutdown::ShutdownMode,
-    live::{auth::LiveAuthMethod, snapshot::LiveService},
+    live::{auth::LiveAuthMethod, drain::ShutdownMode, snapshot::LiveService},
+    membership::member_pages::ClusterBackend,
     node::Node,
     records::{
         ReplicatedRecords,

@@ -4,12 +4,9 @@
 //! member answers, and the member's times are corrected by the difference. How exact that is depends on how long the answer took, and is
 //! told. Events that are closer than that may have happened in the other order.
 
-use super::{
-    AdminReply, AdminRequest, AdminResult,
-    members::{MemberAnswer, MembersQuestion},
-    pages::json_response_of,
-};
+use super::{AdminReply, AdminRequest, AdminResult, members::MembersQuestion, pages::json_response_of};
 use crate::{
+    membership::member_pages::MemberAnswer,
     records::clients::format_date,
     telemetry::events::{Event, EventKind, EventLog},
 };

@@ -6,23 +6,25 @@
 mod worst_case;
 
 use super::{
-    AdminError, AdminReply, AdminRequest, AdminResult, MemberPageReply, MemberPageRequest,
+    AdminError, AdminReply, AdminRequest, AdminResult,
     pages::{json_response_of, list_page},
     query::decode,
 };
 use crate::{
-    admin::explain::key_part_name,
     live::snapshot::LiveLimit,
-    membership::quotas,
+    membership::{
+        member_pages::{MemberPageReply, MemberPageRequest},
+        quotas,
+    },
     node::Node,
     protocol::caller_address::address_key,
     records::audit::AuditChanges,
+    request::limits::key_text::key_part_name,
     telemetry::refused_callers::{CALLERS_MAX, RefusalCount},
 };
 use actors::limiter::{KeyHash, LimitCheck};
 use cluster::limits::{AccountStatus, KeyOwners, LimitKey, QuotaAccount, WindowStart};
 use config::{KeyPart, LimitScope};
-
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,

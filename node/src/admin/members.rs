@@ -11,67 +11,12 @@ use super::{
     roles::Operator,
     with_common_headers,
 };
+use crate::membership::member_pages::{ClusterBackend, ForgetRequest, MemberAnswer, MemberLocation, MemberPageReply, MemberPageRequest};
 use bytes::Bytes;
 use config::SeedAddress;
 use http::{Request, Response, StatusCode, request::Parts};
 use serde_json::{Value, json};
-use std::{
-    ops::Range,
-    sync::Arc,
-    time::{Duration, Instant, SystemTime},
-};
-
-/// What the admin API needs from the cluster.
-pub trait ClusterBackend: Send + Sync {
-    /// All members with this node, sorted by name.
-    fn members(&self, now: Instant) -> Vec<Value>;
-
-    /// The members that this node sees.
-    fn visible_members(&self, now: Instant) -> Value;
-
-    /// `None` if there is no such member.
-    fn locate(&self, member: &str) -> Option<MemberLocation>;
-
-    /// Connects to this address to find the cluster, and tries again until a node replies.
-    fn join(&self, seed: SeedAddress);
-
-    /// Forgets members that will not come back, and returns their names. Members that are alive stay.
-    fn forget(&self, selected: &ForgetRequest) -> Vec<String>;
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MemberLocation {
-    Local,
-    Remote,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ForgetRequest {
-    Member(String),
-    Region(String),
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MemberPageRequest {
-    pub member: String,
-    /// The path at that member.
-    pub path: String,
-    pub query: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MemberPageReply {
-    Page {
-        status: u16,
-        content_type: String,
-        body: Bytes,
-    },
-    Unreachable {
-        why: String,
-        /// How long the member has been gone.
-        gone: Option<Duration>,
-    },
-}
+use std::time::Instant;
 
 /// A page that every member is asked for.
 pub struct MembersQuestion {
@@ -79,15 +24,6 @@ pub struct MembersQuestion {
     pub query: String,
     /// Makes one response of all answers.
     pub merge: Box<dyn FnOnce(Vec<MemberAnswer>) -> Value + Send>,
-}
-
-/// The page of one member, or why there is none.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MemberAnswer {
-    pub member: Arc<str>,
-    pub page: Result<Value, String>,
-    /// From the question to the answer, by the clock of this node.
-    pub waited: Range<SystemTime>,
 }
 
 /// Handles a request of another member, which may read what a viewer may.

@@ -1,6 +1,6 @@
 //! Tells in words what became of one request.
 
-use crate::cli::error_meaning;
+use crate::protocol::error_codes;
 use serde_json::{Value, json};
 
 /// Topics and sentences. A topic is empty if the sentence continues the one before.
@@ -113,7 +113,8 @@ fn response(record: &Value) -> String {
     let took = milliseconds(&record["dur_ms"]);
     let Some(code) = record["error_code"].as_str() else { return format!("{}, after {took}", record["status"]) };
     // The first sentence says what happened; `shoal error` has the rest.
-    let meaning = error_meaning(code).map(|meaning| meaning.split_once(". ").map_or(meaning, |(first, _)| first).trim_end_matches('.'));
+    let meaning =
+        error_codes::meaning(code).map(|meaning| meaning.split_once(". ").map_or(meaning, |(first, _)| first).trim_end_matches('.'));
     let meaning = meaning.map(|meaning| format!(": {meaning}")).unwrap_or_default();
     format!("{} {}, after {took}{meaning}", record["status"], text(&record["error_code"]))
 }

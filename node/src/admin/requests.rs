@@ -1,12 +1,9 @@
 //! Pages for recent requests: those that this node remembers, and those of all members.
 
-use super::{
-    AdminReply, AdminRequest, AdminResult,
-    members::{MemberAnswer, MembersQuestion},
-    pages::json_response_of,
-};
+use super::{AdminReply, AdminRequest, AdminResult, members::MembersQuestion, pages::json_response_of};
 use crate::{
     admin::request_story,
+    membership::member_pages::MemberAnswer,
     telemetry::recent_requests::{RecentRequests, RequestKind},
 };
 use serde_json::{Value, json};

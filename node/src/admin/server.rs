@@ -1,7 +1,7 @@
 //! The server of the admin listener. It is separate from the gateway's listeners, so that their load cannot keep operators out.
 
 use super::{
-    AccessPolicy, AdminApi, AdminBody, AdminHosts, AdminReply, BODY_MAX, MemberAnswer, MemberPageReply, MembersQuestion,
+    AccessPolicy, AdminApi, AdminBody, AdminHosts, AdminReply, BODY_MAX, MembersQuestion,
     actors::actor_response,
     connections::{AdminConnection, AdminConnections},
     console,
@@ -13,10 +13,11 @@ use super::{
     sign_in,
 };
 use crate::{
-    lifecycle::{
-        reload::{self, ReloadRequest},
-        shutdown::DrainStage,
+    live::{
+        drain::DrainStage,
+        reload_request::{ReloadRequest, ReloadResult},
     },
+    membership::member_pages::{MemberAnswer, MemberPageReply},
     node::Node,
     protocol::tls::ServerTls,
     telemetry::request_id::RequestId,
@@ -232,7 +233,7 @@ async fn ask_all_members(node: &Arc<Node>, path: &str, query: &str, request_id: 
     answers
 }
 
-async fn reload(node: &Node, allow_empty: bool) -> reload::ReloadResult {
+async fn reload(node: &Node, allow_empty: bool) -> ReloadResult {
     let no_files = || "this node was started without a file that could be read again".to_string();
     let (answer, answered) = oneshot::channel();
     let ask = node.reload_requests.get().ok_or_else(no_files)?;

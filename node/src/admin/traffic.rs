@@ -1,11 +1,8 @@
 //! The page for traffic by route, and pages that have the answers of all members side by side.
 
-use super::{
-    AdminError, AdminReply, AdminRequest, AdminResult,
-    members::{MemberAnswer, MembersQuestion},
-    pages::json_response_of,
-};
+use super::{AdminError, AdminReply, AdminRequest, AdminResult, members::MembersQuestion, pages::json_response_of};
 use crate::{
+    membership::member_pages::MemberAnswer,
     node::Node,
     telemetry::{histogram::REQUEST_BOUNDS, metrics::RouteTotals},
 };

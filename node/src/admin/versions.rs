@@ -1,11 +1,7 @@
 //! Pages for APIs with several versions: who still calls which.
 
-use super::{
-    AdminReply, AdminRequest, AdminResult,
-    members::{MemberAnswer, MembersQuestion},
-    pages::json_response_of,
-};
-use crate::{records::clients::format_date, telemetry::version_calls::VersionCalls};
+use super::{AdminReply, AdminRequest, AdminResult, members::MembersQuestion, pages::json_response_of};
+use crate::{membership::member_pages::MemberAnswer, records::clients::format_date, telemetry::version_calls::VersionCalls};
 use config::ApiConfig;
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};

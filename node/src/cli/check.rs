@@ -4,7 +4,7 @@
 //! node is restarted.
 
 use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
-use crate::{StartProblem, admin::explain::key_part_name, check_files};
+use crate::{StartProblem, check_files, request::limits::key_text::key_part_name};
 use ::config::{ConfigProblem, GatewayConfig, Limit, LimitBackend, LimitMode, LimitScope, format_duration};
 use serde_json::{Value, json};
 use std::{

@@ -23,7 +23,7 @@ pub(super) fn proxy(args: &Args, context: &CliContext, terminal: &mut Terminal<'
         write!(terminal.err, "{problem}")?;
     }
     let Some(gateway) = loaded.gateway else { return Err(CliError::problems(&loaded.problems)) };
-    run::serve(gateway, None, crate::membership::cluster_node::StartOptions::default(), context, terminal)
+    run::serve(gateway, None, crate::lifecycle::startup::StartOptions::default(), context, terminal)
 }
 
 fn listen(text: &str) -> Result<SocketAddr, CliError> {

@@ -12,13 +12,12 @@ use super::{
 };
 use crate::{
     lifecycle::{
-        reload::{ConfigFiles, ReloadOutcome, ReloadRequest},
+        reload::{ConfigFiles, ReloadOutcome},
         running_node::RunningNode,
         saved_configuration::load_saved_configuration,
-        shutdown::ShutdownMode,
-        startup::start_with_options,
+        startup::{StartOptions, start_with_options},
     },
-    membership::cluster_node::StartOptions,
+    live::{drain::ShutdownMode, reload_request::ReloadRequest},
     outbound::http_client::ProxySettings,
     telemetry::log::TimestampWriter,
 };

@@ -4,10 +4,10 @@
 use crate::{
     admin::explain::{ExplainContext, ExplainRequest, Explanation, ListenerPorts},
     lifecycle::rollout::{Preparation, Rollout},
-    listener::ListenerSettings,
     live::{
         auth::LiveAuthMethod,
         grpc_methods::GrpcMethods,
+        listeners::ListenerSettings,
         snapshot::{SharedState, Snapshot},
         start_error::{StartError, StartProblem},
     },

@@ -7,8 +7,8 @@
 //! and a configuration that has lost all its listeners or all its routes is applied only with `--allow-empty`.
 
 use crate::{
-    lifecycle::{problem_counts::ProblemCounts, running_node::RunningNode},
-    records::audit,
+    lifecycle::{problem_counts::ProblemCounts, reload_audit, running_node::RunningNode},
+    live::reload_request::{ReloadRequest, ReloadResult},
     telemetry::events::{Event, EventKind},
 };
 use cluster::{FileStamp, World, offload, planted};
@@ -21,7 +21,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -43,17 +43,6 @@ pub enum ReloadOutcome {
     /// The previous revision is still served.
     Rejected { problems: Vec<config::ConfigProblem>, error: Option<String> },
 }
-
-/// A request to read the files again.
-#[derive(Debug, Default)]
-pub struct ReloadRequest {
-    /// Also apply a configuration that has lost all its listeners or all its routes.
-    pub allow_empty: bool,
-    pub reply: Option<oneshot::Sender<ReloadResult>>,
-}
-
-/// What a reload has changed, as JSON for the admin API. `Err` says why nothing was changed.
-pub type ReloadResult = Result<Value, String>;
 
 /// The files of a configuration, and how to read them.
 #[derive(Clone)]
@@ -133,7 +122,7 @@ impl ConfigFiles {
         match &outcome {
             ReloadOutcome::Applied { diff, .. } if diff.is_empty() => {}
             _ => {
-                running.node.events.add(outcome.event(&self.path, audit::reload_trigger(None), running));
+                running.node.events.add(outcome.event(&self.path, reload_audit::reload_trigger(None), running));
                 report(outcome);
             }
         }
@@ -149,7 +138,7 @@ impl ConfigFiles {
             } else if request.is_none() {
                 continue;
             }
-            let by = audit::reload_trigger(request.as_ref());
+            let by = reload_audit::reload_trigger(request.as_ref());
             let ReloadRequest { allow_empty, reply } = request.unwrap_or_default();
             let (loaded, before) = self.load_consistent(&world, &watched).await;
             if loaded.gateway.is_none() && planted("last-file-ever") {
@@ -158,7 +147,7 @@ impl ConfigFiles {
             let outcome;
             let served = running.gateway().revision.clone();
             (outcome, watched) = Self::apply(running, loaded, allow_empty).await;
-            audit::record_reload(&running.node, by, &served, &outcome).await;
+            reload_audit::record_reload(&running.node, by, &served, &outcome).await;
             seen = stamps_as_read(&world, &watched, before).await;
             if let Some(reply) = reply {
                 // Fails if the operator's connection has ended. The result is also in the log.

@@ -11,8 +11,8 @@ mod listeners;
 pub(crate) use listeners::{HeldAddresses, bind};
 
 use crate::{
-    listener::ListenerSettings,
     live::{
+        listeners::ListenerSettings,
         snapshot::{FnvHasher, SharedState, Snapshot},
         start_error::{StartError, StartProblem, prepare_part},
         supervision,

@@ -3,12 +3,10 @@
 
 use crate::{
     lifecycle::{
-        reload::ReloadRequest,
         rollout::{HeldAddresses, Preparation},
         saved_configuration,
-        shutdown::ShutdownMode,
     },
-    live::start_error::StartError,
+    live::{drain::ShutdownMode, reload_request::ReloadRequest, start_error::StartError},
     node::Node,
 };
 use actors::root_watchdog::RootWatchdog;

@@ -1,7 +1,4 @@
-//! Ends a node or a listener in three stages that every connection can see: announced, closed, aborted.
-//!
-//! An announced listener still accepts and serves, but closes each connection with its next response, so that callers and load balancers can
-//! move to other nodes. A closed one accepts nothing and ends idle connections. An aborted one drops the requests that are still in flight.
+//! Ends a node: drains its listeners, leaves its cluster, and saves and sends what is left.
 
 use crate::{
     lifecycle::{problem_counts::count, running_node::RunningNode},
@@ -11,15 +8,8 @@ use crate::{
 use actors::inspect::Drill;
 use cluster::{offload, planted};
 use config::format_duration;
-use std::{
-    pin::pin,
-    sync::atomic::{AtomicU8, Ordering::SeqCst},
-    time::Duration,
-};
-use tokio::{
-    sync::{Notify, futures::Notified},
-    time::{sleep, timeout},
-};
+use std::{sync::atomic::Ordering::SeqCst, time::Duration};
+use tokio::time::{sleep, timeout};
 
 /// How often a node that ends looks whether the last connection is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,68 +22,6 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the last spans and log records may take.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum DrainStage {
-    Serving,
-    Announced,
-    Closed,
-    Aborted,
-}
-
-/// How a node is to end.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ShutdownMode {
-    /// After `drain_wait`, in which load balancers can notice.
-    Graceful,
-    Immediate,
-}
-
-#[derive(Default)]
-pub(crate) struct DrainState {
-    stage: AtomicU8,
-    changed: Notify,
-}
-
-impl DrainState {
-    pub(crate) fn stage(&self) -> DrainStage {
-        match self.stage.load(SeqCst) {
-            0 => DrainStage::Serving,
-            1 => DrainStage::Announced,
-            2 => DrainStage::Closed,
-            _ => DrainStage::Aborted,
-        }
-    }
-
-    pub(crate) fn is_announced(&self) -> bool {
-        self.stage() >= DrainStage::Announced
-    }
-
-    /// Moves to a later stage. An earlier one changes nothing.
-    pub(crate) fn advance(&self, stage: DrainStage) {
-        self.stage.fetch_max(stage as u8, SeqCst);
-        if !planted("nobody-is-told") {
-            self.changed.notify_waiters();
-        }
-    }
-
-    /// Resolves at the next change. Poll it once before reading [`DrainState::stage`], so that no change is missed.
-    pub(crate) fn changed(&self) -> Notified<'_> {
-        self.changed.notified()
-    }
-
-    /// Waits until at least `stage` is reached.
-    pub(crate) async fn wait_for(&self, stage: DrainStage) {
-        loop {
-            let mut changed = pin!(self.changed());
-            changed.as_mut().enable();
-            if self.stage() >= stage {
-                return;
-            }
-            changed.await;
-        }
-    }
-}
 
 impl RunningNode {
     /// What [`RunningNode::drain`] is going to do, for the log.
@@ -163,27 +91,5 @@ impl RunningNode {
         while (is_accepting() || node.connection_counts.total() > 0) && node.world.now() - began < bound {
             sleep(POLL_INTERVAL).await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::sync::Arc;
-
-    #[tokio::test]
-    async fn a_later_stage_includes_the_earlier_ones() {
-        let drain = Arc::new(DrainState::default());
-        let waiting = tokio::spawn({
-            let drain = drain.clone();
-            async move {
-                drain.wait_for(DrainStage::Announced).await;
-                drain.wait_for(DrainStage::Closed).await;
-            }
-        });
-        drain.advance(DrainStage::Closed);
-        waiting.await.expect("the waiting task ends");
-        drain.advance(DrainStage::Announced);
-        assert_eq!(drain.stage(), DrainStage::Closed);
     }
 }

@@ -9,17 +9,15 @@ use crate::{
         rollout::{self, HeldAddresses, Preparation},
         running_node::RunningNode,
         saved_configuration,
-        shutdown::DrainState,
+        startup::StartOptions,
     },
     live::{
+        drain::DrainState,
         snapshot::{SharedState, Snapshot},
         start_error::StartError,
         supervision::{self, Supervision},
     },
-    membership::{
-        cluster_node::{ClusterNode, StartOptions},
-        quotas,
-    },
+    membership::{cluster_node::ClusterNode, quotas},
     node::{Node, NodeStats},
     outbound::{
         kubernetes::PodWatches,

@@ -1,17 +1,23 @@
 //! Prepares an accepted connection: reads its PROXY header, does the TLS handshake, and finds out which protocol it speaks.
 
 use super::{
-    ConnectionContext, FIRST_BYTE_WAIT, ListenerSettings, LiveListener, TlsSession,
+    FIRST_BYTE_WAIT,
     guarded_stream::{GuardedStream, PrefixedStream},
     h1, h2,
     proxy_protocol::{ProxyHeaderDecoder, ProxyHeaderProgress},
 };
 use crate::{
-    lifecycle::shutdown::DrainStage,
-    live::connection_counts::CountedConnection,
+    live::{
+        connection_counts::CountedConnection,
+        drain::DrainStage,
+        listeners::{ListenerSettings, LiveListener},
+    },
     node::Node,
     protocol::caller_address::address_text,
-    request::connection_timer::ConnectionTimer,
+    request::{
+        connection::{ConnectionContext, TlsSession},
+        connection_timer::ConnectionTimer,
+    },
     telemetry::{
         metrics::{ConnectionEnd, ConnectionRefusal},
         unreadable_requests::UnreadableCause,

@@ -1,9 +1,12 @@
 //! Polls a connection until it ends, applies its timeouts, and tells it when the node is draining.
 
-use super::{ConnectionContext, FIRST_BYTE_WAIT};
+use super::FIRST_BYTE_WAIT;
 use crate::{
-    lifecycle::shutdown::DrainStage,
-    request::connection_timer::{ConnectionTimeout, ResponseStall, TimerCheck},
+    live::drain::DrainStage,
+    request::{
+        connection::ConnectionContext,
+        connection_timer::{ConnectionTimeout, ResponseStall, TimerCheck, has_fired},
+    },
     telemetry::metrics::ConnectionEnd,
 };
 use std::{
@@ -12,10 +15,7 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
-use tokio::{
-    task::coop::unconstrained,
-    time::{Instant, Sleep},
-};
+use tokio::time::{Instant, Sleep};
 
 /// How long an idle connection may take to close.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -160,10 +160,4 @@ fn is_due(mut timer: Pin<&mut Sleep>, awaited: &mut Option<Instant>, cx: &mut Co
     let is_due = has_fired(timer.as_mut(), cx);
     *awaited = (!is_due).then(|| timer.deadline());
     is_due
-}
-
-/// Whether a timer has fired. This works even if the task has used up its tokio budget: otherwise tokio would report the timer only at the
-/// next poll, and a task that uses up its budget each time would never see it.
-pub(crate) fn has_fired(timer: Pin<&mut Sleep>, cx: &mut Context<'_>) -> bool {
-    pin!(unconstrained(timer)).poll(cx).is_ready()
 }

@@ -4,18 +4,17 @@
 //! once it has been idle for a moment, the object ends and frees its memory, and the next byte from the caller starts another.
 
 use super::{
-    ConnectionContext,
     connection_driver::{CLOSE_TIMEOUT, DrivenConnection, drive},
     guarded_stream::GuardedStream,
 };
 use crate::{
-    lifecycle::shutdown::DrainStage,
+    live::drain::DrainStage,
     protocol::{
         incoming_body::IncomingBody,
         message_splitter::{BodyLength, MalformedMessage},
         request_target::RawTarget,
     },
-    request::{self, Rejection},
+    request::{self, Rejection, connection::ConnectionContext},
     telemetry::metrics::ConnectionEnd,
 };
 use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};

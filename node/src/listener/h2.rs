@@ -1,7 +1,6 @@
 //! Serves a connection that speaks HTTP/2. Each stream is answered by a task of its own.
 
 use super::{
-    ConnectionContext,
     connection_driver::{DrivenConnection, drive},
     guarded_stream::GuardedStream,
 };
@@ -11,7 +10,7 @@ use crate::{
         http2::{self, BodyReceiver, BodySender, FlowControlWindows, ReceivedBody, declared_length},
         incoming_body::{IncomingBody, InterimResponses},
     },
-    request,
+    request::{self, connection::ConnectionContext},
     telemetry::{metrics::ConnectionEnd, unreadable_requests::UnreadableCause},
 };
 use bytes::Bytes;
@@ -160,7 +159,7 @@ fn start_request(
         let waits = parts.headers.get(header::EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
         let (rest, stream) = (received.second_reader(), respond.stream_id().as_u32());
         let expects = waits.then(|| interims.clone());
-        (IncomingBody::H2 { body: received, expects, stream, pulse: caller.timer.clone() }, Some(rest))
+        (IncomingBody::H2 { body: received, expects, stream, trailers: caller.timer.clone() }, Some(rest))
     };
     let caller = caller.clone();
     tokio::spawn(async move { answer(&caller, &mut parts, body, interims, &mut respond, rest).await });

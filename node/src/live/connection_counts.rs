@@ -2,7 +2,7 @@
 //! request.
 
 use super::full_addresses::FullAddressLog;
-use crate::{listener::LiveListener, protocol::caller_address::address_key, telemetry::metrics::ConnectionRefusal};
+use crate::{live::listeners::LiveListener, protocol::caller_address::address_key, telemetry::metrics::ConnectionRefusal};
 use cluster::World;
 use std::{
     collections::HashMap,

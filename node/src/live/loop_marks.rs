@@ -4,12 +4,10 @@
 //! every forwarded request carries a mark in `CDN-Loop` (RFC 8586), which proxies pass on. A mark stands for the node, the listener and the
 //! route together: a request may pass a node several times, each time by another route or listener.
 
-use crate::live::snapshot::FnvHasher;
+use crate::{live::snapshot::FnvHasher, outbound::added_headers::CDN_LOOP};
 use config::{ListenerConfig, ListenerName, Route, RouteAction};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderValue};
 use std::sync::Arc;
-
-pub(crate) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 
 /// The marks of one route, one for each listener that serves it. Empty if the route does not forward.
 pub(crate) struct LoopMarks(Box<[(ListenerName, HeaderValue)]>);

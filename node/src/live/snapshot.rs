@@ -17,10 +17,10 @@ use crate::{
         upstream_credentials::ServiceCredentials,
     },
     protocol::{
+        field_values::{quoted_string, seconds_rounded_up},
         tls::{ReadFile, SystemRoots, UpstreamTls},
         transcoding::DefinitionError,
     },
-    request::{quoted_string, seconds_rounded_up},
     telemetry::{
         access_log,
         metrics::{Metrics, ProviderMetrics, RouteMetrics, ServiceMetrics},

@@ -1,6 +1,6 @@
 //! Why a configuration cannot be served.
 
-use crate::{membership::cluster_node::ClusterStartError, protocol::tls::TlsError};
+use crate::protocol::tls::TlsError;
 use cluster::store::StoreError;
 use config::{SourceLocation, catch_panic};
 use std::{error::Error, fmt, io, net::SocketAddr};
@@ -34,7 +34,8 @@ pub enum StartError {
         address: SocketAddr,
         error: io::Error,
     },
-    Cluster(ClusterStartError),
+    /// The node cannot take its place in the cluster.
+    Cluster(Box<dyn Error + Send + Sync>),
     /// Another node uses the same `state_dir`.
     Memory(StoreError),
     /// This node already listens on an address that excludes the new one, such as `0.0.0.0:80` and `127.0.0.1:80`.

@@ -4,12 +4,13 @@
 //! unless the configuration names one of them: then they are among the others, where routes, limits and edits find them.
 
 use crate::{
-    live::loop_marks::CDN_LOOP,
     protocol::caller_address::{Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
     telemetry::request_id::{RequestId, X_REQUEST_ID},
 };
 use config::{AuthMethod, BalancePolicy, GatewayConfig, KeyPart, Route, RouteAction, UpstreamCredentials, VersionSource};
 use http::{HeaderMap, HeaderName, HeaderValue, header::HOST};
+
+pub(crate) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 
 #[derive(Clone, Copy)]
 pub(crate) struct AddedHeaders<'a> {

@@ -1,14 +1,11 @@
 //! The caller's body on its way to an endpoint: counted, limited in size and pace, and kept while it may have to be sent again.
 
-use crate::{
-    protocol::{
-        head_checks,
-        incoming_body::IncomingBody,
-        transcoding::{CallRefusal, RequestStream},
-    },
-    request::Rejection,
+use crate::protocol::{
+    head_checks,
+    incoming_body::IncomingBody,
+    transcoding::{CallRefusal, RequestStream},
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use cluster::World;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
@@ -16,7 +13,7 @@ use std::{
     collections::VecDeque,
     error::Error,
     fmt,
-    future::{Future, poll_fn},
+    future::Future,
     pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock,
@@ -38,12 +35,6 @@ const RATE_GRACE: Duration = Duration::from_secs(10);
 
 /// The shortest time between two checks of whether a paused body may still pause.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-
-/// How much of an unneeded body is read and discarded, so that the connection can carry another request.
-const DISCARDED_MAX: u64 = 64 * 1024;
-
-/// How long discarding may take.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many times messages are made of one frame before other tasks get their turn. Few compressed bytes can be much work.
 const BATCHES_MAX: u8 = 2;
@@ -104,10 +95,9 @@ impl UploadStatus {
         }
     }
 
-    /// What the caller is told if its body ended early.
-    pub(crate) fn rejection(&self) -> Option<Rejection> {
-        let failure = self.failure()?;
-        Some(self.refusal.get().map_or_else(|| Rejection::of_upload(failure), |why| why.clone().into()))
+    /// Why a message of the body is none that the method takes.
+    pub(crate) fn refusal(&self) -> Option<&CallRefusal> {
+        self.refusal.get()
     }
 
     /// Whether the whole body was read.
@@ -372,42 +362,6 @@ impl Translation {
             }
         }
     }
-}
-
-/// Reads a body to its end and discards it. Returns false if it exceeds `DISCARDED_MAX` or `DISCARD_TIMEOUT`.
-pub(crate) async fn discard_body(body: &mut IncomingBody) -> bool {
-    if body.size_hint().lower() > DISCARDED_MAX {
-        return false;
-    }
-    let reading = async {
-        let mut read = 0;
-        while let Some(frame) = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
-            let Ok(frame) = frame else { return false };
-            read += frame.data_ref().map_or(0, |data| data.len() as u64);
-            if read > DISCARDED_MAX {
-                return false;
-            }
-        }
-        true
-    };
-    tokio::time::timeout(DISCARD_TIMEOUT, reading).await.unwrap_or(false)
-}
-
-/// Reads a short body, which has to arrive within this time as a whole. `None` if it is longer than `max` bytes; the rest is not read.
-pub(crate) async fn read_whole(mut body: IncomingBody, max: usize, within: Duration) -> Result<Option<Bytes>, Rejection> {
-    let reading = async {
-        let mut whole = BytesMut::new();
-        while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-            let frame = frame.map_err(|_| Rejection::CallerGone)?;
-            let data = frame.data_ref().map_or(&[][..], |data| data);
-            if whole.len() + data.len() > max {
-                return Ok(None);
-            }
-            whole.extend_from_slice(data);
-        }
-        Ok(Some(whole.freeze()))
-    };
-    tokio::time::timeout(within, reading).await.unwrap_or(Err(Rejection::BodyTooSlow))
 }
 
 /// A body that several attempts can send: the frames so far, and the rest of it.

@@ -1,9 +1,6 @@
 //! The body of a request as its connection delivers it, and interim responses to its caller.
 
-use crate::{
-    protocol::{head_checks, http2::ReceivedBody},
-    request::connection_timer::ConnectionTimer,
-};
+use crate::protocol::{head_checks, http2::ReceivedBody};
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use http::{Response, StatusCode};
@@ -24,8 +21,14 @@ pub(crate) enum IncomingBody {
         /// Set while the caller waits for `100 Continue`, which is sent when the body is first read.
         expects: Option<Arc<InterimResponses>>,
         stream: u32,
-        pulse: Arc<ConnectionTimer>,
+        trailers: Arc<dyn TrailerCheck>,
     },
+}
+
+/// What an HTTP/2 connection has seen of trailers. The codec drops pseudo-header fields in them without an error.
+pub(crate) trait TrailerCheck: Send + Sync {
+    /// Whether the trailers of a stream make its request malformed.
+    fn is_malformed(&self, stream: u32) -> bool;
 }
 
 impl Body for IncomingBody {
@@ -36,14 +39,14 @@ impl Body for IncomingBody {
         match self.get_mut() {
             Self::Empty => Poll::Ready(None),
             Self::H1(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
-            Self::H2 { body, expects, stream, pulse: timer } => {
+            Self::H2 { body, expects, stream, trailers } => {
                 let frame = Pin::new(body).poll_frame(cx);
                 if frame.is_pending()
                     && let Some(interims) = expects.take()
                 {
                     interims.send(interim(StatusCode::CONTINUE));
                 }
-                if matches!(&frame, Poll::Ready(Some(Ok(frame))) if frame.is_trailers()) && timer.has_malformed_trailers(*stream) {
+                if matches!(&frame, Poll::Ready(Some(Ok(frame))) if frame.is_trailers()) && trailers.is_malformed(*stream) {
                     return Poll::Ready(Some(Err("its trailers have a pseudo-header field".into())));
                 }
                 frame.map_err(Into::into)

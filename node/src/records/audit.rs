@@ -9,19 +9,12 @@ mod changes;
 pub(crate) use changes::AuditChanges;
 
 use crate::{
-    admin::AdminBackend,
-    lifecycle::reload::{ReloadOutcome, ReloadRequest},
-    node::Node,
     records::{ReplicatedRecords, clients::format_date},
     telemetry::access_log::{AccessLog, FIELD_MAX},
 };
 use actors::api_keys::record_content::{from_json, to_json, unix_millis};
 use aws_lc_rs::digest;
-use cluster::{
-    offload,
-    replica::{Record, RecordEdit, RecordId, RecordKind, Replica},
-};
-use config::Revision;
+use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, Replica};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
@@ -29,15 +22,6 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-
-/// What triggered a reload, in place of an operator's name. A reload by the admin API has another entry with the operator's name.
-const FILES: &str = "file change";
-const SIGNAL: &str = "SIGHUP";
-const API: &str = "admin API";
-
-/// Status codes that the admin API returns for a reload that succeeds and for one that has errors.
-const APPLIED: u16 = 200;
-const REFUSED: u16 = 400;
 
 /// Number of the only group in the record of an entry.
 const ENTRY: u32 = 1;
@@ -147,32 +131,6 @@ pub(crate) fn record_event(records: &ReplicatedRecords, log: &AccessLog, event: 
         let id = next.id(&records.origin);
         (RecordEdit { id, kind: RecordKind::AUDIT, author: event.who, groups: vec![(ENTRY, content)], end: false }, next)
     })
-}
-
-/// Returns what triggered a reload: a signal, a request to the admin API, which waits for the result, or a changed file.
-pub(crate) fn reload_trigger(request: Option<&ReloadRequest>) -> &'static str {
-    match request {
-        None => FILES,
-        Some(ReloadRequest { reply: None, .. }) => SIGNAL,
-        Some(ReloadRequest { reply: Some(_), .. }) => API,
-    }
-}
-
-/// Records a reload: what triggered it, which revision was served `before`, and the result. A file change that leaves the revision as it
-/// was, such as a renewed certificate, gets no entry.
-pub(crate) async fn record_reload(node: &Arc<Node>, by: &'static str, before: &Revision, outcome: &ReloadOutcome) {
-    let (changed, status) = match outcome {
-        ReloadOutcome::Applied { revision, .. } if revision == before && by == FILES => return,
-        ReloadOutcome::Applied { revision, .. } => (AuditChanges::one("revision", &*before.0, &*revision.0), APPLIED),
-        ReloadOutcome::Rejected { problems, error } => {
-            let mut errors = problems.iter().filter(|problem| problem.is_error());
-            let first = || errors.next().map(|problem| format!("{}  {} {}", problem.place, problem.code, problem.message));
-            (AuditChanges::refused(&error.clone().or_else(first).unwrap_or_default()), REFUSED)
-        }
-    };
-    let event = AuditEvent { who: by.into(), from: None, what: "reload".into(), made: None, changed: Some(changed), status };
-    let on = node.clone();
-    offload(&*node.world, move || AdminBackend::record_audit(&*on, event)).await;
 }
 
 /// Returns up to `most` entries of all nodes, the latest first, each with the key that a next page starts `after`. Also returns the names

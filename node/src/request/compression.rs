@@ -14,7 +14,7 @@ pub(crate) use compressor::Compressor;
 pub(crate) use memory::CompressionMemory;
 
 use super::response_body::ResponseBody;
-use crate::node::Node;
+use crate::{node::Node, protocol::content_coding::ContentCoding};
 use accepted_codings::AcceptedCodings;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body as _;
@@ -59,27 +59,6 @@ const COMPRESSIBLE: &[&str] = &[
     "image/x-icon",
 ];
 const COMPRESSIBLE_SUFFIXES: &[&str] = &["+json", "+json-seq", "+text", "+xml", "+yaml"];
-
-/// A content coding. The first one wins if a caller has no preference.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ContentCoding {
-    Zstd,
-    Brotli,
-    Gzip,
-}
-
-impl ContentCoding {
-    pub(crate) const ALL: [Self; 3] = [Self::Zstd, Self::Brotli, Self::Gzip];
-
-    /// The name in `Accept-Encoding` and `Content-Encoding`.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Zstd => "zstd",
-            Self::Brotli => "br",
-            Self::Gzip => "gzip",
-        }
-    }
-}
 
 /// What a request says about the coding of its response.
 #[derive(Debug)]

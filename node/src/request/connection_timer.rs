@@ -2,16 +2,22 @@
 //! fires and decides whether a timeout has expired.
 
 use super::open_streams::OpenStreams;
-use crate::{protocol::message_splitter::BodyLength, telemetry::metrics::ConnectionEnd};
+use crate::{
+    protocol::{incoming_body::TrailerCheck, message_splitter::BodyLength},
+    telemetry::metrics::ConnectionEnd,
+};
 use cluster::{World, planted};
 use config::ListenerBounds;
 use std::{
+    pin::{Pin, pin},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
+    task::Context,
     time::{Duration, Instant},
 };
+use tokio::{task::coop::unconstrained, time::Sleep};
 
 /// An HTTP/2 response may make no progress for this many times `write_stall` while others on its connection do, because people pause
 /// videos. After that, the connection is shut down gracefully, because the response occupies memory.
@@ -301,11 +307,6 @@ impl ConnectionTimer {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the trailers of a stream make its request malformed.
-    pub(crate) fn has_malformed_trailers(&self, stream: u32) -> bool {
-        self.streams().is_malformed(stream)
-    }
-
     /// The number of HTTP/2 requests that the codec has refused since the last call.
     pub(crate) fn take_refused_streams(&self) -> usize {
         self.streams().take_refused()
@@ -464,4 +465,16 @@ impl ConnectionTimer {
     fn at(&self, nanos: u64) -> Instant {
         self.began + Duration::from_nanos(nanos)
     }
+}
+
+impl TrailerCheck for ConnectionTimer {
+    fn is_malformed(&self, stream: u32) -> bool {
+        self.streams().is_malformed(stream)
+    }
+}
+
+/// Whether a timer has fired. This works even if the task has used up its tokio budget: otherwise tokio would report the timer only at the
+/// next poll, and a task that uses up its budget each time would never see it.
+pub(crate) fn has_fired(timer: Pin<&mut Sleep>, cx: &mut Context<'_>) -> bool {
+    pin!(unconstrained(timer)).poll(cx).is_ready()
 }

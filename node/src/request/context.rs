@@ -4,7 +4,6 @@ mod tracing;
 
 use self::tracing::RequestTracing;
 use crate::{
-    listener::ConnectionContext,
     live::{
         auth::{HeaderEdit, LoginAttempt},
         snapshot::{LiveProvider, LiveRoute, LiveService, Snapshot},
@@ -14,6 +13,7 @@ use crate::{
     protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{
         KeyInputs, RoutingHooks,
+        connection::ConnectionContext,
         rejection::{self, CredentialRefusal, Rejection},
         response_body::ResponseError,
         transform::CheckedRequest,

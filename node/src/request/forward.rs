@@ -17,10 +17,9 @@ pub(crate) use call_body::CallBody;
 pub(crate) use upstream_request::{AttemptBody, UpstreamRequest};
 
 use crate::{
-    listener::ConnectionContext,
     live::snapshot::{LiveRoute, LiveService},
     outbound::upstream_credentials::{ServiceCredentials, TOKEN_WAIT},
-    request::{RequestContext, ResponseBody, context::is_grpc, rejection::Rejection},
+    request::{RequestContext, ResponseBody, connection::ConnectionContext, context::is_grpc, rejection::Rejection},
     telemetry::metrics::RetryResult,
 };
 use actors::{backoff::backoff, service::TriedEndpoints};
@@ -61,9 +60,10 @@ pub(crate) async fn forward(
     let tokens = service.credentials.as_ref().and_then(ServiceCredentials::tokens);
     if let Some(tokens) = tokens
         && !tokens.attach(&mut request.headers, context.world().now())
-    {
         // Boxed, so that the future of a request has no room for what happens once.
-        Box::pin(tokens.wait_and_attach(&mut request.headers, &**context.world(), deadlines.at_most(TOKEN_WAIT))).await?;
+        && !Box::pin(tokens.wait_and_attach(&mut request.headers, &**context.world(), deadlines.at_most(TOKEN_WAIT))).await
+    {
+        return Err(Rejection::NoCredentials);
     }
 
     let policy = live.route.retry.as_ref().unwrap_or(&service.service.retry);

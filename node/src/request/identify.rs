@@ -15,7 +15,6 @@ use super::{
     rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
 };
 use crate::{
-    listener::ConnectionContext,
     live::{
         auth::{
             ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, LiveAuthMethod, LoginAttempt, PasswordFile, PasswordRefusal,
@@ -23,6 +22,7 @@ use crate::{
         snapshot::{LiveProvider, LiveRoute},
     },
     protocol::head_checks,
+    request::connection::ConnectionContext,
 };
 use actors::{
     api_keys::{KeyRefusal, RefusedApiKey},

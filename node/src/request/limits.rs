@@ -1,18 +1,19 @@
 //! Admits a request by its network address and by the limits of its route.
 
 mod headers;
+pub(crate) mod key_text;
 mod remote_decision;
 
-pub(crate) use headers::{RateLimitFields, quoted_string};
+pub(crate) use headers::RateLimitFields;
 pub(crate) use remote_decision::LimitDeciders;
 
 use crate::{
-    admin::explain::{is_secret_key_part, key_part_value},
     live::snapshot::{FnvHasher, LiveLimit, LiveRoute},
     protocol::caller_address::address_key,
     request::{
         context::RemainingLimit,
         cookies::{cookies, decoded_cookie},
+        limits::key_text::{is_secret_key_part, key_part_value},
         rejection::{LimitRejection, Rejection},
     },
 };

@@ -3,7 +3,7 @@
 use super::{
     Rejection, RequestContext, ResponseBody, RoutingHooks as _,
     identify::{self, Identification},
-    rejection::{AuthenticationRejection, seconds_rounded_up},
+    rejection::AuthenticationRejection,
     transform::CheckedRequest,
     with_request_id,
 };
@@ -11,9 +11,9 @@ use crate::{
     admin::{self, KeyUsageReport},
     live::snapshot::{LiveLimit, LiveRoute},
     node::Node,
-    outbound::request_body::read_whole,
-    protocol::{caller_address::Scheme, incoming_body::IncomingBody},
+    protocol::{caller_address::Scheme, field_values::seconds_rounded_up, incoming_body::IncomingBody},
     request::{
+        caller_body::read_whole,
         limits::KeyInputs,
         token_service::{self, TokenPage, TokenRequest},
     },

@@ -5,6 +5,7 @@ mod call_error;
 use crate::{
     live::auth::{PasswordRefusal, RefusedResponse},
     protocol::{
+        field_values::seconds_rounded_up,
         head_checks::{self, RequestHeadError},
         problem_document::{self, ProblemDocument, ProblemValue},
         request_target::TargetError,
@@ -18,7 +19,6 @@ use actors::{
     token_verifier::TokenRefusal,
 };
 use bytes::Bytes;
-use cluster::planted;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use std::{borrow::Cow, time::Duration};
 
@@ -168,14 +168,6 @@ impl CredentialRefusal {
         }
     }
 }
-
-/// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 50] = [
-    "E4000", "E4001", "E4002", "E4010", "E4011", "E4012", "E4013", "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037",
-    "E4040", "E4041", "E4042", "E4050", "E4051", "E4080", "E4081", "E4100", "E4130", "E4140", "E4150", "E4210", "E4290", "E4291", "E4292",
-    "E4310", "E4990", "E5010", "E5020", "E5021", "E5022", "E5023", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035", "E5036", "E5037",
-    "E5038", "E5040", "E5041", "E5042", "E5080",
-];
 
 struct RejectionKind {
     status: StatusCode,
@@ -485,12 +477,6 @@ impl ProblemType {
     }
 }
 
-/// The status for a browser that goes to a login page in place of an external service's 401.
-pub(crate) const LOGIN_REDIRECT: StatusCode = StatusCode::FOUND;
-
-/// The status of what an external service refuses without choosing one.
-pub(crate) const REFUSED_BY_SERVICE: StatusCode = StatusCode::FORBIDDEN;
-
 /// The error code of a request whose caller did not wait for the response.
 pub(crate) const CALLER_GONE: &str = "E4990";
 
@@ -509,14 +495,10 @@ pub(crate) fn response_error_code(error: &ResponseError) -> &'static str {
     }
 }
 
-/// Whole seconds, rounded up, so that a caller which waits that long is not refused again for coming early.
-pub(crate) fn seconds_rounded_up(duration: Duration) -> u64 {
-    duration.as_secs() + u64::from(duration.subsec_nanos() > 0 && !planted("back-too-early"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::error_codes::REJECTION_CODES;
 
     #[test]
     fn every_code_is_on_the_list() {

@@ -1,14 +1,17 @@
 //! The body of a response on its way to the caller. When it ends, so does the request.
 
 use crate::{
-    listener::has_fired,
     outbound::{
         request_body::UploadStatus,
         upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
     },
     protocol::http2::ReceivedBody,
     request::{
-        RequestContext, compression::Compressor, connection_timer::StalledResponse, context::InFlightGuard, forward::CallBody,
+        RequestContext,
+        compression::Compressor,
+        connection_timer::{StalledResponse, has_fired},
+        context::InFlightGuard,
+        forward::CallBody,
         grpc_call::TranslatedBody,
     },
 };

@@ -25,7 +25,7 @@ use config::{DirectResponse, ListenerConfig, PathRewrite, QueryEncoding, Route, 
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri, Version, header, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
-use std::{borrow::Cow, future::poll_fn, pin::Pin, sync::Arc, time::Duration};
+use std::{borrow::Cow, sync::Arc};
 
 /// A request whose head has been checked.
 pub(crate) struct CheckedRequest<'a> {
@@ -229,24 +229,6 @@ fn upload(body: IncomingBody, method: &Method, live: &LiveRoute, context: &mut R
     let limited = Box::new(LimitedUpload::new(body, limits, status, context.world().clone()));
     let is_repeatable = matches!(*method, Method::PUT | Method::DELETE | Method::OPTIONS | Method::GET | Method::HEAD);
     if is_repeatable { AttemptBody::Replayable(ReplayBuffer::new(limited)) } else { AttemptBody::Once(Some(UploadBody::Once(limited))) }
-}
-
-/// Whether an HTTP/2 request declares a length of 0 without having ended its stream.
-pub(crate) fn declares_no_body(parts: &Parts, body: &IncomingBody) -> bool {
-    parts.version == Version::HTTP_2
-        && !body.is_end_stream()
-        && parts.headers.get(header::CONTENT_LENGTH).is_some_and(|length| length == "0")
-}
-
-/// Waits for the end of a stream that declared no body. An HTTP/1.1 endpoint would take further bytes for another request.
-pub(crate) async fn confirm_no_body(mut body: IncomingBody, within: Duration) -> Result<IncomingBody, Rejection> {
-    let next = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
-    match tokio::time::timeout(within, next).await {
-        Ok(None) => Ok(body),
-        Ok(Some(Ok(frame))) if frame.data_ref().is_some_and(Bytes::is_empty) && body.is_end_stream() => Ok(body),
-        Ok(Some(_)) => Err(Rejection::BadRequest("the body is longer than its declared length")),
-        Err(_elapsed) => Err(Rejection::BodyTooSlow),
-    }
 }
 
 /// Prepares the endpoint's response for the caller.

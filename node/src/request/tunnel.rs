@@ -1,7 +1,7 @@
 //! Joins two upgraded connections until either ends or neither has sent anything for the idle timeout.
 
 use super::context::InFlightGuard;
-use crate::{lifecycle::shutdown::DrainStage, listener::ConnectionContext, outbound::upstream::Tunnel};
+use crate::{live::drain::DrainStage, outbound::upstream::Tunnel, request::connection::ConnectionContext};
 use bytes::{Buf as _, Bytes};
 use cluster::BoxStream;
 use hyper::upgrade::OnUpgrade;

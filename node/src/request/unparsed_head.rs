@@ -1,7 +1,7 @@
 //! Refuses a request whose head could not be parsed.
 
 use super::{Rejection, RequestContext, ResponseBody};
-use crate::{listener::ConnectionContext, telemetry::unreadable_requests::UnreadableCause};
+use crate::{request::connection::ConnectionContext, telemetry::unreadable_requests::UnreadableCause};
 use http::{HeaderValue, Response, header, request::Parts};
 use std::{borrow::Cow, sync::Arc};
 

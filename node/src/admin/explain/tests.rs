@@ -3,8 +3,8 @@
 use super::{request::HeaderValues, *};
 use crate::{
     lifecycle::{running_node::RunningNode, startup::start},
-    listener::{ConnectionContext, LiveListener},
-    request::RequestContext,
+    live::listeners::LiveListener,
+    request::{RequestContext, connection::ConnectionContext},
 };
 use cluster::{BoxFuture, BoxStream, Disk, FileStamp, Listener, dns};
 use config::ConfigSource;

@@ -4,9 +4,12 @@
 //! configuration's `drain_bound`.
 
 use crate::{
-    lifecycle::shutdown::{DrainStage, DrainState},
-    listener::{self, ListenerSettings, LiveListener},
-    live::start_error::StartError,
+    listener,
+    live::{
+        drain::{DrainStage, DrainState},
+        listeners::{ListenerSettings, LiveListener},
+        start_error::StartError,
+    },
     node::Node,
     telemetry::metrics::ListenerMetrics,
 };

@@ -40,6 +40,12 @@ use std::{
     time::SystemTime,
 };
 
+/// The status for a browser that goes to a login page in place of an external service's 401.
+const LOGIN_REDIRECT: StatusCode = StatusCode::FOUND;
+
+/// The status of what an external service refuses without choosing one.
+const REFUSED_BY_SERVICE: StatusCode = StatusCode::FORBIDDEN;
+
 /// The most bytes of an answer's body that are read.
 const BODY_MAX: usize = 64 * 1024;
 

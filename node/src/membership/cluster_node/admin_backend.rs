@@ -1,7 +1,7 @@
 //! The cluster as the admin API shows it, and its admin commands.
 
 use super::{ClusterNode, peer_handler::HOPS};
-use crate::admin::{self, ForgetRequest, MemberAnswer, MemberLocation, MemberPageReply, MemberPageRequest};
+use crate::membership::member_pages::{ClusterBackend, ForgetRequest, MemberAnswer, MemberLocation, MemberPageReply, MemberPageRequest};
 use cluster::{
     gossip::Membership,
     member::{ClusterView, ForgetScope, Member, MemberLiveness, MemberSource},
@@ -24,7 +24,7 @@ const OPERATOR_SEEDS_MAX: usize = 64;
 /// The page with the members that a node sees.
 pub(super) const SEES_PATH: &str = "/v1/sees";
 
-impl admin::ClusterBackend for ClusterNode {
+impl ClusterBackend for ClusterNode {
     fn members(&self, now: Instant) -> Vec<Value> {
         let view = self.operator_view();
         let links: BTreeMap<Arc<str>, LinkStatus> = self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link)).collect();

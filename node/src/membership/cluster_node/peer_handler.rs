@@ -2,8 +2,11 @@
 
 use super::{ClusterNode, issuer_keys, quota_fetch, record_sync};
 use crate::{
-    admin::{self, MemberPageReply},
-    membership::enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
+    admin,
+    membership::{
+        enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
+        member_pages::MemberPageReply,
+    },
     telemetry::request_id::RequestId,
 };
 use bytes::Bytes;

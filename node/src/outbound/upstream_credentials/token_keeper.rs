@@ -5,10 +5,7 @@ use super::{
     token_request::TokenGrant,
     token_response::{IssuedToken, TokenError},
 };
-use crate::{
-    protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls},
-    request::Rejection,
-};
+use crate::protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls};
 use arc_swap::ArcSwapOption;
 use cluster::World;
 use config::{EndpointProtocol, EndpointTls, Secret, UpstreamCredentials};
@@ -140,16 +137,16 @@ impl TokenKeeper {
         token.map(|token| headers.insert(header::AUTHORIZATION, token)).is_some()
     }
 
-    /// Does the same once there is a token. Fails after `within`, or as soon as the next fetch is known to come later than that.
-    pub(crate) async fn wait_and_attach(&self, headers: &mut HeaderMap, world: &dyn World, within: Duration) -> Result<(), Rejection> {
+    /// Does the same once there is a token. Returns false after `within`, or as soon as the next fetch is known to come later than that.
+    pub(crate) async fn wait_and_attach(&self, headers: &mut HeaderMap, world: &dyn World, within: Duration) -> bool {
         if self.state.receiver_count() > WAITING_MAX {
-            return Err(Rejection::NoCredentials);
+            return false;
         }
         let until = world.now() + within;
         let mut changes = self.state.subscribe();
         let is_over = |state: &TokenState| state.current(world.now()).is_some() || state.renewal.fetch_at() >= until;
         let _ = timeout(within, changes.wait_for(is_over)).await;
-        if self.attach(headers, world.now()) { Ok(()) } else { Err(Rejection::NoCredentials) }
+        self.attach(headers, world.now())
     }
 
     /// Has the token renewed if the endpoint has refused it. `headers` are those of the request. By now there may be another token.

@@ -4,10 +4,11 @@
 
 use super::call_verdict::{CallDeadline, CallEvent, CallVerdict, judge};
 use crate::{
-    listener::{ConnectionContext, has_fired},
     outbound::request_body::UploadStatus,
     request::{
         RequestContext,
+        connection::ConnectionContext,
+        connection_timer::has_fired,
         response_body::{ResponseError, UpstreamBody},
     },
     telemetry::otlp::GrpcStatus,

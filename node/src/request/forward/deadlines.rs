@@ -2,9 +2,8 @@
 
 use super::{attempt_failure::AttemptFailure, call_verdict::CallDeadline, grpc_timeout};
 use crate::{
-    listener::has_fired,
     outbound::{request_body::UploadStatus, upstream::ExchangeError},
-    request::connection_timer::ConnectionTimer,
+    request::connection_timer::{ConnectionTimer, has_fired},
 };
 use cluster::World;
 use config::Deadlines;

@@ -1,7 +1,10 @@
 //! The headers that tell callers about their limits.
 
 use super::LimitResult;
-use crate::{live::snapshot::limit_policies, protocol::json::decimal, request::rejection::seconds_rounded_up};
+use crate::{
+    live::snapshot::limit_policies,
+    protocol::{field_values::seconds_rounded_up, json::decimal},
+};
 use actors::limiter::LimitVerdict;
 use config::LimitHeaderFormat;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -95,19 +98,4 @@ impl LimitResult<'_> {
         text.extend_from_slice(decimal(seconds_rounded_up(wait), &mut [0; 20]));
         Some((policy, HeaderValue::from_bytes(&text).ok()?))
     }
-}
-
-/// Writes a name as a structured field's string (RFC 9651, section 3.3.3). Characters that are not allowed there become `?`.
-pub(crate) fn quoted_string(name: &str) -> String {
-    let mut quoted = String::with_capacity(name.len() + 2);
-    quoted.push('"');
-    for character in name.chars() {
-        match character {
-            '"' | '\\' => quoted.extend(['\\', character]),
-            ' '..='~' => quoted.push(character),
-            _ => quoted.push('?'),
-        }
-    }
-    quoted.push('"');
-    quoted
 }

@@ -1,6 +1,6 @@
 //! Errors as OAuth clients understand them (RFC 6749, section 5.2).
 
-use crate::request::seconds_rounded_up;
+use crate::protocol::field_values::seconds_rounded_up;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use serde_json::json;

@@ -12,7 +12,7 @@ use super::{
     UPSTREAM_ENDPOINTS, UPSTREAM_PANIC, UPSTREAM_PROBES,
 };
 use crate::{
-    request::{ContentCoding, REJECTION_CODES},
+    protocol::{content_coding::ContentCoding, error_codes::REJECTION_CODES},
     telemetry::histogram::Histogram,
 };
 use http::{Method, StatusCode};

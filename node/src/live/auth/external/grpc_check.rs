@@ -1,7 +1,7 @@
 //! The exchange over gRPC: `Check` of Envoy's `envoy.service.auth.v3.Authorization`. What this does not say is as Envoy has it.
 
 use super::{ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
-use crate::{outbound::http_client::HttpResponse, request::REFUSED_BY_SERVICE};
+use crate::{live::auth::external::REFUSED_BY_SERVICE, outbound::http_client::HttpResponse};
 use bytes::Bytes;
 use config::ExternalAuthPolicy;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};

@@ -4,7 +4,7 @@
 //! A service that is written for Envoy reads method, host and path from the request itself, and accepts by 200 alone.
 
 use super::{BODY_MAX, ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
-use crate::{outbound::http_client::HttpResponse, protocol::request_target, request::LOGIN_REDIRECT};
+use crate::{live::auth::external::LOGIN_REDIRECT, outbound::http_client::HttpResponse, protocol::request_target};
 use bytes::Bytes;
 use config::{ExternalAuthPolicy, ExternalAuthProtocol};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};

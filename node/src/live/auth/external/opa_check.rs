@@ -4,7 +4,7 @@
 //! OPA's plugin for Envoy gives them, so that the same policies work.
 
 use super::{BODY_MAX, ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
-use crate::{outbound::http_client::HttpResponse, protocol::request_target::unescape, request::REFUSED_BY_SERVICE};
+use crate::{live::auth::external::REFUSED_BY_SERVICE, outbound::http_client::HttpResponse, protocol::request_target::unescape};
 use bytes::Bytes;
 use config::ExternalAuthPolicy;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};

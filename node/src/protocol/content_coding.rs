@@ -1,0 +1,22 @@
+//! The codings in which responses are compressed (RFC 9110 section 8.4.1).
+
+/// A content coding. The first one wins if a caller has no preference.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ContentCoding {
+    Zstd,
+    Brotli,
+    Gzip,
+}
+
+impl ContentCoding {
+    pub(crate) const ALL: [Self; 3] = [Self::Zstd, Self::Brotli, Self::Gzip];
+
+    /// The name in `Accept-Encoding` and `Content-Encoding`.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Zstd => "zstd",
+            Self::Brotli => "br",
+            Self::Gzip => "gzip",
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! A caller's connection, as its requests see it.
+
+use crate::{
+    live::{
+        connection_counts::CountedConnection,
+        listeners::{ListenerSettings, LiveListener},
+    },
+    node::Node,
+    protocol::{
+        caller_address::{AddressText, ConnectionFacts},
+        head_checks::CheckedHead,
+        tls::ServerTls,
+    },
+    request::{Rejection, connection_timer::ConnectionTimer},
+};
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
+};
+
+pub(crate) struct ConnectionContext {
+    pub(crate) node: Arc<Node>,
+    pub(crate) listener: Arc<LiveListener>,
+    pub(crate) settings: Arc<ListenerSettings>,
+    /// The address of the other end of the socket.
+    pub(crate) peer: SocketAddr,
+    /// The caller's address: the peer's own, or the one in its PROXY header.
+    pub(crate) address: SocketAddr,
+    /// The same without the port, as endpoints are told it.
+    pub(crate) address_text: AddressText,
+    pub(crate) tls: Option<TlsSession>,
+    pub(crate) timer: Arc<ConnectionTimer>,
+    pub(crate) requests: AtomicU64,
+    /// The number of unknown API keys that were sent on this connection.
+    pub(crate) wrong_keys: AtomicU32,
+    pub(crate) _counted: CountedConnection,
+}
+
+/// The results of a TLS handshake.
+pub(crate) struct TlsSession {
+    pub(crate) server: Arc<ServerTls>,
+    pub(crate) server_name: Option<Arc<str>>,
+    pub(crate) version: &'static str,
+}
+
+/// The properties of a connection that influence how its requests are handled.
+pub(crate) struct ConnectionInfo<'a> {
+    pub(crate) listener: &'a config::ListenerConfig,
+    pub(crate) facts: ConnectionFacts,
+    /// The listener's certificates, and the server name (SNI) that the caller sent.
+    pub(crate) tls: Option<(&'a ServerTls, Option<&'a str>)>,
+}
+
+impl ConnectionInfo<'_> {
+    /// Refuses a host that the certificate of this connection does not cover (RFC 9110, section 15.5.20).
+    pub(crate) fn check_host(&self, head: &CheckedHead) -> Result<(), Rejection> {
+        match self.tls {
+            Some((_, Some(server_name))) if server_name.as_bytes() == head.host_bytes() => Ok(()),
+            Some((tls, server_name)) if !tls.covers_host(server_name, head.host()) => Err(Rejection::Misdirected),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl ConnectionContext {
+    /// Whether the caller is a trusted proxy. Then the addresses in its headers are used.
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.node.is_trusted(self.address.ip())
+    }
+
+    pub(crate) fn connection_facts(&self) -> ConnectionFacts {
+        let proxied = (self.address != self.peer).then(|| self.address.ip());
+        ConnectionFacts { peer: self.peer.ip(), proxied, tls: self.tls.is_some() }
+    }
+
+    /// A context without a connection.
+    #[cfg(test)]
+    pub(crate) fn for_test(node: &Arc<Node>, listener: &Arc<LiveListener>, address: SocketAddr, server_name: Option<&str>) -> Arc<Self> {
+        let settings = listener.settings.load_full();
+        let tls = settings.tls.clone();
+        let counted = node.connection_counts.admit(
+            listener,
+            usize::MAX,
+            &crate::live::connection_counts::ConnectionCountLimits { total: usize::MAX, per_address: usize::MAX },
+        );
+        Arc::new(Self {
+            node: node.clone(),
+            listener: listener.clone(),
+            peer: address,
+            address,
+            address_text: crate::protocol::caller_address::address_text(address.ip().to_canonical()),
+            tls: tls.map(|server| TlsSession { server, server_name: server_name.map(Into::into), version: "1.3" }),
+            timer: Arc::new(ConnectionTimer::new(node.world.clone())),
+            requests: AtomicU64::new(0),
+            wrong_keys: AtomicU32::new(0),
+            _counted: counted.expect("there is room without bounds"),
+            settings,
+        })
+    }
+
+    pub(crate) fn info(&self) -> ConnectionInfo<'_> {
+        let tls = self.tls.as_ref().map(|tls| (&*tls.server, tls.server_name.as_deref()));
+        ConnectionInfo { listener: &self.settings.listener, facts: self.connection_facts(), tls }
+    }
+
+    /// Counts a request. Returns true if it has to be the last one on the connection.
+    pub(crate) fn count_request(&self) -> bool {
+        let served = self.requests.fetch_add(1, Relaxed) + 1;
+        served >= self.settings.listener.bounds.requests_per_connection || self.listener.drain.is_announced()
+    }
+}

@@ -23,6 +23,7 @@ pub mod fuzzing;
 mod health;
 mod limits;
 pub(crate) mod members;
+pub(crate) mod node_metrics;
 mod openapi;
 mod operator_throttle;
 mod operator_tokens;
@@ -42,11 +43,11 @@ mod versions;
 pub(crate) mod watch;
 
 pub use access::{AccessPolicy, AdminHosts};
+pub(crate) use backend::NodeBackend;
 pub use clients::PendingChange;
 pub use console::{Console, DemoControl};
 pub use events::EventFilter;
-pub use limits::{KeyLookupError, KeyUsageReport, PendingKeyReset};
-pub(crate) use limits::{add_owner_usage, key_owner};
+pub use limits::{KeyLookupError, PendingKeyReset};
 pub use members::MembersQuestion;
 pub use requests::RequestFilter;
 
@@ -62,7 +63,10 @@ use self::{
     roles::Operator,
 };
 use crate::{
-    membership::member_pages::{ClusterBackend, MemberPageRequest},
+    membership::{
+        limit_usage::KeyUsageReport,
+        member_pages::{ClusterBackend, MemberPageRequest},
+    },
     records::{ReplicatedRecords, audit::AuditEvent},
     telemetry::{metrics, request_id::X_REQUEST_ID},
 };

@@ -1,5 +1,6 @@
 //! Starts a node, changes its configuration while it serves, and ends it.
 
+mod assembly;
 pub(crate) mod dry_run;
 pub(crate) mod problem_counts;
 pub mod reload;
@@ -9,3 +10,4 @@ pub(crate) mod running_node;
 pub(crate) mod saved_configuration;
 pub(crate) mod shutdown;
 pub mod startup;
+mod tasks;

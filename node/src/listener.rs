@@ -15,7 +15,7 @@ mod request_line;
 
 use crate::{
     live::{drain::DrainStage, listeners::LiveListener},
-    node::Node,
+    request::environment::RequestEnvironment,
     telemetry::metrics::ConnectionRefusal,
 };
 use accepted_connection::AcceptedConnection;
@@ -50,7 +50,11 @@ enum AcceptEvent {
 
 /// Accepts connections for the listener that the address currently belongs to. Once that listener is closed, it takes those that are left
 /// in the kernel's backlog and ends.
-pub(crate) async fn accept(node: Arc<Node>, mut serves: watch::Receiver<Arc<LiveListener>>, mut socket: Box<dyn cluster::Listener>) {
+pub(crate) async fn accept(
+    environment: Arc<RequestEnvironment>,
+    mut serves: watch::Receiver<Arc<LiveListener>>,
+    mut socket: Box<dyn cluster::Listener>,
+) {
     let mut may_be_renamed = true;
     loop {
         let live = serves.borrow_and_update().clone();
@@ -81,7 +85,7 @@ pub(crate) async fn accept(node: Arc<Node>, mut serves: watch::Receiver<Arc<Live
                     let _elapsed = tokio::time::timeout(LAST_HANDSHAKE, async {
                         loop {
                             let accepted = poll_fn(|cx| socket.poll_accept(cx)).await;
-                            handle_accepted(&node, &live, accepted).await;
+                            handle_accepted(&environment, &live, accepted).await;
                         }
                     })
                     .await;
@@ -90,28 +94,28 @@ pub(crate) async fn accept(node: Arc<Node>, mut serves: watch::Receiver<Arc<Live
                     return;
                 }
                 AcceptEvent::Renamed => break,
-                AcceptEvent::Accepted(accepted) => handle_accepted(&node, &live, accepted).await,
+                AcceptEvent::Accepted(accepted) => handle_accepted(&environment, &live, accepted).await,
             }
         }
     }
 }
 
-async fn handle_accepted(node: &Arc<Node>, live: &Arc<LiveListener>, accepted: io::Result<(BoxStream, SocketAddr)>) {
+async fn handle_accepted(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListener>, accepted: io::Result<(BoxStream, SocketAddr)>) {
     match accepted {
-        Ok((stream, peer)) => start_connection(node, live, stream, peer),
+        Ok((stream, peer)) => start_connection(environment, live, stream, peer),
         Err(error) => {
-            node.stats.descriptor_shortage.accept_failed(&error, node.world.now());
+            environment.telemetry.stats.descriptor_shortage.accept_failed(&error, environment.world.now());
             live.metrics.count_refusal(ConnectionRefusal::Resources);
             tokio::time::sleep(ACCEPT_REST).await;
         }
     }
 }
 
-fn start_connection(node: &Arc<Node>, live: &Arc<LiveListener>, stream: BoxStream, peer: SocketAddr) {
+fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListener>, stream: BoxStream, peer: SocketAddr) {
     let settings = live.settings.load_full();
-    match node.connection_counts.admit(live, settings.listener.max_connections, &node.connection_limits()) {
+    match environment.connections.admit(live, settings.listener.max_connections, &environment.connection_limits()) {
         Ok(counted) => {
-            let connection = AcceptedConnection { node: node.clone(), listener: live.clone(), settings, peer, counted };
+            let connection = AcceptedConnection { environment: environment.clone(), listener: live.clone(), settings, peer, counted };
             tokio::spawn(connection.serve(stream));
         }
         Err(refused) => live.metrics.count_refusal(refused),

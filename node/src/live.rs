@@ -2,13 +2,16 @@
 
 pub(crate) mod auth;
 pub(crate) mod connection_counts;
+pub(crate) mod current_snapshot;
 pub(crate) mod drain;
 pub(crate) mod full_addresses;
 pub(crate) mod grpc_methods;
 pub(crate) mod grpc_reflection;
 pub(crate) mod listeners;
 pub(crate) mod loop_marks;
+pub(crate) mod otlp_exporter;
 pub mod reload_request;
 pub(crate) mod snapshot;
 pub(crate) mod start_error;
+pub(crate) mod status;
 pub(crate) mod supervision;

@@ -5,6 +5,7 @@ mod certificate_renewal;
 pub(crate) mod cluster_node;
 pub mod enrolment;
 pub mod join_method;
+pub mod limit_usage;
 pub mod member_pages;
 pub(crate) mod quotas;
 pub mod region_secret;

@@ -11,6 +11,7 @@ pub(crate) mod connection_timer;
 mod context;
 mod cookies;
 mod cors;
+pub(crate) mod environment;
 mod forward;
 mod grpc_call;
 mod grpc_web;
@@ -59,7 +60,7 @@ use http_body::Body as _;
 use identify::{Identification, PendingIdentity};
 pub(crate) use limits::KeyInputs;
 use limits::{LimitDeciders, LimitResult};
-pub(crate) use listener_pages::{HealthProbe, LimitStatusCache, ListenerPage};
+pub(crate) use listener_pages::{ListenerPage, ListenerPages};
 pub(crate) use rejection::{CredentialRefusal, Rejection};
 pub(crate) use response_body::ResponseBody;
 use std::{
@@ -78,7 +79,7 @@ pub(crate) async fn serve(
     interims: Option<Arc<InterimResponses>>,
 ) -> Response<ResponseBody> {
     connection.timer.request_started();
-    let snapshot = connection.node.snapshot.load_full();
+    let snapshot = connection.environment.snapshot.load_full();
     let mut context = RequestContext::new(connection, snapshot, parts);
     context.interims = interims;
     let grpc = context::is_grpc(parts.version, &parts.method, &parts.headers);
@@ -146,13 +147,13 @@ async fn handle(
     }
     if let Ok(RoutingDecision::Routed(routed)) = &mut decision
         && routed.limit_result.is_undecided()
-        && let Err(rejection) = Box::pin(routed.limit_result.decide_remotely(&LimitDeciders::of(&connection.node))).await
+        && let Err(rejection) = Box::pin(routed.limit_result.decide_remotely(&LimitDeciders::of(&connection.environment))).await
     {
         context.limit_refused(&rejection, &routed.checked.key_inputs(&parts.headers, &routed.live_route.route, routed.identity.as_deref()));
         decision = Err(rejection);
     }
     if let Ok(RoutingDecision::Unidentified { limit_result, why }) = &mut decision {
-        let rejection = Box::pin(limit_result.decide_remotely(&LimitDeciders::of(&connection.node))).await.err();
+        let rejection = Box::pin(limit_result.decide_remotely(&LimitDeciders::of(&connection.environment))).await.err();
         decision = Err(rejection.unwrap_or_else(|| why.clone()));
     }
     if !body.is_end_stream() && !decision.as_ref().is_ok_and(RoutingDecision::needs_body) {
@@ -205,7 +206,7 @@ async fn handle(
     // After everything that shoal writes, so that the route's edits win.
     transform::edit_response(&mut response, &template, context.is_h1());
     match compression {
-        Some(compression) => Ok(compression.apply(response, &connection.node)),
+        Some(compression) => Ok(compression.apply(response, &connection.environment)),
         None => Ok(response),
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod events;
 pub mod histogram;
 pub(crate) mod log;
 pub mod metrics;
+mod node_stats;
 pub(crate) mod otlp;
 pub(crate) mod recent_requests;
 pub(crate) mod refused_callers;
@@ -17,3 +18,43 @@ pub mod request_id;
 pub mod traces;
 pub(crate) mod unreadable_requests;
 pub(crate) mod version_calls;
+
+use self::{
+    access_log::AccessLog,
+    events::EventLog,
+    metrics::Metrics,
+    node_stats::NodeStats,
+    otlp::{ExportQueue, Signal},
+    recent_requests::RecentRequests,
+    version_calls::VersionCalls,
+};
+use cluster::World;
+use std::sync::Arc;
+
+/// All that a node records.
+pub(crate) struct Telemetry {
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) stats: NodeStats,
+    pub(crate) access_log: AccessLog,
+    pub(crate) recent_requests: RecentRequests,
+    pub(crate) spans: Arc<ExportQueue>,
+    pub(crate) events: Arc<EventLog>,
+    pub(crate) version_calls: VersionCalls,
+}
+
+impl Telemetry {
+    /// `workers` is the number of threads that write lines of the access log.
+    pub(crate) fn new(metrics: Arc<Metrics>, events: Arc<EventLog>, workers: usize, world: &dyn World) -> Self {
+        let stats = NodeStats::new(&metrics, world);
+        let log_records = ExportQueue::new(Signal::Logs, stats.node.logs_dropped.clone());
+        Self {
+            access_log: AccessLog::new(workers, stats.node.access_log_dropped.clone(), log_records),
+            recent_requests: RecentRequests::default(),
+            spans: ExportQueue::new(Signal::Traces, stats.node.traces_dropped.clone()),
+            version_calls: VersionCalls::default(),
+            metrics,
+            stats,
+            events,
+        }
+    }
+}

@@ -323,10 +323,3 @@ impl From<ChangeError> for AdminError {
         }
     }
 }
-
-/// Sends changed records to the other members.
-pub(super) fn replicate_changes(node: &Node, changed: &[Record]) {
-    if let Some(part) = node.cluster_node.as_ref().filter(|_| !changed.is_empty()) {
-        part.send_records(changed);
-    }
-}

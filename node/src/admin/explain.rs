@@ -240,7 +240,7 @@ pub(crate) fn explain_json(node: &Node, request: Value) -> Result<Value, String>
 /// Explains a request on a running node.
 pub(crate) fn explain(node: &Node, request: &ExplainRequest) -> Result<Explanation, String> {
     let mut listeners = Vec::<ListenerPorts>::new();
-    let bound: Vec<_> = node.listeners().values().map(|serves| serves.borrow().clone()).collect();
+    let bound: Vec<_> = node.listeners.lock().values().map(|serves| serves.borrow().clone()).collect();
     for live in bound {
         match listeners.iter_mut().find(|listener| listener.settings.listener.name == live.name) {
             Some(listener) => listener.ports.push(live.address.port()),
@@ -253,8 +253,8 @@ pub(crate) fn explain(node: &Node, request: &ExplainRequest) -> Result<Explanati
         snapshot: &snapshot,
         limiter: &node.limiter,
         keys: &node.records.keys,
-        login_throttle: &node.login_throttle,
-        region_silence: node.cluster_node.as_ref().map_or(Duration::ZERO, |part| part.region_silence()),
+        login_throttle: &node.logins.throttle,
+        region_silence: node.requests.region_silence(),
         listeners,
     };
     context.explain(request)

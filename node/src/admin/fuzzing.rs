@@ -4,10 +4,11 @@
 //! Nothing here decides anything. The keys are public and used for nothing else.
 
 use crate::{
-    admin::{self, AdminBackend, Console, KeyLookupError, KeyUsageReport, NodeHealth, PendingKeyReset, members},
+    admin::{self, AdminBackend, Console, KeyLookupError, NodeHealth, PendingKeyReset, members},
     membership::{
         authority::{AuthorityError, RootAuthority, SigningRequest},
         enrolment::{CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant, EnrolmentServer},
+        limit_usage::KeyUsageReport,
         member_pages::ClusterBackend,
         tls::{self, CertificateNames, PeerAuthError},
     },

@@ -12,10 +12,7 @@ use super::{
 };
 use crate::{
     live::snapshot::LiveLimit,
-    membership::{
-        member_pages::{MemberPageReply, MemberPageRequest},
-        quotas,
-    },
+    membership::limit_usage::{KeyUsageReport, parse_limit_key, seconds},
     node::Node,
     protocol::caller_address::address_key,
     records::audit::AuditChanges,
@@ -23,23 +20,11 @@ use crate::{
     telemetry::refused_callers::{CALLERS_MAX, RefusalCount},
 };
 use actors::limiter::{KeyHash, LimitCheck};
-use cluster::limits::{AccountStatus, KeyOwners, LimitKey, QuotaAccount, WindowStart};
+use cluster::limits::{LimitKey, QuotaAccount, WindowStart};
 use config::{KeyPart, LimitScope};
 use serde_json::{Value, json};
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Instant};
 use worst_case::ClusterSize;
-
-/// What this node knows of a key, and which node owns it.
-pub struct KeyUsageReport {
-    pub local: Value,
-    /// The key among the nodes, and the name of its owner. `None` if each node counts for itself.
-    pub owner: Option<(LimitKey, Arc<str>)>,
-}
 
 /// A key that was reset on this node, and which other nodes and stores count it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -112,18 +97,6 @@ impl AdminRequest<'_> {
     }
 }
 
-/// The key as a segment of a path; [`parse_limit_key`] reads it.
-fn format_limit_key(LimitKey { key, check, limit }: LimitKey) -> String {
-    format!("{limit:016x}-{key:016x}-{check:08x}")
-}
-
-fn parse_limit_key(text: &str) -> Option<LimitKey> {
-    let mut parts = text.split('-');
-    let mut number = || parts.next().filter(|part| part.len() <= 16).and_then(|part| u64::from_str_radix(part, 16).ok());
-    let (limit, key, check) = (number()?, number()?, u32::try_from(number()?).ok()?);
-    parts.next().is_none().then_some(LimitKey { key, check, limit })
-}
-
 /// All limits that routes use, sorted by name.
 pub(super) fn page(node: &Node, after: Option<&str>, count: usize) -> Vec<(String, Value)> {
     let snapshot = node.snapshot.load();
@@ -143,7 +116,7 @@ pub(super) fn page(node: &Node, after: Option<&str>, count: usize) -> Vec<(Strin
 pub(super) fn refused(node: &Node, limit: &str, count: usize, now: Instant) -> Option<Vec<Value>> {
     let snapshot = node.snapshot.load();
     let live = snapshot.limits().find(|live| live.limit.name.as_str() == limit)?;
-    let most = node.stats.refused_callers.top(&live.limit.name, count, now).into_iter();
+    let most = node.telemetry.stats.refused_callers.top(&live.limit.name, count, now).into_iter();
     Some(
         most.map(
             |(key, RefusalCount { refused, error_bound: over })| json!({ "key": key, "refused": refused, "at_least": refused - over }),
@@ -161,9 +134,9 @@ impl PendingKeyReset {
             _ => Vec::new(),
         };
         // Without this, a restart would load the old usage from the disk.
-        quotas::write_all(node).await;
+        node.quotas.save_all().await;
         let stored = match &self.stored {
-            Some((limit, key)) => node.redis_store.reset_key(limit, *key).await,
+            Some((limit, key)) => node.outbound.redis_store.reset_key(limit, *key).await,
             None => true,
         };
         json!({ "reset": stored, "unheard": unheard })
@@ -240,18 +213,8 @@ pub(super) fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -
         },
         "cluster": null,
     });
-    let owned = if live.limit.scope == LimitScope::Cluster { key_owner(node, live, key, now) } else { None };
+    let owned = if live.limit.scope == LimitScope::Cluster { node.limit_usage.key_owner(live, key, now) } else { None };
     Ok(KeyUsageReport { local: shown, owner: owned })
-}
-
-/// The key among the nodes, and the name of its owner in this region. `None` without a cluster.
-pub(crate) fn key_owner(node: &Node, live: &LiveLimit, key: KeyHash, now: Instant) -> Option<(LimitKey, Arc<str>)> {
-    let part = node.cluster_node.as_ref()?;
-    let (snapshot, subject) = (node.snapshot.load(), node.limiter.limit_key(&live.policy, key));
-    let site = &snapshot.gateway.node;
-    let mut owners = KeyOwners::new(site.name.clone(), site.region.clone());
-    owners.apply_view(&part.membership().view(), now);
-    Some((subject, owners.owner_in_region(subject.key)))
 }
 
 /// The hash under which the limit counts these values, one for each part of its key.
@@ -275,86 +238,6 @@ fn key(live: &LiveLimit, values: &[String]) -> Result<KeyHash, String> {
         }
     }
     Ok(hasher.finish())
-}
-
-/// Counts of an account are floating-point numbers.
-fn whole(number: f64) -> u64 {
-    // `as` saturates.
-    number.round() as u64
-}
-
-fn seconds(duration: Duration) -> f64 {
-    (duration.as_secs_f64() * 1e3).round() / 1e3
-}
-
-/// Adds the cluster's usage, which the owner of the key knows, to what this node knows.
-pub(crate) async fn add_owner_usage(node: &Arc<Node>, usage: KeyUsageReport) -> Value {
-    let KeyUsageReport { local: mut shown, owner: owned } = usage;
-    let (Some((subject, owner)), Some(part)) = (owned, &node.cluster_node) else { return shown };
-    let mut account = if owner == *part.node_name() {
-        account_json(node, subject).await
-    } else {
-        let asked = MemberPageRequest {
-            member: owner.to_string(),
-            path: format!("/v1/accounts/{}", format_limit_key(subject)),
-            query: String::new(),
-        };
-        match part.request_member_page(&asked).await {
-            MemberPageReply::Page { status: 200, body, .. } => serde_json::from_slice(&body).unwrap_or(Value::Null),
-            MemberPageReply::Page { status, .. } => json!({ "unknown": format!("it answers {status}") }),
-            MemberPageReply::Unreachable { why, .. } => json!({ "unknown": why }),
-        }
-    };
-    if let Some(account) = account.as_object_mut() {
-        account.insert("owner".into(), json!(owner));
-    }
-    // This node may not know what the others have admitted if it had no request with this key lately.
-    let left = match (shown["quota"].is_null(), account["admitted"].as_u64()) {
-        (false, Some(used)) => shown["burst"].as_u64().map(|quota| quota.saturating_sub(used)),
-        _ => account["level"].as_f64().map(|level| level.max(0.0) as u64),
-    };
-    if let Some(left) = left.filter(|left| Some(*left) < shown["remaining"].as_u64()) {
-        shown["remaining"] = json!(left);
-    }
-    shown["cluster"] = account;
-    shown
-}
-
-/// What this node, as its owner, has counted for a key.
-pub(super) async fn account_json(node: &Arc<Node>, subject: LimitKey) -> Value {
-    if let Ok(account) = node.limiter.quota_account(&subject) {
-        let account = account.as_ref();
-        return json!({ "admitted": account.map_or(0, QuotaAccount::total), "nodes": account.map_or(0, QuotaAccount::member_count) });
-    }
-    let (shown, names) = match node.supervision.shards.account_status(subject).await {
-        Some(Some(known)) => known,
-        Some(None) => return json!({ "admitted": 0, "may_exceed_by": node.limiter.unreported_max(&subject), "idle": true }),
-        None => return json!({ "unknown": "it is too busy" }),
-    };
-    let AccountStatus {
-        admitted,
-        unreported_max: unheard,
-        admitted_in_region: here,
-        demand,
-        level,
-        share,
-        saturated,
-        partitioned: blind,
-        nodes,
-        regions,
-        age,
-    } = shown;
-    let region = |((admitted, age), name): (&(f64, Duration), &Arc<str>)| json!({ "region": name, "admitted": whole(*admitted), "age_ms": age.as_millis() as u64 });
-    json!({
-        "admitted": whole(admitted),
-        "may_exceed_by": whole(unheard.ceil()),
-        "region": { "admitted": whole(here), "asked_per_s": whole(demand), "nodes": nodes, "share": (share * 1e3).round() / 1e3 },
-        "regions": regions.values().zip(&names).map(region).collect::<Vec<_>>(),
-        "level": (level * 1e3).round() / 1e3,
-        "saturated": saturated,
-        "partitioned": blind,
-        "since_s": seconds(age),
-    })
 }
 
 /// Parses `limit=NAME&key=VALUE&key=VALUE`.

@@ -1,12 +1,11 @@
 //! The server of the admin listener. It is separate from the gateway's listeners, so that their load cannot keep operators out.
 
 use super::{
-    AccessPolicy, AdminApi, AdminBody, AdminHosts, AdminReply, BODY_MAX, MembersQuestion,
+    AccessPolicy, AdminApi, AdminBody, AdminHosts, AdminReply, BODY_MAX, MembersQuestion, NodeBackend,
     actors::actor_response,
     connections::{AdminConnection, AdminConnections},
     console,
     error::AdminError,
-    limits,
     members::handle_peer_request,
     operator_tokens,
     pages::json_response_of,
@@ -17,15 +16,13 @@ use crate::{
         drain::DrainStage,
         reload_request::{ReloadRequest, ReloadResult},
     },
-    membership::member_pages::{MemberAnswer, MemberPageReply},
+    membership::member_pages::{AdminPages, MemberAnswer, MemberPageReply},
     node::Node,
-    protocol::tls::ServerTls,
     telemetry::request_id::RequestId,
 };
 use actors::inspect::inspect_actor;
-use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use cluster::{BoxStream, Listener, WorkQueue, offload, offload_in_order};
+use cluster::{BoxFuture, BoxStream, Listener, WorkQueue, offload, offload_in_order};
 use config::Secret;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
@@ -50,21 +47,20 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// What all connections of an admin listener share.
 struct AdminServer {
-    node: Arc<Node>,
+    backend: Arc<NodeBackend>,
     api: AdminApi,
-    /// Replaced when the certificate is renewed.
-    tls: Arc<ArcSwapOption<ServerTls>>,
     connections: AdminConnections,
 }
 
 /// Serves until the node has drained.
-pub(crate) async fn accept(node: Arc<Node>, token: Secret, tls: Arc<ArcSwapOption<ServerTls>>, mut socket: Box<dyn Listener>) {
+pub(crate) async fn accept(backend: Arc<NodeBackend>, token: Secret, mut socket: Box<dyn Listener>) {
+    let node = backend.node.clone();
     let config::AdminConfig { metrics_open, tokens, operators, .. } = node.snapshot.load().gateway.admin.clone();
-    let first = tls.load_full();
+    let first = node.listeners.admin_tls.load_full();
     let hosts = AdminHosts { bound: socket.address(), names: first.iter().flat_map(|tls| tls.names()).collect(), tls: first.is_some() };
     let admin = AdminApi::new(AccessPolicy { token, tokens, operators, is_metrics_public: metrics_open, hosts });
-    let server = Arc::new(AdminServer { node: node.clone(), api: admin, tls, connections: AdminConnections::default() });
-    let mut over = pin!(node.drain.wait_for(DrainStage::Aborted));
+    let server = Arc::new(AdminServer { backend, api: admin, connections: AdminConnections::default() });
+    let mut over = pin!(node.status.drain.wait_for(DrainStage::Aborted));
     loop {
         let accepted = poll_fn(|cx| match socket.poll_accept(cx) {
             Poll::Ready(accepted) => Poll::Ready(Some(accepted)),
@@ -85,7 +81,7 @@ pub(crate) async fn accept(node: Arc<Node>, token: Secret, tls: Arc<ArcSwapOptio
                 });
             }
             Some(Err(error)) => {
-                node.stats.descriptor_shortage.accept_failed(&error, node.world.now());
+                node.telemetry.stats.descriptor_shortage.accept_failed(&error, node.world.now());
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -102,7 +98,7 @@ impl Drop for AdminConnectionGuard {
 }
 
 async fn serve_connection(server: &Arc<AdminServer>, connection: &Arc<AdminConnection>, stream: BoxStream, from: SocketAddr) {
-    let stream = match server.tls.load_full() {
+    let stream = match server.backend.node.listeners.admin_tls.load_full() {
         None => Some(stream),
         Some(tls) => {
             let accepting = TlsAcceptor::from(tls.config()).accept(stream);
@@ -119,7 +115,7 @@ async fn serve_connection(server: &Arc<AdminServer>, connection: &Arc<AdminConne
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT);
         let mut served = pin!(builder.serve_connection(TokioIo::new(stream), service));
-        let over = server.node.drain.wait_for(DrainStage::Aborted);
+        let over = server.backend.node.status.drain.wait_for(DrainStage::Aborted);
         tokio::select! {
             // An error here only means that the caller closed the connection.
             _ = served.as_mut() => {}
@@ -130,15 +126,15 @@ async fn serve_connection(server: &Arc<AdminServer>, connection: &Arc<AdminConne
 
 async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let (mut head, body) = request.into_parts();
-    let world = server.node.world.clone();
-    console::restore(&mut head, &server.node.console, world.now());
-    operator_tokens::fetch_keys(&server.api.access, &head.headers, &server.node).await;
-    sign_in::check_user(&server.api.access, &mut head, &server.node).await;
+    let world = server.backend.node.world.clone();
+    console::restore(&mut head, &server.backend.console, world.now());
+    operator_tokens::fetch_keys(&server.api.access, &head.headers, &server.backend.node).await;
+    sign_in::check_user(&server.api.access, &mut head, &server.backend.node).await;
     if !connection.is_authenticated() {
         // This comes before the body is read, so that a connection with a valid token is not evicted meanwhile.
         let (server, connection) = (server.clone(), connection.clone());
         head = offload(&*world, move || {
-            if server.api.is_authenticated(&head, &*server.node) {
+            if server.api.is_authenticated(&head, &*server.backend) {
                 connection.set_authenticated();
             }
             head
@@ -152,11 +148,11 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
         Ok(Err(_)) | Err(_) => AdminBody::Whole(Bytes::new()),
     };
     let request_id = RequestId::new(world.wall_time(), [world.random_u64(), world.random_u64()]);
-    let writes = server.api.is_record_change(&head, &*server.node);
-    let records = server.node.records.clone();
+    let writes = server.api.is_record_change(&head, &*server.backend);
+    let records = server.backend.node.records.clone();
     let orders = ![Method::GET, Method::HEAD].contains(&head.method);
     let work = move || {
-        let reply = server.api.handle(&head, &body, &*server.node, server.node.world.now(), request_id.as_str());
+        let reply = server.api.handle(&head, &body, &*server.backend, server.backend.node.world.now(), request_id.as_str());
         (reply, head, server, request_id)
     };
     // Pages may take milliseconds, so they do not run on threads that serve requests. Changes of records run one after the other, except
@@ -173,40 +169,40 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
             server.api.actor_response(&head, &slot, &state, world.now(), request_id.as_str())
         }
         AdminReply::CollectViews => {
-            let views = match &server.node.cluster_node {
+            let views = match &server.backend.node.cluster_node {
                 Some(part) => part.visibility_matrix().await,
                 None => unreachable!("views are asked for where there is a cluster"),
             };
             server.api.json_response(&head, &views, request_id.as_str())
         }
         AdminReply::AskAllMembers(MembersQuestion { path, query, merge }) => {
-            let answers = ask_all_members(&server.node, &path, &query, &request_id).await;
+            let answers = ask_all_members(&server.backend, &path, &query, &request_id).await;
             server.api.json_response(&head, &merge(answers), request_id.as_str())
         }
         AdminReply::KeyUsage(usage) => {
-            let usage = limits::add_owner_usage(&server.node, usage).await;
+            let usage = server.backend.node.limit_usage.add_owner_usage(usage).await;
             server.api.json_response(&head, &usage, request_id.as_str())
         }
         AdminReply::KeyReset(reset) => {
-            let done = reset.notify_others(&server.node).await;
+            let done = reset.notify_others(&server.backend.node).await;
             server.api.json_response(&head, &done, request_id.as_str())
         }
         AdminReply::Reload { allow_empty } => {
-            let reloaded = reload(&server.node, allow_empty).await;
+            let reloaded = reload(&server.backend.node, allow_empty).await;
             let response =
                 reloaded.map_or_else(|why| AdminError::NotReloaded { why }.response(request_id.as_str()), |done| json_response_of(&done));
             server.api.add_common_headers(&head, response, request_id.as_str())
         }
         AdminReply::QuotaAccount(subject) => {
-            let account = limits::account_json(&server.node, subject).await;
+            let account = server.backend.node.limit_usage.account_json(subject).await;
             server.api.json_response(&head, &account, request_id.as_str())
         }
         AdminReply::AwaitMembers(written) => {
-            let response = written.wait_for_members(&server.node).await;
+            let response = written.wait_for_members(&server.backend.node).await;
             server.api.add_common_headers(&head, response, request_id.as_str())
         }
         AdminReply::AskMember(asked) => {
-            let reply = match &server.node.cluster_node {
+            let reply = match &server.backend.node.cluster_node {
                 Some(part) => part.request_member_page(&asked).await,
                 None => MemberPageReply::Unreachable { why: "this node is in no cluster".into(), gone: None },
             };
@@ -220,9 +216,10 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
 }
 
 /// The page of this node, then those of all other members that are alive.
-async fn ask_all_members(node: &Arc<Node>, path: &str, query: &str, request_id: &RequestId) -> Vec<MemberAnswer> {
+async fn ask_all_members(backend: &Arc<NodeBackend>, path: &str, query: &str, request_id: &RequestId) -> Vec<MemberAnswer> {
+    let node = &backend.node;
     let asked = node.world.wall_time();
-    let own = serve_peer_page(node, path.to_string(), query.to_string(), request_id.clone()).await;
+    let own = serve_peer_page(backend.clone(), path.to_string(), query.to_string(), request_id.clone()).await;
     let name = node.snapshot.load().gateway.node.name.clone();
     let page = serde_json::from_slice(own.body()).map_err(|error| error.to_string());
     let mut answers = vec![MemberAnswer { member: name, page, waited: asked..node.world.wall_time() }];
@@ -241,12 +238,19 @@ async fn reload(node: &Node, allow_empty: bool) -> ReloadResult {
     answered.await.map_err(|_| "the node is leaving".to_string())?
 }
 
+impl AdminPages for NodeBackend {
+    fn page(self: Arc<Self>, path: String, query: String, request_id: RequestId) -> BoxFuture<'static, Response<Bytes>> {
+        Box::pin(serve_peer_page(self, path, query, request_id))
+    }
+}
+
 /// Serves a page of this node to another member.
-pub(crate) async fn serve_peer_page(node: &Arc<Node>, path: String, query: String, request_id: RequestId) -> Response<Bytes> {
+async fn serve_peer_page(backend: Arc<NodeBackend>, path: String, query: String, request_id: RequestId) -> Response<Bytes> {
+    let node = &backend.node;
     let world = node.world.clone();
     let reply = offload(&*world, {
-        let node = node.clone();
-        move || handle_peer_request(&path, &query, &*node, node.world.now(), request_id.as_str())
+        let backend = backend.clone();
+        move || handle_peer_request(&path, &query, &*backend, backend.node.world.now(), request_id.as_str())
     })
     .await;
     match reply {
@@ -255,8 +259,8 @@ pub(crate) async fn serve_peer_page(node: &Arc<Node>, path: String, query: Strin
             let state = inspect_actor(&slot).await;
             actor_response(&slot, &state, world.now())
         }
-        AdminReply::KeyUsage(usage) => json_response_of(&limits::add_owner_usage(node, usage).await),
-        AdminReply::QuotaAccount(subject) => json_response_of(&limits::account_json(node, subject).await),
+        AdminReply::KeyUsage(usage) => json_response_of(&node.limit_usage.add_owner_usage(usage).await),
+        AdminReply::QuotaAccount(subject) => json_response_of(&node.limit_usage.account_json(subject).await),
         AdminReply::AskMember(_)
         | AdminReply::AskAllMembers(_)
         | AdminReply::CollectViews

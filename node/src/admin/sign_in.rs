@@ -5,7 +5,7 @@
 use super::{AccessPolicy, AdminError, page_match::AdminTarget, page_table::PageScope, roles::Operator};
 use crate::{
     node::Node,
-    records::passwords::{PasswordError, PasswordUser, check_password},
+    records::passwords::{PasswordError, PasswordUser},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, header, request::Parts};
@@ -33,7 +33,7 @@ pub(super) async fn check_user(access: &AccessPolicy, head: &mut Parts, node: &N
     let checked = match parse(credentials) {
         Some((name, password)) => {
             let from = head.extensions.get::<SocketAddr>().map_or(Ipv4Addr::UNSPECIFIED.into(), SocketAddr::ip);
-            check_password(node, &name, &password, from).await
+            node.logins.check_password(&node.records, &name, &password, from).await
         }
         None => Err(PasswordError::Wrong),
     };

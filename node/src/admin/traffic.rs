@@ -18,8 +18,8 @@ pub(super) fn traffic_json(node: &Node) -> Value {
     let row =
         |route: Option<&str>, totals: RouteTotals| json!({ "route": route, "responses": totals.classes, "durations": totals.durations });
     let mut routes: Vec<Value> = snapshot.served_routes().map(|live| row(Some(live.route.id.as_str()), live.metrics.totals())).collect();
-    routes.push(row(Some(OWN_PAGES), node.stats.unrouted.own_pages()));
-    routes.push(row(None, node.stats.unrouted.unmatched()));
+    routes.push(row(Some(OWN_PAGES), node.telemetry.stats.unrouted.own_pages()));
+    routes.push(row(None, node.telemetry.stats.unrouted.unmatched()));
     let at = node.world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default();
     let bounds: Vec<u64> = REQUEST_BOUNDS.iter().map(|nanos| nanos / 1_000_000).collect();
     json!({ "at_ms": u64::try_from(at.as_millis()).unwrap_or(u64::MAX), "bounds_ms": bounds, "routes": routes })

@@ -8,15 +8,15 @@ pub(crate) mod refusal_watch;
 pub(crate) mod view_watch;
 
 use crate::{
-    live::snapshot::Snapshot,
-    node::Node,
+    live::{current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, supervision::Supervision},
+    membership::cluster_node::ClusterNode,
     records::clients::format_date,
-    telemetry::events::{Event, EventKind},
+    telemetry::events::{Event, EventKind, EventLog},
 };
 use actor_watch::ActorWatch;
 use actors::service::{EndpointReport, EndpointVerdict};
 use certificate_watch::{CertificateChange, CertificateWatch};
-use cluster::offload;
+use cluster::{World, offload};
 use endpoint_watch::{EndpointChange, EndpointWatch};
 use pause_watch::{Pause, PauseWatch};
 use refusal_watch::{RefusalBurst, RefusalChange, RefusalWatch};
@@ -33,6 +33,16 @@ const SLOW_ROUNDS: u64 = 5;
 
 /// Actors that are named when many were restarted at once.
 const ACTORS_MAX: usize = 5;
+
+/// What is looked at, and where the events go.
+pub(crate) struct WatchedParts {
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    pub(crate) listeners: Arc<Listeners>,
+    pub(crate) supervision: Arc<Supervision>,
+    pub(crate) cluster_node: Option<Arc<ClusterNode>>,
+    pub(crate) events: Arc<EventLog>,
+}
 
 #[derive(Default)]
 struct NodeWatch {
@@ -58,18 +68,18 @@ impl Moment {
 }
 
 /// Runs until the future is dropped.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(parts: Arc<WatchedParts>) {
     // Side by side, so that a look that takes long does not count as a pause.
-    tokio::join!(report_changes(&node), report_pauses(&node));
+    tokio::join!(report_changes(&parts), report_pauses(&parts));
 }
 
-async fn report_pauses(node: &Node) {
-    let mut watch = PauseWatch::new(node.world.now(), node.world.wall_time());
+async fn report_pauses(parts: &WatchedParts) {
+    let mut watch = PauseWatch::new(parts.world.now(), parts.world.wall_time());
     loop {
         tokio::time::sleep(pause_watch::INTERVAL).await;
-        let wall = node.world.wall_time();
-        for pause in watch.update(node.world.now(), wall) {
-            let name = node.snapshot.load().gateway.node.name.clone();
+        let wall = parts.world.wall_time();
+        for pause in watch.update(parts.world.now(), wall) {
+            let name = parts.snapshot.load().gateway.node.name.clone();
             let (what, text) = match pause {
                 Pause::NotRun(span) => {
                     let causes = "its process was stopped, or its machine was paused or overloaded";
@@ -80,18 +90,18 @@ async fn report_pauses(node: &Node) {
                     ("clock_jumped", format!("the clock of {name} has jumped ahead by {}: {causes}", rounded(span)))
                 }
             };
-            node.events.log("node", Event::new(EventKind::Node, what, &*name, text, wall));
+            parts.events.log("node", Event::new(EventKind::Node, what, &*name, text, wall));
         }
     }
 }
 
-async fn report_changes(node: &Arc<Node>) {
+async fn report_changes(parts: &Arc<WatchedParts>) {
     let mut watch = NodeWatch::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let looked_at = node.clone();
+        let looked_at = parts.clone();
         // With thousands of endpoints this takes too long for a thread that serves.
-        watch = offload(&*node.world, move || {
+        watch = offload(&*parts.world, move || {
             watch.look(&looked_at);
             watch
         })
@@ -100,20 +110,20 @@ async fn report_changes(node: &Arc<Node>) {
 }
 
 impl NodeWatch {
-    fn look(&mut self, node: &Node) {
-        let moment = Moment { now: node.world.now(), wall: node.world.wall_time() };
-        let snapshot = node.snapshot.load_full();
-        self.look_at_endpoints(node, &snapshot, moment);
-        self.look_at_limits(node, &snapshot, moment);
-        self.look_at_actors(node, moment);
+    fn look(&mut self, parts: &WatchedParts) {
+        let moment = Moment { now: parts.world.now(), wall: parts.world.wall_time() };
+        let snapshot = parts.snapshot.load_full();
+        self.look_at_endpoints(parts, &snapshot, moment);
+        self.look_at_limits(parts, &snapshot, moment);
+        self.look_at_actors(parts, moment);
         if self.round.is_multiple_of(SLOW_ROUNDS) {
-            self.look_at_certificates(node, moment);
-            self.look_at_views(node, moment);
+            self.look_at_certificates(parts, moment);
+            self.look_at_views(parts, moment);
         }
         self.round += 1;
     }
 
-    fn look_at_endpoints(&mut self, node: &Node, snapshot: &Snapshot, moment: Moment) {
+    fn look_at_endpoints(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
         for live in &snapshot.services {
             let name = &live.service.name;
             let mut report = None;
@@ -129,13 +139,13 @@ impl NodeWatch {
                     }
                     EndpointChange::Back { after } => ("back", format!("{about} gets requests again after {}", rounded(after))),
                 };
-                node.events.add(Event::new(EventKind::Endpoint, what, about, text, moment.wall_at(since)));
+                parts.events.add(Event::new(EventKind::Endpoint, what, about, text, moment.wall_at(since)));
             }
         }
         self.endpoints.end_round();
     }
 
-    fn look_at_limits(&mut self, node: &Node, snapshot: &Snapshot, moment: Moment) {
+    fn look_at_limits(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
         for live in snapshot.limits() {
             let name = &live.limit.name;
             let Some(change) = self.refusals.update(name, live.policy.counts().refused, moment.now) else { continue };
@@ -150,29 +160,29 @@ impl NodeWatch {
                     Event { refused: Some(refused), ..event }
                 }
             };
-            node.events.add(event);
+            parts.events.add(event);
         }
         self.refusals.end_round();
     }
 
-    fn look_at_actors(&mut self, node: &Node, moment: Moment) {
-        let restarted = self.actors.update(node.supervision.tree());
+    fn look_at_actors(&mut self, parts: &WatchedParts, moment: Moment) {
+        let restarted = self.actors.update(parts.supervision.tree());
         for status in restarted.iter().take(ACTORS_MAX) {
             let (at, why) = match &status.failure {
                 Some((at, why)) => (moment.wall_at(*at), format!(": {why}")),
                 None => (moment.wall, String::new()),
             };
             let text = format!("actor {} was restarted{why}", status.id);
-            node.events.add(Event::new(EventKind::Actor, "restarted", status.id.as_str(), text, at));
+            parts.events.add(Event::new(EventKind::Actor, "restarted", status.id.as_str(), text, at));
         }
         if restarted.len() > ACTORS_MAX {
             let text = format!("{} more actors were restarted, see `shoal actors`", restarted.len() - ACTORS_MAX);
-            node.events.add(Event::new(EventKind::Actor, "restarted", "others", text, moment.wall));
+            parts.events.add(Event::new(EventKind::Actor, "restarted", "others", text, moment.wall));
         }
     }
 
-    fn look_at_certificates(&mut self, node: &Node, moment: Moment) {
-        let (listeners, admin) = (node.listener_settings(), node.admin_tls.load_full());
+    fn look_at_certificates(&mut self, parts: &WatchedParts, moment: Moment) {
+        let (listeners, admin) = (parts.listeners.settings(), parts.listeners.admin_tls.load_full());
         let shown = listeners.iter().filter_map(|settings| settings.tls.as_deref()).chain(admin.as_deref());
         for (file, not_after, change) in self.certificates.update(shown.flat_map(|tls| tls.not_after()), moment.wall) {
             let (file, until) = (file.display().to_string(), format_date(not_after));
@@ -185,19 +195,19 @@ impl NodeWatch {
                 }
                 CertificateChange::Expired => ("expired", format!("certificate {file} has expired: {until}")),
             };
-            node.events.add(Event::new(EventKind::Certificate, what, file, text, moment.wall));
+            parts.events.add(Event::new(EventKind::Certificate, what, file, text, moment.wall));
         }
     }
 
-    fn look_at_views(&mut self, node: &Node, moment: Moment) {
-        let Some(cluster_node) = &node.cluster_node else { return };
+    fn look_at_views(&mut self, parts: &WatchedParts, moment: Moment) {
+        let Some(cluster_node) = &parts.cluster_node else { return };
         let unseen = view_watch::unseen_members(&cluster_node.membership().view());
         let (what, text) = match self.views.update(!unseen.is_empty(), moment.now) {
             Some(true) => ("views_disagree", view_watch::difference_text(&unseen)),
             Some(false) => ("views_agree", "views agree again".to_string()),
             None => return,
         };
-        node.events.add(Event::new(EventKind::Member, what, "views", text, moment.wall));
+        parts.events.add(Event::new(EventKind::Member, what, "views", text, moment.wall));
     }
 }
 

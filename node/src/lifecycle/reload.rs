@@ -122,7 +122,7 @@ impl ConfigFiles {
         match &outcome {
             ReloadOutcome::Applied { diff, .. } if diff.is_empty() => {}
             _ => {
-                running.node.events.add(outcome.event(&self.path, reload_audit::reload_trigger(None), running));
+                running.node.telemetry.events.add(outcome.event(&self.path, reload_audit::reload_trigger(None), running));
                 report(outcome);
             }
         }
@@ -153,7 +153,7 @@ impl ConfigFiles {
                 // Fails if the operator's connection has ended. The result is also in the log.
                 let _ = reply.send(outcome.result());
             }
-            running.node.events.add(outcome.event(&self.path, by, running));
+            running.node.telemetry.events.add(outcome.event(&self.path, by, running));
             report(outcome);
         }
     }

@@ -11,6 +11,7 @@ mod listeners;
 pub(crate) use listeners::{HeldAddresses, bind};
 
 use crate::{
+    admin::node_metrics::remove_stale_series,
     live::{
         listeners::ListenerSettings,
         snapshot::{FnvHasher, SharedState, Snapshot},
@@ -95,32 +96,31 @@ impl Rollout {
     pub(crate) async fn commit(self, node: &Arc<Node>) {
         let gateway = self.snapshot.gateway.clone();
         if let Ok(tls) = self.admin_tls {
-            node.admin_tls.store(tls);
+            node.listeners.admin_tls.store(tls);
         }
-        node.metrics.set_series_max(gateway.telemetry.max_series);
-        node.access_log.send_to(&gateway.telemetry.access_log.to);
-        node.access_log.set_exported(self.snapshot.otlp.sends_logs());
-        node.upstreams.name_servers.set(&gateway.node.dns);
-        node.redis_store.configure(gateway.redis.as_ref());
+        node.telemetry.metrics.set_series_max(gateway.telemetry.max_series);
+        node.telemetry.access_log.send_to(&gateway.telemetry.access_log.to);
+        node.telemetry.access_log.set_exported(self.snapshot.otlp.sends_logs());
+        node.outbound.upstreams.name_servers.set(&gateway.node.dns);
+        node.outbound.redis_store.configure(gateway.redis.as_ref());
         if node.cluster_node.is_none() {
             set_limiter_seed(&node.limiter, &gateway);
         }
         self.snapshot.activate_limits(&node.limiter, &*node.world);
         rescale_buckets(node, true).await;
-        let replaced = node.snapshot.swap(self.snapshot);
-        node.revisions.send_replace(());
-        node.pods.retain(&gateway);
+        let replaced = node.snapshot.replace(self.snapshot);
+        node.outbound.pods.retain(&gateway);
         rescale_buckets(node, false).await;
         listeners::replace_listeners(node, &self.listeners, self.sockets, gateway.node.drain_bound);
-        let admin_tls = node.admin_tls.load_full();
+        let admin_tls = node.listeners.admin_tls.load_full();
         let certificates = self.listeners.iter().filter_map(|settings| settings.tls.as_deref()).chain(admin_tls.as_deref());
-        node.stats.set_revision(&gateway.revision, certificates);
+        node.telemetry.stats.set_revision(&gateway.revision, certificates);
         // With thousands of services and routes this takes too long for a thread that serves, and so does freeing the old ones.
         let node = node.clone();
         let world = node.world.clone();
         offload(&*world, move || {
-            supervision::log_unsupervised(&node.supervision.apply(&node));
-            node.remove_stale_series();
+            supervision::log_unsupervised(&node.supervision.apply());
+            remove_stale_series(&node);
             drop(replaced);
         })
         .await;

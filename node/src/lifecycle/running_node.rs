@@ -1,7 +1,9 @@
 //! A node that serves, as the program sees it that has started it: what it listens on, reloads, and requests of operators to end it.
 //! How it ends is in `shutdown.rs`.
 
+use super::tasks::NodeTasks;
 use crate::{
+    admin::NodeBackend,
     lifecycle::{
         rollout::{HeldAddresses, Preparation},
         saved_configuration,
@@ -13,18 +15,17 @@ use actors::root_watchdog::RootWatchdog;
 use cluster::{World, offload, planted};
 use config::{ConfigDiff, GatewayConfig, ListenerName, ListenerTls, Secret};
 use std::{net::SocketAddr, sync::Arc};
-use tokio::{
-    sync::{Mutex, mpsc},
-    task::JoinHandle,
-};
+use tokio::sync::{Mutex, mpsc};
 
 pub struct RunningNode {
     pub(crate) node: Arc<Node>,
+    /// Other members read pages of the admin API through it, also where the node has no admin listener.
+    pub(crate) _backend: Arc<NodeBackend>,
     pub(crate) admin: Option<SocketAddr>,
     pub(crate) admin_token: Secret,
     /// As at the start.
     pub(crate) admin_tls_settings: Option<ListenerTls>,
-    pub(crate) tasks: Vec<JoinHandle<()>>,
+    pub(crate) tasks: NodeTasks,
     pub(crate) root_watchdog: RootWatchdog,
     /// Two reloads at once would both bind the new listeners.
     pub(crate) reload_lock: Mutex<()>,
@@ -33,7 +34,7 @@ pub struct RunningNode {
 impl RunningNode {
     /// The address of each listener, in the order of names.
     pub fn addresses(&self) -> Vec<(ListenerName, SocketAddr)> {
-        let listeners = self.node.listeners();
+        let listeners = self.node.listeners.lock();
         listeners.values().map(|live| live.borrow().clone()).map(|live| (live.name.clone(), live.address)).collect()
     }
 
@@ -75,12 +76,12 @@ impl RunningNode {
 
     /// Open connections on all listeners.
     pub fn connection_count(&self) -> usize {
-        self.node.connection_counts.total()
+        self.node.listeners.connections.total()
     }
 
     /// Counts a revision that was not applied.
     pub fn count_rejected_revision(&self) {
-        self.node.stats.node.config_rejected.add(1);
+        self.node.telemetry.stats.node.config_rejected.add(1);
     }
 
     /// Makes a revision live, or changes nothing and returns why.
@@ -90,8 +91,8 @@ impl RunningNode {
         let _one_at_a_time = self.reload_lock.lock().await;
         let applied = self.apply_locked(Arc::new(gateway)).await;
         match &applied {
-            Ok(diff) if diff.kept.is_some() => self.node.stats.node.config_partly.add(1),
-            Ok(_) => self.node.stats.node.config_applied.add(1),
+            Ok(diff) if diff.kept.is_some() => self.node.telemetry.stats.node.config_partly.add(1),
+            Ok(_) => self.node.telemetry.stats.node.config_applied.add(1),
             Err(_) => self.count_rejected_revision(),
         }
         applied
@@ -102,16 +103,16 @@ impl RunningNode {
         let previous = node.snapshot.load_full();
         let mut diff = config::diff(&previous.gateway, &gateway);
         diff.later = node.startup_settings.pending_changes(&gateway);
-        node.pods.begin(&gateway).await;
+        node.outbound.pods.begin(&gateway).await;
         // Thousands of routes take too long for a thread that serves.
         let mut rollout = offload(&*node.world, {
             let (node, gateway) = (node.clone(), gateway.clone());
-            move || Preparation::new(&gateway, &node.shared_state(&previous), &node.listener_settings()).into_rollout()
+            move || Preparation::new(&gateway, &node.shared_state(&previous), &node.listeners.settings()).into_rollout()
         })
         .await?;
         if self.admin_tls_settings != gateway.admin.tls {
             // Renewed certificates are taken over. All other changes of [admin] need a restart.
-            rollout.admin_tls = Ok(node.admin_tls.load_full());
+            rollout.admin_tls = Ok(node.listeners.admin_tls.load_full());
         }
         diff.kept = rollout.admin_tls.as_ref().err().map(ToString::to_string);
         rollout.bind(&*node.world, &HeldAddresses::of(node, self.admin)).await?;

@@ -2,7 +2,6 @@
 
 use crate::{
     lifecycle::{problem_counts::count, running_node::RunningNode},
-    membership::quotas,
     telemetry::events::{Event, EventKind},
 };
 use actors::inspect::Drill;
@@ -35,22 +34,22 @@ impl RunningNode {
     /// Announces for `wait` that the node ends, then accepts nothing more, lets requests in flight take up to `bound`, and ends.
     ///
     /// Returns how many connections had to be cut off.
-    pub async fn drain(self, wait: Duration, bound: Duration) -> usize {
+    pub async fn drain(mut self, wait: Duration, bound: Duration) -> usize {
         let node = &self.node;
         let name = node.snapshot.load().gateway.node.name.clone();
         let text = format!("{name} leaves: {}", self.drain_plan(wait, bound));
-        node.events.add(Event::new(EventKind::Node, "leaves", &*name, text, node.world.wall_time()));
+        node.telemetry.events.add(Event::new(EventKind::Node, "leaves", &*name, text, node.world.wall_time()));
         node.advance_drain(DrainStage::Announced);
         let announced = node.world.now();
-        while node.world.now() - announced < wait && node.connection_counts.total() > 0 {
+        while node.world.now() - announced < wait && node.listeners.connections.total() > 0 {
             sleep(POLL_INTERVAL.min(wait)).await;
         }
         // Load balancers without an open connection need the time to notice, too.
         sleep(wait.saturating_sub(node.world.now() - announced)).await;
         node.advance_drain(DrainStage::Closed);
         self.wait_until_idle(bound).await;
-        let cut_off = node.connection_counts.total();
-        quotas::write_all(node).await;
+        let cut_off = node.listeners.connections.total();
+        node.quotas.save_all().await;
         if let Some(cluster_node) = &node.cluster_node {
             cluster_node.leave().await;
         }
@@ -58,23 +57,19 @@ impl RunningNode {
         // Connections that are cut off write their lines of the access log as they end.
         self.wait_until_idle(LOG_FLUSH_TIMEOUT).await;
         // Before the tasks end, because one of them may be sending at this moment.
-        let exporters = async { tokio::join!(node.span_exporter.finish(node), node.access_log.exporter.finish(node)) };
+        let exporters = async { tokio::join!(self.tasks.span_exporter.finish(), self.tasks.log_exporter.finish()) };
         let _ = timeout(EXPORT_TIMEOUT, exporters).await;
         // An actor that a drill has stalled could not stop.
         for slot in node.supervision.tree().slots() {
             let _ = slot.drill(Drill::Release);
         }
         self.root_watchdog.stop().await;
-        for task in self.tasks {
-            task.abort();
-            // The error says that it was aborted.
-            let _ = task.await;
-        }
-        node.log_unread_counts(true);
-        let _ = timeout(LOG_FLUSH_TIMEOUT, node.access_log.exporter.finish(node)).await;
+        self.tasks.stop().await;
+        node.requests.log_unread_counts(true);
+        let _ = timeout(LOG_FLUSH_TIMEOUT, self.tasks.log_exporter.finish()).await;
         // Standard output may be blocked for ever: lines are not worth that.
         if !planted("last-lines-lost") {
-            let _ = timeout(LOG_FLUSH_TIMEOUT, node.access_log.flush(&*node.world)).await;
+            let _ = timeout(LOG_FLUSH_TIMEOUT, node.telemetry.access_log.flush(&*node.world)).await;
         }
         if let Some(store) = node.node_store.clone() {
             // If this fails, the next start reports an unclean end.
@@ -87,8 +82,8 @@ impl RunningNode {
     async fn wait_until_idle(&self, bound: Duration) {
         let node = &self.node;
         let began = node.world.now();
-        let is_accepting = || node.listeners().values().any(|live| live.borrow().is_accepting.load(SeqCst));
-        while (is_accepting() || node.connection_counts.total() > 0) && node.world.now() - began < bound {
+        let is_accepting = || node.listeners.lock().values().any(|live| live.borrow().is_accepting.load(SeqCst));
+        while (is_accepting() || node.listeners.connections.total() > 0) && node.world.now() - began < bound {
             sleep(POLL_INTERVAL).await;
         }
     }

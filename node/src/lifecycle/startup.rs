@@ -1,10 +1,14 @@
 //! Starts a node: everything that can be wrong is found before an address is bound, and everything is bound before a connection is accepted.
 //!
 //! The configuration is made live by `rollout.rs`, as in a reload. Here is what only a start does: the store of what the node remembers, its
-//! cluster, its records, the admin listener, and the actors and tasks that run for as long as the node does.
+//! cluster, its records, and the admin listener.
 
+use super::{
+    assembly::{OpenedParts, assemble},
+    tasks::{NodeTasks, start_actors},
+};
 use crate::{
-    admin::{Console, server},
+    admin::{Console, DemoControl, NodeBackend, server},
     lifecycle::{
         rollout::{self, HeldAddresses, Preparation},
         running_node::RunningNode,
@@ -12,51 +16,48 @@ use crate::{
         startup::StartOptions,
     },
     live::{
-        drain::DrainState,
         snapshot::{SharedState, Snapshot},
         start_error::StartError,
-        supervision::{self, Supervision},
     },
-    membership::{cluster_node::ClusterNode, quotas},
-    node::{Node, NodeStats},
-    outbound::{
-        kubernetes::PodWatches,
-        redis::{RedisDialer, RedisStore},
-        upstream::Upstreams,
-    },
+    membership::cluster_node::{ClusterNode, JoinOptions},
+    node::Node,
+    outbound::{Outbound, http_client::ProxySettings, kubernetes::PodWatches, redis::RedisStore, upstream::Upstreams},
     protocol::tls::SystemRoots,
     records::{ReplicatedRecords, clients::format_date},
     telemetry::{
-        access_log::AccessLog,
+        Telemetry,
         events::{Event, EventKind, EventLog},
-        log,
         metrics::Metrics,
-        otlp::{OtlpExporter, Signal},
     },
 };
 use actors::{
     api_keys::ApiKeyRegistry,
     limiter::{self, Limiter},
 };
-use arc_swap::ArcSwap;
 use cluster::{
     WorkQueue, World,
     keyring::{Keyring, SecretKey},
     offload, offload_in_order,
     store::NodeStore,
 };
-use config::{GatewayConfig, Secret, StartupSettings};
-use std::{
-    io,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
-};
-use tokio::{sync::watch, task::JoinHandle};
+use config::{GatewayConfig, Secret};
+use std::sync::Arc;
 
 /// How many keys of limits have a bucket of their own at the same time: about 90 MB if all of them are used.
 const LIMIT_KEYS: usize = 1_000_000;
+
+/// What a node is told besides its configuration: options of the command line, and the proxy from the environment.
+#[derive(Clone, Debug, Default)]
+pub struct StartOptions {
+    /// Peers do not authenticate. Only for loopback and simulations.
+    pub insecure_dev: bool,
+    /// Join token; takes precedence over the one in the configuration.
+    pub token: Option<Secret>,
+    /// For requests to issuers and token endpoints.
+    pub proxy: ProxySettings,
+    /// The buttons of the console in `shoal demo`.
+    pub demo: Option<Arc<dyn DemoControl>>,
+}
 
 /// Starts a node. When this returns, every address is bound and answers.
 pub async fn start(world: Arc<dyn World>, gateway: GatewayConfig) -> Result<RunningNode, StartError> {
@@ -69,21 +70,17 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let metrics = Arc::new(Metrics::new(gateway.telemetry.max_series));
     let limiter = Arc::new(Limiter::new(limiter::LimiterOptions { capacity: LIMIT_KEYS, seed: random_seed(&*world), epoch: world.now() }));
     let events = Arc::<EventLog>::default();
-    let (upstreams, system_roots) = (Upstreams::new(events.clone()), SystemRoots::default());
+    let outbound = Arc::new(Outbound {
+        world: world.clone(),
+        upstreams: Upstreams::new(events.clone()),
+        pods: PodWatches::new(world.clone()),
+        redis_store: RedisStore::new(gateway.redis.as_ref()),
+        system_roots: SystemRoots::default(),
+        proxy: options.proxy,
+    });
     let keys = Arc::new(ApiKeyRegistry::default());
-    let pods = PodWatches::new(world.clone());
-    pods.begin(&gateway).await;
-    let shared = SharedState {
-        upstreams: &upstreams,
-        limiter: &limiter,
-        metrics: &metrics,
-        roots: &system_roots,
-        world: &world,
-        keys: &keys,
-        pods: &pods,
-        now: world.now(),
-        previous: None,
-    };
+    outbound.pods.begin(&gateway).await;
+    let shared = SharedState::new(&outbound, &limiter, &metrics, &keys);
     let mut rollout = Preparation::new(&gateway, &shared, &[]).into_rollout()?.require_admin_tls()?;
     rollout.bind(&*world, &HeldAddresses::default()).await?;
     let admin_token = gateway.admin.token.clone().unwrap_or_else(|| random_token(&*world));
@@ -93,86 +90,39 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     };
 
     let node_store = open_node_store(&world, &gateway).await?;
-    let cluster_node =
-        ClusterNode::open(&world, &gateway, &options, node_store.as_ref(), &limiter, &keys).await.map_err(StartError::Cluster)?;
-    let records = open_records(&world, &gateway, node_store.clone(), cluster_node.is_none(), keys).await;
-    let stats = NodeStats::new(&metrics, &*world);
-    let log_exporter = OtlpExporter::new(Signal::Logs, stats.node.logs_dropped.clone(), stats.node.log_transfers_failed.clone());
-    let node = Arc::new(Node {
-        access_log: AccessLog::new(gateway.node.workers.unwrap_or(8), stats.node.access_log_dropped.clone(), log_exporter),
-        recent_requests: Default::default(),
-        span_exporter: OtlpExporter::new(Signal::Traces, stats.node.traces_dropped.clone(), stats.node.trace_transfers_failed.clone()),
-        events,
-        version_calls: Default::default(),
-        stats,
-        world: world.clone(),
-        snapshot: ArcSwap::new(rollout.snapshot.clone()),
-        upstreams,
-        supervision: Supervision::new(world.clone(), &limiter, cluster_node.as_ref()),
-        limiter,
-        records: Arc::new(records),
-        redis_store: RedisStore::new(gateway.redis.as_ref()),
-        pods,
-        system_roots,
-        proxy: options.proxy,
-        revisions: watch::Sender::new(()),
-        admin_tls: Arc::default(),
-        metrics,
-        connection_counts: Arc::default(),
-        listeners: Default::default(),
-        drain: DrainState::default(),
-        started: AtomicBool::new(false),
-        shutdown_requested: watch::Sender::new(None),
-        startup_settings: StartupSettings::new(&gateway),
-        reload_requests: OnceLock::new(),
-        limit_status_cache: Default::default(),
-        compression_memory: Default::default(),
-        used_assertions: Default::default(),
-        login_throttle: Default::default(),
-        passwords: Default::default(),
-        console: Console::new(world.clone(), &gateway.node.name, &gateway.node.region, gateway.admin.tls.is_some(), options.demo),
-        cluster_node,
-        node_store,
-    });
+    let join = JoinOptions { insecure_dev: options.insecure_dev, token: options.token };
+    let cluster_node = ClusterNode::open(&world, &gateway, &join, node_store.as_ref(), &limiter, &keys).await;
+    let cluster_node = cluster_node.map_err(|error| StartError::Cluster(Box::new(error)))?;
+    let records = Arc::new(open_records(&world, &gateway, node_store.clone(), cluster_node.is_none(), keys).await);
+    let telemetry = Arc::new(Telemetry::new(metrics, events, gateway.node.workers.unwrap_or(8), &*world));
+    let node = assemble(OpenedParts { telemetry, outbound, records, limiter, cluster_node, node_store }, rollout.snapshot.clone());
+    let console = Console::new(world.clone(), &gateway.node.name, &gateway.node.region, gateway.admin.tls.is_some(), options.demo);
+    let backend = Arc::new(NodeBackend { node: node.clone(), console });
     restore_quotas(&node, &rollout.snapshot).await;
     record_run(&node, &gateway.node.name).await;
     rollout.commit(&node).await;
 
     let admin = admin_socket.as_ref().map(|socket| socket.address());
-    let mut tasks = start_tasks(&node);
+    let mut tasks = NodeTasks::start(&node);
     if let Some(socket) = admin_socket {
-        tasks.push(tokio::spawn(server::accept(node.clone(), admin_token.clone(), node.admin_tls.clone(), socket)));
+        tasks.add(server::accept(backend.clone(), admin_token.clone(), socket));
     }
     saved_configuration::save(&*world, node.node_store.as_ref(), &gateway).await;
-    supervision::log_unsupervised(&node.supervision.start_quotas(&node));
-    supervision::log_unsupervised(&node.supervision.start_issuer_keys(&node));
-    supervision::log_unsupervised(&node.supervision.start_record_writer(&node));
-    if let Some(cluster_node) = &node.cluster_node {
-        supervision::log_unsupervised(&node.supervision.start_cluster(&node, cluster_node));
-    }
-    let root_watchdog = node.supervision.start();
-    node.started.store(true, SeqCst);
+    let root_watchdog = start_actors(&backend);
+    node.status.set_started();
     let text = format!("{} has started: shoal {}, revision {}", gateway.node.name, env!("CARGO_PKG_VERSION"), gateway.revision);
-    node.events.add(Event::new(EventKind::Node, "started", &*gateway.node.name, text, world.wall_time()));
+    node.telemetry.events.add(Event::new(EventKind::Node, "started", &*gateway.node.name, text, world.wall_time()));
     let admin_tls_settings = gateway.admin.tls.clone();
-    Ok(RunningNode { node, admin, admin_token, admin_tls_settings, tasks, root_watchdog, reload_lock: Default::default() })
-}
-
-/// Starts what runs beside the requests until the node ends.
-fn start_tasks(node: &Arc<Node>) -> Vec<JoinHandle<()>> {
-    let [ticks, log, lines, spans, unread, redis, watched] = std::array::from_fn(|_| node.clone());
-    vec![
-        tokio::spawn(async move { ticks.upstreams.count_ticks().await }),
-        tokio::spawn(async move { log.access_log.run(&*log.world, report_access_log_error).await }),
-        tokio::spawn(async move { lines.access_log.exporter.run(&lines).await }),
-        tokio::spawn(async move { spans.span_exporter.run(&spans).await }),
-        tokio::spawn(async move { unread.stats.unread_requests.run(|| unread.log_unread_counts(false)).await }),
-        tokio::spawn(async move {
-            let dialer = RedisDialer { world: &*redis.world, roots: &redis.system_roots, upstreams: &redis.upstreams, proxy: &redis.proxy };
-            redis.redis_store.maintain_connection(dialer).await;
-        }),
-        tokio::spawn(crate::admin::watch::run(watched)),
-    ]
+    Ok(RunningNode {
+        node,
+        _backend: backend,
+        admin,
+        admin_token,
+        admin_tls_settings,
+        tasks,
+        root_watchdog,
+        reload_lock: Default::default(),
+    })
 }
 
 /// `None` for a node that has neither a `state_dir` nor a cluster.
@@ -218,9 +168,7 @@ async fn restore_quotas(node: &Node, first: &Snapshot) {
         };
         node.limiter.set_quota_seed(seed);
     }
-    if let Some(store) = &node.node_store {
-        quotas::resume(&node.limiter, &first.gateway.node.name, node.cluster_node.as_deref(), store, node.world.now());
-    }
+    node.quotas.resume(&first.gateway.node.name);
 }
 
 /// Stores that the node runs, and reports a previous run whose end was not stored. No start fails after this.
@@ -230,7 +178,7 @@ async fn record_run(node: &Node, name: &str) {
     if let Some(began) = offload(&*node.world, move || store.begin_run(wall)).await {
         let causes = "it was killed, crashed, lost power or could not write to its disk";
         let text = format!("the last run of {name}, which began at {}, ended uncleanly: {causes}", format_date(began));
-        node.events.log("node", Event::new(EventKind::Node, "ended_uncleanly", name, text, wall));
+        node.telemetry.events.log("node", Event::new(EventKind::Node, "ended_uncleanly", name, text, wall));
     }
 }
 
@@ -261,9 +209,4 @@ fn random_seed(world: &dyn World) -> [u8; 16] {
 fn random_token(world: &dyn World) -> Secret {
     let words: [u64; 4] = std::array::from_fn(|_| world.random_u64());
     Secret::new(words.map(|word| format!("{word:016x}")).concat())
-}
-
-/// Standard error, because the access log cannot report its own errors.
-fn report_access_log_error(error: &io::Error) {
-    log::write_line(format_args!("access log: {error}; lines are dropped and counted until it can be written again"));
 }

@@ -12,11 +12,11 @@ use crate::{
         drain::DrainStage,
         listeners::{ListenerSettings, LiveListener},
     },
-    node::Node,
     protocol::caller_address::address_text,
     request::{
         connection::{ConnectionContext, TlsSession},
         connection_timer::ConnectionTimer,
+        environment::RequestEnvironment,
     },
     telemetry::{
         metrics::{ConnectionEnd, ConnectionRefusal},
@@ -44,7 +44,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// An accepted connection that is not served yet.
 pub(super) struct AcceptedConnection {
-    pub(super) node: Arc<Node>,
+    pub(super) environment: Arc<RequestEnvironment>,
     pub(super) listener: Arc<LiveListener>,
     pub(super) settings: Arc<ListenerSettings>,
     pub(super) peer: SocketAddr,
@@ -68,7 +68,7 @@ impl AcceptedConnection {
                 if let Err(ended) = ended {
                     live.metrics.count_end(ended);
                     if let Some(cause) = Some(ended).filter(|_| h2).and_then(|ended| unreadable_cause(ended, &caller.timer)) {
-                        caller.node.log_unread(caller.address.ip(), cause, None);
+                        caller.environment.log_unread(caller.address.ip(), cause, None);
                     }
                 }
             }
@@ -88,9 +88,9 @@ impl AcceptedConnection {
             let proxied = tokio::time::timeout(PROXY_WAIT, read_proxy_header(&mut stream, &mut head));
             address = proxied.await.map_err(|_elapsed| ConnectionRefusal::Slow)??.unwrap_or(self.peer);
         }
-        if !address.ip().to_canonical().is_loopback() && !self.node.is_trusted(address.ip()) {
-            let limit = self.node.connection_limits().per_address;
-            self.counted.count_address(address.ip(), limit, &*self.node.world)?;
+        if !address.ip().to_canonical().is_loopback() && !self.environment.is_trusted(address.ip()) {
+            let limit = self.environment.connection_limits().per_address;
+            self.counted.count_address(address.ip(), limit, &*self.environment.world)?;
         }
         let mut tls = None;
         let mut alpn_h2 = None;
@@ -113,7 +113,7 @@ impl AcceptedConnection {
             stream = Box::new(accepted);
         }
         let listener = &settings.listener;
-        let timer = Arc::new(ConnectionTimer::new(self.node.world.clone()));
+        let timer = Arc::new(ConnectionTimer::new(self.environment.world.clone()));
         let mut io = GuardedStream::new(stream, head, timer.clone());
         let h2 = match (alpn_h2, listener.http1, listener.http2) {
             // Over TLS the protocol was negotiated by ALPN, and no other one is accepted.
@@ -146,7 +146,7 @@ impl AcceptedConnection {
             }
         };
         let caller = Arc::new(ConnectionContext {
-            node: self.node,
+            environment: self.environment,
             listener: self.listener,
             settings: settings.clone(),
             peer: self.peer,

@@ -65,8 +65,8 @@ pub(super) async fn serve(mut io: GuardedStream, caller: Arc<ConnectionContext>)
         .max_send_buffer_size(64 * 1024);
     let connection = DownstreamH2 {
         state: DownstreamH2State::Handshaking(builder.handshake(io)),
-        bodies: BodyReceiver::new(caller.node.world.clone(), STREAM_WINDOW),
-        windows: FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, caller.node.upstreams.windows.clone()),
+        bodies: BodyReceiver::new(caller.environment.world.clone(), STREAM_WINDOW),
+        windows: FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, caller.environment.windows.clone()),
         shutdown_requested: false,
         caller: caller.clone(),
     };
@@ -93,7 +93,7 @@ impl DrivenConnection for DownstreamH2 {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionEnd>> {
         let ended = self.poll_streams(cx);
         for _ in 0..self.caller.timer.take_refused_streams() {
-            self.caller.node.log_unread(self.caller.address.ip(), REFUSED, None);
+            self.caller.environment.log_unread(self.caller.address.ip(), REFUSED, None);
         }
         ended.map_err(|error| match error {
             _ if self.caller.timer.is_flooded() => ConnectionEnd::Flood,
@@ -203,7 +203,7 @@ async fn answer(
     let (mut head, body) = response.into_parts();
     http2::remove_connection_headers(&mut head.headers);
     if !head.headers.contains_key(header::DATE) {
-        head.headers.insert(header::DATE, date(caller.node.world.wall_time()));
+        head.headers.insert(header::DATE, date(caller.environment.world.wall_time()));
     }
     if body.is_end_stream() {
         if respond.send_response(Response::from_parts(head, ()), true).is_err() {

@@ -12,7 +12,7 @@ mod saved_keys;
 
 pub(crate) use external::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers};
 pub(crate) use issuer::Issuer;
-pub(crate) use issuer_keys::{FetchedKeys, IssuerKeysTask, serve_to_peer};
+pub(crate) use issuer_keys::{FetchedKeys, FetchingMember, IssuerKeysTask, serve_to_peer};
 pub(crate) use password_file::{LoginAttempt, PasswordFile, PasswordRefusal};
 
 use crate::{

@@ -4,8 +4,7 @@
 //! known, and once a minute. What it says is kept in the node's `state_dir`, so that a node can start while the endpoints are away.
 
 use crate::{
-    live::{grpc_methods::log_unmapped_paths, snapshot::LiveService},
-    node::Node,
+    live::{current_snapshot::CurrentSnapshot, grpc_methods::log_unmapped_paths, snapshot::LiveService},
     outbound::{
         http_client::{BodyLimit, HttpTarget},
         upstream::Upstream,
@@ -26,7 +25,7 @@ use http_body_util::Full;
 use serde_json::{Value, json};
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -114,7 +113,8 @@ impl ReflectedMethods {
 pub(crate) struct ReflectionTask {
     pub(crate) service: ServiceName,
     pub(crate) methods: Arc<ReflectedMethods>,
-    pub(crate) node: Weak<Node>,
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    pub(crate) world: Arc<dyn World>,
 }
 
 impl BackgroundTask for ReflectionTask {
@@ -127,15 +127,13 @@ impl BackgroundTask for ReflectionTask {
             self.log_unmapped_paths();
             let mut wait = RETRY_MIN;
             loop {
-                let Some(node) = self.node.upgrade() else { return "the node ends".to_string() };
-                let asked = self.ask(&node).await;
+                let asked = self.ask().await;
                 let outcome = asked.and_then(|definitions| self.methods.adopt(definitions));
                 if outcome == Ok(true) {
                     log::write_line(format_args!("grpc: service {} has described its methods", self.service));
                     self.log_unmapped_paths();
-                    self.keep(&*node.world).await;
+                    self.keep(&*self.world).await;
                 }
-                drop(node);
                 match outcome {
                     Ok(_) => {
                         self.methods.state().error = None;
@@ -169,13 +167,13 @@ impl ReflectionTask {
         self.methods.transcoder().iter().for_each(|transcoder| log_unmapped_paths(&self.service, transcoder));
     }
 
-    async fn ask(&self, node: &Node) -> Result<Vec<u8>, String> {
-        let live = node.snapshot.load().service(&self.service).cloned().ok_or("it is not configured any more")?;
+    async fn ask(&self) -> Result<Vec<u8>, String> {
+        let live = self.snapshot.load().service(&self.service).cloned().ok_or("it is not configured any more")?;
         let upstreams = live.endpoints.load().upstreams.clone();
         let mut last = "it has no endpoint".to_string();
         for upstream in upstreams.iter().take(ENDPOINTS_MAX) {
             for path in REFLECTION_PATHS {
-                match ask_endpoint(&live, upstream, path, &*node.world).await {
+                match ask_endpoint(&live, upstream, path, &*self.world).await {
                     Ok(definitions) => return Ok(definitions),
                     Err(AskError::Unimplemented) => last = "it does not implement grpc.reflection".to_string(),
                     Err(AskError::Other(why)) => {

@@ -11,6 +11,7 @@ use crate::{
         start_error::{StartError, StartProblem, prepare_part},
     },
     outbound::{
+        Outbound,
         added_headers::names_added_header,
         kubernetes::PodWatches,
         upstream::{EndpointProber, Upstream, Upstreams},
@@ -153,6 +154,14 @@ pub(crate) struct SharedState<'a> {
     pub(crate) pods: &'a PodWatches,
     pub(crate) now: Instant,
     pub(crate) previous: Option<&'a Snapshot>,
+}
+
+impl<'a> SharedState<'a> {
+    /// For the first snapshot of a node.
+    pub(crate) fn new(outbound: &'a Outbound, limiter: &'a Limiter, metrics: &'a Arc<Metrics>, keys: &'a Arc<ApiKeyRegistry>) -> Self {
+        let Outbound { world, upstreams, pods, system_roots: roots, .. } = outbound;
+        Self { upstreams, limiter, metrics, roots, world, keys, pods, now: world.now(), previous: None }
+    }
 }
 
 impl Snapshot {

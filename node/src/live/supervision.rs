@@ -12,18 +12,16 @@ mod service_environment;
 use self::{pool_slot::PoolSlot, service_environment::NodeServiceEnvironment};
 use crate::{
     live::{
-        auth::IssuerKeysTask,
+        current_snapshot::CurrentSnapshot,
         grpc_methods::GrpcMethods,
         grpc_reflection::{ReflectedMethods, ReflectionTask},
         snapshot::LiveService,
     },
-    membership::{cluster_node::ClusterNode, quotas::QuotaTask},
-    node::Node,
     outbound::{
+        Outbound,
         upstream::Upstream,
         upstream_credentials::{ServiceCredentials, TokenKeeper, TokenTask},
     },
-    records::RecordWriter,
     telemetry::log,
 };
 use actors::{
@@ -36,7 +34,6 @@ use actors::{
     service::{self, DrainCommand, DrainError, DrainResult, endpoint_list::LocatedEndpoint},
     supervisor::{AddChildError, Child, SupervisorHandle, SupervisorPolicy},
 };
-use cluster::World;
 use config::{PoolPolicy, ServiceConfig, ServiceName};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,6 +53,9 @@ const REMOVED_ENDPOINT_DRAIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(crate) struct Supervision {
     environment: ActorEnvironment,
+    snapshot: Arc<CurrentSnapshot>,
+    outbound: Arc<Outbound>,
+    cluster: Option<Arc<dyn ClusterHandle>>,
     root: Arc<SupervisorHandle>,
     services: Arc<SupervisorHandle>,
     /// The actors of the limiter, one for each shard.
@@ -101,14 +101,18 @@ pub(crate) fn log_unsupervised(failed: &[UnsupervisedActor]) {
 
 impl Supervision {
     /// The tree of a node without services. No actor runs before [`Supervision::start`].
-    pub(crate) fn new(world: Arc<dyn World>, limiter: &Arc<Limiter>, cluster_node: Option<&Arc<ClusterNode>>) -> Arc<Self> {
+    pub(crate) fn new(
+        snapshot: Arc<CurrentSnapshot>,
+        outbound: Arc<Outbound>,
+        limiter: &Arc<Limiter>,
+        cluster: Option<Arc<dyn ClusterHandle>>,
+    ) -> Arc<Self> {
         let within = |stop_within| SupervisorPolicy { stop_within, ..SupervisorPolicy::default() };
         let root = SupervisorHandle::new(ActorPath::root(), within(STOP_ROOT));
         let limits = SupervisorHandle::new(root.id().child("limits"), within(STOP_GROUP));
         let services = SupervisorHandle::new(root.id().child("services"), within(STOP_GROUP));
         let add_shard = |shard| {
-            let cluster = cluster_node.map(|node| node.clone() as Arc<dyn ClusterHandle>);
-            let (child, shard) = limiter::child(&limits, limiter, shard, cluster);
+            let (child, shard) = limiter::child(&limits, limiter, shard, cluster.clone());
             limits.add(child).expect("a new branch has room for the shards");
             shard
         };
@@ -116,37 +120,25 @@ impl Supervision {
         for branch in [&limits, &services] {
             root.add(Child::supervisor(branch)).expect("a new branch has room for two others");
         }
-        let environment = ActorEnvironment { world, tree: Arc::new(ActorTree::new()) };
-        Arc::new(Self { environment, root, services, shards, services_by_name: Mutex::default() })
+        let environment = ActorEnvironment { world: outbound.world.clone(), tree: Arc::new(ActorTree::new()) };
+        Arc::new(Self { environment, snapshot, outbound, cluster, root, services, shards, services_by_name: Mutex::default() })
     }
 
-    /// Adds the task that opens the windows of quotas and saves their counts.
-    pub(crate) fn start_quotas(&self, node: &Arc<Node>) -> Vec<UnsupervisedActor> {
-        self.add_background_task("quotas", Arc::new(QuotaTask(Arc::downgrade(node))))
-    }
-
-    /// Adds the task that fetches the keys of issuers.
-    pub(crate) fn start_issuer_keys(&self, node: &Arc<Node>) -> Vec<UnsupervisedActor> {
-        self.add_background_task("issuers", Arc::new(IssuerKeysTask(Arc::downgrade(node))))
-    }
-
-    /// Adds the task that writes records to the disk and removes old ones.
-    pub(crate) fn start_record_writer(&self, node: &Arc<Node>) -> Vec<UnsupervisedActor> {
-        self.add_background_task("archive", Arc::new(RecordWriter(Arc::downgrade(node))))
-    }
-
-    fn add_background_task(&self, name: &str, task: Arc<impl BackgroundTask>) -> Vec<UnsupervisedActor> {
+    /// Adds a task that runs for as long as the node does.
+    pub(crate) fn add_task(&self, name: &str, task: Arc<impl BackgroundTask>) -> Vec<UnsupervisedActor> {
         let added = self.root.add(background_task::child(&self.root, name, "duty", task));
         added.err().map(|why| UnsupervisedActor { id: self.root.id().child(name), why }).into_iter().collect()
     }
 
-    /// Adds the tasks of a cluster's member.
-    pub(crate) fn start_cluster(&self, node: &Arc<Node>, cluster_node: &Arc<ClusterNode>) -> Vec<UnsupervisedActor> {
-        let branch = SupervisorHandle::new(
-            self.root.id().child("cluster"),
-            SupervisorPolicy { stop_within: STOP_GROUP, ..SupervisorPolicy::default() },
-        );
-        let added = cluster_node.start(node, &branch).and_then(|()| self.root.add(Child::supervisor(&branch)));
+    /// Adds a branch with the children that `fill` gives it.
+    pub(crate) fn add_branch(
+        &self,
+        name: &str,
+        fill: impl FnOnce(&Arc<SupervisorHandle>) -> Result<(), AddChildError>,
+    ) -> Vec<UnsupervisedActor> {
+        let branch =
+            SupervisorHandle::new(self.root.id().child(name), SupervisorPolicy { stop_within: STOP_GROUP, ..SupervisorPolicy::default() });
+        let added = fill(&branch).and_then(|()| self.root.add(Child::supervisor(&branch)));
         added.err().map(|why| UnsupervisedActor { id: branch.id().clone(), why }).into_iter().collect()
     }
 
@@ -159,11 +151,11 @@ impl Supervision {
     }
 
     /// Adds and removes actors as the revision that serves demands. Returns those that could not be added.
-    pub(crate) fn apply(self: &Arc<Self>, node: &Arc<Node>) -> Vec<UnsupervisedActor> {
+    pub(crate) fn apply(self: &Arc<Self>) -> Vec<UnsupervisedActor> {
         let now = self.environment.world.now();
         let mut failed = Vec::new();
         let mut services = self.lock_services();
-        let snapshot = node.snapshot.load_full();
+        let snapshot = self.snapshot.load_full();
         let wanted: BTreeSet<&ServiceName> = snapshot.services.iter().map(|live| &live.service.name).collect();
         for (_, entry) in services.iter_mut().filter(|(name, _)| !wanted.contains(name)) {
             entry.is_configured = false;
@@ -181,7 +173,7 @@ impl Supervision {
             self.update_pools(entry, &[], None, now, &mut failed);
         }
         for live in &snapshot.services {
-            self.update_service(&mut services, node, live, now, &mut failed);
+            self.update_service(&mut services, live, now, &mut failed);
         }
         self.remove_unused_services(&mut services);
         failed
@@ -191,7 +183,6 @@ impl Supervision {
     fn update_service(
         self: &Arc<Self>,
         services: &mut BTreeMap<ServiceName, ServiceActors>,
-        node: &Arc<Node>,
         live: &LiveService,
         now: Instant,
         failed: &mut Vec<UnsupervisedActor>,
@@ -210,13 +201,13 @@ impl Supervision {
         let entry = services.get_mut(name).expect("a service without an entry has just been given one");
         entry.is_configured = true;
         self.update_endpoints(entry, live, None, now, failed);
-        self.update_tokens(entry, node, live, failed);
-        self.update_methods(entry, node, live, failed);
+        self.update_tokens(entry, live, failed);
+        self.update_methods(entry, live, failed);
         match &entry.service_actor {
             // Fails only if the supervisor has stopped, with the node.
             Some(actor) => drop(actor.send(service::ServiceCommand::EndpointsChanged)),
             None => {
-                let (child, actor) = service::child(&entry.branch, &live.state, NodeServiceEnvironment::new(node));
+                let (child, actor) = service::child(&entry.branch, &live.state, NodeServiceEnvironment::new(self));
                 match entry.branch.add(child) {
                     Ok(()) => entry.service_actor = Some(actor),
                     Err(why) => failed.push(UnsupervisedActor { id: actor.id().clone(), why }),
@@ -226,7 +217,7 @@ impl Supervision {
     }
 
     /// Gives the token for the service's endpoints an actor, unless it has one from an earlier revision.
-    fn update_tokens(&self, entry: &mut ServiceActors, node: &Arc<Node>, live: &LiveService, failed: &mut Vec<UnsupervisedActor>) {
+    fn update_tokens(&self, entry: &mut ServiceActors, live: &LiveService, failed: &mut Vec<UnsupervisedActor>) {
         let wanted = live.credentials.as_ref().and_then(ServiceCredentials::tokens);
         let is_same = match (&entry.tokens, wanted) {
             (Some((_, tokens)), Some(wanted)) => Arc::ptr_eq(tokens, wanted),
@@ -243,9 +234,9 @@ impl Supervision {
         let task = TokenTask {
             service: live.service.name.clone(),
             tokens: tokens.clone(),
-            world: node.world.clone(),
-            name_servers: node.upstreams.name_servers.clone(),
-            proxy: node.proxy.clone(),
+            world: self.outbound.world.clone(),
+            name_servers: self.outbound.upstreams.name_servers.clone(),
+            proxy: self.outbound.proxy.clone(),
         };
         match entry.branch.add(background_task::child(&entry.branch, "credentials", "duty", Arc::new(task))) {
             Ok(()) => entry.tokens = Some((id, tokens.clone())),
@@ -254,7 +245,7 @@ impl Supervision {
     }
 
     /// Gives a service that describes its methods itself an actor that asks for them, unless it has one from an earlier revision.
-    fn update_methods(&self, entry: &mut ServiceActors, node: &Arc<Node>, live: &LiveService, failed: &mut Vec<UnsupervisedActor>) {
+    fn update_methods(&self, entry: &mut ServiceActors, live: &LiveService, failed: &mut Vec<UnsupervisedActor>) {
         let wanted = live.methods.as_ref().and_then(GrpcMethods::reflected);
         if entry.methods.as_ref().map(|(_, methods)| Arc::as_ptr(methods)) == wanted.map(Arc::as_ptr) {
             return;
@@ -264,7 +255,12 @@ impl Supervision {
         }
         let Some(methods) = wanted else { return };
         let id = entry.branch.id().child("methods");
-        let task = ReflectionTask { service: live.service.name.clone(), methods: methods.clone(), node: Arc::downgrade(node) };
+        let task = ReflectionTask {
+            service: live.service.name.clone(),
+            methods: methods.clone(),
+            snapshot: self.snapshot.clone(),
+            world: self.environment.world.clone(),
+        };
         match entry.branch.add(background_task::child(&entry.branch, "methods", "duty", Arc::new(task))) {
             Ok(()) => entry.methods = Some((id, methods.clone())),
             Err(why) => failed.push(UnsupervisedActor { id, why }),
@@ -274,14 +270,14 @@ impl Supervision {
     /// Makes these the endpoints of a service, unless a reload has replaced `service` since they were looked up.
     ///
     /// The lock on the services keeps a reload from being applied at the same time.
-    fn publish(self: &Arc<Self>, node: &Node, service: &Arc<ServiceConfig>, located: Arc<[LocatedEndpoint]>) -> Vec<UnsupervisedActor> {
+    fn publish(self: &Arc<Self>, service: &Arc<ServiceConfig>, located: Arc<[LocatedEndpoint]>) -> Vec<UnsupervisedActor> {
         let now = self.environment.world.now();
         let mut failed = Vec::new();
         let mut services = self.lock_services();
-        let snapshot = node.snapshot.load_full();
+        let snapshot = self.snapshot.load_full();
         let live = snapshot.service(&service.name).filter(|live| Arc::ptr_eq(&live.service, service));
         if let (Some(live), Some(entry)) = (live, services.get_mut(&service.name)) {
-            live.set_endpoints(located, &node.upstreams, &snapshot.gateway.node, now);
+            live.set_endpoints(located, &self.outbound.upstreams, &snapshot.gateway.node, now);
             self.update_endpoints(entry, live, Some(REMOVED_ENDPOINT_DRAIN), now, &mut failed);
         }
         failed
@@ -301,14 +297,14 @@ impl Supervision {
     }
 
     /// Ranks the endpoints of these services again, because the health of a region has changed.
-    pub(crate) fn reorder(self: &Arc<Self>, node: &Node, names: &BTreeSet<Arc<str>>) -> Vec<UnsupervisedActor> {
+    pub(crate) fn reorder(self: &Arc<Self>, names: &BTreeSet<Arc<str>>) -> Vec<UnsupervisedActor> {
         let now = self.environment.world.now();
         let mut failed = Vec::new();
         let mut services = self.lock_services();
-        let snapshot = node.snapshot.load_full();
+        let snapshot = self.snapshot.load_full();
         for live in snapshot.services.iter().filter(|live| names.contains(live.service.name.as_str())) {
             let located = live.endpoints.load().located.clone();
-            live.set_endpoints(located, &node.upstreams, &snapshot.gateway.node, now);
+            live.set_endpoints(located, &self.outbound.upstreams, &snapshot.gateway.node, now);
             if let Some(entry) = services.get_mut(&live.service.name) {
                 self.update_endpoints(entry, live, None, now, &mut failed);
                 // The actor decides the shares of priority levels. It is gone only if the node ends.

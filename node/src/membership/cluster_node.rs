@@ -13,7 +13,7 @@
 //! | `membership`  | runs gossip                                                                             |
 //! | `records`     | keeps the records of this node and its peers equal                                      |
 //! | `course`      | applies changes of the membership: which peers to link, which regions are healthy       |
-//! | `store`      | stores the known peers, and reloads a keyring that an operator has changed              |
+//! | `memory`      | stores the known peers, and reloads a keyring that an operator has changed              |
 //! | `news`        | publishes changes of this node by gossip                                                |
 
 mod admin_backend;
@@ -37,13 +37,13 @@ use super::{
     tls::TlsAuthenticator,
 };
 use crate::{
-    admin::DemoControl,
-    node::Node,
-    outbound::http_client::ProxySettings,
+    live::{connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision},
+    membership::member_pages::AdminPages,
+    outbound::Outbound,
     protocol::tls::ReadFile,
-    records::CatchUpReason,
+    records::{CatchUpReason, ReplicatedRecords},
     telemetry::{
-        events::{Event, EventKind},
+        events::{Event, EventKind, EventLog},
         log,
     },
 };
@@ -92,22 +92,29 @@ const BUILD: &str = env!("CARGO_PKG_VERSION");
 /// How long the messages that announce a leave have to get out.
 const LEAVE_WAIT: Duration = Duration::from_millis(300);
 
-/// What a node is told besides its configuration: options of the command line, and the proxy from the environment.
-#[derive(Clone, Debug, Default)]
-pub struct StartOptions {
-    /// Peers do not authenticate. Only for loopback and simulations.
-    pub insecure_dev: bool,
-    /// Join token; takes precedence over the one in the configuration.
-    pub token: Option<Secret>,
-    /// For requests to issuers and token endpoints.
-    pub proxy: ProxySettings,
-    /// The buttons of the console in `shoal demo`.
-    pub demo: Option<Arc<dyn DemoControl>>,
+/// How a node may join, beside what its configuration says.
+#[derive(Clone)]
+pub(crate) struct JoinOptions {
+    pub(crate) insecure_dev: bool,
+    pub(crate) token: Option<Secret>,
+}
+
+/// The parts of a node that its peers are told of, or that they change.
+pub(crate) struct MemberEnvironment {
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    pub(crate) status: Arc<NodeStatus>,
+    pub(crate) connections: Arc<ConnectionCounts>,
+    pub(crate) records: Arc<ReplicatedRecords>,
+    pub(crate) outbound: Arc<Outbound>,
+    pub(crate) events: Arc<EventLog>,
+    /// This and the pages are weak, because they hold the [`ClusterNode`].
+    pub(crate) supervision: Weak<Supervision>,
+    pub(crate) admin_pages: Weak<dyn AdminPages>,
 }
 
 /// Why a node with a `[cluster]` does not start.
 #[derive(Debug)]
-pub enum ClusterStartError {
+pub(crate) enum ClusterStartError {
     JoinMethod(JoinMethodError),
     Bind { address: SocketAddr, error: io::Error },
 }
@@ -151,7 +158,8 @@ pub(crate) struct ClusterNode {
     keyring_mismatch: Notify,
     /// Makes the task `seeds` look at once.
     seek_now: Notify,
-    node: OnceLock<Weak<Node>>,
+    /// Unset until the node has started.
+    environment: OnceLock<MemberEnvironment>,
     log_throttle: Mutex<LogThrottle>,
     renewals: AtomicU64,
     /// How long the region that is silent for the longest time has been silent, in milliseconds.
@@ -180,7 +188,7 @@ impl ClusterNode {
     pub(crate) async fn open(
         world: &Arc<dyn World>,
         gateway: &GatewayConfig,
-        options: &StartOptions,
+        options: &JoinOptions,
         store: Option<&Arc<NodeStore>>,
         limiter: &Arc<Limiter>,
         keys: &Arc<ApiKeyRegistry>,
@@ -276,7 +284,7 @@ impl ClusterNode {
             spare_token: Mutex::new(spare_token),
             keyring_mismatch: Notify::new(),
             seek_now: Notify::new(),
-            node: OnceLock::new(),
+            environment: OnceLock::new(),
             log_throttle: Mutex::default(),
             renewals: AtomicU64::new(0),
             region_silence: AtomicU64::new(0),
@@ -285,14 +293,13 @@ impl ClusterNode {
     }
 
     /// Starts the background tasks, as children of `branch`.
-    pub(crate) fn start(self: &Arc<Self>, node: &Arc<Node>, branch: &Arc<SupervisorHandle>) -> Result<(), AddChildError> {
-        // A node starts once, so that this is the first value.
-        let _ = self.node.set(Arc::downgrade(node));
+    pub(crate) fn start(self: &Arc<Self>, environment: MemberEnvironment, branch: &Arc<SupervisorHandle>) -> Result<(), AddChildError> {
+        let environment = self.environment.get_or_init(|| environment);
         let (other_nodes, _) = self.known_at_start;
-        if matches!(*self.certificate_source(), CertificateSource::Token(_)) || other_nodes > 0 && node.records.is_blank() {
-            node.records.start_catching_up(CatchUpReason::Joined);
-        } else if other_nodes > 0 && !node.snapshot.load().gateway.providers.is_empty() {
-            node.records.start_catching_up(CatchUpReason::Restarted);
+        if matches!(*self.certificate_source(), CertificateSource::Token(_)) || other_nodes > 0 && environment.records.is_blank() {
+            environment.records.start_catching_up(CatchUpReason::Joined);
+        } else if other_nodes > 0 && !environment.snapshot.load().gateway.providers.is_empty() {
+            environment.records.start_catching_up(CatchUpReason::Restarted);
         }
         // A missing `state_dir` is reported by the check of the configuration.
         if let Some(trouble) = self.store.trouble().filter(|trouble| *trouble != StoreError::NoStateDir) {
@@ -315,6 +322,10 @@ impl ClusterNode {
 
     pub(crate) fn node_name(&self) -> &Arc<str> {
         &self.node_config.name
+    }
+
+    pub(crate) fn region(&self) -> &Arc<str> {
+        &self.node_config.region
     }
 
     pub(crate) fn membership(&self) -> &dyn Membership {
@@ -379,8 +390,12 @@ impl ClusterNode {
         self.region_silence.store(u64::try_from(longest.as_millis()).unwrap_or(u64::MAX), Relaxed);
     }
 
-    fn node(&self) -> Option<Arc<Node>> {
-        self.node.get().and_then(Weak::upgrade)
+    fn environment(&self) -> Option<&MemberEnvironment> {
+        self.environment.get()
+    }
+
+    fn supervision(&self) -> Option<Arc<Supervision>> {
+        self.environment()?.supervision.upgrade()
     }
 
     fn file_stamp(&self) -> MutexGuard<'_, Option<FileStamp>> {
@@ -423,8 +438,8 @@ impl ClusterNode {
     }
 
     fn add_event(&self, event: Event) {
-        if let Some(node) = self.node() {
-            node.events.add(event);
+        if let Some(environment) = self.environment() {
+            environment.events.add(event);
         }
     }
 

@@ -1,16 +1,16 @@
 //! Opens the windows of quotas when they begin, saves to the disk what was used, and asks other nodes at the start what they have counted.
 
-use crate::{membership::cluster_node::ClusterNode, node::Node, telemetry::log};
+use crate::{membership::cluster_node::ClusterNode, telemetry::log};
 use actors::{background_task::BackgroundTask, limiter::Limiter};
 use cluster::{
-    BoxFuture,
+    BoxFuture, World,
     limits::QuotaRow,
     offload,
     store::{NodeStore, StoreError},
 };
 use serde_json::{Value, json};
 use std::{
-    sync::{Arc, Weak},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -36,79 +36,83 @@ struct SaveProgress {
     last_error: Option<StoreError>,
 }
 
-pub(crate) struct QuotaTask(pub(crate) Weak<Node>);
+/// Maintains the quotas of a node.
+pub(crate) struct QuotaTask {
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) limiter: Arc<Limiter>,
+    pub(crate) store: Option<Arc<NodeStore>>,
+    pub(crate) cluster_node: Option<Arc<ClusterNode>>,
+}
 
 impl BackgroundTask for QuotaTask {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
-        Box::pin(async move {
-            let opening = async {
-                while let Some(node) = self.0.upgrade() {
-                    let next = node.limiter.open_quota_windows(node.world.wall_time(), node.world.now());
-                    drop(node);
-                    tokio::time::sleep(next.clamp(WINDOW_CHECK_MIN, WINDOW_CHECK_MAX)).await;
-                }
-            };
-            let saving = async {
-                let mut progress = SaveProgress::default();
-                while let Some(node) = self.0.upgrade() {
-                    save(&node, &mut progress, ROWS_MAX).await;
-                    drop(node);
-                    tokio::time::sleep(SAVE_INTERVAL).await;
-                }
-            };
-            let asking_peers = async {
-                let cluster_node =
-                    self.0.upgrade().filter(|node| node.limiter.is_awaiting_peer_quotas()).and_then(|node| node.cluster_node.clone());
-                if let Some(cluster_node) = cluster_node {
-                    // Counts that are missing then are fetched when their key is used.
-                    let _ = tokio::time::timeout(PEER_TIMEOUT, cluster_node.join_quota_counting()).await;
-                }
-                self.0.upgrade().inspect(|node| node.limiter.finish_peer_quotas());
-            };
-            // Side by side, so that a disk that hangs does not keep windows from opening.
-            tokio::join!(opening, saving, asking_peers);
-            "the node ends".into()
-        })
+        // Side by side, so that a disk that hangs does not keep windows from opening.
+        Box::pin(async move { tokio::join!(self.open_windows(), self.keep_saving(), self.ask_peers()).0 })
     }
 
     fn inspect(&self, _now: Instant) -> Value {
-        let written = self.0.upgrade().and_then(|node| node.node_store.as_ref().map(|store| store.is_persistent()));
-        json!({ "written": written.unwrap_or_default() })
+        json!({ "written": self.store.as_ref().is_some_and(|store| store.is_persistent()) })
     }
 }
 
-/// Saves everything before the node ends.
-pub(crate) async fn write_all(node: &Arc<Node>) {
-    save(node, &mut SaveProgress::default(), usize::MAX).await;
-}
-
-/// Saves up to `rows_max` counts that have changed since they were saved.
-async fn save(node: &Arc<Node>, progress: &mut SaveProgress, rows_max: usize) {
-    let Some(store) = node.node_store.clone().filter(|store| store.is_persistent()) else { return };
-    let after = progress.last_shard;
-    let (last_shard, saved) = offload(&*node.world, {
-        let node = node.clone();
-        move || {
-            node.limiter.save_quotas(after, rows_max, |changed| {
-                let last = changed.last().map_or(after, |(shard, _)| *shard);
-                let rows = changed.into_iter().map(|(shard, rows)| (shard, QuotaRow::write_all(&rows)));
-                (last, store.keep_quotas(rows.collect()))
-            })
+impl QuotaTask {
+    /// Goes on with the saved counts. If there are peers that may have counted more, the node is ready once it counts together with them,
+    /// or after [`PEER_TIMEOUT`].
+    pub(crate) fn resume(&self, me: &str) {
+        let (Some(store), now) = (&self.store, self.world.now()) else { return };
+        store.quotas().iter().filter_map(|bytes| QuotaRow::read_all(bytes)).for_each(|rows| self.limiter.restore_quotas(me, &rows, now));
+        if self.cluster_node.as_deref().is_some_and(ClusterNode::expects_peers) {
+            self.limiter.await_peer_quotas();
         }
-    })
-    .await;
-    let last_error = saved.err();
-    if let Some(error) = last_error.as_ref().filter(|error| progress.last_error.as_ref() != Some(*error)) {
-        log::write_line(format_args!("memory: {error}; quotas are still counted, and their counts would be lost if the node ended"));
     }
-    *progress = SaveProgress { last_shard, last_error };
-}
 
-/// Goes on with the saved counts. If there are peers that may have counted more, the node is ready once it counts together with them,
-/// or after [`PEER_TIMEOUT`].
-pub(crate) fn resume(limiter: &Limiter, me: &str, cluster_node: Option<&ClusterNode>, store: &NodeStore, now: Instant) {
-    store.quotas().iter().filter_map(|bytes| QuotaRow::read_all(bytes)).for_each(|rows| limiter.restore_quotas(me, &rows, now));
-    if cluster_node.is_some_and(ClusterNode::expects_peers) {
-        limiter.await_peer_quotas();
+    /// Saves everything, for instance before the node ends.
+    pub(crate) async fn save_all(&self) {
+        self.save(&mut SaveProgress::default(), usize::MAX).await;
+    }
+
+    async fn open_windows(&self) -> String {
+        loop {
+            let next = self.limiter.open_quota_windows(self.world.wall_time(), self.world.now());
+            tokio::time::sleep(next.clamp(WINDOW_CHECK_MIN, WINDOW_CHECK_MAX)).await;
+        }
+    }
+
+    async fn keep_saving(&self) {
+        let mut progress = SaveProgress::default();
+        loop {
+            self.save(&mut progress, ROWS_MAX).await;
+            tokio::time::sleep(SAVE_INTERVAL).await;
+        }
+    }
+
+    async fn ask_peers(&self) {
+        if let Some(cluster_node) = self.cluster_node.as_ref().filter(|_| self.limiter.is_awaiting_peer_quotas()) {
+            // Counts that are missing then are fetched when their key is used.
+            let _ = tokio::time::timeout(PEER_TIMEOUT, cluster_node.join_quota_counting()).await;
+        }
+        self.limiter.finish_peer_quotas();
+    }
+
+    /// Saves up to `rows_max` counts that have changed since they were saved.
+    async fn save(&self, progress: &mut SaveProgress, rows_max: usize) {
+        let Some(store) = self.store.clone().filter(|store| store.is_persistent()) else { return };
+        let after = progress.last_shard;
+        let (last_shard, saved) = offload(&*self.world, {
+            let limiter = self.limiter.clone();
+            move || {
+                limiter.save_quotas(after, rows_max, |changed| {
+                    let last = changed.last().map_or(after, |(shard, _)| *shard);
+                    let rows = changed.into_iter().map(|(shard, rows)| (shard, QuotaRow::write_all(&rows)));
+                    (last, store.keep_quotas(rows.collect()))
+                })
+            }
+        })
+        .await;
+        let last_error = saved.err();
+        if let Some(error) = last_error.as_ref().filter(|error| progress.last_error.as_ref() != Some(*error)) {
+            log::write_line(format_args!("memory: {error}; quotas are still counted, and their counts would be lost if the node ended"));
+        }
+        *progress = SaveProgress { last_shard, last_error };
     }
 }

@@ -10,7 +10,7 @@ mod tests;
 
 pub(crate) use self::argon2id::hash_password;
 
-use crate::node::Node;
+use super::ReplicatedRecords;
 use actors::{
     api_keys::ApiKeyRegistry,
     identity::{Client, User},
@@ -60,8 +60,16 @@ pub(crate) enum PasswordError {
     Busy,
 }
 
+/// What a node remembers of attempts to log in.
+#[derive(Default)]
+pub(crate) struct Logins {
+    /// Wrong secrets and passwords of all kinds.
+    pub(crate) throttle: Arc<LoginThrottle>,
+    passwords: PasswordChecks,
+}
+
 /// The passwords that are being checked, and those that were right lately.
-pub(crate) struct PasswordChecks {
+struct PasswordChecks {
     places: Arc<Semaphore>,
     cores: Arc<Semaphore>,
     /// Keyed at random, so that what is remembered says nothing about a password.
@@ -78,10 +86,18 @@ struct PasswordContext<'a> {
     throttle: &'a LoginThrottle,
 }
 
-/// Checks the name and password of a user. `from` is the address of the caller.
-pub(crate) async fn check_password(node: &Node, name: &str, password: &[u8], from: IpAddr) -> Result<PasswordUser, PasswordError> {
-    let context = PasswordContext { world: &*node.world, clients: &node.records.keys, throttle: &node.login_throttle };
-    node.passwords.check(context, name, password, from).await
+impl Logins {
+    /// Checks the name and password of a user. `from` is the address of the caller.
+    pub(crate) async fn check_password(
+        &self,
+        records: &ReplicatedRecords,
+        name: &str,
+        password: &[u8],
+        from: IpAddr,
+    ) -> Result<PasswordUser, PasswordError> {
+        let context = PasswordContext { world: &*records.world, clients: &records.keys, throttle: &self.throttle };
+        self.passwords.check(context, name, password, from).await
+    }
 }
 
 impl Default for PasswordChecks {

@@ -2,7 +2,6 @@
 //! because a disk may hang for any time.
 
 use super::{RecordState, RecordWriteError, ReplicatedRecords, keep_latest};
-use crate::node::Node;
 use actors::background_task::BackgroundTask;
 use bytes::Bytes;
 use cluster::{
@@ -15,7 +14,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     mem::take,
     pin::pin,
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
@@ -32,18 +31,17 @@ const AUDIT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A write that takes longer counts as hanging.
 const HANGS_AFTER: Duration = Duration::from_secs(15);
 
-pub(crate) struct RecordWriter(pub(crate) Weak<Node>);
+pub(crate) struct RecordWriter(pub(crate) Arc<ReplicatedRecords>);
 
 impl BackgroundTask for RecordWriter {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         Box::pin(async move {
+            let (records, world) = (&self.0, &self.0.world);
             let mut hour = 0;
-            while let Some(node) = self.0.upgrade() {
-                let begun = hour_of(node.world.wall_time());
+            loop {
+                let begun = hour_of(world.wall_time());
                 let is_new_hour = begun != std::mem::replace(&mut hour, begun);
-                let (world, records) = (node.world.clone(), node.records.clone());
-                drop(node);
-                let mut writing = pin!(offload_in_order(&*world, WorkQueue::RecordStore, {
+                let mut writing = pin!(offload_in_order(&**world, WorkQueue::RecordStore, {
                     let records = records.clone();
                     move || records.write_batch(is_new_hour)
                 }));
@@ -61,14 +59,11 @@ impl BackgroundTask for RecordWriter {
                     let _ = timeout(RETRY_INTERVAL, records.work_available.notified()).await;
                 }
             }
-            "the node ends".into()
         })
     }
 
     fn inspect(&self, _now: Instant) -> Value {
-        let node = self.0.upgrade();
-        let unwritten = node.as_ref().map(|node| node.records.unwritten.load(Relaxed));
-        json!({ "fill": node.map(|node| node.records.fill()), "unwritten": unwritten })
+        json!({ "fill": self.0.fill(), "unwritten": self.0.unwritten.load(Relaxed) })
     }
 }
 

@@ -14,7 +14,7 @@ pub(crate) use compressor::Compressor;
 pub(crate) use memory::CompressionMemory;
 
 use super::response_body::ResponseBody;
-use crate::{node::Node, protocol::content_coding::ContentCoding};
+use crate::{protocol::content_coding::ContentCoding, request::environment::RequestEnvironment};
 use accepted_codings::AcceptedCodings;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body as _;
@@ -80,7 +80,7 @@ impl ResponseCompression {
     }
 
     /// Returns the response as the caller gets it.
-    pub(crate) fn apply(&self, mut response: Response<ResponseBody>, node: &Node) -> Response<ResponseBody> {
+    pub(crate) fn apply(&self, mut response: Response<ResponseBody>, environment: &RequestEnvironment) -> Response<ResponseBody> {
         let length = match response.headers().get(header::CONTENT_LENGTH) {
             Some(declared) if self.is_head => declared.to_str().ok().and_then(|length| length.parse().ok()),
             None if self.is_head => None,
@@ -92,9 +92,11 @@ impl ResponseCompression {
             describe_coding(coding, response.headers_mut());
             return response;
         }
-        let Some(memory) = node.compression_memory.reserve(encoder::memory_max(coding)) else { return response };
+        let Some(memory) = environment.compression_memory.reserve(encoder::memory_max(coding)) else { return response };
         describe_coding(coding, response.headers_mut());
-        response.map(|body| body.compressed(Compressor::new(coding, length, node.stats.node.compression(coding), memory)))
+        response.map(|body| {
+            body.compressed(Compressor::new(coding, length, environment.telemetry.stats.environment.compression(coding), memory))
+        })
     }
 
     /// Returns the coding that the response should get. `length` is that of the original body, if it is known in advance. The head then

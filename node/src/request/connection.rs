@@ -5,13 +5,12 @@ use crate::{
         connection_counts::CountedConnection,
         listeners::{ListenerSettings, LiveListener},
     },
-    node::Node,
     protocol::{
         caller_address::{AddressText, ConnectionFacts},
         head_checks::CheckedHead,
         tls::ServerTls,
     },
-    request::{Rejection, connection_timer::ConnectionTimer},
+    request::{Rejection, connection_timer::ConnectionTimer, environment::RequestEnvironment},
 };
 use std::{
     net::SocketAddr,
@@ -22,7 +21,7 @@ use std::{
 };
 
 pub(crate) struct ConnectionContext {
-    pub(crate) node: Arc<Node>,
+    pub(crate) environment: Arc<RequestEnvironment>,
     pub(crate) listener: Arc<LiveListener>,
     pub(crate) settings: Arc<ListenerSettings>,
     /// The address of the other end of the socket.
@@ -68,7 +67,7 @@ impl ConnectionInfo<'_> {
 impl ConnectionContext {
     /// Whether the caller is a trusted proxy. Then the addresses in its headers are used.
     pub(crate) fn is_trusted(&self) -> bool {
-        self.node.is_trusted(self.address.ip())
+        self.environment.is_trusted(self.address.ip())
     }
 
     pub(crate) fn connection_facts(&self) -> ConnectionFacts {
@@ -78,22 +77,27 @@ impl ConnectionContext {
 
     /// A context without a connection.
     #[cfg(test)]
-    pub(crate) fn for_test(node: &Arc<Node>, listener: &Arc<LiveListener>, address: SocketAddr, server_name: Option<&str>) -> Arc<Self> {
+    pub(crate) fn for_test(
+        environment: &Arc<RequestEnvironment>,
+        listener: &Arc<LiveListener>,
+        address: SocketAddr,
+        server_name: Option<&str>,
+    ) -> Arc<Self> {
         let settings = listener.settings.load_full();
         let tls = settings.tls.clone();
-        let counted = node.connection_counts.admit(
+        let counted = environment.connections.admit(
             listener,
             usize::MAX,
             &crate::live::connection_counts::ConnectionCountLimits { total: usize::MAX, per_address: usize::MAX },
         );
         Arc::new(Self {
-            node: node.clone(),
+            environment: environment.clone(),
             listener: listener.clone(),
             peer: address,
             address,
             address_text: crate::protocol::caller_address::address_text(address.ip().to_canonical()),
             tls: tls.map(|server| TlsSession { server, server_name: server_name.map(Into::into), version: "1.3" }),
-            timer: Arc::new(ConnectionTimer::new(node.world.clone())),
+            timer: Arc::new(ConnectionTimer::new(environment.world.clone())),
             requests: AtomicU64::new(0),
             wrong_keys: AtomicU32::new(0),
             _counted: counted.expect("there is room without bounds"),

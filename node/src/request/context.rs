@@ -8,12 +8,12 @@ use crate::{
         auth::{HeaderEdit, LoginAttempt},
         snapshot::{LiveProvider, LiveRoute, LiveService, Snapshot},
     },
-    node::Node,
     outbound::{added_headers::AddedHeaders, request_body::UploadStatus, upstream::Upstream},
     protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{
         KeyInputs, RoutingHooks,
         connection::ConnectionContext,
+        environment::RequestEnvironment,
         rejection::{self, CredentialRefusal, Rejection},
         response_body::ResponseError,
         transform::CheckedRequest,
@@ -167,7 +167,7 @@ impl RequestContext {
     }
 
     pub(crate) fn new(connection: &Arc<ConnectionContext>, snapshot: Arc<Snapshot>, request: &Parts) -> Box<Self> {
-        let node = &connection.node;
+        let environment = &connection.environment;
         let world = &*node.world;
         let (started, wall) = (world.now(), world.wall_time());
         let headers = &request.headers;
@@ -221,12 +221,12 @@ impl RequestContext {
         })
     }
 
-    fn node(&self) -> &Arc<Node> {
+    fn environment(&self) -> &Arc<RequestEnvironment> {
         &self.connection.node
     }
 
     pub(crate) fn world(&self) -> &Arc<dyn World> {
-        &self.connection.node.world
+        &self.connection.environment.world
     }
 
     pub(crate) fn method(&self) -> &Method {
@@ -281,10 +281,10 @@ impl RequestContext {
     /// The head of the response is ready for the caller.
     pub(crate) fn head_ready(&mut self, status: StatusCode) {
         self.status = Some(status);
-        let now = self.node().world.now();
+        let now = self.environment().world.now();
         let waited = self.earlier_duration + self.last_attempt.as_ref().map_or(Duration::ZERO, |attempt| attempt.head_duration(now));
         self.time_to_head = now.saturating_duration_since(self.started);
-        self.node().stats.node.overhead.record(self.time_to_head.saturating_sub(waited));
+        self.environment().telemetry.stats.environment.overhead.record(self.time_to_head.saturating_sub(waited));
     }
 
     /// Whether the caller has more to send than is read before the response ends.
@@ -358,7 +358,7 @@ impl RequestContext {
         if let Some(attempt) = &mut self.last_attempt {
             attempt.outcome = outcome.or(attempt.outcome);
         }
-        let now = self.node().world.now();
+        let now = self.environment().world.now();
         self.end_attempt(now, true, failure);
     }
 
@@ -434,7 +434,7 @@ impl RequestContext {
         if self.is_unread_request {
             return;
         }
-        let node = self.node();
+        let environment = self.environment();
         let (policy, chance) = (&self.snapshot.log, self.trace.chance());
         let settings = &self.snapshot.gateway.telemetry.requests;
         let outcome = RequestOutcome {
@@ -451,7 +451,7 @@ impl RequestContext {
         }
         let (attempt, attempts) = (self.last_attempt.as_ref(), self.attempts(status));
         let line = AccessLogLine {
-            wall: node.world.wall_time(),
+            wall: environment.world.wall_time(),
             request_id: self.request_id.as_str(),
             trace: Some(&self.trace),
             method: self.method.as_str(),
@@ -483,12 +483,12 @@ impl RequestContext {
             claims: self.identity.as_ref().map(|identity| &identity.claims),
         };
         if is_logged {
-            node.access_log.write(policy, &line);
+            environment.telemetry.access_log.write(policy, &line);
         }
         if let Some(kind) = kind {
             let route = self.route.as_ref().map(|live| &live.route.place);
             let record = RequestRecord { kind: kind.name(), waited: outcome.waited, route, remaining: self.remaining_limit() };
-            node.recent_requests.add(kind, &policy.encode_record(&line, &record), settings);
+            environment.telemetry.recent_requests.add(kind, &policy.encode_record(&line, &record), settings);
         }
     }
 
@@ -522,15 +522,15 @@ impl RoutingHooks for RequestContext {
     }
 
     fn authenticate_key(&self, shown: &[u8]) -> Result<Arc<ApiKey>, RefusedApiKey> {
-        self.node().records.keys.authenticate(shown, self.wall_time)
+        self.environment().keys.authenticate(shown, self.wall_time)
     }
 
     fn check_login(&self, login: &LoginAttempt) -> Result<(), Duration> {
-        self.node().login_throttle.check(&login.counted_name, login.from, self.started)
+        self.environment().login_throttle.check(&login.counted_name, login.from, self.started)
     }
 
     fn login_checked(&self, login: &LoginAttempt, is_right: bool) {
-        let (throttle, name) = (&self.node().login_throttle, &login.counted_name);
+        let (throttle, name) = (&self.environment().login_throttle, &login.counted_name);
         if is_right {
             throttle.record_success(name, login.from, self.started)
         } else {
@@ -544,7 +544,7 @@ impl RoutingHooks for RequestContext {
     }
 
     fn region_silence(&self) -> Duration {
-        self.node().cluster_node.as_ref().map_or(Duration::ZERO, |cluster| cluster.region_silence())
+        self.environment().region_silence()
     }
 
     fn provider_tried(&mut self, provider: &LiveProvider, result: &'static str, _why: Option<&CredentialRefusal>) {
@@ -558,12 +558,12 @@ impl RoutingHooks for RequestContext {
 
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
         let is_remote = checks.iter().any(|check| check.policy.is_decided_remotely());
-        (!is_remote).then(|| self.node().limiter.admit(checks, self.started))
+        (!is_remote).then(|| self.environment().limiter.admit(checks, self.started))
     }
 
     fn peek_limits(&self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
         let is_remote = checks.iter().any(|check| check.policy.is_decided_remotely());
-        (!is_remote).then(|| self.node().limiter.peek(checks, self.started))
+        (!is_remote).then(|| self.environment().limiter.peek(checks, self.started))
     }
 
     fn limit_refused(&mut self, why: &Rejection, keys: &KeyInputs<'_>) {
@@ -572,7 +572,7 @@ impl RoutingHooks for RequestContext {
             return;
         };
         let redact = &self.snapshot.gateway.telemetry.access_log.redact;
-        self.node().stats.refused_callers.count(&limited.policy, || keys.displayed_key(live, redact), self.started);
+        self.environment().telemetry.stats.refused_callers.count(&limited.policy, || keys.displayed_key(live, redact), self.started);
     }
 
     fn request_id(&self) -> &RequestId {
@@ -580,7 +580,7 @@ impl RoutingHooks for RequestContext {
     }
 
     fn random_u64(&mut self) -> u64 {
-        self.node().world.random_u64()
+        self.environment().world.random_u64()
     }
 }
 
@@ -598,26 +598,26 @@ impl Drop for RequestContext {
         });
         // Does nothing if the attempt has ended already.
         self.end_attempt(now, status.is_server_error() || self.broken_off.is_some(), self.broken_off.flatten());
-        let node = self.node();
+        let environment = self.environment();
         let duration = now.saturating_duration_since(self.started);
         let bytes_in = self.upload.as_ref().map_or(0, |upload| upload.bytes());
         let latency = if self.has_unknown_length { self.time_to_head } else { duration };
         let completed = CompletedRequest { method: &self.method, status, duration: latency, bytes_in, bytes_out: self.bytes_out };
         match &self.route {
             Some(live) => live.metrics.record(completed),
-            None => node.stats.unrouted.record(self.unrouted, completed),
+            None => environment.telemetry.stats.unrouted.record(self.unrouted, completed),
         }
         match &self.service {
             Some(service) => service.metrics.count_response(status),
-            None => node.stats.node.count_response(status),
+            None => environment.telemetry.stats.environment.count_response(status),
         }
         if let Some(code) = self.error_code {
-            node.stats.node.count_rejection(code);
+            environment.telemetry.stats.environment.count_rejection(code);
         }
         self.connection.listener.metrics.active_requests.sub(1);
         if let Some(version) = self.route.as_ref().and_then(|live| live.version.as_ref()) {
             let caller = self.identity.as_ref().map_or_else(|| self.client_ip.to_string().into(), |identity| identity.client.name.clone());
-            node.version_calls.record(version, caller, self.wall_time);
+            environment.telemetry.version_calls.record(version, caller, self.wall_time);
         }
         self.log(status, duration, bytes_in);
         self.export_spans(now, duration);

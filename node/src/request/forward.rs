@@ -43,7 +43,7 @@ pub(crate) async fn forward(
         live.route.deadlines.unwrap_or(service.service.deadlines),
         context.started,
         context.is_h1().then_some(&*connection.timer),
-        &connection.node.world,
+        &connection.environment.world,
     );
     // A service with methods gets calls of gRPC also for callers that have sent another form, over any version of HTTP.
     let translates = service.methods.is_some();
@@ -94,7 +94,7 @@ pub(crate) async fn forward(
             }
             Err(failure) => deadlines.excuse(failure),
         };
-        if let Some(rejection) = context.upload.as_ref().and_then(|upload| upload.rejection()) {
+        if let Some(rejection) = context.upload.as_deref().and_then(Rejection::of_upload) {
             return Err(rejection);
         }
         let resend = attempt.resend_after(&mut failure);

@@ -188,7 +188,7 @@ impl CallRequest<'_> {
         let mut body = self.take_upload().map_or(UploadBody::Empty, UploadBody::Once);
         let mut whole = BytesMut::new();
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-            let rejection = || self.context.upload.as_ref().and_then(|upload| upload.rejection());
+            let rejection = || self.context.upload.as_deref().and_then(Rejection::of_upload);
             let frame = frame.map_err(|_| rejection().unwrap_or(Rejection::CallerGone))?;
             let data = frame.data_ref().map_or(&[][..], |data| data);
             if whole.len() + data.len() > max {

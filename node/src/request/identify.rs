@@ -203,9 +203,10 @@ impl PendingIdentity {
                     }
                     Err(why) => Err(why),
                 },
-                (WaitReason::PasswordHash(login), LiveAuthMethod::Basic(passwords)) => {
-                    passwords.check(&**context.world(), &context.connection.node.login_throttle, login).await.map_err(password_refusal)
-                }
+                (WaitReason::PasswordHash(login), LiveAuthMethod::Basic(passwords)) => passwords
+                    .check(&**context.world(), &context.connection.environment.login_throttle, login)
+                    .await
+                    .map_err(password_refusal),
                 (_, LiveAuthMethod::External(service)) => {
                     let known = self.tally.identity().map(|identity| &**identity);
                     ask_service(service, provider, request, parts, known, &mut edits, context).await

@@ -8,14 +8,17 @@ use super::{
     with_request_id,
 };
 use crate::{
-    admin::{self, KeyUsageReport},
-    live::snapshot::{LiveLimit, LiveRoute},
-    node::Node,
+    live::{
+        snapshot::{LiveLimit, LiveRoute},
+        status::NodeStatus,
+    },
+    membership::limit_usage::{KeyUsageReport, LimitUsage},
     protocol::{caller_address::Scheme, field_values::seconds_rounded_up, incoming_body::IncomingBody},
     request::{
         caller_body::read_whole,
+        environment::RequestEnvironment,
         limits::KeyInputs,
-        token_service::{self, TokenPage, TokenRequest},
+        token_service::{self, TokenPage, TokenRequest, TokenService},
     },
     telemetry::metrics::{self, Unrouted},
 };
@@ -52,6 +55,40 @@ pub(crate) enum HealthProbe {
     Started,
 }
 
+/// What the pages need beside what every request has.
+pub(crate) struct ListenerPages {
+    token_service: Arc<TokenService>,
+    limit_usage: Arc<LimitUsage>,
+    limit_status_cache: LimitStatusCache,
+    /// Updates the metrics whose values are counted elsewhere. Blocks.
+    refresh_metrics: Box<dyn Fn() + Send + Sync>,
+}
+
+impl ListenerPages {
+    pub(crate) fn new(
+        token_service: TokenService,
+        limit_usage: Arc<LimitUsage>,
+        refresh_metrics: impl Fn() + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            token_service: Arc::new(token_service),
+            limit_usage,
+            limit_status_cache: LimitStatusCache::default(),
+            refresh_metrics: Box::new(refresh_metrics),
+        }
+    }
+}
+
+impl HealthProbe {
+    fn passes(self, status: &NodeStatus) -> bool {
+        match self {
+            Self::Live => true,
+            Self::Ready => status.is_ready(),
+            Self::Started => status.is_started(),
+        }
+    }
+}
+
 impl ListenerPage {
     /// The page at this path, if the listener serves it.
     pub(crate) fn of(path: &str, listener: &ListenerConfig, tokens: &TokensConfig) -> Option<Self> {
@@ -81,24 +118,27 @@ pub(super) async fn serve_page(
     body: IncomingBody,
     context: &mut RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let node = context.connection.node.clone();
+    let environment = context.connection.environment.clone();
     context.unrouted = match page {
         ListenerPage::Health(_) | ListenerPage::Metrics => Unrouted::Monitoring,
         ListenerPage::Limits | ListenerPage::Token(_) => Unrouted::OwnPage,
     };
     let response = match page {
-        ListenerPage::Token(page) => token_response(page, &node, checked, parts, body, context).await?,
-        ListenerPage::Health(probe) => health_response(node.passes_probe(probe), &parts.method),
+        ListenerPage::Token(page) => token_response(page, &environment, checked, parts, body, context).await?,
+        ListenerPage::Health(probe) => health_response(probe.passes(&environment.status), &parts.method),
         ListenerPage::Metrics => {
             let rendered = offload(&*node.world, {
-                let node = node.clone();
-                move || admin::AdminBackend::metrics(&*node)
+                let environment = environment.clone();
+                move || {
+                    (environment.pages.refresh_metrics)();
+                    node.telemetry.metrics.render()
+                }
             })
             .await;
             page_response(rendered.into(), metrics::CONTENT_TYPE, &parts.method)
         }
         ListenerPage::Limits => {
-            let shown = limits(&node, checked, parts, context).await?;
+            let shown = limits(&environment, checked, parts, context).await?;
             let mut response = page_response(shown, "application/json", &parts.method);
             response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("private, max-age=1"));
             response
@@ -109,7 +149,7 @@ pub(super) async fn serve_page(
 
 async fn token_response(
     page: TokenPage,
-    node: &Arc<Node>,
+    environment: &RequestEnvironment,
     checked: &CheckedRequest<'_>,
     parts: &Parts,
     body: IncomingBody,
@@ -134,7 +174,7 @@ async fn token_response(
         caller: OnceLock::new(),
     };
     let snapshot = context.snapshot.clone();
-    let (response, error) = token_service::respond(page, node, &snapshot.gateway.tokens, &request).await;
+    let (response, error) = token_service::respond(page, &environment.pages.token_service, &snapshot.gateway.tokens, &request).await;
     let (mut head, body) = response.into_parts();
     context.oauth_error = error;
     if let Some(identity) = request.caller.into_inner() {
@@ -173,7 +213,7 @@ type CachedResponses = HashMap<LimitStatusKey, (Instant, Bytes)>;
 
 /// The pages that callers were shown within `FRESH`.
 #[derive(Default)]
-pub(crate) struct LimitStatusCache(Mutex<CachedResponses>);
+struct LimitStatusCache(Mutex<CachedResponses>);
 
 impl LimitStatusCache {
     fn get(&self, caller: &LimitStatusKey, now: Instant) -> Option<Bytes> {
@@ -193,7 +233,12 @@ impl LimitStatusCache {
 }
 
 /// What a caller has left of each limit that counts it. The caller has to show a credential.
-async fn limits(node: &Arc<Node>, checked: &CheckedRequest<'_>, parts: &Parts, context: &mut RequestContext) -> Result<Bytes, Rejection> {
+async fn limits(
+    environment: &RequestEnvironment,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+    context: &mut RequestContext,
+) -> Result<Bytes, Rejection> {
     let snapshot = context.snapshot.clone();
     let provider = snapshot.providers.first().ok_or(Rejection::NoRoute)?;
     let no_credentials = || Rejection::Unidentified(AuthenticationRejection { why: None, challenges: vec![provider.challenge.clone()] });
@@ -203,34 +248,34 @@ async fn limits(node: &Arc<Node>, checked: &CheckedRequest<'_>, parts: &Parts, c
         Identification::Pending(_) => None,
     };
     let identity = identified.ok_or_else(no_credentials)?;
-    let now = node.world.now();
+    let now = environment.world.now();
     let mut seen = HashSet::new();
     let mut found = Vec::new();
     for live in snapshot.routes.iter().filter(|live| !live.providers.is_empty()) {
         for limited in live.limits.iter().filter(|limited| seen.insert(limited.limit.name.clone())) {
-            found.extend(usage(node, live, limited, checked, parts, &identity, now));
+            found.extend(usage(environment, live, limited, checked, parts, &identity, now));
         }
     }
     let caller = (identity.credential.clone(), found.iter().map(|(_, counted)| counted.parts().0).collect());
-    if let Some(shown) = node.limit_status_cache.get(&caller, now) {
+    if let Some(shown) = environment.pages.limit_status_cache.get(&caller, now) {
         return Ok(shown);
     }
     let mut limits = Vec::with_capacity(found.len());
     for ((name, allows, most, usage), _) in found {
-        let shown = admin::add_owner_usage(node, usage).await;
+        let shown = environment.pages.limit_usage.add_owner_usage(usage).await;
         let left = shown["remaining"].as_u64().unwrap_or_default().min(most);
         let reset = shown["reset_s"].as_u64().unwrap_or_default();
         limits.push(json!({ "name": name, "allows": allows, "limit": most, "used": most - left, "left": left, "reset_s": if left == most { 0 } else { reset } }));
     }
     let shown = Bytes::from(format!("{:#}\n", json!({ "client": identity.client.name, "limits": limits })));
-    node.limit_status_cache.insert(caller, shown.clone(), now);
+    environment.pages.limit_status_cache.insert(caller, shown.clone(), now);
     Ok(shown)
 }
 
 /// The limit's name, its rate, its burst and what this node knows of the caller's use. `None` where the limit is for other plans, is in
 /// shadow mode, or counts by a part of a route's path.
 fn usage(
-    node: &Arc<Node>,
+    environment: &RequestEnvironment,
     live: &LiveRoute,
     limited: &LiveLimit,
     checked: &CheckedRequest<'_>,
@@ -245,9 +290,9 @@ fn usage(
         return None;
     }
     let counted = keys.limit_key(limited)?;
-    let decision = node.limiter.peek(&[LimitCheck { policy: &limited.policy, key: counted, cost: 1 }], now);
+    let decision = environment.limiter.peek(&[LimitCheck { policy: &limited.policy, key: counted, cost: 1 }], now);
     let verdict = decision.verdicts().next()?;
     let shown: Value = json!({ "quota": limit.quota, "burst": verdict.burst(), "remaining": verdict.remaining(), "reset_s": seconds_rounded_up(verdict.reset()) });
-    let owned = if limit.scope == LimitScope::Cluster { admin::key_owner(node, limited, counted, now) } else { None };
+    let owned = if limit.scope == LimitScope::Cluster { environment.pages.limit_usage.key_owner(limited, counted, now) } else { None };
     Some(((limit.name.to_string(), limit.rate_text(), verdict.burst(), KeyUsageReport { local: shown, owner: owned }), counted))
 }

@@ -13,12 +13,12 @@ mod tests;
 pub(crate) use assertion::UsedAssertions;
 
 use crate::{
-    node::Node,
+    membership::cluster_node::ClusterNode,
     records::{
-        RecordWriteError,
-        passwords::{self, PasswordError},
+        RecordWriteError, ReplicatedRecords,
+        passwords::{Logins, PasswordError},
     },
-    telemetry::metrics::TOKEN_REQUESTS,
+    telemetry::metrics::{Metrics, TOKEN_REQUESTS},
 };
 use actors::{
     identity::{Client, Credential, Identity},
@@ -27,7 +27,7 @@ use actors::{
 use bytes::Bytes;
 use client_authentication::{AuthenticatedClient, authenticate};
 use cluster::{
-    offload,
+    World, offload,
     replica::{Record, RecordEdit, RecordId, RecordKind},
 };
 use config::{JWKS_PATH, ListenerConfig, METADATA_PATHS, TokensConfig};
@@ -78,6 +78,16 @@ impl TokenRequest<'_> {
     }
 }
 
+/// Issues, revokes and describes the tokens of the cluster.
+pub(crate) struct TokenService {
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) records: Arc<ReplicatedRecords>,
+    pub(crate) logins: Arc<Logins>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) cluster_node: Option<Arc<ClusterNode>>,
+    pub(crate) used_assertions: UsedAssertions,
+}
+
 impl TokenPage {
     /// The page at this path, if the listener serves it.
     pub(crate) fn of(path: &str, listener: &ListenerConfig, tokens: &TokensConfig) -> Option<Self> {
@@ -107,23 +117,23 @@ impl TokenPage {
 /// Returns the response, and the name of the error that it has, if any.
 pub(crate) async fn respond(
     page: TokenPage,
-    node: &Arc<Node>,
+    service: &Arc<TokenService>,
     config: &TokensConfig,
     request: &TokenRequest<'_>,
 ) -> (Response<Bytes>, Option<&'static str>) {
     let is_get = matches!(*request.method, Method::GET | Method::HEAD);
     let result = match page {
         TokenPage::Keys | TokenPage::Metadata if !is_get => Err(OAuthError::method("GET, HEAD")),
-        TokenPage::Keys => signing_keys::ensure(node).await.map(|()| node.records.keys.issued.jwks(node.world.wall_time())),
+        TokenPage::Keys => signing_keys::ensure(service).await.map(|()| service.records.keys.issued.jwks(service.world.wall_time())),
         TokenPage::Metadata => Ok(metadata(config, &request.address)),
         TokenPage::Token | TokenPage::Revoke | TokenPage::Introspect => {
-            let result = respond_to_form(page, node, config, request).await;
+            let result = respond_to_form(page, service, config, request).await;
             let label = result.as_ref().map_or_else(OAuthError::label, |_| match page {
                 TokenPage::Revoke => "revoked",
                 TokenPage::Introspect => "introspected",
                 _ => "issued",
             });
-            node.metrics.counter(&TOKEN_REQUESTS, &[label]).add(1);
+            service.metrics.counter(&TOKEN_REQUESTS, &[label]).add(1);
             result
         }
     };
@@ -144,7 +154,7 @@ pub(crate) async fn respond(
 
 async fn respond_to_form(
     page: TokenPage,
-    node: &Arc<Node>,
+    service: &Arc<TokenService>,
     config: &TokensConfig,
     request: &TokenRequest<'_>,
 ) -> Result<Value, OAuthError> {
@@ -161,14 +171,14 @@ async fn respond_to_form(
     }
     let form = Form::parse(request.headers, request.body.as_deref())?;
     match page {
-        TokenPage::Revoke => revoke(node, config, request, &form).await,
-        TokenPage::Introspect => introspect(node, config, request, &form),
+        TokenPage::Revoke => revoke(service, config, request, &form).await,
+        TokenPage::Introspect => introspect(service, config, request, &form),
         _ => match form.require("grant_type")? {
             "client_credentials" => {
-                let client = authenticate(node, config, request, &form)?.ok_or_else(OAuthError::no_client)?;
-                issue(node, config, request, &form, &client, &client.client).await
+                let client = authenticate(service, config, request, &form)?.ok_or_else(OAuthError::no_client)?;
+                issue(service, config, request, &form, &client, &client.client).await
             }
-            "password" if config.password_grant => issue_to_user(node, config, request, &form).await,
+            "password" if config.password_grant => issue_to_user(service, config, request, &form).await,
             "password" => {
                 Err(OAuthError::new(OAuthErrorKind::UnauthorizedClient, "users get no tokens here: `password_grant` of [tokens] is off"))
             }
@@ -181,14 +191,20 @@ async fn respond_to_form(
 }
 
 /// The resource owner password grant (RFC 6749, section 4.3). A client need not prove itself; if it shows a secret, that has to be right.
-async fn issue_to_user(node: &Arc<Node>, config: &TokensConfig, request: &TokenRequest<'_>, form: &Form) -> Result<Value, OAuthError> {
-    let requested_by = authenticate(node, config, request, form)?;
+async fn issue_to_user(
+    service: &Arc<TokenService>,
+    config: &TokensConfig,
+    request: &TokenRequest<'_>,
+    form: &Form,
+) -> Result<Value, OAuthError> {
+    let requested_by = authenticate(service, config, request, form)?;
     let (name, password) = (form.require("username")?, form.require("password")?);
-    let user = passwords::check_password(node, name, password.as_bytes(), request.client_ip).await.map_err(|why| match why {
-        PasswordError::Wrong => OAuthError::new(OAuthErrorKind::InvalidGrant, "the name or the password is wrong"),
-        PasswordError::Throttled(wait) => OAuthError::throttled(wait),
-        PasswordError::Busy => OAuthError::unavailable("too many passwords are being checked; try again in a moment"),
-    })?;
+    let user =
+        service.logins.check_password(&service.records, name, password.as_bytes(), request.client_ip).await.map_err(|why| match why {
+            PasswordError::Wrong => OAuthError::new(OAuthErrorKind::InvalidGrant, "the name or the password is wrong"),
+            PasswordError::Throttled(wait) => OAuthError::throttled(wait),
+            PasswordError::Busy => OAuthError::unavailable("too many passwords are being checked; try again in a moment"),
+        })?;
     request.identified(&user.client, Credential::Password(user.client.name.clone()));
     let owner = AuthenticatedClient {
         client: user.client,
@@ -198,11 +214,11 @@ async fn issue_to_user(node: &Arc<Node>, config: &TokensConfig, request: &TokenR
         plan: None,
     };
     let by = requested_by.map_or_else(|| owner.client.clone(), |client| client.client);
-    issue(node, config, request, form, &owner, &by).await
+    issue(service, config, request, form, &owner, &by).await
 }
 
 async fn issue(
-    node: &Arc<Node>,
+    service: &Arc<TokenService>,
     config: &TokensConfig,
     request: &TokenRequest<'_>,
     form: &Form,
@@ -210,9 +226,9 @@ async fn issue(
     requested_by: &Client,
 ) -> Result<Value, OAuthError> {
     let scopes = granted_scopes(form.get("scope"), &owner.scopes)?;
-    signing_keys::ensure(node).await?;
+    signing_keys::ensure(service).await?;
     let issuer = issuer(config, &request.address);
-    let wall = node.world.wall_time();
+    let wall = service.world.wall_time();
     let content = TokenContent {
         issuer,
         audience: config.audience.as_deref().unwrap_or(issuer),
@@ -224,7 +240,7 @@ async fn issue(
         plan: owner.plan.as_deref(),
         lifetime: config.lifetime,
     };
-    let token = node.records.keys.issue_token(&content, node.records.chance(), wall);
+    let token = service.records.keys.issue_token(&content, service.records.chance(), wall);
     let token = token.ok_or_else(|| OAuthError::unavailable("this node has no key to sign tokens with yet; try again in a moment"))?;
     let mut answer = json!({ "access_token": token, "token_type": "Bearer", "expires_in": config.lifetime.as_secs() });
     if !scopes.is_empty() {
@@ -251,11 +267,11 @@ fn granted_scopes(asked: Option<&str>, allowed: &[Arc<str>]) -> Result<Vec<Arc<s
 }
 
 /// Revokes a token for its client. An unknown token is no error (RFC 7009, section 2.2).
-async fn revoke(node: &Arc<Node>, config: &TokensConfig, request: &TokenRequest<'_>, form: &Form) -> Result<Value, OAuthError> {
-    let client = authenticate(node, config, request, form)?;
+async fn revoke(service: &Arc<TokenService>, config: &TokensConfig, request: &TokenRequest<'_>, form: &Form) -> Result<Value, OAuthError> {
+    let client = authenticate(service, config, request, form)?;
     let shown = form.require("token")?;
-    let wall = node.world.wall_time();
-    let Ok(token) = node.records.keys.read_issued_token(shown.as_bytes(), wall) else {
+    let wall = service.world.wall_time();
+    let Ok(token) = service.records.keys.read_issued_token(shown.as_bytes(), wall) else {
         return if client.is_some() { Ok(Value::Null) } else { Err(OAuthError::no_client()) };
     };
     match &client {
@@ -265,18 +281,18 @@ async fn revoke(node: &Arc<Node>, config: &TokensConfig, request: &TokenRequest<
         None if is_tokens_client(&token, &token.client) && token.client.user().is_some() => {}
         None => return Err(OAuthError::no_client()),
     }
-    if !node.records.keys.is_token_active(&token, wall) {
+    if !service.records.keys.is_token_active(&token, wall) {
         return Ok(Value::Null);
     }
-    let revoked = offload(&*node.world, {
-        let node = node.clone();
-        move || write_revocation(&node, token.id, &token.client.name)
+    let revoked = offload(&*service.world, {
+        let service = service.clone();
+        move || write_revocation(&service, token.id, &token.client.name)
     });
     revoked.await.map(|()| Value::Null)
 }
 
-fn write_revocation(node: &Node, id: RecordId, client: &Arc<str>) -> Result<(), OAuthError> {
-    let records = &node.records;
+fn write_revocation(service: &TokenService, id: RecordId, client: &Arc<str>) -> Result<(), OAuthError> {
+    let records = &service.records;
     if !records.keys.issued.can_revoke(records.wall()) {
         return Err(OAuthError::unavailable("too many tokens were revoked today; this one ends by itself"));
     }
@@ -287,14 +303,14 @@ fn write_revocation(node: &Node, id: RecordId, client: &Arc<str>) -> Result<(), 
         groups: vec![(1, Bytes::from_static(b"{}"))],
         end: false,
     };
-    write_and_send(node, edit).map(|_| ()).map_err(|why| OAuthError::unavailable(format!("the token was not revoked: {why}")))
+    write_and_send(service, edit).map(|_| ()).map_err(|why| OAuthError::unavailable(format!("the token was not revoked: {why}")))
 }
 
 /// Changes a record on this node, and sends it to the others. Blocks.
-fn write_and_send(node: &Node, edit: RecordEdit) -> Result<Record, RecordWriteError> {
+fn write_and_send(service: &TokenService, edit: RecordEdit) -> Result<Record, RecordWriteError> {
     let id = edit.id;
-    let changed = node.records.write(vec![edit])?;
-    if let Some(cluster) = &node.cluster_node {
+    let changed = service.records.write(vec![edit])?;
+    if let Some(cluster) = &service.cluster_node {
         cluster.send_records(&changed);
     }
     changed.into_iter().find(|record| record.id == id).ok_or(RecordWriteError::NotCaughtUp)
@@ -306,12 +322,14 @@ fn is_tokens_client(token: &SignedToken, client: &Client) -> bool {
 }
 
 /// Tells a client whether a token is valid.
-fn introspect(node: &Arc<Node>, config: &TokensConfig, request: &TokenRequest<'_>, form: &Form) -> Result<Value, OAuthError> {
-    authenticate(node, config, request, form)?.ok_or_else(OAuthError::no_client)?;
+fn introspect(service: &Arc<TokenService>, config: &TokensConfig, request: &TokenRequest<'_>, form: &Form) -> Result<Value, OAuthError> {
+    authenticate(service, config, request, form)?.ok_or_else(OAuthError::no_client)?;
     let shown = form.require("token")?;
-    let wall = node.world.wall_time();
-    let token = node.records.keys.read_issued_token(shown.as_bytes(), wall).ok();
-    let Some(token) = token.filter(|token| node.records.keys.is_token_active(token, wall)) else { return Ok(json!({ "active": false })) };
+    let wall = service.world.wall_time();
+    let token = service.records.keys.read_issued_token(shown.as_bytes(), wall).ok();
+    let Some(token) = token.filter(|token| service.records.keys.is_token_active(token, wall)) else {
+        return Ok(json!({ "active": false }));
+    };
     let mut answer = Map::from_iter([("active".to_string(), json!(true)), ("token_type".to_string(), json!("Bearer"))]);
     for name in ["iss", "sub", "client_id", "aud", "iat", "exp", "jti", "scope", "roles"] {
         if let Some(value) = token.claims.get(name) {

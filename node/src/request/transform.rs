@@ -94,7 +94,7 @@ pub(crate) fn upstream_request(
     if names_added_header && let Some(authority) = &checked.head.authority {
         headers.insert(header::HOST, authority.clone());
     }
-    remove_credentials(headers, live, context.accepted_by, &context.connection.node.records.keys);
+    remove_credentials(headers, live, context.accepted_by, &context.connection.environment.keys);
     // The caller's own headers of these names were removed before. Edits may change them, and so need them among the others.
     if let Some(identity) = identity.filter(|_| !edits.is_empty()) {
         identity.header_fields().for_each(|(name, value)| _ = headers.append(name, value.clone()));

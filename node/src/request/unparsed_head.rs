@@ -8,8 +8,8 @@ use std::{borrow::Cow, sync::Arc};
 /// Answers like any other rejection. `request` stands in for the one that could not be parsed, and the log names the real cause.
 pub(crate) fn reject_unread(caller: &Arc<ConnectionContext>, request: &Parts, why: Rejection) -> Response<ResponseBody> {
     caller.timer.request_started();
-    let node = &caller.node;
-    let mut context = RequestContext::new(caller, node.snapshot.load_full(), request);
+    let environment = &caller.environment;
+    let mut context = RequestContext::new(caller, environment.snapshot.load_full(), request);
     context.is_unread_request = true;
     context.set_rejection(&why);
     let reason = match why.detail() {
@@ -18,7 +18,7 @@ pub(crate) fn reject_unread(caller: &Arc<ConnectionContext>, request: &Parts, wh
         Cow::Owned(_) => "the head could not be read",
     };
     let cause = UnreadableCause { status: Some(why.status()), code: why.code(), reason, proto: "HTTP/1.1" };
-    node.log_unread(caller.address.ip(), cause, Some(context.request_id().as_str()));
+    environment.log_unread(caller.address.ip(), cause, Some(context.request_id().as_str()));
     let mut response = why.into_response(&context, false);
     context.head_ready(response.status());
     caller.timer.close_after_response();

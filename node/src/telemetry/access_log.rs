@@ -6,7 +6,7 @@
 //!
 //! Lines of one thread stay in order; lines of different threads may not.
 //!
-//! An `OtlpExporter` has the same lines for a collector, if `[telemetry.otlp]` says so.
+//! An `ExportQueue` has the same lines for a collector, if `[telemetry.otlp]` says so.
 
 mod attempts;
 mod line;
@@ -16,7 +16,7 @@ pub use line::*;
 
 use super::{
     metrics::Counter,
-    otlp::{OtlpExporter, encode_audit_line, encode_line, encode_unreadable_line},
+    otlp::{ExportQueue, encode_audit_line, encode_line, encode_unreadable_line},
 };
 use cluster::{Disk, World, offload};
 use config::AccessLogTarget;
@@ -24,7 +24,7 @@ use std::{
     cell::RefCell,
     io::{self, Write},
     sync::{
-        Mutex, MutexGuard, PoisonError, TryLockError,
+        Arc, Mutex, MutexGuard, PoisonError, TryLockError,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
@@ -57,7 +57,7 @@ pub struct AccessLog {
     enough: Notify,
     target: Mutex<LogDestination>,
     dropped: Counter,
-    pub(crate) exporter: OtlpExporter,
+    pub(crate) exported: Arc<ExportQueue>,
     is_exported: AtomicBool,
 }
 
@@ -85,7 +85,7 @@ thread_local! {
 
 impl AccessLog {
     /// `threads` is the number of threads that write at the same time; `dropped` counts lines.
-    pub(crate) fn new(threads: usize, dropped: Counter, exporter: OtlpExporter) -> Self {
+    pub(crate) fn new(threads: usize, dropped: Counter, exported: Arc<ExportQueue>) -> Self {
         Self {
             buffers: (0..threads.clamp(1, 8)).map(|_| LineBuffer::default()).collect(),
             next: AtomicUsize::new(0),
@@ -94,7 +94,7 @@ impl AccessLog {
             enough: Notify::new(),
             target: Mutex::new(LogDestination::Nowhere),
             dropped,
-            exporter,
+            exported,
             is_exported: AtomicBool::new(false),
         }
     }
@@ -128,7 +128,7 @@ impl AccessLog {
             if policy.is_exported {
                 scratch.text.clear();
                 encode_line(policy, line, &mut scratch.text);
-                self.exporter.add(&scratch.text, 1, home);
+                self.exported.add(&scratch.text, 1, home);
             }
             scratch.text.shrink_to(SCRATCH_MAX);
         });
@@ -144,7 +144,7 @@ impl AccessLog {
         if policy.is_exported {
             text.clear();
             encode_unreadable_line(policy, line, &mut text);
-            self.exporter.add(&text, 1, 0);
+            self.exported.add(&text, 1, 0);
         }
     }
 
@@ -154,7 +154,7 @@ impl AccessLog {
         if self.is_exported.load(Relaxed) {
             let mut record = Vec::with_capacity(512);
             encode_audit_line(wall, line.trim_end(), &mut record);
-            self.exporter.add(&record, 1, 0);
+            self.exported.add(&record, 1, 0);
         }
     }
 

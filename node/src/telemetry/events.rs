@@ -2,7 +2,7 @@
 //! that failed, limits that refused.
 //!
 //! Events are rare, and no request adds one. What the node logs on standard error as well is added by the same call. All else is found by
-//! comparing published state once a second ([`watch`]). Each kind has a part of the memory of its own, so that an endpoint that fails all
+//! comparing published state once a second (`admin/watch.rs`). Each kind has a part of the memory of its own, so that an endpoint that fails all
 //! the time does not push out who has changed the configuration.
 
 use super::log;

@@ -1,27 +1,23 @@
 //! Sends traces and the access log to collectors by OTLP, as `[telemetry.otlp]` says.
 //!
-//! A request encodes its spans and its line of the log when it has ended, and leaves them in a buffer of an [`OtlpExporter`], which sends them.
+//! A request encodes its spans and its line of the log when it has ended, and leaves them in an [`ExportQueue`], from which a task sends them.
 //! If the collector is too slow or away, the buffers fill, and what does not fit is dropped and counted. Requests never wait.
 
 mod attributes;
 mod buffers;
-mod exporter;
-mod failure_log;
 mod grpc_call;
 mod log_record;
 mod protobuf;
+mod queue;
 mod span;
-mod transfer;
 
-pub(crate) use exporter::OtlpExporter;
+pub(crate) use buffers::Batch;
 pub(crate) use grpc_call::{GrpcCall, GrpcStatus};
 pub(crate) use log_record::{encode_audit_line, encode_line, encode_unreadable_line};
+pub(crate) use queue::ExportQueue;
 pub(crate) use span::{AttemptSpan, RequestSpan, SpanTime};
 
-use crate::{
-    live::snapshot::Snapshot,
-    protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls},
-};
+use crate::protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls};
 use bytes::Bytes;
 use config::{EndpointProtocol, GatewayConfig, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio};
 use http::{HeaderMap, HeaderValue, Method, Request, header};
@@ -31,10 +27,12 @@ use std::{
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
-use transfer::GRPC_PREFIX;
 
 /// The field of `ScopeSpans` that has the spans, and of `ScopeLogs` that has the log records.
 const ITEMS: u8 = 2;
+
+/// The length of what precedes a message of gRPC.
+pub(crate) const GRPC_PREFIX: usize = 5;
 
 /// What is sent by itself, and can have a collector of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,7 +43,7 @@ pub(crate) enum Signal {
 
 impl Signal {
     /// Names the items in the node's log.
-    fn items(self) -> &'static str {
+    pub(crate) fn items(self) -> &'static str {
         match self {
             Self::Traces => "spans",
             Self::Logs => "lines of the access log",
@@ -56,13 +54,6 @@ impl Signal {
         match self {
             Self::Traces => "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
             Self::Logs => "/opentelemetry.proto.collector.logs.v1.LogsService/Export",
-        }
-    }
-
-    fn collector(self, snapshot: &Snapshot) -> Option<&Arc<Collector>> {
-        match self {
-            Self::Traces => snapshot.otlp.traces.as_ref().map(|traces| &traces.collector),
-            Self::Logs => snapshot.otlp.logs.as_ref(),
         }
     }
 }
@@ -87,10 +78,10 @@ pub(crate) struct TraceSettings {
 }
 
 /// A collector, with what is the same in every transfer.
-struct Collector {
-    config: OtlpCollector,
+pub(crate) struct Collector {
+    pub(crate) config: OtlpCollector,
     /// `None` for `http://`.
-    tls: Option<UpstreamTls>,
+    pub(crate) tls: Option<UpstreamTls>,
     url: String,
     headers: HeaderMap,
     /// The encoded fields `resource` and `scope`, which come before the items.
@@ -126,6 +117,13 @@ impl OtlpSettings {
         Ok(Self { traces, logs })
     }
 
+    pub(crate) fn collector(&self, signal: Signal) -> Option<&Arc<Collector>> {
+        match signal {
+            Signal::Traces => self.traces.as_ref().map(|traces| &traces.collector),
+            Signal::Logs => self.logs.as_ref(),
+        }
+    }
+
     pub(crate) fn sends_logs(&self) -> bool {
         self.logs.is_some()
     }
@@ -154,7 +152,7 @@ impl Collector {
     }
 
     /// An `ExportTraceServiceRequest` with these spans, or an `ExportLogsServiceRequest` with these log records.
-    fn request(&self, items: &[u8]) -> Result<Request<Full<Bytes>>, http::Error> {
+    pub(crate) fn request(&self, items: &[u8]) -> Result<Request<Full<Bytes>>, http::Error> {
         let (mut scope_head, mut resource_head, mut head) = (Vec::new(), Vec::new(), Vec::new());
         message_head(&mut scope_head, 2, self.scope.len() + items.len());
         let length = self.resource.len() + scope_head.len() + self.scope.len() + items.len();
@@ -171,7 +169,7 @@ impl Collector {
     }
 }
 
-fn http_version(protocol: OtlpProtocol) -> EndpointProtocol {
+pub(crate) fn http_version(protocol: OtlpProtocol) -> EndpointProtocol {
     match protocol {
         OtlpProtocol::HttpProtobuf => EndpointProtocol::H1,
         OtlpProtocol::Grpc => EndpointProtocol::H2,

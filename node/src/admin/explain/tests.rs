@@ -77,7 +77,7 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
     let parsed = request.parse().expect("a request");
     let listener = listener(running, &explanation.listener);
     let address = SocketAddr::new(request.client_ip.expect("every test request has an address"), 40_000);
-    let caller = ConnectionContext::for_test(node, &listener, address, parsed.server_name.as_deref());
+    let caller = ConnectionContext::for_test(&node.requests, &listener, address, parsed.server_name.as_deref());
     let (mut parts, uri) = (parsed.parts.clone(), parsed.parts.uri.clone());
     let snapshot = node.snapshot.load_full();
     let mut request_context = RequestContext::new(&caller, snapshot.clone(), &parts);
@@ -120,7 +120,7 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
 }
 
 fn listener(running: &RunningNode, name: &str) -> Arc<LiveListener> {
-    let listeners = running.node.listeners();
+    let listeners = running.node.listeners.lock();
     let mut live = listeners.values().map(|serves| serves.borrow().clone());
     live.find(|live| live.name.as_str() == name).expect("the listener that was explained")
 }

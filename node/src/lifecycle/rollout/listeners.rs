@@ -49,7 +49,7 @@ pub(super) struct NewSocket {
 
 impl HeldAddresses {
     pub(crate) fn of(node: &Node, admin: Option<SocketAddr>) -> Self {
-        let listeners = node.listeners();
+        let listeners = node.listeners.lock();
         let held = listeners.iter().map(|((name, configured), live)| HeldAddress {
             listener: name.clone(),
             configured: *configured,
@@ -102,14 +102,14 @@ pub(super) fn replace_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettin
     for NewSocket { settings, configured, socket } in sockets {
         let name = settings.listener.name.clone();
         let (sender, current) = watch::channel(live_listener(node, settings, socket.address()));
-        node.listeners().insert((name, configured), sender);
-        tokio::spawn(listener::accept(node.clone(), current, socket));
+        node.listeners.lock().insert((name, configured), sender);
+        tokio::spawn(listener::accept(node.requests.clone(), current, socket));
     }
 }
 
 /// Hands the sockets of listeners that are gone to listeners of other names at the same address. They accept all the time.
 fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_bound: Duration) {
-    let mut listeners = node.listeners();
+    let mut listeners = node.listeners.lock();
     for settings in settings {
         let name = &settings.listener.name;
         for address in settings.listener.bind.iter().filter(|address| address.port() != 0) {
@@ -130,7 +130,7 @@ fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_
 
 fn update_or_close_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_bound: Duration) {
     let mut closed = Vec::new();
-    node.listeners().retain(|(name, address), live| {
+    node.listeners.lock().retain(|(name, address), live| {
         let kept = settings.iter().find(|settings| settings.listener.name == *name && settings.listener.bind.contains(address));
         match kept {
             Some(settings) => live.borrow().settings.store(settings.clone()),
@@ -148,7 +148,7 @@ fn live_listener(node: &Node, settings: Arc<ListenerSettings>, address: SocketAd
     let name = settings.listener.name.clone();
     Arc::new(LiveListener {
         address,
-        metrics: ListenerMetrics::new(&node.metrics, name.as_str()),
+        metrics: ListenerMetrics::new(&node.telemetry.metrics, name.as_str()),
         name,
         settings: ArcSwap::new(settings),
         drain: DrainState::default(),
@@ -159,9 +159,9 @@ fn live_listener(node: &Node, settings: Arc<ListenerSettings>, address: SocketAd
 
 /// Ends the connections of a listener that is gone after `bound`, or when the node ends if that is earlier.
 fn abort_after(node: &Arc<Node>, live: Arc<LiveListener>, bound: Duration) {
-    let node = node.clone();
+    let status = node.status.clone();
     tokio::spawn(async move {
-        let _ = tokio::time::timeout(bound, node.drain.wait_for(DrainStage::Aborted)).await;
+        let _ = tokio::time::timeout(bound, status.drain.wait_for(DrainStage::Aborted)).await;
         live.drain.advance(DrainStage::Aborted);
     });
 }

@@ -9,8 +9,11 @@ use super::{
     saved_keys::SavedKeys,
 };
 use crate::{
-    node::Node,
-    outbound::http_client::{BodyLimit, FetchOptions, fetch},
+    live::current_snapshot::CurrentSnapshot,
+    outbound::{
+        Outbound,
+        http_client::{BodyLimit, FetchOptions, fetch},
+    },
     telemetry::log,
 };
 use actors::{
@@ -18,7 +21,7 @@ use actors::{
     token_verifier::{KeySet, key_refresh::FETCH_INTERVAL},
 };
 use bytes::Bytes;
-use cluster::{BoxFuture, offload};
+use cluster::{BoxFuture, World, offload};
 use config::{EndpointProtocol, TokenKeySource};
 use futures_util::future::join_all;
 use http::{Request, StatusCode, header};
@@ -26,7 +29,7 @@ use serde_json::{Value, json};
 use std::{
     future::pending,
     pin::pin,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -48,25 +51,33 @@ pub(crate) struct FetchedKeys {
     pub(crate) by: Option<Arc<str>>,
 }
 
+/// The member that fetches the keys of an issuer for all.
+pub(crate) trait FetchingMember: Send + Sync {
+    /// `None` if that is this node, or if the member does not reply.
+    fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<Result<FetchedKeys, String>>>;
+}
+
 /// Keeps the keys of all issuers fresh.
-pub(crate) struct IssuerKeysTask(pub(crate) Weak<Node>);
+pub(crate) struct IssuerKeysTask {
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    pub(crate) outbound: Arc<Outbound>,
+    /// `None` without a cluster.
+    pub(crate) member: Option<Arc<dyn FetchingMember>>,
+}
 
 impl BackgroundTask for IssuerKeysTask {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         Box::pin(async move {
-            let Some(mut revisions) = self.0.upgrade().map(|node| node.revisions.subscribe()) else { return "the node ends".into() };
+            let mut revisions = self.snapshot.changes();
             loop {
                 revisions.mark_unchanged();
-                let Some(issuers) = self.issuers() else { return "the node ends".into() };
+                let issuers: Vec<_> = remote_issuers(&self.snapshot).collect();
                 let mut keeping = pin!(async {
-                    join_all(issuers.iter().filter_map(|issuer| Some(keep_fresh(&self.0, issuer, issuer.remote()?)))).await;
+                    join_all(issuers.iter().filter_map(|issuer| Some(keep_fresh(&self, issuer, issuer.remote()?)))).await;
                     pending::<()>().await;
                 });
                 // A revision with the same issuers does not interrupt a fetch.
-                while self
-                    .issuers()
-                    .is_some_and(|now| now.len() == issuers.len() && now.iter().zip(&issuers).all(|(a, b)| Arc::ptr_eq(a, b)))
-                {
+                while remote_issuers(&self.snapshot).map(|issuer| Arc::as_ptr(&issuer)).eq(issuers.iter().map(Arc::as_ptr)) {
                     tokio::select! {
                         () = &mut keeping => {}
                         changed = revisions.changed() => if changed.is_err() { return "the node ends".into() },
@@ -77,19 +88,12 @@ impl BackgroundTask for IssuerKeysTask {
     }
 
     fn inspect(&self, _now: Instant) -> Value {
-        json!({ "issuers": self.issuers().map_or(0, |issuers| issuers.len()) })
+        json!({ "issuers": remote_issuers(&self.snapshot).count() })
     }
 }
 
-impl IssuerKeysTask {
-    /// `None` once the node has ended.
-    fn issuers(&self) -> Option<Vec<Arc<Issuer>>> {
-        self.0.upgrade().map(|node| remote_issuers(&node).collect())
-    }
-}
-
-fn remote_issuers(node: &Node) -> impl Iterator<Item = Arc<Issuer>> {
-    let snapshot = node.snapshot.load_full();
+fn remote_issuers(current: &CurrentSnapshot) -> impl Iterator<Item = Arc<Issuer>> {
+    let snapshot = current.load_full();
     let issuer = |at: usize| match &snapshot.providers[at].method {
         LiveAuthMethod::Token(issuer) if issuer.remote().is_some() => Some(issuer.clone()),
         _ => None,
@@ -97,43 +101,42 @@ fn remote_issuers(node: &Node) -> impl Iterator<Item = Arc<Issuer>> {
     (0..snapshot.providers.len()).filter_map(issuer).collect::<Vec<_>>().into_iter()
 }
 
-async fn keep_fresh(node: &Weak<Node>, issuer: &Issuer, remote: &RemoteKeys) {
+async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys) {
+    let world = &*task.outbound.world;
     // When the keys were saved, and which ones.
     let mut saved: Option<(Instant, Option<String>)> = None;
-    while let Some(node) = node.upgrade() {
+    loop {
         let due = remote.lock().refresh.due();
-        let wait = due.saturating_duration_since(node.world.now());
+        let wait = due.saturating_duration_since(world.now());
         if !wait.is_zero() {
-            drop(node);
             // A token that waits may have made it due earlier.
             let _ = tokio::time::timeout(wait, remote.wanted.notified()).await;
             continue;
         }
-        let (number, wanted_ids) = remote.begin(node.world.now());
-        let fetched = fetch_keys(&node, issuer, remote, &wanted_ids).await;
-        take_over(&node, issuer, remote, wanted_ids, fetched);
+        let (number, wanted_ids) = remote.begin(world.now());
+        let fetched = fetch_keys(task, issuer, remote, &wanted_ids).await;
+        take_over(issuer, remote, wanted_ids, fetched, world.now());
         remote.end(number);
-        let (now, keys) = (node.world.now(), issuer.verifier().other_keys());
+        let (now, keys) = (world.now(), issuer.verifier().other_keys());
         let is_saved = saved.as_ref().is_some_and(|(at, which)| *which == keys && now.saturating_duration_since(*at) < SAVE_INTERVAL);
         if !is_saved && remote.lock().last_error.is_none() {
             saved = Some((now, keys));
-            save(&node, issuer, remote).await;
+            save(world, issuer, remote).await;
         }
     }
 }
 
-async fn save(node: &Node, issuer: &Issuer, remote: &RemoteKeys) {
+async fn save(world: &dyn World, issuer: &Issuer, remote: &RemoteKeys) {
     let (TokenKeySource::Discovery(address) | TokenKeySource::Url(address)) = &issuer.verifier().policy().keys else { return };
     let (Some(file), Some(source)) = (remote.file.clone(), issuer.verifier().key_source()) else { return };
-    let (disk, content) = (node.world.disk(), SavedKeys::encode(address, &source, node.world.wall_time()));
+    let (disk, content) = (world.disk(), SavedKeys::encode(address, &source, world.wall_time()));
     // A disk that hangs must not hold up the next fetch.
-    if let Ok(Err(error)) = tokio::time::timeout(FETCH_INTERVAL, offload(&*node.world, move || disk.replace(&file, &content))).await {
+    if let Ok(Err(error)) = tokio::time::timeout(FETCH_INTERVAL, offload(world, move || disk.replace(&file, &content))).await {
         log::write_line(format_args!("auth: the keys of {} are used, and could not be kept for the next start: {error}", issuer.name()));
     }
 }
 
-fn take_over(node: &Node, issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetched: Result<FetchedKeys, String>) {
-    let now = node.world.now();
+fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetched: Result<FetchedKeys, String>, now: Instant) {
     let parsed = fetched.and_then(|fetched| match KeySet::parse(&fetched.source) {
         Ok(set) => Ok((fetched, set)),
         Err(why) => Err(format!("its key set cannot be used: {why}")),
@@ -170,14 +173,14 @@ fn take_over(node: &Node, issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<
 }
 
 /// Gets the keys from the member that fetches them for all, or else from the issuer: this node may reach it when the other cannot.
-async fn fetch_keys(node: &Node, issuer: &Issuer, remote: &RemoteKeys, wanted_ids: &[String]) -> Result<FetchedKeys, String> {
+async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys, wanted_ids: &[String]) -> Result<FetchedKeys, String> {
     let (TokenKeySource::Discovery(source) | TokenKeySource::Url(source)) = &issuer.verifier().policy().keys else {
         return Err("it has no address".to_string());
     };
     let is_asked_for_others = std::mem::take(&mut remote.lock().fetches_for_others);
     if !is_asked_for_others
-        && let Some(cluster_node) = &node.cluster_node
-        && let Some(Ok(fetched)) = cluster_node.issuer_keys(source, wanted_ids).await
+        && let Some(member) = &task.member
+        && let Some(Ok(fetched)) = member.issuer_keys(source, wanted_ids).await
     {
         return Ok(fetched);
     }
@@ -187,7 +190,7 @@ async fn fetch_keys(node: &Node, issuer: &Issuer, remote: &RemoteKeys, wanted_id
             match known {
                 Some(url) => url,
                 None => {
-                    let (document, _) = get(node, remote, &issuer_document::configuration_url(issuer)).await?;
+                    let (document, _) = get(&task.outbound, remote, &issuer_document::configuration_url(issuer)).await?;
                     let url = issuer_document::key_set_url(issuer, &document)?;
                     remote.lock().key_set_url = Some(url.clone());
                     url
@@ -196,23 +199,23 @@ async fn fetch_keys(node: &Node, issuer: &Issuer, remote: &RemoteKeys, wanted_id
         }
         _ => source.to_string(),
     };
-    let (source, lifetime) = get(node, remote, &url).await?;
+    let (source, lifetime) = get(&task.outbound, remote, &url).await?;
     Ok(FetchedKeys { source, lifetime, by: None })
 }
 
 /// Returns a document and how long it may be kept.
-async fn get(node: &Node, remote: &RemoteKeys, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
+async fn get(outbound: &Outbound, remote: &RemoteKeys, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
     let request = Request::get(url).header(header::ACCEPT, "application/json").header(header::USER_AGENT, "shoal");
     let request = request.body(http_body_util::Full::<Bytes>::default()).map_err(|error| format!("`{url}` is no address: {error}"))?;
     let options = FetchOptions {
         protocol: EndpointProtocol::Auto,
         tls: Some(&remote.tls),
-        proxy: &node.proxy,
-        name_servers: &node.upstreams.name_servers,
+        proxy: &outbound.proxy,
+        name_servers: &outbound.upstreams.name_servers,
         within: TIMEOUT,
         body: BodyLimit::Whole(DOCUMENT_MAX),
     };
-    let response = fetch(&*node.world, request, options).await.map_err(|error| format!("{url}: {error}"))?;
+    let response = fetch(&*outbound.world, request, options).await.map_err(|error| format!("{url}: {error}"))?;
     if response.status != StatusCode::OK {
         let note = if response.status.is_redirection() { "; redirects are not followed" } else { "" };
         return Err(format!("{url} answers {}{note}", response.status.as_u16()));
@@ -222,9 +225,14 @@ async fn get(node: &Node, remote: &RemoteKeys, url: &str) -> Result<(Vec<u8>, Op
 
 /// The keys of an issuer for another member: what this node has, after a new fetch if an id is unknown. `None` if this node does not have the
 /// issuer.
-pub(crate) async fn serve_to_peer(node: &Arc<Node>, source: &str, wanted_ids: &[String]) -> Option<Result<FetchedKeys, String>> {
+pub(crate) async fn serve_to_peer(
+    current: &CurrentSnapshot,
+    world: &dyn World,
+    source: &str,
+    wanted_ids: &[String],
+) -> Option<Result<FetchedKeys, String>> {
     let is_meant = |issuer: &Arc<Issuer>| matches!(&issuer.verifier().policy().keys, TokenKeySource::Discovery(url) | TokenKeySource::Url(url) if **url == *source);
-    let issuer = remote_issuers(node).find(is_meant)?;
+    let issuer = remote_issuers(current).find(is_meant)?;
     let remote = issuer.remote()?;
     let is_missing = |id: &&String| !issuer.verifier().knows_key(id);
     // The other member would take the keys of an earlier run for fresh ones.
@@ -233,12 +241,12 @@ pub(crate) async fn serve_to_peer(node: &Arc<Node>, source: &str, wanted_ids: &[
     if unknown.is_some() || issuer.verifier().key_source().is_none() {
         // Two members may take each other for the one that fetches, while their views differ.
         remote.lock().fetches_for_others = true;
-        issuer.wait_for_keys(unknown.as_deref(), node.world.now()).await;
+        issuer.wait_for_keys(unknown.as_deref(), world.now()).await;
     }
     let state = remote.lock();
     match (issuer.verifier().key_source().filter(|_| !state.is_restored), &state.last_error) {
         (Some(source), None) => {
-            let lifetime = state.refresh.due().saturating_duration_since(node.world.now());
+            let lifetime = state.refresh.due().saturating_duration_since(world.now());
             Some(Ok(FetchedKeys { source, lifetime: Some(lifetime), by: None }))
         }
         (_, Some(error)) => Some(Err(error.clone())),

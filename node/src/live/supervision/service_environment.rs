@@ -1,34 +1,34 @@
 //! What the actor of a service may do to the node: look up names, follow pods, and publish the endpoints that it finds.
 
-use super::log_unsupervised;
-use crate::{node::Node, telemetry::log};
-use actors::{
-    limiter::ClusterHandle as _,
-    service::{
-        ServiceEnvironment,
-        discovery::{DnsQuery, DnsResponse},
-        endpoint_list::LocatedEndpoint,
-        pods::ServicePods,
-    },
+use super::{Supervision, log_unsupervised};
+use crate::telemetry::log;
+use actors::service::{
+    ServiceEnvironment,
+    discovery::{DnsQuery, DnsResponse},
+    endpoint_list::LocatedEndpoint,
+    pods::ServicePods,
 };
 use cluster::{BoxFuture, offload};
 use config::{KubernetesService, ServiceConfig};
 use std::sync::{Arc, Weak};
 
 pub(super) struct NodeServiceEnvironment {
-    /// Weak, because the node holds the actor.
-    node: Weak<Node>,
+    /// Weak, because it holds the actor.
+    supervision: Weak<Supervision>,
 }
 
 impl NodeServiceEnvironment {
-    pub(super) fn new(node: &Arc<Node>) -> Arc<Self> {
-        Arc::new(Self { node: Arc::downgrade(node) })
+    pub(super) fn new(supervision: &Arc<Supervision>) -> Arc<Self> {
+        Arc::new(Self { supervision: Arc::downgrade(supervision) })
     }
 }
 
 impl ServiceEnvironment for NodeServiceEnvironment {
     fn lookup(&self, question: DnsQuery) -> BoxFuture<'static, DnsResponse> {
-        let resolver = self.node.upgrade().map(|node| (node.world.clone(), node.upstreams.name_servers.get()));
+        let resolver = self
+            .supervision
+            .upgrade()
+            .map(|supervision| (supervision.outbound.world.clone(), supervision.outbound.upstreams.name_servers.get()));
         Box::pin(async move {
             match resolver {
                 Some((world, servers)) => world.lookup(&servers, &question).await,
@@ -38,30 +38,30 @@ impl ServiceEnvironment for NodeServiceEnvironment {
     }
 
     fn known_pods(&self, service: &KubernetesService) -> Option<Arc<ServicePods>> {
-        let node = self.node.upgrade()?;
-        node.pods.known(&node.snapshot.load().gateway, service)
+        let supervision = self.supervision.upgrade()?;
+        supervision.outbound.pods.known(&supervision.snapshot.load().gateway, service)
     }
 
     fn next_pods(&self, service: &KubernetesService, known: Option<Arc<ServicePods>>) -> BoxFuture<'static, Option<Arc<ServicePods>>> {
-        match self.node.upgrade() {
-            Some(node) => node.pods.next(&node.snapshot.load().gateway, service, known),
+        match self.supervision.upgrade() {
+            Some(supervision) => supervision.outbound.pods.next(&supervision.snapshot.load().gateway, service, known),
             None => Box::pin(std::future::ready(None)),
         }
     }
 
     fn publish(&self, service: Arc<ServiceConfig>, endpoints: Arc<[LocatedEndpoint]>) -> BoxFuture<'static, ()> {
-        let node = self.node.upgrade();
+        let supervision = self.supervision.upgrade();
         Box::pin(async move {
-            let Some(node) = node else { return };
-            let world = node.world.clone();
+            let Some(supervision) = node else { return };
+            let world = supervision.outbound.world.clone();
             // This waits for a reload that is being applied, and building a hash ring takes long: too long for a thread that serves.
-            offload(&*world, move || log_unsupervised(&node.supervision.publish(&node, &service, endpoints))).await;
+            offload(&*world, move || log_unsupervised(&supervision.publish(&service, endpoints))).await;
         })
     }
 
     fn node_count(&self) -> u32 {
-        let cluster_node = self.node.upgrade().and_then(|node| node.cluster_node.clone());
-        cluster_node.map_or(1, |node| u32::try_from(node.view().alive().count()).unwrap_or(u32::MAX))
+        let cluster = self.supervision.upgrade().and_then(|supervision| supervision.cluster.clone());
+        cluster.map_or(1, |cluster| u32::try_from(cluster.view().alive().count()).unwrap_or(u32::MAX))
     }
 
     fn warn_too_many_addresses(&self, name: &str, found: usize, used: usize) {

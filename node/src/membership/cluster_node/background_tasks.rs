@@ -1,7 +1,7 @@
 //! The background tasks that a node runs for its cluster. Each can fail and is restarted on its own.
 
-use super::{ClusterNode, member_info, member_log::MemberLog};
-use crate::{live::supervision, node::Node, outbound::upstream::UnhealthyRegions};
+use super::{ClusterNode, MemberEnvironment, member_info, member_log::MemberLog};
+use crate::{live::supervision, outbound::upstream::UnhealthyRegions};
 use actors::{background_task::BackgroundTask, service::endpoint_list::LocatedEndpoint};
 use cluster::{
     BoxFuture,
@@ -311,10 +311,10 @@ impl ClusterNode {
     /// Uses what other regions report about their own endpoints: endpoints of an unhealthy region are used after those of other regions
     /// at the same distance. What this node observes itself still counts.
     fn apply_region_health(&self, view: &ClusterView) {
-        let Some(node) = self.node() else { return };
-        let before = node.upstreams.unhealthy_regions.load_full();
+        let (Some(environment), Some(supervision)) = (self.environment(), self.supervision()) else { return };
+        let before = environment.outbound.upstreams.unhealthy_regions.load_full();
         let mut all_unhealthy = UnhealthyRegions::new();
-        for live in &node.snapshot.load().services {
+        for live in &environment.snapshot.load().services {
             let service = live.service.name.as_str();
             let unhealthy = health::unhealthy_regions(view, service, before.get(service).unwrap_or(&BTreeSet::new()));
             if !unhealthy.is_empty() {
@@ -324,8 +324,8 @@ impl ClusterNode {
         let differ = |service: &&Arc<str>| before.get(*service) != all_unhealthy.get(*service);
         let changed: BTreeSet<Arc<str>> = before.keys().chain(all_unhealthy.keys()).filter(differ).cloned().collect();
         if !changed.is_empty() {
-            node.upstreams.unhealthy_regions.store(Arc::new(all_unhealthy));
-            supervision::log_unsupervised(&node.supervision.reorder(&node, &changed));
+            environment.outbound.upstreams.unhealthy_regions.store(Arc::new(all_unhealthy));
+            supervision::log_unsupervised(&supervision.reorder(&changed));
         }
     }
 
@@ -376,8 +376,8 @@ impl ClusterNode {
         let mut hashed: Option<(Revision, Arc<str>)> = None;
         loop {
             self.update_region_silence();
-            if let Some(node) = self.node() {
-                let gateway = node.snapshot.load().gateway.clone();
+            if let Some(environment) = self.environment() {
+                let gateway = environment.snapshot.load().gateway.clone();
                 let configuration = match hashed.take().filter(|(revision, _)| *revision == gateway.revision) {
                     Some((_, configuration)) => configuration,
                     // Hashing thousands of routes takes a while, so it does not run on a thread that serves requests.
@@ -390,7 +390,7 @@ impl ClusterNode {
                     }
                 };
                 hashed = Some((gateway.revision.clone(), configuration.clone()));
-                let info = self.own_info(&node, configuration);
+                let info = self.own_info(environment, configuration);
                 if published.as_ref() != Some(&info) {
                     self.gossip.publish(info.clone());
                     published = Some(info);
@@ -400,8 +400,8 @@ impl ClusterNode {
         }
     }
 
-    fn own_info(&self, node: &Node, configuration: Arc<str>) -> MemberInfo {
-        let snapshot = node.snapshot.load();
+    fn own_info(&self, environment: &MemberEnvironment, configuration: Arc<str>) -> MemberInfo {
+        let snapshot = environment.snapshot.load();
         let now = self.world.now();
         let health = snapshot
             .services
@@ -418,16 +418,16 @@ impl ClusterNode {
             .filter(|(_, summary): &(Arc<str>, ServiceHealth)| summary.total > 0)
             .collect::<BTreeMap<_, _>>();
         // In steps of ten percent, because each change is sent to all members.
-        let share = node.connection_counts.total() * 10 / snapshot.gateway.node.max_connections.max(1);
+        let share = environment.connections.total() * 10 / snapshot.gateway.node.max_connections.max(1);
         let load = u8::try_from(share.min(10) * 10).unwrap_or(100);
         let info = member_info(&self.cluster_config, &self.node_config, self.peers.me().address, configuration, self.state());
         MemberInfo { load, health, ..info }
     }
 
     pub(super) fn state(&self) -> MemberState {
-        match self.node() {
-            Some(node) if node.drain.is_announced() => MemberState::Draining,
-            Some(node) if node.is_started() => MemberState::Serving,
+        match self.environment() {
+            Some(environment) if environment.status.drain.is_announced() => MemberState::Draining,
+            Some(environment) if environment.status.is_started() => MemberState::Serving,
             _ => MemberState::Joining,
         }
     }

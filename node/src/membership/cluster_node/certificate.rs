@@ -88,7 +88,7 @@ impl ClusterNode {
         let tls = TlsAuthenticator::new(self.world.clone(), names, &enrolled.credentials).map_err(|error| error.to_string())?;
         let tls = Arc::new(tls);
         // However long joining took, this node has none of the cluster's records yet.
-        self.node().inspect(|node| node.records.start_catching_up(CatchUpReason::Joined));
+        self.environment().inspect(|environment| environment.records.start_catching_up(CatchUpReason::Joined));
         self.use_keyring(&enrolled.keyring);
         self.authenticator.set(tls.clone());
         *self.certificate_source() = CertificateSource::Cluster(tls);

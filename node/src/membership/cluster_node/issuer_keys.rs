@@ -1,12 +1,13 @@
 //! Shares the keys of issuers between members, so that an issuer is asked by one node and not by all of them.
 
 use super::ClusterNode;
-use crate::{
-    live::auth::{FetchedKeys, serve_to_peer},
-    node::Node,
+use crate::live::{
+    auth::{FetchedKeys, FetchingMember, serve_to_peer},
+    current_snapshot::CurrentSnapshot,
 };
 use bytes::Bytes;
 use cluster::{
+    BoxFuture, World,
     gossip::Membership as _,
     limits::placement,
     peers::{AskReply, AskRequest},
@@ -34,9 +35,9 @@ enum KeysReply {
 }
 
 /// Returns the page; `None` if this node does not know the issuer.
-pub(super) async fn page(node: &Arc<Node>, query: &str) -> Option<Bytes> {
+pub(super) async fn page(snapshot: &CurrentSnapshot, world: &dyn World, query: &str) -> Option<Bytes> {
     let KeysQuery { source, ids } = serde_json::from_str(query).ok()?;
-    let reply = match serve_to_peer(node, &source, &ids).await? {
+    let reply = match serve_to_peer(snapshot, world, &source, &ids).await? {
         Ok(fetched) => KeysReply::Keys {
             set: String::from_utf8(fetched.source).ok()?,
             lifetime_s: fetched.lifetime.map_or(0, |lifetime| lifetime.as_secs()),
@@ -60,8 +61,7 @@ impl ClusterNode {
         self.chosen_member(task).is_some_and(|member| member == self.gossip.view().me)
     }
 
-    /// Gets an issuer's keys from the member that fetches them for all. `None` if that is this node, or if the member does not reply.
-    pub(crate) async fn issuer_keys(&self, source: &str, ids: &[String]) -> Option<Result<FetchedKeys, String>> {
+    async fn ask_fetching_member(&self, source: &str, ids: &[String]) -> Option<Result<FetchedKeys, String>> {
         let fetching = self.chosen_member(source).filter(|member| *member != self.gossip.view().me)?;
         let query = serde_json::to_string(&KeysQuery { source: source.to_string(), ids: ids.to_vec() }).ok()?;
         let ask = AskRequest { to: fetching.to_string(), path: PAGE_PATH.into(), query, hops_left: super::peer_handler::HOPS };
@@ -74,5 +74,11 @@ impl ClusterNode {
             }
             KeysReply::Error(error) => Err(error),
         })
+    }
+}
+
+impl FetchingMember for ClusterNode {
+    fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<Result<FetchedKeys, String>>> {
+        Box::pin(self.ask_fetching_member(source, ids))
     }
 }

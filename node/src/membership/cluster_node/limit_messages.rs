@@ -90,8 +90,8 @@ impl ClusterNode {
         if !replies.is_empty() {
             self.send_limit_message(&sender, self.limit_message(&sender, region != self.node_config.region, replies));
         }
-        if let Some(node) = self.node().filter(|_| !message.items.is_empty()) {
-            node.supervision.shards.deliver(&sender, &region, message);
+        if let Some(supervision) = self.supervision().filter(|_| !message.items.is_empty()) {
+            supervision.shards.deliver(&sender, &region, message);
         }
     }
 
@@ -149,7 +149,8 @@ impl ClusterNode {
                     let item = LimitItem { header, body: ItemBody::KeyReset(KeyReset { stamp: window_start.0 }) };
                     let message = self.limit_message(&member.name, member.info.region != self.node_config.region, vec![item]);
                     if member.name == self.node_config.name {
-                        self.node().inspect(|node| node.supervision.shards.deliver(&member.name, &self.node_config.region, message));
+                        self.supervision()
+                            .inspect(|supervision| supervision.shards.deliver(&member.name, &self.node_config.region, message));
                     } else {
                         // Lost messages are sent again. A member that cannot be reached gets the reset when it is back.
                         self.send_limit_message(&member.name, message);

@@ -2,7 +2,6 @@
 
 use super::{ClusterNode, issuer_keys, quota_fetch, record_sync};
 use crate::{
-    admin,
     membership::{
         enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
         member_pages::MemberPageReply,
@@ -190,29 +189,20 @@ impl ClusterNode {
     }
 
     async fn own_page(self: &Arc<Self>, ask: AskRequest) -> AskReply {
-        let Some(node) = self.node() else {
-            return to_peer_reply(MemberPageReply::Unreachable { why: "the node is starting".into(), gone: None });
-        };
+        let unreachable = |why: &str| to_peer_reply(MemberPageReply::Unreachable { why: why.into(), gone: None });
+        let Some(environment) = self.environment() else { return unreachable("the node is starting") };
         if let Some(page) = ask.path.strip_prefix(record_sync::PAGE_PREFIX) {
-            return match record_sync::page(&node, page, &ask.query).await {
-                Some(body) => AskReply { status: http::StatusCode::OK.as_u16().into(), content_type: String::new(), body },
-                None => AskReply { status: http::StatusCode::NOT_FOUND.as_u16().into(), ..AskReply::default() },
-            };
+            return reply_with(record_sync::page(&environment.records, &*self.world, page, &ask.query).await);
         }
         if ask.path == issuer_keys::PAGE_PATH {
-            return match issuer_keys::page(&node, &ask.query).await {
-                Some(body) => AskReply { status: http::StatusCode::OK.as_u16().into(), content_type: String::new(), body },
-                None => AskReply { status: http::StatusCode::NOT_FOUND.as_u16().into(), ..AskReply::default() },
-            };
+            return reply_with(issuer_keys::page(&environment.snapshot, &*self.world, &ask.query).await);
         }
         if ask.path == quota_fetch::PAGE_PATH {
-            return match quota_fetch::page(&node, &ask.query).await {
-                Some(body) => AskReply { status: http::StatusCode::OK.as_u16().into(), content_type: String::new(), body },
-                None => AskReply { status: http::StatusCode::NOT_FOUND.as_u16().into(), ..AskReply::default() },
-            };
+            return reply_with(quota_fetch::page(self, &ask.query).await);
         }
+        let Some(pages) = environment.admin_pages.upgrade() else { return unreachable("the node ends") };
         let request_id = RequestId::new(self.world.wall_time(), [self.world.random_u64(), self.world.random_u64()]);
-        let response = admin::server::serve_peer_page(&node, ask.path, ask.query, request_id).await;
+        let response = pages.page(ask.path, ask.query, request_id).await;
         let content_type = response.headers().get(http::header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         AskReply {
             status: response.status().as_u16().into(),
@@ -280,6 +270,14 @@ impl ClusterNode {
             _ => None,
         };
         MemberPageReply::Unreachable { why: why.to_string(), gone }
+    }
+}
+
+/// The reply with a page that only peers ask for. `None` is a 404.
+fn reply_with(page: Option<Bytes>) -> AskReply {
+    match page {
+        Some(body) => AskReply { status: http::StatusCode::OK.as_u16().into(), content_type: String::new(), body },
+        None => AskReply { status: http::StatusCode::NOT_FOUND.as_u16().into(), ..AskReply::default() },
     }
 }
 

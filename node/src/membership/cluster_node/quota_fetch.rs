@@ -2,7 +2,6 @@
 //! its peers count together.
 
 use super::{CertificateSource, ClusterNode, admin_backend::SEES_PATH, mutual_view};
-use crate::node::Node;
 use actors::limiter::SHARDS;
 use bytes::{BufMut, Bytes, BytesMut};
 use cluster::{
@@ -38,23 +37,23 @@ enum PeerQuotas {
 }
 
 /// Returns the page: the first shard that is not in it, whether this node still waits for its own peers, and the rows.
-pub(super) async fn page(node: &Arc<Node>, from: &str) -> Option<Bytes> {
+pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes> {
     let from: usize = from.parse().ok().filter(|from| *from < SHARDS)?;
-    let node_of_page = node.clone();
+    let (limiter, me) = (cluster_node.limiter.clone(), cluster_node.node_name().clone());
     let page = move || {
-        let (node, mut rows, mut next) = (node_of_page, Vec::new(), from);
+        let (mut rows, mut next) = (Vec::new(), from);
         while next < SHARDS && rows.len() < ROWS_ENOUGH {
-            rows.extend(node.limiter.quota_rows_for_peer(&node.records.origin, next));
+            rows.extend(limiter.quota_rows_for_peer(&me, next));
             next += 1;
         }
         rows.truncate(ROWS_MAX);
         let mut page = BytesMut::new();
         page.put_u8(next as u8);
-        page.put_u8(node.limiter.is_awaiting_peer_quotas().into());
+        page.put_u8(limiter.is_awaiting_peer_quotas().into());
         page.put_slice(&QuotaRow::write_all(&rows));
         page.freeze()
     };
-    Some(offload(&*node.world, page).await)
+    Some(offload(&*cluster_node.world, page).await)
 }
 
 impl ClusterNode {
@@ -140,9 +139,9 @@ impl ClusterNode {
             if *is_starting != 0 {
                 result = PeerQuotas::StillStarting;
             }
-            if let (Some(rows), Some(node)) = (QuotaRow::read_all(rows), self.node()) {
-                let me = self.node_config.name.clone();
-                offload(&*self.world, move || node.limiter.merge_peer_quotas(&me, &rows, node.world.now())).await;
+            if let Some(rows) = QuotaRow::read_all(rows) {
+                let (limiter, world, me) = (self.limiter.clone(), self.world.clone(), self.node_config.name.clone());
+                offload(&*self.world, move || limiter.merge_peer_quotas(&me, &rows, world.now())).await;
             }
         }
         Some(result)

@@ -6,13 +6,10 @@
 //! records. The peer does the same, and then both have the same records.
 
 use super::{CertificateSource, ClusterNode, peer_handler::HOPS};
-use crate::{
-    node::Node,
-    records::{BatchResult, CatchUpReason, ReplicatedRecords},
-};
+use crate::records::{BatchResult, CatchUpReason, ReplicatedRecords};
 use bytes::{BufMut, Bytes, BytesMut};
 use cluster::{
-    WorkQueue,
+    WorkQueue, World,
     gossip::Membership,
     hybrid_clock::Hlc,
     member::MemberLiveness,
@@ -146,8 +143,8 @@ impl ClusterNode {
 
     /// Sends this node's root hash to a peer, which compares it with its own.
     pub(super) fn send_root(&self, to: &str) {
-        if let Some(node) = self.node() {
-            self.peers.send_to_node(to, Frame::Records { root: node.records.root(), batch: Bytes::new() });
+        if let Some(environment) = self.environment() {
+            self.peers.send_to_node(to, Frame::Records { root: environment.records.root(), batch: Bytes::new() });
         }
     }
 
@@ -157,8 +154,8 @@ impl ClusterNode {
     }
 
     fn send_records_to(&self, sent: &[Record], to: impl Fn(&PeerInfo) -> bool) {
-        let Some(node) = self.node().filter(|_| !sent.is_empty()) else { return };
-        let (root, batches) = (node.records.root(), batches(sent, BATCH_MAX));
+        let Some(environment) = self.environment().filter(|_| !sent.is_empty()) else { return };
+        let (root, batches) = (environment.records.root(), batches(sent, BATCH_MAX));
         for link in self.peers.links().iter().filter(|link| to(&link.peer)) {
             for batch in &batches {
                 // If the link has no room, the hashes differ and the peer fetches the records.
@@ -172,8 +169,8 @@ impl ClusterNode {
         let mut differing = DifferingPeers::default();
         let (mut reported, mut hour) = (self.world.now(), 0);
         loop {
-            if let Some(node) = self.node() {
-                let records = &node.records;
+            if let Some(environment) = self.environment() {
+                let records = &environment.records;
                 loop {
                     let Some(received) = self.received_batches.waiting().pop_front() else { break };
                     self.merge_batch(records, received, &mut differing).await;
@@ -199,7 +196,9 @@ impl ClusterNode {
                     // A node that has not joined has no keys yet, and no peer to get them from.
                     let has_joined = !matches!(*self.certificate_source(), CertificateSource::Token(_));
                     let gives_up = match reason {
-                        CatchUpReason::Joined => elapsed >= JOINED_MAX && (has_joined || node.snapshot.load().gateway.providers.is_empty()),
+                        CatchUpReason::Joined => {
+                            elapsed >= JOINED_MAX && (has_joined || environment.snapshot.load().gateway.providers.is_empty())
+                        }
                         CatchUpReason::Restarted => elapsed >= RESTARTED_MAX,
                     };
                     if differing.is_settled(now) || gives_up {
@@ -216,7 +215,7 @@ impl ClusterNode {
                     }
                 }
             }
-            let catching_up = self.node().is_some_and(|node| node.records.catching_up().is_some());
+            let catching_up = self.environment().is_some_and(|environment| environment.records.catching_up().is_some());
             let wait = if differing.peers.is_empty() && !catching_up { ROOT_INTERVAL } else { UNDER_WAY };
             // New batches and the end of the interval are handled alike.
             let _ = tokio::time::timeout(wait, self.received_batches.some.notified()).await;
@@ -376,7 +375,7 @@ impl ClusterNode {
     }
 
     pub(super) fn records_json(&self) -> Value {
-        let held = self.node().map(|node| node.records.root());
+        let held = self.environment().map(|environment| environment.records.root());
         json!({
             "root": held.map(|root| format!("{root:032x}")),
             "parcels": self.received_batches.waiting().len(),
@@ -397,9 +396,9 @@ fn count_answered(asked: &[RecordId], last: Option<RecordId>) -> usize {
 }
 
 /// Returns a page for a peer that compares its records; `None` if there is no such page.
-pub(super) async fn page(node: &Arc<Node>, page: &str, of: &str) -> Option<Bytes> {
-    let (records, page, of) = (node.records.clone(), page.to_string(), unhex(of)?);
-    offload_in_order(&*node.world, WorkQueue::Records, move || answer(&records, &page, &of)).await
+pub(super) async fn page(records: &Arc<ReplicatedRecords>, world: &dyn World, page: &str, of: &str) -> Option<Bytes> {
+    let (records, page, of) = (records.clone(), page.to_string(), unhex(of)?);
+    offload_in_order(world, WorkQueue::Records, move || answer(&records, &page, &of)).await
 }
 
 fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {

@@ -180,7 +180,7 @@ impl RequestContext {
             span.encode(&request, &mut spans);
         }
         let count = 1 + last as u64 + u64::from(self.last_attempt.is_some());
-        self.node().span_exporter.add(&spans, count, self.trace.chance() as usize);
+        self.environment().telemetry.spans.add(&spans, count, self.trace.chance() as usize);
     }
 
     /// Whether the request has failed or was slow.

@@ -2,7 +2,7 @@
 
 use crate::{
     outbound::{
-        request_body::UploadFailure,
+        request_body::{UploadFailure, UploadStatus},
         upstream::{ConnectError, ExchangeError},
     },
     request::rejection::Rejection,
@@ -78,12 +78,14 @@ impl AttemptFailure {
 }
 
 impl Rejection {
-    pub(crate) fn of_upload(failure: UploadFailure) -> Self {
-        match failure {
-            UploadFailure::TooLarge => Self::BodyTooLarge,
-            UploadFailure::TooSlow => Self::BodyTooSlow,
-            UploadFailure::Broken | UploadFailure::Refused => Self::CallerGone,
-        }
+    /// What the caller is told if its body ended early.
+    pub(crate) fn of_upload(upload: &UploadStatus) -> Option<Self> {
+        Some(match (upload.failure()?, upload.refusal()) {
+            (_, Some(why)) => why.clone().into(),
+            (UploadFailure::TooLarge, None) => Self::BodyTooLarge,
+            (UploadFailure::TooSlow, None) => Self::BodyTooSlow,
+            (UploadFailure::Broken | UploadFailure::Refused, None) => Self::CallerGone,
+        })
     }
 }
 

@@ -125,7 +125,7 @@ impl CallBody {
         let CallStage::Head(timer) = &mut self.stage else { return };
         let due = self.head_at + QUIET_STREAM_AFTER;
         let due = self.deadline.map_or(due, |deadline| deadline.at.min(due));
-        let world = &self.caller.node.world;
+        let world = &self.caller.environment.world;
         if has_fired(timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(due.saturating_duration_since(world.now())))).as_mut(), cx) {
             self.count(CallEvent::Running);
         }
@@ -140,7 +140,7 @@ impl CallBody {
             self.status.get_or_init(|| status);
         }
         let Some(in_flight) = &self.in_flight else { return };
-        let now = self.caller.node.world.now();
+        let now = self.caller.environment.world.now();
         match judge(event, self.deadline, now) {
             CallVerdict::Success if matches!(before, CallStage::Head(_)) => in_flight.record_response(200, self.head_at),
             CallVerdict::Failure(failure) if !self.is_callers_fault(failure) => in_flight.record_failure(failure, now),

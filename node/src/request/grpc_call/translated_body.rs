@@ -34,7 +34,7 @@ impl CallUpload {
 
     /// Why shoal has ended the body. `None` if it has not.
     pub(super) fn rejection(&self) -> Option<Rejection> {
-        self.status.as_ref().filter(|status| status.failure() != Some(UploadFailure::Broken))?.rejection()
+        self.status.as_deref().filter(|status| status.failure() != Some(UploadFailure::Broken)).and_then(Rejection::of_upload)
     }
 }
 

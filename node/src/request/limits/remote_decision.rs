@@ -4,9 +4,8 @@
 use super::LimitResult;
 use crate::{
     membership::cluster_node::{ClusterNode, RemoteDecisionResult},
-    node::Node,
     outbound::redis::RedisStore,
-    request::rejection::Rejection,
+    request::{environment::RequestEnvironment, rejection::Rejection},
 };
 use actors::limiter::{Decision, LimitCheck, LimitVerdict, Limiter, RemoteVerdict};
 use cluster::World;
@@ -22,8 +21,8 @@ pub(crate) struct LimitDeciders<'a> {
 }
 
 impl<'a> LimitDeciders<'a> {
-    pub(crate) fn of(node: &'a Node) -> Self {
-        let Node { limiter, cluster_node, redis_store, world, .. } = node;
+    pub(crate) fn of(environment: &'a RequestEnvironment) -> Self {
+        let RequestEnvironment { limiter, cluster_node, redis_store, world, .. } = environment;
         Self { limiter, cluster_node: cluster_node.as_deref(), redis_store, world: &**world }
     }
 }

@@ -1,7 +1,6 @@
 //! Clients that sign their requests with a key of their own and so need no shared secret (`private_key_jwt`, RFC 7523).
 
-use super::{TokenRequest, client_authentication::AuthenticatedClient, issuer, oauth_error::OAuthError};
-use crate::node::Node;
+use super::{TokenRequest, TokenService, client_authentication::AuthenticatedClient, issuer, oauth_error::OAuthError};
 use actors::{claims::Claims, identity::Credential, token_verifier::CompactToken};
 use config::{TokenAlgorithm, TokensConfig};
 use serde_json::Value;
@@ -49,7 +48,7 @@ impl UsedAssertions {
 }
 
 pub(super) fn authenticate(
-    node: &Node,
+    service: &TokenService,
     config: &TokensConfig,
     request: &TokenRequest<'_>,
     client_id: Option<&str>,
@@ -61,7 +60,7 @@ pub(super) fn authenticate(
     if text(&parsed.claims, "iss") != Some(name) || client_id.is_some_and(|id| id != name) {
         return Err(wrong());
     }
-    let (record, client) = node.records.keys.client_named(name).filter(|(_, client)| client.is_active()).ok_or_else(wrong)?;
+    let (record, client) = service.records.keys.client_named(name).filter(|(_, client)| client.is_active()).ok_or_else(wrong)?;
     let known = client.assertion_keys().ok_or_else(wrong)?;
     let is_allowed = ALGORITHMS.iter().any(|(_, allowed)| *allowed == parsed.algorithm);
     let mut keys = known.keys.candidates(parsed.key_id.as_deref(), parsed.algorithm);
@@ -69,7 +68,7 @@ pub(super) fn authenticate(
         return Err(wrong());
     }
     // From here on the client is proven, so it may learn what is wrong.
-    let now = node.world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let now = service.world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let expires = check_times(&parsed.claims, now)?;
     let issuer = issuer(config, &request.address);
     // Libraries name the issuer, the address of the tokens, or the one that they call.
@@ -84,8 +83,8 @@ pub(super) fn authenticate(
         return Err(OAuthError::invalid_client(format!("`aud` of the assertion is not `{issuer}`")));
     }
     let id =
-        node.records.keys.keyed_hash(parsed.signed.as_bytes()).ok_or_else(|| OAuthError::unavailable("this node has not joined yet"))?;
-    if !node.used_assertions.insert(id, expires + LEEWAY, now)? {
+        service.records.keys.keyed_hash(parsed.signed.as_bytes()).ok_or_else(|| OAuthError::unavailable("this node has not joined yet"))?;
+    if !service.used_assertions.insert(id, expires + LEEWAY, now)? {
         return Err(OAuthError::invalid_client("this assertion was used before: sign a new one for each request"));
     }
     request.identified(&client, Credential::Token(client.name.clone()));

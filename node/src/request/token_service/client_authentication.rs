@@ -1,12 +1,12 @@
 //! How a client proves itself: with its secret, in a header or in the form, or with an assertion that it has signed.
 
 use super::{
-    TokenRequest,
+    TokenRequest, TokenService,
     assertion::{self, ASSERTION_TYPE},
     form::Form,
     oauth_error::OAuthError,
 };
-use crate::{node::Node, protocol::request_target::unescape};
+use crate::protocol::request_target::unescape;
 use actors::{
     api_keys::{ApiKey, RefusedApiKey},
     identity::{Client, Credential},
@@ -28,7 +28,7 @@ pub(super) struct AuthenticatedClient {
 
 /// Returns the client, or `None` if the request has no proof of one.
 pub(super) fn authenticate(
-    node: &Node,
+    service: &TokenService,
     config: &TokensConfig,
     request: &TokenRequest<'_>,
     form: &Form,
@@ -42,7 +42,7 @@ pub(super) fn authenticate(
         if form.get("client_assertion_type") != Some(ASSERTION_TYPE) {
             return Err(OAuthError::invalid_request(format!("`client_assertion_type` is `{ASSERTION_TYPE}`")));
         }
-        return assertion::authenticate(node, config, request, form.get("client_id"), assertion).map(Some);
+        return assertion::authenticate(service, config, request, form.get("client_id"), assertion).map(Some);
     }
     let (name, secret) = match (&basic, secret) {
         // Some libraries send the name of a client that has no secret.
@@ -54,13 +54,18 @@ pub(super) fn authenticate(
     if form.get("client_id").is_some_and(|other| other != name) {
         return Err(OAuthError::invalid_request("`client_id` is not the client of `Authorization`"));
     }
-    authenticate_by_secret(node, request, name, secret).map(Some)
+    authenticate_by_secret(service, request, name, secret).map(Some)
 }
 
-fn authenticate_by_secret(node: &Node, request: &TokenRequest<'_>, name: &str, secret: &str) -> Result<AuthenticatedClient, OAuthError> {
-    let (now, wall, from) = (node.world.now(), node.world.wall_time(), request.client_ip);
+fn authenticate_by_secret(
+    service: &TokenService,
+    request: &TokenRequest<'_>,
+    name: &str,
+    secret: &str,
+) -> Result<AuthenticatedClient, OAuthError> {
+    let (now, wall, from) = (service.world.now(), service.world.wall_time(), request.client_ip);
     let guessed = format!("client:{name}");
-    let registry = &node.records.keys;
+    let registry = &service.records.keys;
     let named = registry.client_named(name);
     let refused = |why: OAuthError| {
         if let Some((_, client)) = &named {
@@ -68,18 +73,18 @@ fn authenticate_by_secret(node: &Node, request: &TokenRequest<'_>, name: &str, s
         }
         why
     };
-    node.login_throttle.check(&guessed, from, now).map_err(|wait| refused(OAuthError::throttled(wait)))?;
+    service.logins.throttle.check(&guessed, from, now).map_err(|wait| refused(OAuthError::throttled(wait)))?;
     let is_theirs = |key: &ApiKey| named.as_ref().is_some_and(|(_, client)| Arc::ptr_eq(client, &key.client));
     let key = match registry.authenticate_client_secret(secret.as_bytes(), wall) {
         Ok(key) if is_theirs(&key) => key,
         // A secret that was replaced is no guess: the program that still has it must not lock out the others of its client.
         Err(RefusedApiKey { key: Some(key), .. }) if is_theirs(&key) => return Err(refused(OAuthError::wrong_client(request.headers))),
         _ => {
-            node.login_throttle.record_failure(&guessed, from, now);
+            service.logins.throttle.record_failure(&guessed, from, now);
             return Err(refused(OAuthError::wrong_client(request.headers)));
         }
     };
-    node.login_throttle.record_success(&guessed, from, now);
+    service.logins.throttle.record_success(&guessed, from, now);
     if key.check_access(from, &Method::POST).is_err() {
         return Err(refused(OAuthError::wrong_client(request.headers)));
     }

@@ -1,8 +1,6 @@
 //! Makes the keys that sign tokens: the first when it is needed, and later ones in time.
 
-use super::oauth_error::OAuthError;
-use super::write_and_send;
-use crate::node::Node;
+use super::{TokenService, oauth_error::OAuthError, write_and_send};
 use actors::issued_tokens::{KeyDemand, SIGNING_KEY_GROUP, generate_signing_key};
 use cluster::{
     offload,
@@ -14,30 +12,30 @@ use std::{sync::Arc, time::Duration};
 const REPLICATION_WAIT: Duration = Duration::from_secs(1);
 
 /// Makes a key if there is none to sign with, or if a new one is due and this is the member that makes it.
-pub(super) async fn ensure(node: &Arc<Node>) -> Result<(), OAuthError> {
-    let demand = node.records.keys.signing_key_demand(node.world.wall_time());
+pub(super) async fn ensure(service: &Arc<TokenService>) -> Result<(), OAuthError> {
+    let demand = service.records.keys.signing_key_demand(service.world.wall_time());
     let is_wanted = match demand {
         KeyDemand::None => false,
-        KeyDemand::Due => node.cluster_node.as_ref().is_none_or(|cluster| cluster.is_chosen_for("signing key")),
+        KeyDemand::Due => service.cluster_node.as_ref().is_none_or(|cluster| cluster.is_chosen_for("signing key")),
         KeyDemand::Now => true,
     };
     if !is_wanted {
         return Ok(());
     }
-    let made = offload(&*node.world, {
-        let node = node.clone();
-        move || make_key(&node, demand)
+    let made = offload(&*service.world, {
+        let service = service.clone();
+        move || make_key(&service, demand)
     });
     let Some(made) = made.await? else { return Ok(()) };
-    if let Some(cluster) = &node.cluster_node {
+    if let Some(cluster) = &service.cluster_node {
         cluster.wait_for_replication(made.id, made.stamp(), false, REPLICATION_WAIT).await;
     }
     Ok(())
 }
 
 /// Returns the new key's record, or `None` if another request has made one meanwhile.
-fn make_key(node: &Node, demand: KeyDemand) -> Result<Option<Record>, OAuthError> {
-    let records = &node.records;
+fn make_key(service: &TokenService, demand: KeyDemand) -> Result<Option<Record>, OAuthError> {
+    let records = &service.records;
     let _changes = records.lock_changes();
     if records.keys.signing_key_demand(records.wall()) != demand {
         return Ok(None);
@@ -52,5 +50,5 @@ fn make_key(node: &Node, demand: KeyDemand) -> Result<Option<Record>, OAuthError
         groups: vec![(SIGNING_KEY_GROUP, content.into())],
         end: false,
     };
-    write_and_send(node, edit).map(Some).map_err(|why| failed(why.to_string()))
+    write_and_send(service, edit).map(Some).map_err(|why| failed(why.to_string()))
 }

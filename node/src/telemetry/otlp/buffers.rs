@@ -25,9 +25,9 @@ pub(super) struct ExportBuffers {
 
 /// Encoded items, one after the other.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
-    pub(super) items: Vec<u8>,
-    pub(super) count: u64,
+pub(crate) struct Batch {
+    pub(crate) items: Vec<u8>,
+    pub(crate) count: u64,
 }
 
 impl ExportBuffers {

@@ -1,6 +1,9 @@
 //! What a collector's answer means, by the specification of OTLP: the items have arrived, should be sent again, or never will be taken.
 
-use crate::outbound::http_client::{HttpClientError, HttpResponse};
+use crate::{
+    outbound::http_client::{HttpClientError, HttpResponse},
+    telemetry::otlp::GRPC_PREFIX,
+};
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD};
 use config::OtlpProtocol;
 use http::{HeaderMap, HeaderName, header};
@@ -12,9 +15,6 @@ const RETRYABLE: [u16; 4] = [429, 502, 503, 504];
 /// The same for gRPC: cancelled, deadline exceeded, aborted, out of range, unavailable, data loss.
 const RETRYABLE_GRPC: [u32; 6] = [1, 4, 10, 11, 14, 15];
 const RESOURCE_EXHAUSTED: u32 = 8;
-
-/// The length of what precedes a message of gRPC.
-pub(super) const GRPC_PREFIX: usize = 5;
 
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum TransferResult {

@@ -1,0 +1,138 @@
+//! Updates the metrics whose values are counted elsewhere, and removes those of what a revision no longer has.
+
+use crate::{
+    live::snapshot::LiveService,
+    node::Node,
+    telemetry::metrics::{
+        API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, ConfigObject, LimitMetrics, RATELIMIT_DECISIONS, RATELIMIT_STORE, RECORDS_FILL,
+        RECORDS_TROUBLE,
+    },
+};
+use actors::{
+    inspect::ActorStatus,
+    service::{EndpointVerdict, LEVELS_MAX, ServiceCounters},
+};
+use cluster::store::StoreError;
+use config::{Limit, LimitBackend, LimitScope};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
+
+/// The classes of actors, as metrics name them.
+const CLASSES: [&str; 5] = ["duty", "pool", "service", "shard", "supervisor"];
+
+/// Updates the metrics whose values are counted elsewhere. Reads files.
+pub(crate) fn update_metrics(node: &Node) {
+    node.telemetry.stats.process.observe(&*node.world.disk());
+    let snapshot = node.snapshot.load();
+    for live in &snapshot.services {
+        update_service_metrics(node, live, &snapshot.gateway.node.region);
+    }
+    update_actor_metrics(node);
+    node.telemetry.metrics.gauge(&API_KEYS, &[]).set(node.records.keys.len() as f64);
+    node.telemetry.metrics.gauge(&API_KEYS_UNPROVABLE, &[]).set(node.records.keys.count_unverifiable(node.world.wall_time()) as f64);
+    node.telemetry
+        .metrics
+        .gauge(&RECORDS_TROUBLE, &[])
+        .set(f64::from(u8::from(node.records.last_error().is_some_and(|trouble| trouble != StoreError::NoStateDir))));
+    node.telemetry.metrics.gauge(&RECORDS_FILL, &[]).set(node.records.fill());
+    node.telemetry.metrics.gauge(&AUDIT_FULL, &[]).set(f64::from(u8::from(node.records.is_audit_full())));
+    if let Some(cluster_node) = &node.cluster_node {
+        cluster_node.update_metrics(&node.telemetry.metrics);
+    }
+    if snapshot.gateway.redis.is_some() {
+        node.telemetry.metrics.gauge(&RATELIMIT_STORE, &[]).set(f64::from(u8::from(node.outbound.redis_store.is_connected())));
+    } else {
+        node.telemetry.metrics.remove_series(&RATELIMIT_STORE, |_| true);
+    }
+    for limited in snapshot.limits() {
+        let counts = limited.policy.counts();
+        let metrics = LimitMetrics::new(&node.telemetry.metrics, limited.limit.name.as_str(), basis(&limited.limit));
+        metrics.allow.raise_to(counts.granted);
+        metrics.deny.raise_to(counts.refused);
+        metrics.shadow_deny.raise_to(counts.shadow_refused);
+        metrics.overflowed.raise_to(counts.overflowed);
+        metrics.returned.raise_to(counts.returned);
+    }
+}
+
+fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
+    let endpoints = live.endpoints.load();
+    let open: usize = endpoints.upstreams.iter().map(|upstream| upstream.open_connections()).sum();
+    live.metrics.open_connections.set(open as f64);
+    let verdicts = live.state.report(node.world.now());
+    let mut counts = BTreeMap::new();
+    for located in endpoints.located.iter() {
+        let (name, region) = (located.name(), located.endpoint.region.as_ref().unwrap_or(region));
+        let report = verdicts.endpoint(&name);
+        for verdict in EndpointVerdict::ALL {
+            let count: &mut usize = counts.entry((region.clone(), verdict.as_str())).or_default();
+            *count += usize::from(report.is_some_and(|report| report.verdict == verdict));
+        }
+    }
+    live.metrics.set_endpoints(&counts);
+    let shares = endpoints.balancer.shares();
+    let panicking = (0..LEVELS_MAX).filter(|level| shares.is_panicking(*level)).count();
+    let open = verdicts.endpoints.iter().filter(|report| report.verdict == EndpointVerdict::Open).count();
+    live.metrics.set_health(panicking, open);
+    let ServiceCounters { probes_passed, probes_failed, ejections } = live.state.counters();
+    if live.service.health.is_some() {
+        live.metrics.set_probes(probes_passed, probes_failed);
+    }
+    for (why, count) in ejections {
+        live.metrics.set_ejections(why.as_str(), count);
+    }
+}
+
+fn update_actor_metrics(node: &Node) {
+    let tree = node.supervision.tree();
+    // A class without actors is reported with empty mailboxes.
+    let mut classes: BTreeMap<&'static str, (u64, f64)> = CLASSES.into_iter().map(|class| (class, (0, 0.0))).collect();
+    for ActorStatus { kind, depth, bound, .. } in tree.statuses() {
+        let (waiting, fullest) = classes.entry(kind).or_default();
+        *waiting += depth;
+        if bound > 0 {
+            *fullest = fullest.max(depth as f64 / bound as f64);
+        }
+    }
+    for (class, (depth, fill)) in classes {
+        node.telemetry.stats.node.set_mailboxes(class, depth, fill);
+    }
+    for (class, reason, count) in tree.restarts() {
+        node.telemetry.stats.node.set_restarts(class, reason, count);
+    }
+}
+
+/// Removes the series of routes, services, limits, listeners, providers and certificates that the revision does not have.
+pub(crate) fn remove_stale_series(node: &Node) {
+    let snapshot = node.snapshot.load_full();
+    let gateway = &snapshot.gateway;
+    let limits: HashMap<&str, &str> = snapshot.limits().map(|live| (live.limit.name.as_str(), basis(&live.limit))).collect();
+    let services: HashSet<&str> = gateway.services.iter().map(|service| service.name.as_str()).collect();
+    let listeners: HashSet<&str> = gateway.listeners.iter().map(|listener| listener.name.as_str()).collect();
+    let routes: HashSet<&str> = snapshot.served_routes().map(|live| live.route.id.as_str()).collect();
+    let certificates = node.telemetry.stats.certificates();
+    node.telemetry.metrics.remove_objects(|noun, name| match noun {
+        ConfigObject::Route => !routes.contains(name),
+        ConfigObject::Service => !services.contains(name),
+        ConfigObject::Limit => !limits.contains_key(name),
+        ConfigObject::Listener => !listeners.contains(name),
+        ConfigObject::Provider => !gateway.providers.iter().any(|provider| provider.name.as_str() == name),
+        ConfigObject::Certificate => !certificates.contains(name),
+    });
+    // A limit whose decisions have another basis than before must not be in two series.
+    node.telemetry.metrics.remove_series(&RATELIMIT_DECISIONS, |labels| match labels {
+        [limit, _, before] => limits.get(&**limit).is_some_and(|basis| *basis != &**before),
+        _ => false,
+    });
+}
+
+/// Where a limit is counted, as metrics name it.
+fn basis(limit: &Limit) -> &'static str {
+    match (limit.backend, limit.scope) {
+        (LimitBackend::Redis, _) => "redis",
+        (LimitBackend::Memory, LimitScope::Cluster) => "cluster",
+        (LimitBackend::Memory, LimitScope::Node) => "local_only",
+    }
+}

@@ -1,0 +1,103 @@
+//! Puts a node together, and gives each part the others that it uses.
+
+use crate::{
+    admin::node_metrics::update_metrics,
+    live::{
+        current_snapshot::CurrentSnapshot,
+        listeners::Listeners,
+        snapshot::Snapshot,
+        status::NodeStatus,
+        supervision::{self, Supervision},
+    },
+    membership::{
+        cluster_node::ClusterNode,
+        limit_usage::LimitUsage,
+        quotas::{self, QuotaTask},
+    },
+    node::Node,
+    outbound::Outbound,
+    records::{ReplicatedRecords, passwords::Logins},
+    request::{ListenerPages, environment::RequestEnvironment, token_service::TokenService},
+    telemetry::Telemetry,
+};
+use actors::limiter::{self, Limiter};
+use cluster::store::NodeStore;
+use config::StartupSettings;
+use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::watch;
+
+/// The parts that a start has opened, which can fail or wait.
+pub(super) struct OpenedParts {
+    pub(super) telemetry: Arc<Telemetry>,
+    pub(super) outbound: Arc<Outbound>,
+    pub(super) records: Arc<ReplicatedRecords>,
+    pub(super) limiter: Arc<Limiter>,
+    pub(super) cluster_node: Option<Arc<ClusterNode>>,
+    pub(super) node_store: Option<Arc<NodeStore>>,
+}
+
+/// Nothing runs yet.
+pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
+    let OpenedParts { telemetry, outbound, records, limiter, cluster_node, node_store } = opened;
+    let world = outbound.world.clone();
+    let startup_settings = StartupSettings::new(&first.gateway);
+    let snapshot = Arc::new(CurrentSnapshot::new(first));
+    let (listeners, logins) = (Arc::<Listeners>::default(), Arc::<Logins>::default());
+    let status = Arc::new(NodeStatus::new(records.clone(), limiter.clone()));
+    let supervision = Supervision::new(snapshot.clone(), outbound.clone(), &limiter, cluster_node.clone().map(|member| member as _));
+    let quotas = Arc::new(QuotaTask {
+        world: world.clone(),
+        limiter: limiter.clone(),
+        store: node_store.clone(),
+        cluster_node: cluster_node.clone(),
+    });
+    let limit_usage =
+        Arc::new(LimitUsage { limiter: limiter.clone(), supervision: supervision.clone(), cluster_node: cluster_node.clone() });
+    let token_service = TokenService {
+        world: world.clone(),
+        records: records.clone(),
+        logins: logins.clone(),
+        metrics: telemetry.metrics.clone(),
+        cluster_node: cluster_node.clone(),
+        used_assertions: Default::default(),
+    };
+    Arc::new_cyclic(|node: &Weak<Node>| {
+        let node = node.clone();
+        let refresh_metrics = move || node.upgrade().iter().for_each(|node| update_metrics(node));
+        let requests = RequestEnvironment {
+            world: world.clone(),
+            snapshot: snapshot.clone(),
+            status: status.clone(),
+            telemetry: telemetry.clone(),
+            connections: listeners.connections.clone(),
+            windows: outbound.upstreams.windows.clone(),
+            compression_memory: Default::default(),
+            keys: records.keys.clone(),
+            login_throttle: logins.throttle.clone(),
+            limiter: limiter.clone(),
+            redis_store: outbound.redis_store.clone(),
+            cluster_node: cluster_node.clone(),
+            pages: ListenerPages::new(token_service, limit_usage.clone(), refresh_metrics),
+        };
+        Node {
+            world,
+            telemetry,
+            outbound,
+            records,
+            logins,
+            limiter,
+            snapshot,
+            listeners,
+            status,
+            supervision,
+            cluster_node,
+            quotas,
+            limit_usage,
+            requests: Arc::new(requests),
+            node_store,
+            startup_settings,
+            reload_requests: OnceLock::new(),
+            shutdown_requested: watch::Sender::new(None),
+        }
+    })
+}

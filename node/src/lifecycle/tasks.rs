@@ -1,0 +1,91 @@
+//! Starts what runs beside the requests until the node ends: plain tasks, and the tree of actors.
+
+use crate::{
+    admin::{
+        NodeBackend,
+        watch::{self, WatchedParts},
+    },
+    live::{
+        auth::IssuerKeysTask,
+        otlp_exporter::OtlpExporter,
+        supervision::{self, log_unsupervised},
+    },
+    membership::{cluster_node::MemberEnvironment, quotas},
+    node::Node,
+    records::RecordWriter,
+    telemetry::{log, otlp::Signal},
+};
+use actors::root_watchdog::RootWatchdog;
+use std::{io, sync::Arc};
+use tokio::task::JoinHandle;
+
+pub(crate) struct NodeTasks {
+    running: Vec<JoinHandle<()>>,
+    pub(super) span_exporter: Arc<OtlpExporter>,
+    pub(super) log_exporter: Arc<OtlpExporter>,
+}
+
+impl NodeTasks {
+    pub(super) fn start(node: &Node) -> Self {
+        let exporter = |signal| OtlpExporter::new(signal, &node.telemetry, &node.snapshot, &node.outbound);
+        let mut tasks = Self { running: Vec::new(), span_exporter: exporter(Signal::Traces), log_exporter: exporter(Signal::Logs) };
+        let (outbound, telemetry, world, requests) =
+            (node.outbound.clone(), node.telemetry.clone(), node.world.clone(), node.requests.clone());
+        tasks.add(async move { outbound.upstreams.count_ticks().await });
+        tasks.add(async move { telemetry.access_log.run(&*world, report_access_log_error).await });
+        tasks.add(tasks.log_exporter.clone().run());
+        tasks.add(tasks.span_exporter.clone().run());
+        tasks.add(async move { requests.telemetry.stats.unread_requests.run(|| requests.log_unread_counts(false)).await });
+        tasks.add(node.outbound.clone().maintain_redis());
+        tasks.add(watch::run(Arc::new(WatchedParts {
+            world: node.world.clone(),
+            snapshot: node.snapshot.clone(),
+            listeners: node.listeners.clone(),
+            supervision: node.supervision.clone(),
+            cluster_node: node.cluster_node.clone(),
+            events: node.telemetry.events.clone(),
+        })));
+        tasks
+    }
+
+    pub(super) fn add(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.running.push(tokio::spawn(task));
+    }
+
+    pub(super) async fn stop(&mut self) {
+        for task in self.running.drain(..) {
+            task.abort();
+            // The error says that it was aborted.
+            let _ = task.await;
+        }
+    }
+}
+
+/// Adds the supervised tasks to the tree, and starts all of its actors.
+pub(super) fn start_actors(backend: &Arc<NodeBackend>) -> RootWatchdog {
+    let Node { supervision, snapshot, outbound, records, cluster_node, .. } = &*backend.node;
+    let issuers =
+        IssuerKeysTask { snapshot: snapshot.clone(), outbound: outbound.clone(), member: cluster_node.clone().map(|member| member as _) };
+    log_unsupervised(&supervision.add_task("quotas", backend.node.quotas.clone()));
+    log_unsupervised(&supervision.add_task("issuers", Arc::new(issuers)));
+    log_unsupervised(&supervision.add_task("archive", Arc::new(RecordWriter(records.clone()))));
+    if let Some(cluster_node) = cluster_node {
+        let environment = MemberEnvironment {
+            snapshot: snapshot.clone(),
+            status: backend.node.status.clone(),
+            connections: backend.node.listeners.connections.clone(),
+            records: records.clone(),
+            outbound: outbound.clone(),
+            events: backend.node.telemetry.events.clone(),
+            supervision: Arc::downgrade(supervision),
+            admin_pages: Arc::<NodeBackend>::downgrade(backend),
+        };
+        log_unsupervised(&supervision.add_branch("cluster", |branch| cluster_node.start(environment, branch)));
+    }
+    supervision.start()
+}
+
+/// Standard error, because the access log cannot report its own errors.
+fn report_access_log_error(error: &io::Error) {
+    log::write_line(format_args!("access log: {error}; lines are dropped and counted until it can be written again"));
+}

@@ -1,0 +1,45 @@
+//! Whether a node has started, is ready, or drains.
+
+use crate::{live::drain::DrainState, records::ReplicatedRecords};
+use actors::limiter::Limiter;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
+
+pub(crate) struct NodeStatus {
+    is_started: AtomicBool,
+    pub(crate) drain: DrainState,
+    records: Arc<ReplicatedRecords>,
+    limiter: Arc<Limiter>,
+}
+
+impl NodeStatus {
+    pub(crate) fn new(records: Arc<ReplicatedRecords>, limiter: Arc<Limiter>) -> Self {
+        Self { is_started: AtomicBool::new(false), drain: DrainState::default(), records, limiter }
+    }
+
+    pub(crate) fn set_started(&self) {
+        self.is_started.store(true, SeqCst);
+    }
+
+    pub(crate) fn is_started(&self) -> bool {
+        self.is_started.load(SeqCst)
+    }
+
+    /// Whether load balancers should send new connections to this node.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.obstacles().next().is_none()
+    }
+
+    /// Why the node is not ready, one phrase each.
+    pub(crate) fn obstacles(&self) -> impl Iterator<Item = &'static str> {
+        let all = [
+            (!self.is_started(), "starting"),
+            (self.drain.is_announced(), "draining"),
+            (self.records.catching_up().is_some(), "catching up with other nodes"),
+            (self.limiter.is_awaiting_peer_quotas(), "waiting for the usage of quotas from other nodes"),
+        ];
+        all.into_iter().filter_map(|(holds, phrase)| holds.then_some(phrase))
+    }
+}

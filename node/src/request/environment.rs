@@ -1,0 +1,71 @@
+//! What all connections and requests of a node share.
+
+use crate::{
+    live::{
+        connection_counts::{ConnectionCountLimits, ConnectionCounts},
+        current_snapshot::CurrentSnapshot,
+        status::NodeStatus,
+    },
+    membership::cluster_node::ClusterNode,
+    outbound::redis::RedisStore,
+    protocol::http2::WindowBudget,
+    request::{CompressionMemory, ListenerPages},
+    telemetry::{Telemetry, access_log::UnreadableLine, unreadable_requests::UnreadableCause},
+};
+use actors::{api_keys::ApiKeyRegistry, limiter::Limiter, login_throttle::LoginThrottle};
+use cluster::World;
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+pub(crate) struct RequestEnvironment {
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    pub(crate) status: Arc<NodeStatus>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) connections: Arc<ConnectionCounts>,
+    /// The memory for receive windows of HTTP/2, which connections to endpoints use as well.
+    pub(crate) windows: Arc<WindowBudget>,
+    pub(crate) compression_memory: CompressionMemory,
+    pub(crate) keys: Arc<ApiKeyRegistry>,
+    pub(crate) login_throttle: Arc<LoginThrottle>,
+    pub(crate) limiter: Arc<Limiter>,
+    pub(crate) redis_store: Arc<RedisStore>,
+    /// `None` without a `[cluster]`.
+    pub(crate) cluster_node: Option<Arc<ClusterNode>>,
+    pub(crate) pages: ListenerPages,
+}
+
+impl RequestEnvironment {
+    pub(crate) fn connection_limits(&self) -> ConnectionCountLimits {
+        let node = &self.snapshot.load().gateway.node;
+        ConnectionCountLimits { total: node.max_connections, per_address: node.max_connections_per_address }
+    }
+
+    pub(crate) fn is_trusted(&self, address: IpAddr) -> bool {
+        self.snapshot.load().is_trusted(address)
+    }
+
+    /// Counts a request that was refused before it could be read, and logs it unless there were many like it.
+    pub(crate) fn log_unread(&self, client_ip: IpAddr, cause: UnreadableCause, request_id: Option<&str>) {
+        let snapshot = self.snapshot.load();
+        if snapshot.log.wants_errors() && self.telemetry.stats.unread_requests.count(client_ip, cause, self.world.now()) {
+            let line = UnreadableLine { wall: self.world.wall_time(), request_id, client_ip: Some(client_ip), cause, count: 1 };
+            self.telemetry.access_log.write_unreadable(&snapshot.log, &line);
+        }
+    }
+
+    /// Logs how many there were since, for those whose interval is over or for all.
+    pub(crate) fn log_unread_counts(&self, all: bool) {
+        let snapshot = self.snapshot.load();
+        for (client_ip, cause, count) in self.telemetry.stats.unread_requests.take(self.world.now(), all) {
+            self.telemetry.access_log.write_unreadable(
+                &snapshot.log,
+                &UnreadableLine { wall: self.world.wall_time(), request_id: None, client_ip, cause, count },
+            );
+        }
+    }
+
+    /// How long the region that has been silent for longest has been so.
+    pub(crate) fn region_silence(&self) -> Duration {
+        self.cluster_node.as_ref().map_or(Duration::ZERO, |cluster| cluster.region_silence())
+    }
+}

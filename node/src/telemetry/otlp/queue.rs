@@ -1,0 +1,54 @@
+//! The spans or log records that wait to be sent. There is one queue for each signal and node, across all revisions.
+
+use crate::telemetry::{
+    metrics::Counter,
+    otlp::{
+        Signal,
+        buffers::{Batch, ExportBuffers, SEND_SIZE},
+    },
+};
+use std::{sync::Arc, time::Duration};
+use tokio::{sync::Notify, time::timeout};
+
+/// Longest time that an item waits to be sent.
+const SEND_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct ExportQueue {
+    pub(crate) signal: Signal,
+    buffers: ExportBuffers,
+    /// Notified when there are items to send.
+    work_available: Notify,
+    /// Notified when there are [`SEND_SIZE`] bytes to send.
+    enough: Notify,
+    /// Counts items.
+    pub(crate) dropped: Counter,
+}
+
+impl ExportQueue {
+    pub(crate) fn new(signal: Signal, dropped: Counter) -> Arc<Self> {
+        Arc::new(Self { signal, buffers: ExportBuffers::default(), work_available: Notify::new(), enough: Notify::new(), dropped })
+    }
+
+    /// Leaves items to be sent, which are encoded one after the other. `home` is any number, and different for most threads or requests.
+    pub(crate) fn add(&self, items: &[u8], count: u64, home: usize) {
+        let Some(before) = self.buffers.add(items, count, home) else { return self.dropped.add(count) };
+        if before == 0 {
+            self.work_available.notify_one();
+        }
+        if before < SEND_SIZE && before + items.len() >= SEND_SIZE {
+            self.enough.notify_one();
+        }
+    }
+
+    /// Waits until there are enough items, or until the first has waited long enough.
+    pub(crate) async fn wait_until_due(&self) {
+        self.work_available.notified().await;
+        // The timeout and enough items are handled alike.
+        let _ = timeout(SEND_INTERVAL, self.enough.notified()).await;
+    }
+
+    pub(crate) fn take(&self) -> Option<Batch> {
+        self.buffers.take()
+    }
+}

@@ -37,7 +37,6 @@
 
 pub mod api_keys;
 pub mod background_task;
-pub mod backoff;
 pub mod claims;
 pub mod identity;
 pub mod inspect;

@@ -12,7 +12,7 @@ mod actor;
 
 pub use self::actor::{ConnectionPool, PoolCommand, child};
 
-use crate::backoff::backoff;
+use cluster::backoff::backoff;
 use config::PoolPolicy;
 use std::time::{Duration, Instant};
 

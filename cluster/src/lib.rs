@@ -4,6 +4,7 @@
 //! `node/src/world.rs` has the real one and `simulations` a simulated one, in which a seed decides what the network and
 //! the clock do.
 
+pub mod backoff;
 pub mod dns;
 pub mod gossip;
 pub mod health;

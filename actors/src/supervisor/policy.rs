@@ -1,7 +1,7 @@
 //! The settings of a supervisor: which children are restarted after a failure, how long that waits, and how many failures
 //! are tolerated.
 
-use crate::backoff::backoff;
+use cluster::backoff::backoff;
 use std::time::Duration;
 
 /// Which children are restarted together with one that failed.

@@ -22,7 +22,7 @@ use crate::{
         otlp::{Batch, Collector, ExportQueue, Signal, http_version},
     },
 };
-use actors::backoff::backoff;
+use cluster::backoff::backoff;
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,

@@ -22,9 +22,9 @@ use crate::{
     request::{RequestContext, ResponseBody, connection::ConnectionContext, context::is_grpc, rejection::Rejection},
     telemetry::metrics::RetryResult,
 };
-use actors::{backoff::backoff, service::TriedEndpoints};
+use actors::service::TriedEndpoints;
 use attempt::{Attempt, Resend};
-use cluster::World;
+use cluster::{World, backoff::backoff};
 use config::RetryPolicy;
 use deadlines::AttemptDeadlines;
 use http::{Response, Version};

@@ -1,7 +1,7 @@
 //! One DNS query: when it is repeated, and how long its last records are used.
 
 use super::{DnsNotFound, DnsRecord, DnsResponse};
-use crate::backoff::backoff;
+use cluster::backoff::backoff;
 use config::DiscoveryPolicy;
 use std::{
     sync::Arc,

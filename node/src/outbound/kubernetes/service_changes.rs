@@ -8,9 +8,9 @@ use super::{
     outage_log::OutageLog,
     service_watch::{SILENCE_MAX, STABLE, WATCH_SECONDS},
 };
-use actors::{backoff::backoff, service::pods::ServicePods};
+use actors::service::pods::ServicePods;
 use arc_swap::ArcSwap;
-use cluster::World;
+use cluster::{World, backoff::backoff};
 use config::{KubernetesService, KubernetesServicePort};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{

@@ -9,11 +9,8 @@ use super::{
     service_changes::{ServiceChanges, ServiceReads},
 };
 use crate::telemetry::log;
-use actors::{
-    backoff::backoff,
-    service::pods::{EndpointSlice, SLICES_MAX, ServicePods},
-};
-use cluster::World;
+use actors::service::pods::{EndpointSlice, SLICES_MAX, ServicePods};
+use cluster::{World, backoff::backoff};
 use config::KubernetesService;
 use futures_util::future::join;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 //! A token is renewed once about three quarters of its life are over. If that fails, it stays in use until it ends, and further attempts
 //! follow at growing distances. An endpoint that refuses the token has it renewed early, but not while fetches fail.
 
-use actors::backoff::backoff;
+use cluster::backoff::backoff;
 use std::time::{Duration, Instant};
 
 /// The shortest time between two fetches. Azure's metadata service asks for it.

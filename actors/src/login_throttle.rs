@@ -24,6 +24,7 @@ use self::{
     turns::Turns,
     wrong_secrets::{WrongSecrets, is_forgotten},
 };
+use cluster::backoff::doubled;
 use std::{
     hash::{BuildHasher, RandomState},
     net::{IpAddr, Ipv6Addr},
@@ -226,7 +227,7 @@ impl ThrottleState {
 fn wait_after(wrong: u32) -> Duration {
     match wrong.checked_sub(FREE_TRIES) {
         None => Duration::ZERO,
-        Some(further) => WAIT_MIN.saturating_mul(2_u32.saturating_pow(further)).min(WAIT_MAX),
+        Some(further) => doubled(WAIT_MIN, further, WAIT_MAX),
     }
 }
 

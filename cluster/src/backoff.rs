@@ -1,4 +1,6 @@
-//! How long to wait before a retry: exponential back-off with full jitter.
+//! How long to wait before a retry. Every delay that doubles is computed here.
+//!
+//! [`backoff`] is for callers that count their attempts, [`Backoff`] for loops that do not.
 
 use std::time::Duration;
 
@@ -6,9 +8,50 @@ use std::time::Duration;
 /// `max`. So callers that failed together do not retry together.
 pub fn backoff(attempt: u32, chance: u64, min: Duration, max: Duration) -> Duration {
     let max = max.max(min);
-    let ceiling = min.saturating_mul(1u32.checked_shl(attempt).unwrap_or(u32::MAX)).min(max);
+    let ceiling = doubled(min, attempt, max);
     // An `f64` holds 53 bits.
     min + (ceiling - min).mul_f64((chance >> 11) as f64 / (1u64 << 53) as f64)
+}
+
+/// `first × 2^times`, at most `max`.
+pub fn doubled(first: Duration, times: u32, max: Duration) -> Duration {
+    first.saturating_mul(1u32.checked_shl(times).unwrap_or(u32::MAX)).min(max)
+}
+
+/// A delay that doubles each time it is used, from `first` up to `max`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Backoff {
+    first: Duration,
+    max: Duration,
+    doublings: u32,
+}
+
+impl Backoff {
+    pub const fn new(first: Duration, max: Duration) -> Self {
+        Self { first, max, doublings: 0 }
+    }
+
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = doubled(self.first, self.doublings, self.max);
+        self.doublings = self.doublings.saturating_add(1);
+        delay
+    }
+
+    /// Returns between half of the delay and all of it, so that nodes that failed together do not all return at once.
+    pub fn next_delay_with_jitter(&mut self, chance: u64) -> Duration {
+        let half = self.next_delay() / 2;
+        half + Duration::from_nanos(chance % (half.as_nanos() as u64 + 1))
+    }
+
+    /// Begins again with the first delay.
+    pub fn reset(&mut self) {
+        self.doublings = 0;
+    }
+
+    /// Goes on with the longest delay.
+    pub fn skip_to_max(&mut self) {
+        self.doublings = u32::MAX;
+    }
 }
 
 #[cfg(test)]
@@ -35,7 +78,29 @@ mod tests {
         check(u32::MAX, u64::MAX, 250);
     }
 
+    const DELAYS: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+
+    #[test]
+    fn a_delay_doubles_up_to_its_maximum_until_it_is_reset() {
+        let mut delays = DELAYS;
+        let millis: Vec<u128> = (0..9).map(|_| delays.next_delay().as_millis()).collect();
+        assert_eq!(millis, [100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]);
+        delays.reset();
+        assert_eq!(delays.next_delay().as_millis(), 100);
+        delays.skip_to_max();
+        assert_eq!([delays.next_delay().as_millis(), delays.next_delay().as_millis()], [10_000; 2]);
+    }
+
     proptest! {
+        #[test]
+        fn jitter_leaves_between_half_of_the_delay_and_all_of_it(chances in prop::collection::vec(any::<u64>(), 1..20)) {
+            let (mut plain, mut random) = (DELAYS, DELAYS);
+            for chance in chances {
+                let (due, wait) = (plain.next_delay(), random.next_delay_with_jitter(chance));
+                prop_assert!(due / 2 <= wait && wait <= due, "{wait:?} where {due:?} is due");
+            }
+        }
+
         #[test]
         fn the_wait_stays_between_its_bounds(attempt: u32, chance: u64, min in 0..10_000u64, max in 0..10_000u64) {
             let (min, max) = (Duration::from_millis(min), Duration::from_millis(max));

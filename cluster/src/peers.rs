@@ -5,13 +5,11 @@
 //! task and connection belongs to one of these two futures: dropping them closes everything.
 //!
 //! The modules that decide do not wait: `hello.rs` checks introductions, `link_table.rs` chooses between two links to
-//! one peer, `outbox.rs` queues frames, `receive_limiter.rs` limits what a peer may send, `backoff.rs` delays the next
-//! attempt, `link_clock.rs` evaluates heartbeats, and `connection_limiter.rs` limits connections without a link. The
-//! others do input and output: `link.rs` runs a link from its first frame to its last, `dial.rs` and `accept.rs` open
-//! and accept connections.
+//! one peer, `outbox.rs` queues frames, `receive_limiter.rs` limits what a peer may send, `link_clock.rs` evaluates
+//! heartbeats, and `connection_limiter.rs` limits connections without a link. The others do input and output: `link.rs`
+//! runs a link from its first frame to its last, `dial.rs` and `accept.rs` open and accept connections.
 
 mod accept;
-mod backoff;
 mod closable_stream;
 mod connection_limiter;
 mod counters;

@@ -13,7 +13,7 @@ use super::{
     endpoint_state::{EndpointState, FailureRun, InFlightRequest, ReachedThreshold},
 };
 use arc_swap::ArcSwap;
-use cluster::planted;
+use cluster::{backoff::doubled, planted};
 use config::{BreakerPolicy, OutlierPolicy, Ratio};
 use std::{
     fmt,
@@ -264,10 +264,7 @@ impl Breaker {
     pub(super) fn out_duration_millis(&self, open: bool, times: u32, chance: u64) -> u32 {
         let rules = self.rules.load();
         let (length, jitter) = match (&rules.breaker.errors, &rules.outlier) {
-            (Some(errors), _) if open => {
-                let doubled = 1u32.checked_shl(times.saturating_sub(1)).and_then(|factor| errors.open.checked_mul(factor));
-                (doubled.unwrap_or(errors.open_max).min(errors.open_max), Ratio(0.1))
-            }
+            (Some(errors), _) if open => (doubled(errors.open, times.saturating_sub(1), errors.open_max), Ratio(0.1)),
             (_, Some(policy)) => {
                 (policy.base_ejection_time.saturating_mul(times).min(policy.max_ejection_time), policy.max_ejection_time_jitter)
             }

@@ -3,6 +3,7 @@
 //! Keys are renewed before they end, and kept for a day if the issuer cannot be reached. A token with an unknown key has them fetched at once,
 //! but no more than once a second; a key that was not found is not looked for again for a while.
 
+use cluster::backoff::doubled;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -112,7 +113,7 @@ impl KeyRefresh {
 
     pub fn failed(&mut self, now: Instant) {
         self.failures = self.failures.saturating_add(1);
-        self.next = now + RETRY_MIN.saturating_mul(1 << self.failures.min(10).saturating_sub(1)).min(RETRY_MAX);
+        self.next = now + doubled(RETRY_MIN, self.failures - 1, RETRY_MAX);
     }
 
     /// Whether the keys are too old to verify tokens.

@@ -2,13 +2,13 @@
 
 use super::{
     AskReply, AskRequest, EnrolReply, EnrolRequest, FailedLink, PeersInner, WantedLinks,
-    backoff::{Backoff, LONGEST},
     closable_stream::{ClosableStream, SingleConnector, StreamHandle},
     hello::{self, LinkRefusal, refusal},
     link::{CloseReason, FrameReceiver, LinkOutcome, LinkSession, LinkState, OutgoingFrames, cause},
 };
 use crate::{
     World,
+    backoff::Backoff,
     peer_authenticator::{PeerAuthenticator, PeerIdentity, is_peer_untrusted},
 };
 use futures_util::FutureExt;
@@ -50,6 +50,10 @@ const HANGS_UP: &str = "it closed the connection without a response: it is busy,
 
 const STREAM_WINDOW: u32 = 512 << 10;
 const CONNECTION_WINDOW: u32 = 1 << 20;
+
+/// Bounds of the delay before the next attempt to dial.
+const REDIAL_MIN: Duration = Duration::from_millis(100);
+const REDIAL_MAX: Duration = Duration::from_secs(10);
 
 /// Why a call to a peer failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -171,7 +175,7 @@ async fn pursue(inner: Arc<PeersInner>, goal: DialGoal) -> DialGoal {
 /// Keeps a link to the node as long as it is a target.
 async fn pursue_target(inner: &Arc<PeersInner>, name: &Arc<str>) {
     let (mut wanted, mut changes) = (inner.wanted.subscribe(), inner.changes.subscribe());
-    let mut backoff = Backoff::default();
+    let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
     let mut waits_for_them = *inner.me().node > **name;
     loop {
         let Some(address) = wanted.borrow_and_update().targets.get(name).copied() else { return };
@@ -192,14 +196,14 @@ async fn pursue_target(inner: &Arc<PeersInner>, name: &Arc<str>) {
         let ended = dial(inner, address, Some(name)).await;
         note(inner, DialGoal::Target(Arc::clone(name)), address, &ended);
         advance(&mut backoff, &ended);
-        rest(&mut wanted, backoff.wait(inner.world.random_u64()), still).await;
+        rest(&mut wanted, backoff.next_delay_with_jitter(inner.world.random_u64()), still).await;
     }
 }
 
 /// Links the seed once in each round, and again when no link is left.
 async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
     let (mut wanted, mut changes) = (inner.wanted.subscribe(), inner.changes.subscribe());
-    let mut backoff = Backoff::default();
+    let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
     let mut linked_in = 0;
     // The last round in which the seed was this node itself. A shared address may lead to another node in the next
     // round.
@@ -237,7 +241,7 @@ async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
         }
         note(inner, DialGoal::Seed(address), address, &ended);
         advance(&mut backoff, &ended);
-        rest(&mut wanted, backoff.wait(inner.world.random_u64()), |wanted| wanted.seeks(address)).await;
+        rest(&mut wanted, backoff.next_delay_with_jitter(inner.world.random_u64()), |wanted| wanted.seeks(address)).await;
     }
 }
 
@@ -260,10 +264,11 @@ fn note(inner: &PeersInner, goal: DialGoal, address: SocketAddr, ended: &LinkOut
 
 fn advance(backoff: &mut Backoff, ended: &LinkOutcome) {
     match ended {
-        LinkOutcome::Linked { lasted } if *lasted >= LONGEST => *backoff = Backoff::default(),
+        LinkOutcome::Linked { lasted } if *lasted >= REDIAL_MAX => backoff.reset(),
         // The existing link may be about to end.
         LinkOutcome::Refused(Reason::Duplicate) | LinkOutcome::Linked { .. } | LinkOutcome::Failed(_) => {}
-        LinkOutcome::Refused(_) => backoff.refused(),
+        // An operator has to change something before another attempt can succeed.
+        LinkOutcome::Refused(_) => backoff.skip_to_max(),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
 use actors::background_task::BackgroundTask;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use cluster::{BoxFuture, World, offload};
+use cluster::{BoxFuture, World, backoff::Backoff, offload};
 use config::{GrpcTranscoding, ServiceName};
 use http::{HeaderValue, Request, header};
 use http_body_util::Full;
@@ -125,7 +125,7 @@ impl BackgroundTask for ReflectionTask {
                 log::write_line(format_args!("grpc: the methods that were kept of service {} are not used: {why}", self.service));
             }
             self.log_unmapped_paths();
-            let mut wait = RETRY_MIN;
+            let mut retries = Backoff::new(RETRY_MIN, RETRY_MAX);
             loop {
                 let asked = self.ask().await;
                 let outcome = asked.and_then(|definitions| self.methods.adopt(definitions));
@@ -137,7 +137,7 @@ impl BackgroundTask for ReflectionTask {
                 match outcome {
                     Ok(_) => {
                         self.methods.state().error = None;
-                        wait = RETRY_MIN;
+                        retries.reset();
                         // Callers that try unknown paths do not have the service asked all the time.
                         tokio::time::sleep(RETRY_MIN).await;
                         let _ = tokio::time::timeout(REFRESH, self.methods.wanted.notified()).await;
@@ -148,8 +148,7 @@ impl BackgroundTask for ReflectionTask {
                         if before.as_ref() != Some(&why) {
                             log::write_line(format_args!("grpc: service {} has not described its methods: {why}", self.service));
                         }
-                        tokio::time::sleep(wait).await;
-                        wait = (wait * 2).min(RETRY_MAX);
+                        tokio::time::sleep(retries.next_delay()).await;
                     }
                 }
             }

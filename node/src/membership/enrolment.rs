@@ -15,6 +15,7 @@ use super::{
 };
 use ::cluster::{
     BoxFuture, World,
+    backoff::Backoff,
     join_token::{AuthorityHash, JoinGrant, JoinRole, JoinToken, JoinTokenRefusal},
     keyring::{Keyring, KeyringError},
     store::{Credentials, NodeStore, RegionAuthority},
@@ -311,7 +312,7 @@ impl EnrolmentClient {
     /// of the others count after `REFUSED_ROUNDS_MAX` rounds. The addresses are looked up again in every round, because nodes may start
     /// in any order.
     pub async fn run(&self, world: &dyn World, hosts: &dyn EnrolmentHosts) -> Result<EnrolledCredentials, EnrolError> {
-        let (mut pause, mut refused_rounds) = (PAUSE_MIN, 0);
+        let (mut pauses, mut refused_rounds) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), 0);
         loop {
             // A member that has missed a rotation of the keys refuses a new token that others accept, so one refusal is not final.
             let (mut refusals, mut may_change) = (Vec::new(), false);
@@ -338,9 +339,9 @@ impl EnrolmentClient {
             } else {
                 refusals.iter().for_each(|(seed, why)| hosts.report_failure(*seed, why));
             }
+            let pause = pauses.next_delay();
             // A random pause of half to all of it, so that nodes that were started together do not ask together.
             tokio::time::sleep(pause / 2 + pause.mul_f64(to_share(world.random_u64()) / 2.0)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::{outbound::upstream_credentials::TokenKeeper, telemetry::log};
 use actors::limiter::{KeyHash, LimitCheck, RemoteVerdict};
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::digest;
+use cluster::backoff::Backoff;
 use config::RedisServer;
 use dialer::RedisTarget;
 use redis::{Script, aio::MultiplexedConnection};
@@ -187,7 +188,7 @@ impl RedisStore {
     /// Connects again and again with the same settings. `is_reported` is whether the log's last word is that Redis does not count.
     async fn keep_connected(&self, sign_in: SignIn<'_>, dialer: RedisDialer<'_>, is_reported: &mut bool) -> Infallible {
         let servers = &sign_in.settings.servers;
-        let (mut retry_wait, mut turn) = (RETRY_WAIT_MIN, 0);
+        let (mut retries, mut turn) = (Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX), 0);
         // Other settings may fail for another reason, which gets a line of its own.
         let mut has_reported = false;
         loop {
@@ -196,7 +197,8 @@ impl RedisStore {
             let mut redirects = 0;
             let why = loop {
                 let on_stable = || {
-                    (retry_wait, has_reported) = (RETRY_WAIT_MIN, false);
+                    retries.reset();
+                    has_reported = false;
                     if std::mem::take(is_reported) {
                         log_change(&target.server, "counts limits again");
                     }
@@ -217,8 +219,7 @@ impl RedisStore {
                 (has_reported, *is_reported) = (true, true);
             }
             turn += 1;
-            sleep(retry_wait).await;
-            retry_wait = (retry_wait * 2).min(RETRY_WAIT_MAX);
+            sleep(retries.next_delay()).await;
         }
     }
 

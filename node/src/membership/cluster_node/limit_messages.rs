@@ -3,6 +3,7 @@
 use super::ClusterNode;
 use actors::limiter::{ClusterHandle, DecidedBy, HOPS_MAX, LimitCheck, REPLY_WANTED, RemoteVerdict};
 use cluster::{
+    backoff::Backoff,
     gossip::Membership,
     limits::{DecisionReply, ItemBody, ItemHeader, KeyReset, LimitItem, LimitKey, LimitMessage, WindowStart},
     member::ClusterView,
@@ -135,7 +136,7 @@ impl ClusterNode {
         let header = ItemHeader { key, check, limit, number: REPLY_WANTED };
         let until = self.world.now() + CONFIRM_WAIT_MAX;
         // Releases up to 0.1.0 do not confirm, and reset the key again with each message. So the interval doubles.
-        let (mut resend_at, mut interval) = (self.world.now(), RESEND_INTERVAL);
+        let (mut resend_at, mut intervals) = (self.world.now(), Backoff::new(RESEND_INTERVAL, CONFIRM_WAIT_MAX));
         loop {
             let (view, now) = (self.gossip.view(), self.world.now());
             let missing: Vec<_> =
@@ -144,7 +145,7 @@ impl ClusterNode {
                 return missing.into_iter().map(|member| member.name.clone()).collect();
             }
             if now >= resend_at {
-                (resend_at, interval) = (now + interval, 2 * interval);
+                resend_at = now + intervals.next_delay();
                 for member in missing {
                     let item = LimitItem { header, body: ItemBody::KeyReset(KeyReset { stamp: window_start.0 }) };
                     let message = self.limit_message(&member.name, member.info.region != self.node_config.region, vec![item]);

@@ -3,6 +3,7 @@
 //! A digest is a count and one entry for each incarnation; a delta is a stream of blocks. Messages written by chitchat
 //! are only parsed to pack them better. Messages for chitchat to read are always rebuilt here from validated content.
 
+use prost::encoding::{decode_varint, encoded_len_varint};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
@@ -171,17 +172,9 @@ impl<'a> ByteReader<'a> {
 
     /// A number with seven bits in each byte, the lowest first. Encodings that are longer than necessary are rejected.
     pub(super) fn varint(&mut self) -> Option<u64> {
-        let mut number = 0u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8()?;
-            let bits = u64::from(byte & 0x7f);
-            number |= bits << shift;
-            if byte & 0x80 == 0 {
-                let whole = bits << shift >> shift == bits && (byte != 0 || shift == 0);
-                return whole.then_some(number);
-            }
-        }
-        None
+        let before = self.0.len();
+        let number = decode_varint(&mut self.0).ok()?;
+        (before - self.0.len() == encoded_len_varint(number)).then_some(number)
     }
 
     /// Text after its length in two bytes.
@@ -204,12 +197,4 @@ impl<'a> ByteReader<'a> {
         let address = SocketAddr::new(self.ip()?, self.u16()?);
         Some(IncarnationId { name: name.into(), incarnation, address })
     }
-}
-
-pub(super) fn put_varint(bytes: &mut Vec<u8>, mut number: u64) {
-    while number > 0x7f {
-        bytes.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    bytes.push(number as u8);
 }

@@ -12,8 +12,9 @@
 //! less than this format does. A receiver ignores short entries that it cannot resolve. It gets the full entries with
 //! the reply to its own next digest, because the reply names everything that the digest lacks in full.
 
-use super::chitchat_format::{ByteReader, DigestEntry, IncarnationId, MessageKind, put_ip, put_varint};
+use super::chitchat_format::{ByteReader, DigestEntry, IncarnationId, MessageKind, put_ip};
 use crate::{member::is_name, topology::Fnv};
+use prost::encoding::encode_varint;
 use std::net::{IpAddr, SocketAddr};
 
 const FORMAT: u8 = 1;
@@ -81,19 +82,19 @@ impl PackedMessage<'_> {
         let mut bytes = Vec::with_capacity(16 + 32 * self.full.len() + 12 * self.short.len() + self.delta.len());
         bytes.extend([FORMAT, self.kind.code()]);
         bytes.extend(self.ring_hash.to_le_bytes());
-        put_varint(&mut bytes, self.full.len() as u64);
+        encode_varint(self.full.len() as u64, &mut bytes);
         for DigestEntry { id, heartbeat, collected, version } in &self.full {
-            put_varint(&mut bytes, id.name.len() as u64);
+            encode_varint(id.name.len() as u64, &mut bytes);
             bytes.extend(id.name.as_bytes());
-            put_varint(&mut bytes, id.incarnation);
+            encode_varint(id.incarnation, &mut bytes);
             put_ip(&mut bytes, id.address.ip());
             bytes.extend(id.address.port().to_le_bytes());
-            [*heartbeat, *collected, *version].into_iter().for_each(|number| put_varint(&mut bytes, number));
+            [*heartbeat, *collected, *version].into_iter().for_each(|number| encode_varint(number, &mut bytes));
         }
-        put_varint(&mut bytes, self.short.len() as u64);
+        encode_varint(self.short.len() as u64, &mut bytes);
         for ShortDigestEntry { hash, heartbeat, collected, version } in &self.short {
             bytes.extend(hash.to_le_bytes());
-            [*heartbeat, *collected, *version].into_iter().for_each(|number| put_varint(&mut bytes, number));
+            [*heartbeat, *collected, *version].into_iter().for_each(|number| encode_varint(number, &mut bytes));
         }
         bytes.extend(self.delta);
         bytes

@@ -5,6 +5,7 @@
 
 use super::structure::{InputPart, InputStructure};
 use crate::rng::SeededRng;
+use prost::encoding::encode_varint;
 
 /// Numbers at boundaries of integer types and of common checks.
 const EDGES: [u64; 19] = [
@@ -203,16 +204,12 @@ impl Mutator<'_> {
     /// Replaces a varint by another one.
     fn put_varint(&mut self, input: &mut Vec<u8>, at: usize) {
         let until = input[at..].iter().position(|byte| byte & 0x80 == 0).map_or(input.len(), |last| at + last + 1);
-        let mut number = match self.below(2) {
+        let number = match self.below(2) {
             0 => EDGES[self.below(EDGES.len())],
             _ => (input.len() - until) as u64 + self.rng.between(0..=2),
         };
         let mut bytes = Vec::new();
-        while number > 0x7f {
-            bytes.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        bytes.push(number as u8);
+        encode_varint(number, &mut bytes);
         input.splice(at..until, bytes);
     }
 

@@ -1,6 +1,7 @@
 //! The structure of inputs, so that one part can be changed while the lengths around it stay correct.
 
 use cluster::gossip::fuzzing::{blocks, split_delta};
+use prost::encoding::{decode_varint, encode_varint};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum InputStructure {
@@ -79,7 +80,7 @@ impl InputStructure {
                 for InputPart { head, body } in parts {
                     input.extend(head);
                     if is_delimited(head) {
-                        put_varint(&mut input, body.len());
+                        encode_varint(body.len() as u64, &mut input);
                     }
                     input.extend(body);
                 }
@@ -129,23 +130,9 @@ fn is_delimited(head: &[u8]) -> bool {
     head.first().is_some_and(|tag| tag & 7 == 2)
 }
 
-fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let mut number = 0;
-    for (at, byte) in bytes.iter().enumerate().take(10) {
-        number |= u64::from(byte & 0x7f).checked_shl(7 * at as u32)?;
-        if byte & 0x80 == 0 {
-            return Some((number, &bytes[at + 1..]));
-        }
-    }
-    None
-}
-
-fn put_varint(bytes: &mut Vec<u8>, mut number: usize) {
-    while number > 0x7f {
-        bytes.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    bytes.push(number as u8);
+fn varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let number = decode_varint(&mut bytes).ok()?;
+    Some((number, bytes))
 }
 
 /// Splits an input into pieces. The last piece may be shorter than its length says.

@@ -1,4 +1,4 @@
-use super::{super::chitchat_format::put_varint, *};
+use super::*;
 use proptest::prelude::*;
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ fn a_message_is_not_longer_than_a_datagram() {
 /// A message with this count of full entries, followed by these bytes.
 fn counted(count: u64, rest: &[u8]) -> Vec<u8> {
     let mut bytes = vec![1, 0, 0, 0, 0, 0];
-    put_varint(&mut bytes, count);
+    encode_varint(count, &mut bytes);
     bytes.extend(rest);
     bytes
 }
@@ -63,7 +63,7 @@ fn counts_are_checked_before_memory_is_allocated() {
     let entries = [[4u8, 3, 2, 1, 0, 0, 0]; 11].concat();
     let shorts = |count: u64| {
         let mut bytes = counted(0, &[]);
-        put_varint(&mut bytes, count);
+        encode_varint(count, &mut bytes);
         bytes.extend(&entries);
         bytes
     };
@@ -75,7 +75,7 @@ fn counts_are_checked_before_memory_is_allocated() {
 fn entries_with_invalid_names_are_rejected() {
     for name in ["", "a b", "ä", "-"] {
         let mut rest = Vec::new();
-        put_varint(&mut rest, name.len() as u64);
+        encode_varint(name.len() as u64, &mut rest);
         rest.extend(name.as_bytes());
         rest.extend([7, 4, 10, 0, 0, 1, 0, 1, 0, 0, 0, 0, 0, 0]);
         assert_eq!(unpack(&counted(1, &rest), 10), Err(UnpackError::Entry), "{name:?}");
@@ -89,7 +89,7 @@ fn numbers_have_one_form() {
     }
     for number in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
         let mut bytes = Vec::new();
-        put_varint(&mut bytes, number);
+        encode_varint(number, &mut bytes);
         assert_eq!(ByteReader(&bytes).varint(), Some(number));
     }
 }

@@ -1,5 +1,7 @@
 //! Writes the messages of OpenTelemetry in the format of Protocol Buffers, straight into the buffer that is sent.
 
+use prost::encoding::encode_varint;
+
 /// How a field is encoded.
 #[derive(Clone, Copy)]
 enum WireType {
@@ -18,20 +20,12 @@ pub(super) enum AttributeValue<'a> {
 }
 
 fn tag(out: &mut Vec<u8>, field: u8, wire_type: WireType) {
-    varint(out, u64::from(field) << 3 | wire_type as u64);
-}
-
-fn varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
+    encode_varint(u64::from(field) << 3 | wire_type as u64, out);
 }
 
 pub(super) fn number(out: &mut Vec<u8>, field: u8, value: u64) {
     tag(out, field, WireType::Varint);
-    varint(out, value);
+    encode_varint(value, out);
 }
 
 pub(super) fn fixed64(out: &mut Vec<u8>, field: u8, value: u64) {
@@ -53,7 +47,7 @@ pub(super) fn bytes(out: &mut Vec<u8>, field: u8, value: &[u8]) {
 /// Writes what precedes a message whose length is known.
 pub(super) fn message_head(out: &mut Vec<u8>, field: u8, length: usize) {
     tag(out, field, WireType::Bytes);
-    varint(out, length as u64);
+    encode_varint(length as u64, out);
 }
 
 /// Writes a short message within another one.
@@ -63,7 +57,7 @@ pub(super) fn message(out: &mut Vec<u8>, field: u8, write: impl FnOnce(&mut Vec<
     write(out);
     // The length comes first, and is known last.
     let end = out.len();
-    varint(out, (end - begin) as u64);
+    encode_varint((end - begin) as u64, out);
     let length = out.len() - end;
     out[begin..].rotate_right(length);
 }

@@ -6,6 +6,7 @@ use crate::outbound::http_client::HttpResponse;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Uri, header};
 use http_body_util::Full;
+use prost::encoding::{decode_varint, encode_varint};
 
 /// The length of the prefix of each message: a flag for compression, and the message's length.
 const PREFIX: usize = 5;
@@ -26,12 +27,7 @@ fn encode_request(service: &str) -> Vec<u8> {
     message.extend_from_slice(&[0; PREFIX]);
     if !service.is_empty() {
         message.push(1 << 3 | 2);
-        let mut length = service.len();
-        while length > 0x7f {
-            message.push((length & 0x7f) as u8 | 0x80);
-            length >>= 7;
-        }
-        message.push(length as u8);
+        encode_varint(service.len() as u64, &mut message);
         message.extend_from_slice(service.as_bytes());
     }
     let length = u32::try_from(message.len() - PREFIX).unwrap_or(u32::MAX);
@@ -78,17 +74,13 @@ fn decode_response(body: &[u8]) -> Option<u32> {
     Some(serving)
 }
 
+/// Bits beyond the 64th are ignored, where prost would refuse them.
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for at in 0..10 {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        value |= u64::from(byte & 0x7f) << (7 * at);
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
+    let mut digits = [0; 10];
+    let length = bytes.iter().take(digits.len()).position(|byte| byte & 0x80 == 0)? + 1;
+    digits[..length].copy_from_slice(bytes.split_off(..length)?);
+    digits[9] &= 1;
+    decode_varint(&mut &digits[..]).ok()
 }
 
 #[cfg(test)]
@@ -118,6 +110,7 @@ mod tests {
         check(&[8, 2], Some(2));
         check(&[8, 3, 8, 1], Some(1));
         check(&[18, 2, 7, 7, 8, 1, 24, 0x80, 1], Some(1));
+        check(&[16, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 8, 1], Some(1));
         check(&[9, 0, 0, 0, 0, 0, 0, 0, 0, 21, 0, 0, 0, 0, 8, 1], Some(1));
     }
 

@@ -18,6 +18,7 @@ pub mod peers;
 mod planted;
 pub mod remembered_peers;
 pub mod replica;
+mod stable_hash;
 pub mod store;
 pub mod topology;
 pub mod visibility;

@@ -5,7 +5,10 @@
 //! each region, so that the number of links does not grow with the number of nodes. Nodes with different views may
 //! choose different representatives for a while. This causes a few extra links, and no missing ones.
 
-use crate::member::{ClusterView, Member, MemberLiveness, MemberSource, MemberState};
+use crate::{
+    member::{ClusterView, Member, MemberLiveness, MemberSource, MemberState},
+    stable_hash::stable_hash,
+};
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 mod next_hops;
@@ -103,37 +106,7 @@ pub fn choose_representatives<'a>(region: &str, members: impl Iterator<Item = &'
 /// Rendezvous hashing: each name has its own score in each region, so that one member more or less changes at most one
 /// representative.
 fn score(region: &str, name: &str) -> u64 {
-    let mut hash = Fnv::default();
-    hash.add(region.as_bytes());
-    hash.add(b"/");
-    hash.add(name.as_bytes());
-    hash.mixed()
-}
-
-/// FNV-1a with 64 bits and a final mix, because its upper bits are poor for short texts. Nodes compare the results, so
-/// the function must not change.
-#[derive(Clone, Copy)]
-pub(crate) struct Fnv(u64);
-
-impl Default for Fnv {
-    fn default() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
-    }
-}
-
-impl Fnv {
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
-    }
-
-    pub(crate) fn mixed(self) -> u64 {
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
+    stable_hash(&[region.as_bytes(), b"/", name.as_bytes()])
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 
 use crate::{
     member::{ClusterView, MemberLiveness},
-    topology::Fnv,
+    stable_hash::stable_hash,
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use std::{
@@ -204,9 +204,7 @@ fn parse_list(word: &str) -> Option<Vec<u32>> {
 }
 
 fn hash(name: &str) -> u64 {
-    let mut hash = Fnv::default();
-    hash.add(name.as_bytes());
-    hash.mixed()
+    stable_hash(&[name.as_bytes()])
 }
 
 fn short(hash: u64) -> u32 {

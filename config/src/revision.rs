@@ -1,6 +1,8 @@
 //! Hashes the content of a configuration.
 
 use crate::Revision;
+use fnv::FnvHasher;
+use std::hash::Hasher;
 
 impl Revision {
     /// Equal texts give equal revisions, in any order. Secrets and certificates must not be included: they differ between nodes, and
@@ -16,7 +18,9 @@ impl Revision {
 
 /// FNV-1a, 64 bits.
 fn fnv(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
+    let mut hash = FnvHasher::default();
+    hash.write(bytes);
+    hash.finish()
 }
 
 impl std::fmt::Display for Revision {

@@ -3,7 +3,7 @@
 //! Each part of a simulation has its own [`SeededRng`], named after the part. If one part draws more numbers than
 //! before, the numbers of the other parts stay the same.
 
-use crate::trace::Fnv;
+use crate::trace::content_hash;
 use std::{ops::RangeInclusive, time::Duration};
 
 /// SplitMix64: one addition and one mix for each number. All seeds are equally good.
@@ -12,10 +12,7 @@ pub(crate) struct SeededRng(u64);
 
 impl SeededRng {
     pub(crate) fn of(seed: u64, name: &str) -> Self {
-        let mut hash = Fnv::default();
-        hash.add(&seed.to_le_bytes());
-        hash.add(name.as_bytes());
-        Self(hash.value())
+        Self(content_hash(&[&seed.to_le_bytes(), name.as_bytes()].concat()))
     }
 
     /// Continues from the `position` of another generator.

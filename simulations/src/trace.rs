@@ -4,8 +4,10 @@
 //! anything that the seed does not determine, such as real time, memory addresses, or the order of a hash table.
 
 use crate::shim;
+use fnv::FnvHasher;
 use std::{
     fmt::{Display, Write as _},
+    hash::Hasher,
     io::{self, Write as _},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -42,7 +44,7 @@ impl Trace {
 
     /// Hash of the whole trace.
     pub(crate) fn hash(&self) -> u64 {
-        Fnv::of(self.text().as_bytes())
+        content_hash(self.text().as_bytes())
     }
 
     pub(crate) fn take(&self) -> String {
@@ -56,31 +58,10 @@ impl Trace {
 }
 
 /// FNV-1a with 64 bits.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Fnv(u64);
-
-impl Default for Fnv {
-    fn default() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
-    }
-}
-
-impl Fnv {
-    pub(crate) fn of(bytes: &[u8]) -> u64 {
-        let mut hash = Self::default();
-        hash.add(bytes);
-        hash.value()
-    }
-
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
-    }
-
-    pub(crate) fn value(self) -> u64 {
-        self.0
-    }
+pub(crate) fn content_hash(bytes: &[u8]) -> u64 {
+    let mut hash = FnvHasher::default();
+    hash.write(bytes);
+    hash.finish()
 }
 
 #[cfg(test)]
@@ -89,8 +70,8 @@ mod tests {
 
     #[test]
     fn the_hash_is_fnv_1a_as_published() {
-        assert_eq!(Fnv::of(b""), 0xcbf2_9ce4_8422_2325);
-        assert_eq!(Fnv::of(b"a"), 0xaf63_dc4c_8601_ec8c);
-        assert_eq!(Fnv::of(b"foobar"), 0x8594_4171_f739_67e8);
+        assert_eq!(content_hash(b""), 0xcbf2_9ce4_8422_2325);
+        assert_eq!(content_hash(b"a"), 0xaf63_dc4c_8601_ec8c);
+        assert_eq!(content_hash(b"foobar"), 0x8594_4171_f739_67e8);
     }
 }

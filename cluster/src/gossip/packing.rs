@@ -13,7 +13,7 @@
 //! the reply to its own next digest, because the reply names everything that the digest lacks in full.
 
 use super::chitchat_format::{ByteReader, DigestEntry, IncarnationId, MessageKind, put_ip};
-use crate::{member::is_name, topology::Fnv};
+use crate::{member::is_name, stable_hash::stable_hash};
 use prost::encoding::encode_varint;
 use std::net::{IpAddr, SocketAddr};
 
@@ -29,23 +29,17 @@ const SHORT_MIN: usize = 4 + 3;
 
 /// A hash that identifies an incarnation.
 pub(super) fn short_id(id: &IncarnationId) -> u32 {
-    let mut hash = Fnv::default();
-    hash.add(id.name.as_bytes());
-    hash.add(&[0xff]);
-    hash.add(&id.incarnation.to_le_bytes());
+    let with_ip =
+        |ip: &[u8]| stable_hash(&[id.name.as_bytes(), &[0xff], &id.incarnation.to_le_bytes(), ip, &id.address.port().to_le_bytes()]) as u32;
     match id.address.ip() {
-        IpAddr::V4(ip) => hash.add(&ip.octets()),
-        IpAddr::V6(ip) => hash.add(&ip.octets()),
+        IpAddr::V4(ip) => with_ip(&ip.octets()),
+        IpAddr::V6(ip) => with_ip(&ip.octets()),
     }
-    hash.add(&id.address.port().to_le_bytes());
-    hash.mixed() as u32
 }
 
 /// A hash that identifies a ring. Messages of other rings are rejected.
 pub(super) fn ring_hash(ring: &str) -> u32 {
-    let mut hash = Fnv::default();
-    hash.add(ring.as_bytes());
-    hash.mixed() as u32
+    stable_hash(&[ring.as_bytes()]) as u32
 }
 
 /// An entry about an incarnation that the other side probably knows.

@@ -5,7 +5,7 @@
 //! selects the owner of each slot. A member that joins or leaves moves only its own slots. Nodes with different views
 //! may name different owners for a while; [`super`] says what that costs.
 
-use crate::topology::Fnv;
+use crate::stable_hash::stable_hash;
 
 /// The number of hash slots.
 pub const HASH_SLOTS: usize = 1 << HASH_SLOT_BITS;
@@ -25,16 +25,11 @@ pub fn owner<'a>(slot: usize, members: impl IntoIterator<Item = &'a str>) -> Opt
 
 /// The identifier of a member in quota accounts.
 pub fn member_id(name: &str) -> u64 {
-    let mut hash = Fnv::default();
-    hash.add(name.as_bytes());
-    hash.mixed()
+    stable_hash(&[name.as_bytes()])
 }
 
 fn score(slot: usize, name: &str) -> u64 {
-    let mut hash = Fnv::default();
-    hash.add(&(slot as u64).to_le_bytes());
-    hash.add(name.as_bytes());
-    hash.mixed()
+    stable_hash(&[&(slot as u64).to_le_bytes(), name.as_bytes()])
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::{
     admin::node_metrics::remove_stale_series,
     live::{
         listeners::ListenerSettings,
-        snapshot::{FnvHasher, SharedState, Snapshot},
+        snapshot::{SharedState, Snapshot},
         start_error::{StartError, StartProblem, prepare_part},
         supervision,
     },
@@ -25,8 +25,9 @@ use crate::{
 use actors::limiter::Limiter;
 use cluster::{World, offload};
 use config::{GatewayConfig, ListenerConfig, ListenerTls};
+use fnv::FnvHasher;
 use listeners::NewSocket;
-use std::{path::Path, sync::Arc, time::SystemTime};
+use std::{hash::Hasher, path::Path, sync::Arc, time::SystemTime};
 
 /// What could be made ready of a configuration, part by part, and the problems of the other parts.
 pub(crate) struct Preparation {
@@ -168,11 +169,11 @@ fn listener_settings(
 /// A hash over the TLS settings of a listener and the content of their files. It is never 0, which stands for no TLS.
 fn fingerprint(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>) -> u64 {
     let mut hash = FnvHasher::default();
-    hash.add(format!("{tls:?} {http1} {http2}").as_bytes());
+    hash.write(format!("{tls:?} {http1} {http2}").as_bytes());
     let files = tls.certificates.iter().flat_map(|files| [&files.cert, &files.key]).chain(&tls.client_ca);
     for file in files {
         // A file that cannot be read is reported when the certificate is loaded.
-        hash.add(&read(file).unwrap_or_default());
+        hash.write(&read(file).unwrap_or_default());
     }
     hash.finish().max(1)
 }

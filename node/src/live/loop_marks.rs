@@ -4,10 +4,11 @@
 //! every forwarded request carries a mark in `CDN-Loop` (RFC 8586), which proxies pass on. A mark stands for the node, the listener and the
 //! route together: a request may pass a node several times, each time by another route or listener.
 
-use crate::{live::snapshot::FnvHasher, outbound::added_headers::CDN_LOOP};
+use crate::{live::snapshot::finish_mixed, outbound::added_headers::CDN_LOOP};
 use config::{ListenerConfig, ListenerName, Route, RouteAction};
+use fnv::FnvHasher;
 use http::{HeaderMap, HeaderValue};
-use std::sync::Arc;
+use std::{hash::Hasher, sync::Arc};
 
 /// The marks of one route, one for each listener that serves it. Empty if the route does not forward.
 pub(crate) struct LoopMarks(Box<[(ListenerName, HeaderValue)]>);
@@ -37,10 +38,10 @@ impl LoopMarks {
 
 fn mark(node: u64, listener: &ListenerName, route: &Route) -> HeaderValue {
     let mut hash = FnvHasher::default();
-    hash.add(&node.to_le_bytes());
-    hash.add(listener.as_str().as_bytes());
+    hash.write(&node.to_le_bytes());
+    hash.write(listener.as_str().as_bytes());
     // A space occurs in no name, so that no two pairs of names give the same text.
-    hash.add(b" ");
-    hash.add(route.id.as_str().as_bytes());
-    HeaderValue::try_from(format!("shoal-{:016x}", hash.mixed())).expect("letters, digits and a hyphen are a value")
+    hash.write(b" ");
+    hash.write(route.id.as_str().as_bytes());
+    HeaderValue::try_from(format!("shoal-{:016x}", finish_mixed(&hash))).expect("letters, digits and a hyphen are a value")
 }

@@ -42,9 +42,11 @@ use config::{
     AuthMethod, AuthRule, DirectResponse, GatewayConfig, KeyPart, LimitMode, Locality, NodeConfig, RedirectAction, Route, RouteAction,
     RoutingTable, ServiceConfig, ServiceName,
 };
+use fnv::FnvHasher;
 use http::HeaderValue;
 use std::{
     collections::{HashMap, HashSet},
+    hash::Hasher,
     net::IpAddr,
     sync::Arc,
     time::{Instant, SystemTime},
@@ -544,36 +546,18 @@ impl LiveForward {
     }
 }
 
-/// FNV-1a with 64 bits, which is the same on every node and in every run. It is no protection against chosen input.
-pub(crate) struct FnvHasher(u64);
-
-impl Default for FnvHasher {
-    fn default() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
-    }
-}
-
-impl FnvHasher {
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
-        self.0 = bytes.iter().fold(self.0, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
-    }
-
-    pub(crate) fn finish(&self) -> u64 {
-        self.0
-    }
-
-    /// The hash after the finisher of MurmurHash3, so that every bit depends on the whole input. FNV's upper bits are poor, and a choice by
-    /// weight uses those.
-    pub(crate) fn mixed(&self) -> u64 {
-        let hash = (self.0 ^ (self.0 >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
-        let hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
-        hash ^ (hash >> 33)
-    }
+/// The hash after the finisher of MurmurHash3, so that every bit depends on the whole input. FNV's upper bits are poor, and a choice by
+/// weight uses those. It is the same on every node and in every run, and no protection against chosen input.
+pub(crate) fn finish_mixed(hash: &FnvHasher) -> u64 {
+    let hash = hash.finish();
+    let hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    let hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    hash ^ (hash >> 33)
 }
 
 /// The id of an endpoint in a consistent hash.
 fn endpoint_id(name: &str) -> u64 {
     let mut hash = FnvHasher::default();
-    hash.add(name.as_bytes());
+    hash.write(name.as_bytes());
     hash.finish()
 }

@@ -8,7 +8,7 @@ pub(crate) use headers::RateLimitFields;
 pub(crate) use remote_decision::LimitDeciders;
 
 use crate::{
-    live::snapshot::{FnvHasher, LiveLimit, LiveRoute},
+    live::snapshot::{LiveLimit, LiveRoute, finish_mixed},
     protocol::caller_address::address_key,
     request::{
         context::RemainingLimit,
@@ -22,9 +22,10 @@ use actors::{
     limiter::{Decision, KeyHash, KeyHasher, LimitCheck},
 };
 use config::{BalancePolicy, KeyPart, Limit, MissingKeyPolicy, NetworkRules, Route};
+use fnv::FnvHasher;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use smallvec::SmallVec;
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{hash::Hasher, net::IpAddr, sync::Arc, time::Duration};
 
 /// The longest value that operators are shown, in characters.
 const SHOWN_MAX: usize = 80;
@@ -96,8 +97,8 @@ impl KeyInputs<'_> {
     /// A hash of the value that is the same on every node; `None` where there is no value.
     pub(crate) fn hash_part(&self, part: &KeyPart) -> Option<u64> {
         let mut hash = FnvHasher::default();
-        let found = self.read_part(part, &mut |value| hash.add(value));
-        found.then(|| hash.mixed())
+        let found = self.read_part(part, &mut |value| hash.write(value));
+        found.then(|| finish_mixed(&hash))
     }
 
     /// The number that chooses a service of a split: a hash of the sticky value or, without one, a random number.

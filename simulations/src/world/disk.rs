@@ -3,7 +3,7 @@
 use crate::{
     rng::SeededRng,
     shim,
-    trace::{Fnv, Trace},
+    trace::{Trace, content_hash},
 };
 use cluster::{Disk, DiskFile, FileStamp};
 use std::{
@@ -162,7 +162,7 @@ impl MemoryDisk {
     }
 
     fn trace(&self, path: &Path, done: &str, content: &[u8]) {
-        self.trace.line(self.host, format_args!("{} {done} {} {:016x}", path.display(), content.len(), Fnv::of(content)));
+        self.trace.line(self.host, format_args!("{} {done} {} {:016x}", path.display(), content.len(), content_hash(content)));
     }
 }
 
@@ -325,7 +325,7 @@ impl DiskFile for MemoryFile {
                 file.unsynced = None;
             }
             file.modified = shim::wall();
-            let (length, hash) = (file.content.len(), Fnv::of(&file.content));
+            let (length, hash) = (file.content.len(), content_hash(&file.content));
             self.trace.line(self.host, format_args!("{} synced {length} {hash:016x}", self.path.display()));
             Ok(())
         })

@@ -4,7 +4,7 @@
 //! There are no elections: each node computes the representatives from its own view. Views change often while a cluster
 //! starts or restarts, so a node waits a little before it enters the ring, and longer before it leaves it.
 
-use crate::topology::Fnv;
+use crate::stable_hash::stable_hash;
 use std::time::{Duration, Instant};
 
 /// How long a node has to be a representative before it enters, and how long it has to be none before it leaves.
@@ -106,9 +106,7 @@ impl RepresentativeRole {
 pub(super) fn bridge_delay(name: &str, members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     let steps = members.checked_next_power_of_two().map_or(u32::BITS, u32::ilog2);
-    let mut hash = Fnv::default();
-    hash.add(name.as_bytes());
-    let halvings = hash.mixed().leading_zeros().min(steps);
+    let halvings = stable_hash(&[name.as_bytes()]).leading_zeros().min(steps);
     TURN_STEP.saturating_mul(members).min(TURN_MOST) * (steps - halvings) / steps.max(1)
 }
 

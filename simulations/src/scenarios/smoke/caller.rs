@@ -4,7 +4,7 @@ use super::body::{PiecedBody, content};
 use crate::{
     history::{History, Id, RequestOutcome},
     rng::SeededRng,
-    trace::Fnv,
+    trace::content_hash,
 };
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -160,5 +160,5 @@ fn describe_error(error: &hyper::Error) -> String {
 
 /// The first line of the service's response, which identifies the request that it got.
 pub(super) fn echo(method: &Method, path: &str, body: &Bytes) -> String {
-    format!("{method} {path} {} {:016x}", body.len(), Fnv::of(body))
+    format!("{method} {path} {} {:016x}", body.len(), content_hash(body))
 }

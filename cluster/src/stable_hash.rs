@@ -1,0 +1,25 @@
+//! The hash by which nodes choose owners and representatives, and name members. Nodes compare the results, so the function must not
+//! change.
+
+use fnv::FnvHasher;
+use std::hash::Hasher;
+
+/// FNV-1a with 64 bits over all parts, and a final mix, because its upper bits are poor for short texts.
+pub(crate) fn stable_hash(parts: &[&[u8]]) -> u64 {
+    let mut hash = FnvHasher::default();
+    parts.iter().for_each(|part| hash.write(part));
+    let mut mixed = hash.finish();
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_is_that_of_earlier_releases() {
+        assert_eq!(stable_hash(&[b"eu", b"/", b"eu-1"]), 0x2aa9_f006_8a4f_4b67);
+    }
+}

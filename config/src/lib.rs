@@ -15,6 +15,7 @@ mod loader;
 mod names;
 mod panics;
 mod pattern;
+pub mod percent;
 mod problem;
 mod quota;
 mod revision;

@@ -9,6 +9,7 @@ use crate::{
     document::{Span, Spanned},
     file::{ConfigReader, credentials::HttpUrl, otlp::OtlpTable},
     pattern::parse_header_name,
+    percent,
     problem::codes,
 };
 use http::{HeaderName, HeaderValue};
@@ -275,7 +276,8 @@ fn pairs(text: &str) -> Option<Vec<(Arc<str>, Arc<str>)>> {
     let mut pairs: Vec<(Arc<str>, Arc<str>)> = Vec::new();
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=')?;
-        let (name, value) = (decode(name.trim())?, decode(value.trim())?);
+        let decode = |text: &str| percent::decode_strictly(text.trim()).map(Arc::<str>::from);
+        let (name, value) = (decode(name)?, decode(value)?);
         if name.is_empty() {
             return None;
         }
@@ -283,22 +285,4 @@ fn pairs(text: &str) -> Option<Vec<(Arc<str>, Arc<str>)>> {
         pairs.push((name, value));
     }
     Some(pairs)
-}
-
-fn decode(text: &str) -> Option<Arc<str>> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((byte, after)) = rest.split_first() {
-        rest = after;
-        decoded.push(match (byte, after) {
-            (b'%', [high, low, after @ ..]) => {
-                rest = after;
-                let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-                digit(*high)? << 4 | digit(*low)?
-            }
-            (b'%', _) => return None,
-            _ => *byte,
-        });
-    }
-    String::from_utf8(decoded).ok().map(Arc::from)
 }

@@ -130,7 +130,7 @@ fn normalise(text: &str, allowed: fn(u8) -> bool, decoded: &[u8]) -> Result<Stri
     while at < bytes.len() {
         let byte = bytes[at];
         if byte == b'%' {
-            let Some(code) = text.get(at + 1..at + 3).filter(|code| code.bytes().all(|b| b.is_ascii_hexdigit())) else {
+            let Some(escaped) = crate::percent::escaped_byte(&bytes[at + 1..]) else {
                 return Err(PatternError::new(
                     codes::BAD_PATH,
                     at..at + 1,
@@ -138,7 +138,8 @@ fn normalise(text: &str, allowed: fn(u8) -> bool, decoded: &[u8]) -> Result<Stri
                     "write %25 for the sign itself",
                 ));
             };
-            match u8::from_str_radix(code, 16).expect("two hexadecimal digits are a byte") {
+            let code = &text[at + 1..at + 3];
+            match escaped {
                 b'/' | b'\\' | 0..=31 | 127 => {
                     let help = "requests with it are refused, or match only `{name}` and `**`";
                     return Err(PatternError::new(codes::BAD_PATH, at..at + 3, format!("`%{code}` cannot be matched"), help));

@@ -1,7 +1,7 @@
 //! Checks the conditions of a route other than host and path.
 
 use super::{RouteMismatch, RoutingRequest};
-use crate::{HostPattern, RouteMatcher, ValueMatch};
+use crate::{HostPattern, RouteMatcher, ValueMatch, percent::decode_form};
 use std::borrow::Cow;
 
 /// Returns the first condition that the request does not meet. Cheap conditions are checked first.
@@ -54,7 +54,7 @@ impl<'a> RequestValue<'a> {
     fn is(&self, exact: &str) -> bool {
         match self {
             Self::Header(bytes) => *bytes == exact.as_bytes(),
-            Self::Parameter(text) => decoded(text).eq(exact.bytes()),
+            Self::Parameter(text) => decode_form(text).eq(exact.bytes()),
         }
     }
 
@@ -62,7 +62,7 @@ impl<'a> RequestValue<'a> {
         match self {
             Self::Header(bytes) => std::str::from_utf8(bytes).ok().map(Cow::Borrowed),
             Self::Parameter(text) if !text.contains(['%', '+']) => Some(Cow::Borrowed(text)),
-            Self::Parameter(text) => String::from_utf8(decoded(text).collect()).ok().map(Cow::Owned),
+            Self::Parameter(text) => String::from_utf8(decode_form(text).collect()).ok().map(Cow::Owned),
         }
     }
 }
@@ -71,26 +71,6 @@ impl<'a> RequestValue<'a> {
 fn parameters<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = RequestValue<'a>> {
     query.split('&').filter(|pair| !pair.is_empty()).filter_map(move |pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        decoded(key).eq(name.bytes()).then_some(RequestValue::Parameter(value))
-    })
-}
-
-/// Decodes an `application/x-www-form-urlencoded` text (WHATWG URL, 5.1). A `%` without two hex digits stays.
-fn decoded(text: &str) -> impl Iterator<Item = u8> {
-    let bytes = text.as_bytes();
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        let byte = *bytes.get(at)?;
-        let hex = |at: usize| bytes.get(at).and_then(|byte| char::from(*byte).to_digit(16));
-        let (step, byte) = match byte {
-            b'+' => (1, b' '),
-            b'%' => match (hex(at + 1), hex(at + 2)) {
-                (Some(high), Some(low)) => (3, (high * 16 + low) as u8),
-                _ => (1, b'%'),
-            },
-            byte => (1, byte),
-        };
-        at += step;
-        Some(byte)
+        decode_form(key).eq(name.bytes()).then_some(RequestValue::Parameter(value))
     })
 }

@@ -8,7 +8,6 @@ mod worst_case;
 use super::{
     AdminError, AdminReply, AdminRequest, AdminResult,
     pages::{json_response_of, list_page},
-    query::decode,
 };
 use crate::{
     live::snapshot::LiveLimit,
@@ -21,7 +20,7 @@ use crate::{
 };
 use actors::limiter::{KeyHash, LimitCheck};
 use cluster::limits::{LimitKey, QuotaAccount, WindowStart};
-use config::{KeyPart, LimitScope};
+use config::{KeyPart, LimitScope, percent::decode_strictly};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Instant};
 use worst_case::ClusterSize;
@@ -245,7 +244,7 @@ pub(super) fn parameters<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) ->
     let wrong = |detail: &str| AdminError::Parameter { detail: detail.into() };
     let (mut limit, mut key) = (None, Vec::new());
     for (name, value) in pairs {
-        let value = decode(value).ok_or(AdminError::Encoding)?;
+        let value = decode_strictly(value).ok_or(AdminError::Encoding)?;
         match name {
             "limit" if limit.is_none() => limit = Some(value),
             "limit" => return Err(wrong("`limit` is given twice")),

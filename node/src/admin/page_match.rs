@@ -5,8 +5,8 @@
 use super::{
     error::AdminError,
     page_table::{AdminPage, PAGES},
-    query::decode,
 };
+use config::percent::decode_strictly;
 
 pub(super) struct AdminTarget {
     pub(super) page: &'static AdminPage,
@@ -20,7 +20,7 @@ impl AdminTarget {
         let templates = PAGES.iter().flat_map(|page| [Some(page.path), page.alias].into_iter().flatten().map(move |path| (page, path)));
         let matches = templates.filter_map(|(page, template)| Some((page, match_template(template, path)?)));
         let (page, PathMatch { segments, rest }) = matches.min_by_key(|(_, found)| found.segments.len()).ok_or(AdminError::UnknownPage)?;
-        let mut values = segments.into_iter().map(decode).collect::<Option<Vec<String>>>().ok_or(AdminError::Encoding)?;
+        let mut values = segments.into_iter().map(decode_strictly).collect::<Option<Vec<String>>>().ok_or(AdminError::Encoding)?;
         values.extend(rest.map(String::from));
         Ok(Self { page, values })
     }

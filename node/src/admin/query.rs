@@ -2,6 +2,7 @@
 
 use super::{error::AdminError, events::EventFilter, limits::parameters, requests::RequestFilter};
 use crate::telemetry::events::EventKind;
+use config::percent::decode_strictly;
 use http::Uri;
 use std::{borrow::Cow, time::Duration};
 
@@ -92,7 +93,9 @@ impl<'a> AdminQuery<'a> {
         let (mut page, mut filter) = (PageParameters::default(), ActorFilter::default());
         for (name, value) in self.pairs() {
             let decoded = || {
-                decode(value).filter(|value| !value.is_empty()).ok_or_else(|| refused(format!("`{name}` needs a value, percent-encoded")))
+                decode_strictly(value)
+                    .filter(|value| !value.is_empty())
+                    .ok_or_else(|| refused(format!("`{name}` needs a value, percent-encoded")))
             };
             let twice = match name {
                 "depth" => {
@@ -116,7 +119,7 @@ impl<'a> AdminQuery<'a> {
     pub(super) fn requests(self) -> Result<RequestFilter, AdminError> {
         let (mut page, mut filter) = (PageParameters::default(), RequestFilter::default());
         for (name, value) in self.pairs() {
-            let value = decode(value).filter(|value| !value.is_empty());
+            let value = decode_strictly(value).filter(|value| !value.is_empty());
             let value = value.ok_or_else(|| refused(format!("`{}` needs a value, percent-encoded", shortened(name))))?;
             let wanted = match name {
                 "id" => &mut filter.id,
@@ -149,7 +152,7 @@ impl<'a> AdminQuery<'a> {
     pub(super) fn events(self) -> Result<EventFilter, AdminError> {
         let (mut page, mut filter) = (PageParameters::default(), EventFilter::default());
         for (name, value) in self.pairs() {
-            let value = decode(value).filter(|value| !value.is_empty());
+            let value = decode_strictly(value).filter(|value| !value.is_empty());
             let value = value.ok_or_else(|| refused(format!("`{}` needs a value, percent-encoded", shortened(name))))?;
             let twice = match name {
                 "kind" => {
@@ -201,7 +204,7 @@ impl<'a> AdminQuery<'a> {
                 _ if page.accept(name, value)? => continue,
                 _ => return Err(unknown(name, "`client`, `source`, `limit` and `cursor` are")),
             };
-            if wanted.replace(decode(value).ok_or(AdminError::Encoding)?).is_some() {
+            if wanted.replace(decode_strictly(value).ok_or(AdminError::Encoding)?).is_some() {
                 return Err(refused(format!("`{name}` is given twice")));
             }
             filter.written += &format!("{name}={value}&");
@@ -287,23 +290,6 @@ fn decode_cursor(cursor: &str) -> Option<String> {
     }
     let bytes: Option<Vec<u8>> = pairs.map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect();
     String::from_utf8(bytes?).ok()
-}
-
-/// Decodes every `%XX` once. `None` if one is incomplete, or if the result is not UTF-8.
-pub(super) fn decode(segment: &str) -> Option<String> {
-    let mut bytes = segment.bytes();
-    let mut decoded = Vec::with_capacity(segment.len());
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'%' => {
-                let mut digit = || char::from(bytes.next()?).to_digit(16);
-                let (high, low) = (digit()?, digit()?);
-                decoded.push((high << 4 | low) as u8);
-            }
-            _ => decoded.push(byte),
-        }
-    }
-    String::from_utf8(decoded).ok()
 }
 
 #[cfg(test)]

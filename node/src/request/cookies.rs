@@ -1,5 +1,6 @@
 //! Reads and removes the cookies of a request (RFC 6265, section 5.4).
 
+use config::percent;
 use http::{HeaderMap, HeaderValue, header};
 use std::{borrow::Cow, sync::Arc};
 
@@ -34,18 +35,5 @@ fn value_of<'p>(pair: &'p [u8], name: &str) -> Option<&'p [u8]> {
 /// with a bucket of its own.
 pub(super) fn decoded_cookie(value: &[u8]) -> Cow<'_, [u8]> {
     let unquoted = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\"")).unwrap_or(value);
-    if !unquoted.contains(&b'%') {
-        return Cow::Borrowed(unquoted);
-    }
-    let mut plain = Vec::with_capacity(unquoted.len());
-    let mut rest = unquoted;
-    while let Some((byte, behind)) = rest.split_first() {
-        let escaped = behind.first_chunk::<2>().filter(|_| *byte == b'%').and_then(|digits| {
-            let digits = str::from_utf8(digits).ok().filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
-            u8::from_str_radix(digits, 16).ok()
-        });
-        plain.push(escaped.unwrap_or(*byte));
-        rest = if escaped.is_some() { &behind[2..] } else { behind };
-    }
-    Cow::Owned(plain)
+    percent::decode(unquoted)
 }

@@ -1,6 +1,7 @@
 //! Scans a path, and rewrites it if it is not in normal form.
 
 use super::{NormalPath, TargetError};
+use config::percent::escaped_byte;
 use std::borrow::Cow;
 
 /// How a byte of a path is treated.
@@ -90,7 +91,7 @@ pub(super) fn normalise_path(path: &str, dots: DotSegments, slashes: RepeatedSla
             }
             PathByte::Semicolon => out.divider(";"),
             PathByte::Foreign => out.escape(byte),
-            PathByte::Percent => match escape(rest) {
+            PathByte::Percent => match escaped_byte(rest) {
                 Some(decoded) => {
                     out.escaped(decoded)?;
                     rest = &rest[2..];
@@ -105,12 +106,6 @@ pub(super) fn normalise_path(path: &str, dots: DotSegments, slashes: RepeatedSla
         }
     }
     out.end()
-}
-
-/// The byte that the first two characters give in hexadecimal, if they are digits.
-fn escape(text: &[u8]) -> Option<u8> {
-    let [high, low] = text.first_chunk::<2>()?;
-    Some(hexadecimal(*high)? << 4 | hexadecimal(*low)?)
 }
 
 /// The state of a rewrite.
@@ -242,7 +237,7 @@ fn unescaped(normal: &str) -> String {
     let mut pieces = normal.split('%');
     text.push_str(pieces.next().unwrap_or_default());
     for piece in pieces {
-        match escape(piece.as_bytes()).filter(|byte| NEEDLESSLY_ESCAPED.contains(byte)) {
+        match escaped_byte(piece.as_bytes()).filter(|byte| NEEDLESSLY_ESCAPED.contains(byte)) {
             Some(byte) => {
                 text.push(char::from(byte));
                 text.push_str(&piece[2..]);
@@ -265,7 +260,7 @@ fn hides_dots(segment: &str) -> bool {
 /// Whether unescaping twice gives a reserved character, a backslash or a percent sign, about which the route decides. A control character
 /// or a dot segment is an error, because it is never escaped twice by mistake.
 fn hides_reserved(path: &str) -> Result<bool, TargetError> {
-    let twice = |five: &[u8]| five.strip_prefix(b"%25").and_then(escape);
+    let twice = |five: &[u8]| five.strip_prefix(b"%25").and_then(escaped_byte);
     let mut reserved = false;
     for byte in path.as_bytes().windows(5).filter_map(twice) {
         if matches!(byte, 0..0x20 | 0x7f) {
@@ -291,7 +286,7 @@ fn hides_overlong(path: &str) -> bool {
     let mut pieces = path.split('%');
     let mut bytes = pieces.next().unwrap_or_default().as_bytes().to_vec();
     for piece in pieces.map(str::as_bytes) {
-        bytes.extend(escape(piece));
+        bytes.extend(escaped_byte(piece));
         bytes.extend(piece.iter().skip(2));
     }
     let character = |bytes: &[u8]| match *bytes {
@@ -301,15 +296,6 @@ fn hides_overlong(path: &str) -> bool {
         _ => None,
     };
     (0..bytes.len()).filter_map(|at| character(&bytes[at..])).any(|byte| matches!(byte, 0..0x20 | 0x7f | b'.' | b'/' | b'\\'))
-}
-
-pub(super) fn hexadecimal(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        b'A'..=b'F' => Some(digit - b'A' + 10),
-        _ => None,
-    }
 }
 
 pub(super) fn push_escape(text: &mut String, byte: u8) {

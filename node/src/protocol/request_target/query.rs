@@ -1,7 +1,8 @@
 //! Escapes a query for strict endpoints, and removes and sets parameters. Everything else in the query stays byte for byte.
 
-use super::path_normaliser::{hexadecimal, push_escape};
+use super::path_normaliser::push_escape;
 use bytes::Bytes;
+use config::percent::decode_form;
 use http::uri::{InvalidUri, PathAndQuery};
 use std::{borrow::Cow, sync::Arc};
 
@@ -59,13 +60,7 @@ pub fn query_values<'q>(query: &'q str, name: &'q str) -> impl Iterator<Item = V
 /// The text of a query or form: `+` is a space, and `%2B` a plus.
 pub(crate) fn unescape(value: &str) -> Vec<u8> {
     let mut plain = Vec::with_capacity(value.len());
-    let mut rest = value.as_bytes();
-    while let Some((byte, behind)) = rest.split_first() {
-        let escaped =
-            behind.first_chunk::<2>().filter(|_| *byte == b'%').and_then(|[high, low]| Some(hexadecimal(*high)? << 4 | hexadecimal(*low)?));
-        plain.push(escaped.unwrap_or(if *byte == b'+' { b' ' } else { *byte }));
-        rest = if escaped.is_some() { &behind[2..] } else { behind };
-    }
+    plain.extend(decode_form(value));
     plain
 }
 
@@ -102,27 +97,7 @@ fn separate(query: &mut String, first: &mut bool) {
 
 /// Whether `raw`, unescaped, is `plain`. A percent sign that begins no escape is taken literally.
 fn spells(raw: &str, plain: &str) -> bool {
-    let (mut raw, mut plain) = (raw.as_bytes(), plain.as_bytes().iter());
-    loop {
-        let byte = match raw {
-            [] => return plain.next().is_none(),
-            [b'%', high, low, rest @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
-                raw = rest;
-                hexadecimal(*high).zip(hexadecimal(*low)).map(|(high, low)| high << 4 | low)
-            }
-            [b'+', rest @ ..] => {
-                raw = rest;
-                Some(b' ')
-            }
-            [byte, rest @ ..] => {
-                raw = rest;
-                Some(*byte)
-            }
-        };
-        if plain.next().copied() != byte {
-            return false;
-        }
-    }
+    decode_form(raw).eq(plain.bytes())
 }
 
 /// Appends `text` with everything but unreserved characters escaped, so that it cannot end its parameter or begin another.
@@ -192,9 +167,9 @@ mod tests {
         let mut bytes = Vec::new();
         while let Some(byte) = text.bytes().next() {
             let escape = text.as_bytes().get(1..3).filter(|_| byte == b'%');
-            match escape.and_then(|digits| hexadecimal(digits[0]).zip(hexadecimal(digits[1]))) {
+            match escape.and_then(|digits| char::from(digits[0]).to_digit(16).zip(char::from(digits[1]).to_digit(16))) {
                 Some((high, low)) => {
-                    bytes.push(high << 4 | low);
+                    bytes.push((high << 4 | low) as u8);
                     text = &text[3..];
                 }
                 None => {

@@ -1,5 +1,7 @@
 //! Paths of `google.api.http`, such as `/v1/{name=shelves/*}/books:search`.
 
+use config::percent;
+
 /// A parsed path.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct PathTemplate {
@@ -147,27 +149,13 @@ pub(super) enum Escapes {
 
 /// Decodes `%XX`. `None` if the text is not UTF-8 then.
 pub(super) fn percent_decoded(text: &str, escapes: Escapes) -> Option<String> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut bytes = text.as_bytes();
-    while let [first, rest @ ..] = bytes {
-        let escape = rest.first_chunk::<2>().filter(|_| *first == b'%');
-        let byte = escape.and_then(|[high, low]| Some(hex(*high)? << 4 | hex(*low)?));
-        match byte.filter(|byte| *byte != b'/' || escapes != Escapes::ButSlashes) {
-            Some(byte) => {
-                decoded.push(byte);
-                bytes = &rest[2..];
-            }
-            None => {
-                decoded.push(if *first == b'+' && escapes == Escapes::Form { b' ' } else { *first });
-                bytes = rest;
-            }
-        }
-    }
+    let decoded = match escapes {
+        Escapes::All => percent::decode(text.as_bytes()).into_owned(),
+        // Escaped once more, so that they are left as they were written.
+        Escapes::ButSlashes => percent::decode(text.replace("%2F", "%252F").replace("%2f", "%252f").as_bytes()).into_owned(),
+        Escapes::Form => percent::decode_form(text).collect(),
+    };
     String::from_utf8(decoded).ok()
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok())
 }
 
 #[cfg(test)]

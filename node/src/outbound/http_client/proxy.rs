@@ -7,7 +7,7 @@ use super::{HostAddress, no_proxy::NoProxy};
 use crate::outbound::upstream::{ConnectError, ConnectTarget, ConnectionPurpose};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cluster::{BoxStream, World};
-use config::{EndpointProtocol, Secret};
+use config::{EndpointProtocol, Secret, percent};
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -68,7 +68,7 @@ impl ProxyServer {
         let address = format!("http://{address}").parse().map_err(|_| wrong())?;
         let authorization = login.map(|login| {
             let (user, password) = login.split_once(':').unwrap_or((login, ""));
-            let plain = [&percent_decoded(user)[..], b":", &percent_decoded(password)].concat();
+            let plain = [&percent::decode(user.as_bytes())[..], b":", &percent::decode(password.as_bytes())].concat();
             Secret::new(format!("Basic {}", STANDARD.encode(plain)))
         });
         Ok(Self { address, authorization })
@@ -113,17 +113,6 @@ async fn read_status(stream: &mut BoxStream) -> io::Result<u16> {
         }
         return Ok(status);
     }
-}
-
-fn percent_decoded(text: &str) -> Vec<u8> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, after @ ..] = rest {
-        let code = after.get(..2).filter(|_| *first == b'%').and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
-        decoded.push(code.unwrap_or(*first));
-        rest = if code.is_some() { &after[2..] } else { after };
-    }
-    decoded
 }
 
 #[cfg(test)]

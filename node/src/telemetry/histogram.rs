@@ -104,20 +104,6 @@ impl HistogramSnapshot {
     }
 }
 
-/// The `metrics` facade records seconds. NaN is ignored, and negative values count as zero.
-impl metrics::HistogramFn for Histogram {
-    fn record(&self, value: f64) {
-        if value.is_nan() {
-            return;
-        }
-        let duration = match value.is_sign_negative() {
-            true => Duration::ZERO,
-            false => Duration::try_from_secs_f64(value).unwrap_or(Duration::MAX),
-        };
-        Self::record(self, duration);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -143,16 +129,6 @@ mod tests {
         check(&REQUEST_BOUNDS, Duration::from_secs(11), 17);
         check(&REQUEST_BOUNDS, Duration::MAX, 17);
         check(&OVERHEAD_BOUNDS, Duration::from_micros(40), 3);
-    }
-
-    #[test]
-    fn invalid_values_of_the_facade_are_ignored_or_clamped() {
-        let histogram = Histogram::new(&REQUEST_BOUNDS);
-        for value in [f64::NAN, -1.0, f64::INFINITY, 0.003] {
-            metrics::HistogramFn::record(&histogram, value);
-        }
-        let snapshot = histogram.snapshot();
-        assert_eq!((snapshot.cumulative[0], snapshot.cumulative[2], snapshot.count()), (1, 2, 3));
     }
 
     #[test]

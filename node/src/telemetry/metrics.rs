@@ -8,7 +8,6 @@
 
 mod cells;
 mod exposition;
-mod facade;
 mod families;
 mod family_series;
 mod handles;
@@ -20,10 +19,9 @@ pub use families::*;
 pub use handles::*;
 pub use process::*;
 
-use self::{cells::MetricCell, facade::ForeignFamily, family_series::FamilySeries};
+use self::{cells::MetricCell, family_series::FamilySeries};
 use crate::telemetry::histogram::Histogram;
 use std::{
-    collections::BTreeMap,
     fmt,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -40,8 +38,6 @@ pub const NO_ROUTE: &str = "_none";
 /// All metrics of a node.
 pub struct Metrics {
     families: Vec<FamilySeries>,
-    /// Metrics of libraries, from the `metrics` facade.
-    foreign: Mutex<BTreeMap<String, ForeignFamily>>,
     /// Number of lines of series that are not shared under `_other`.
     series: AtomicUsize,
     series_max: AtomicUsize,
@@ -52,13 +48,7 @@ pub struct Metrics {
 impl Metrics {
     pub fn new(series_max: usize) -> Self {
         let families: Vec<_> = FAMILIES.iter().copied().map(FamilySeries::new).collect();
-        let metrics = Self {
-            families,
-            foreign: Mutex::default(),
-            series: AtomicUsize::new(0),
-            series_max: AtomicUsize::new(series_max),
-            dropped: Counter::default(),
-        };
+        let metrics = Self { families, series: AtomicUsize::new(0), series_max: AtomicUsize::new(series_max), dropped: Counter::default() };
         metrics.series.fetch_add(1, Relaxed);
         metrics.family_series(&METRICS_SERIES_DROPPED).insert(Box::default(), MetricCell::Counter(metrics.dropped.clone()));
         metrics

@@ -1,8 +1,11 @@
 //! Counters and gauges. All users of the same label values share one cell.
+//!
+//! Requests count directly, with one atomic addition. Totals and levels that are known elsewhere are written through the `metrics` crate:
+//! by its traits, or by its handles, which cost an indirect call.
 
 use super::MetricKind;
 use crate::telemetry::histogram::Histogram;
-use metrics::GaugeFn;
+use metrics::{CounterFn, GaugeFn};
 use std::{
     fmt,
     sync::{
@@ -76,7 +79,12 @@ impl Counter {
 
     /// Sets a total that is counted elsewhere, such as in the kernel. Never decreases the value.
     pub fn raise_to(&self, count: u64) {
-        self.0.fetch_max(count, Relaxed);
+        CounterFn::absolute(&*self.0, count);
+    }
+
+    /// Returns a handle that can only write to the cell.
+    pub fn into_handle(self) -> metrics::Counter {
+        metrics::Counter::from_arc(self.0)
     }
 }
 
@@ -91,8 +99,7 @@ impl Gauge {
 
     /// Replaces the value, including what was added and subtracted before.
     pub fn set(&self, value: f64) {
-        self.0.whole.store(0, Relaxed);
-        self.0.base.store(value.to_bits(), Relaxed);
+        GaugeFn::set(&*self.0, value);
     }
 
     pub fn get(&self) -> f64 {
@@ -102,6 +109,11 @@ impl Gauge {
     pub fn hold(&self) -> GaugeGuard {
         self.add(1);
         GaugeGuard(self.clone())
+    }
+
+    /// Returns a handle that can only write to the cell.
+    pub fn into_handle(self) -> metrics::Gauge {
+        metrics::Gauge::from_arc(self.0)
     }
 }
 

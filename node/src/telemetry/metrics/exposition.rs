@@ -2,7 +2,7 @@
 //!
 //! Each family is locked only while its cells are collected, so that a request that needs a new handle does not wait for a scrape.
 
-use super::{Counter, FAMILIES, METRICS_SERIES, MetricCell, MetricKind, MetricUnit, Metrics, lock};
+use super::{Counter, FAMILIES, METRICS_SERIES, MetricCell, MetricKind, MetricUnit, Metrics};
 use crate::telemetry::histogram::HistogramSnapshot;
 use std::{fmt::Write, sync::atomic::Ordering::Relaxed};
 
@@ -22,17 +22,6 @@ pub(super) fn render(metrics: &Metrics) -> String {
         for (values, cell) in family_series.lines() {
             let labels = family.labels.iter().zip(&values).map(|(label, value)| (label.name, &**value));
             page.series(family.name, family.unit, &labels_text(labels), &cell);
-        }
-    }
-    let foreign: Vec<_> = lock(&metrics.foreign)
-        .iter()
-        .map(|(name, family)| (name.clone(), family.kind, family.help.clone(), family.series.clone()))
-        .collect();
-    for (name, kind, help, series) in foreign {
-        page.head(&name, kind, &help);
-        for (labels, cell) in series {
-            let labels = labels_text(labels.iter().map(|(name, value)| (&**name, &**value)));
-            page.series(&name, MetricUnit::Count, &labels, &cell);
         }
     }
     page.0
@@ -143,13 +132,4 @@ fn labels_text<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
         text.push('"');
     }
     text
-}
-
-/// Converts a name to what the format allows: letters, digits and underscores, not starting with a digit.
-pub(super) fn name(name: &str) -> String {
-    let mut name: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
-    if !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
-        name.insert(0, '_');
-    }
-    name
 }

@@ -2,8 +2,9 @@
 //!
 //! Read from `/proc` at each scrape. Without `/proc`, as in a simulation, the values stay 0.
 
-use super::{Counter, Gauge, Metrics, PROCESS_CPU, PROCESS_OPEN_FDS, PROCESS_RESIDENT_MEMORY, PROCESS_START_TIME};
+use super::{Metrics, PROCESS_CPU, PROCESS_OPEN_FDS, PROCESS_RESIDENT_MEMORY, PROCESS_START_TIME};
 use cluster::Disk;
+use metrics::{Counter, Gauge};
 use std::{
     path::Path,
     time::{SystemTime, UNIX_EPOCH},
@@ -21,9 +22,9 @@ impl ProcessMetrics {
         let seconds = started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
         metrics.gauge(&PROCESS_START_TIME, &[]).set(seconds);
         Self {
-            resident_memory: metrics.gauge(&PROCESS_RESIDENT_MEMORY, &[]),
-            open_fds: metrics.gauge(&PROCESS_OPEN_FDS, &[]),
-            cpu: metrics.counter(&PROCESS_CPU, &[]),
+            resident_memory: metrics.gauge(&PROCESS_RESIDENT_MEMORY, &[]).into_handle(),
+            open_fds: metrics.gauge(&PROCESS_OPEN_FDS, &[]).into_handle(),
+            cpu: metrics.counter(&PROCESS_CPU, &[]).into_handle(),
         }
     }
 
@@ -33,7 +34,7 @@ impl ProcessMetrics {
             self.resident_memory.set(bytes as f64);
         }
         if let Some(nanos) = disk.read(Path::new("/proc/self/stat")).ok().and_then(|stat| cpu(&stat)) {
-            self.cpu.raise_to(nanos);
+            self.cpu.absolute(nanos);
         }
         if let Ok(fds) = disk.list(Path::new("/proc/self/fd")) {
             // One of the descriptors was opened to list the others.

@@ -1,5 +1,4 @@
 use super::*;
-use ::metrics::{Key, Label as FacadeLabel, Level as FacadeLevel, Metadata, Recorder};
 use proptest::prelude::*;
 
 /// One line of the text format.
@@ -187,47 +186,17 @@ fn the_text_format() {
     assert_eq!(page, metrics.render(), "two pages without anything between them are equal");
 }
 
-fn facade(name: &'static str, labels: &[(&'static str, &'static str)]) -> Key {
-    Key::from_parts(name, labels.iter().map(|(name, value)| FacadeLabel::new(*name, *value)).collect::<Vec<_>>())
-}
-
 #[test]
-fn libraries_count_through_the_facade() {
+fn what_is_written_through_a_handle_is_on_the_page() {
     let metrics = Metrics::new(100);
-    let metadata = Metadata::new("a library", FacadeLevel::INFO, None);
-    metrics.describe_counter("pool.hits".into(), None, "Hits\nof the pool.".into());
-    metrics.register_counter(&facade("pool.hits", &[("shard", "1")]), &metadata).increment(2);
-    metrics.register_gauge(&facade("pool.fill", &[]), &metadata).set(0.5);
-    metrics.register_gauge(&facade("pool.fill", &[]), &metadata).decrement(0.25);
-    metrics.register_histogram(&facade("pool.wait", &[]), &metadata).record(0.003);
-    // A declared family has the same cells for libraries and for shoal.
-    metrics.register_counter(&facade("shoal_rejections_total", &[("code", "E1")]), &metadata).increment(1);
-    assert_eq!(metrics.counter(&REJECTIONS, &["E1"]).get(), 1);
-    // These have the wrong kind or labels.
-    metrics.register_gauge(&facade("shoal_rejections_total", &[("code", "E1")]), &metadata).set(9.0);
-    metrics.register_counter(&facade("shoal_rejections_total", &[("colour", "red")]), &metadata).increment(9);
-
-    let page = metrics.render();
-    let samples = parse(&page);
-    assert!(page.contains("# HELP pool_hits Hits\\nof the pool.\n# TYPE pool_hits counter\npool_hits{shard=\"1\"} 2\n"), "{page}");
-    assert_eq!(values(&samples, "pool_fill")[0].value, 0.25);
-    assert_eq!(values(&samples, "pool_wait_count")[0].value, 1.0);
-    assert_eq!(metrics.counter(&REJECTIONS, &["E1"]).get(), 1);
-    assert_eq!(values(&samples, "shoal_metrics_series_dropped_total")[0].value, 2.0);
-}
-
-#[test]
-fn metrics_of_libraries_are_limited_as_well() {
-    let metrics = Metrics::new(10);
-    let metadata = Metadata::new("a library", FacadeLevel::INFO, None);
-    for index in 0..1_000 {
-        let key = Key::from_parts("requests", vec![FacadeLabel::new("caller", format!("{index}"))]);
-        metrics.register_counter(&key, &metadata).increment(1);
-        metrics.describe_gauge(format!("family_{index}").into(), None, "One of many.".into());
-    }
+    let (counter, gauge) = (metrics.counter(&REJECTIONS, &["E1"]).into_handle(), metrics.gauge(&PROCESS_OPEN_FDS, &[]).into_handle());
+    counter.absolute(7);
+    counter.absolute(5);
+    gauge.set(0.5);
+    gauge.decrement(0.25);
     let samples = parse(&metrics.render());
-    assert!(values(&samples, "requests").len() <= 10);
-    assert!(metrics.render().matches("One of many.").count() <= 10);
+    assert_eq!(values(&samples, "shoal_rejections_total")[0].value, 7.0);
+    assert_eq!(values(&samples, PROCESS_OPEN_FDS.name)[0].value, 0.25);
 }
 
 proptest! {

@@ -55,6 +55,8 @@ pub(crate) fn build_gateway(roots: Vec<Root>, r: &mut ConfigReader<'_>) -> Optio
     let (mut listen, mut service, mut limit, mut auth, mut written) = (Vec::new(), Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut api = Vec::new();
     for root in roots {
+        // Reading it has checked it.
+        let _ = root.version;
         node.extend(root.node);
         cluster.extend(root.cluster);
         redis.extend(root.redis);

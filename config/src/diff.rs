@@ -4,7 +4,7 @@ mod opened_routes;
 
 use crate::{
     AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, Route, RouteAction, ServiceConfig,
-    ValueMatch,
+    ValueMatch, gateway::UndescribedKeys,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -226,15 +226,13 @@ impl Route {
     ///
     /// The description that the revision is made of decides. Beside it stands what that masks or leaves out.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
-        self.describe_without_places() == other.describe_without_places()
-            && self.providers.iter().zip(&other.providers).all(|(a, b)| a.eq_ignoring_place(b))
-            && self.version_routes().iter().zip(other.version_routes()).all(|(a, b)| a.eq_ignoring_place(b))
-            && (&self.request, &self.response, &self.deadlines) == (&other.request, &other.response, &other.deadlines)
-            && (self.is_max_body_written == other.is_max_body_written || !self.leads_to_grpc())
-    }
-
-    fn version_routes(&self) -> &[Arc<Self>] {
-        self.versions.as_ref().map_or(&[], |versions| &versions.routes)
+        let ((described, rest), (other_described, other)) = (self.content(), other.content());
+        let UndescribedKeys { providers, version_routes, request, response, deadlines, is_max_body_written } = rest;
+        described == other_described
+            && providers.iter().zip(other.providers).all(|(a, b)| a.eq_ignoring_place(b))
+            && version_routes.iter().zip(other.version_routes).all(|(a, b)| a.eq_ignoring_place(b))
+            && (request, response, deadlines) == (other.request, other.response, other.deadlines)
+            && (is_max_body_written == other.is_max_body_written || !self.leads_to_grpc())
     }
 
     fn leads_to_grpc(&self) -> bool {

@@ -22,6 +22,7 @@ pub use api::*;
 pub use auth::*;
 pub use cluster::*;
 pub use credentials::*;
+pub(crate) use describe::UndescribedKeys;
 pub use grpc::*;
 pub use health::*;
 pub use kubernetes::*;

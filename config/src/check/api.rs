@@ -131,12 +131,7 @@ pub(super) fn versions(
     let vary: Vec<HeaderName> = vary.collect();
     let routes = api.versions.iter().zip(&definition.tables).map(|(version, table)| {
         let service = known.services.resolve(table.service.as_ref()?, codes::UNKNOWN_SERVICE, r)??;
-        let mut request = route::request(&table.request, Some(path), r)?;
-        request.headers = base.request.headers.then(request.headers);
-        request.path = request.path.or_else(|| base.request.path.clone());
-        request.query_set.splice(0..0, base.request.query_set.iter().cloned());
-        request.query_templates.splice(0..0, base.request.query_templates.iter().cloned());
-        request.query_remove.splice(0..0, base.request.query_remove.iter().cloned());
+        let request = base.request.then(route::request(&table.request, Some(path), r)?);
         let edits = header_edits(&table.response.set, &table.response.add, &table.response.remove, Some(path), r);
         let headers = base.response.headers.then(edits);
         Some(Arc::new(Route {

@@ -2,14 +2,17 @@
 //! descriptions.
 //!
 //! A key is written `key: Type = default`, with the default as TOML; `key: Type = required`; or `key: Type`, which is optional.
+//!
+//! A key that no code reads does not compile, so that none is accepted in files and then has no effect.
 
 macro_rules! section {
     ($(#[doc = $doc:literal])* $name:ident { $($(#[doc = $key_doc:literal])* $key:ident: $type:ty $(= $default:tt)?,)* }) => {
         $(#[doc = $doc])*
         #[derive(Clone, Debug)]
-        #[allow(dead_code, reason = "some keys only need to be valid, such as `version`, and some tables need no further checks")]
+        #[deny(dead_code)]
         pub(crate) struct $name {
             $($(#[doc = $key_doc])* pub(crate) $key: section!(@field $type $(, $default)?),)*
+            #[allow(dead_code, reason = "some tables need no further checks")]
             pub(crate) meta: $crate::file::reader::TableMeta,
         }
 

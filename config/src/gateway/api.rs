@@ -1,6 +1,6 @@
 //! APIs with several versions.
 
-use crate::{HeaderEdits, Route, SourceLocation};
+use crate::{HeaderEdits, RequestRewrite, Route, SourceLocation};
 use http::HeaderName;
 use jiff::Timestamp;
 use serde::{Serialize, Serializer};
@@ -84,10 +84,24 @@ pub struct RouteVersions {
 impl HeaderEdits {
     /// These edits and then others.
     pub(crate) fn then(&self, later: Self) -> Self {
-        let mut all = self.clone();
-        all.remove.extend(later.remove);
-        all.set.extend(later.set);
-        all.add.extend(later.add);
-        all
+        let Self { remove, set, add } = later;
+        Self { remove: chained(&self.remove, remove), set: chained(&self.set, set), add: chained(&self.add, add) }
     }
+}
+
+impl RequestRewrite {
+    /// These changes and then others, whose path replaces this one.
+    pub(crate) fn then(&self, later: Self) -> Self {
+        Self {
+            headers: self.headers.then(later.headers),
+            path: later.path.or_else(|| self.path.clone()),
+            query_set: chained(&self.query_set, later.query_set),
+            query_templates: chained(&self.query_templates, later.query_templates),
+            query_remove: chained(&self.query_remove, later.query_remove),
+        }
+    }
+}
+
+fn chained<T: Clone>(first: &[T], later: Vec<T>) -> Vec<T> {
+    first.iter().cloned().chain(later).collect()
 }

@@ -1,12 +1,13 @@
 //! The configuration as JSON for operators: all values in effect, and where each part is defined. Secrets are masked.
 
 use crate::{
-    AuthRule, GatewayConfig, HeaderEditValue, HeaderEdits, HostPattern, PathPattern, PathRewrite, PathSegment, PathTemplate,
-    PathTemplatePart, Revision, Route, RouteAction, RouteMatcher, TokensConfig, ValueMatch,
+    AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, GatewayConfig, HeaderEditValue, HeaderEdits,
+    HostPattern, NetworkRules, PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart, RedirectAction, RequestRewrite,
+    ResponseRewrite, Revision, Route, RouteAction, RouteMatcher, RouteVersions, TokensConfig, ValueMatch,
 };
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 impl GatewayConfig {
     /// Returns the whole configuration with all defaults filled in.
@@ -87,53 +88,103 @@ fn remove_locations(value: &mut Value) {
     }
 }
 
-impl Route {
-    /// The description as it goes into [`GatewayConfig::shared_revision`].
-    pub(crate) fn describe_without_places(&self) -> Value {
-        let mut described = self.describe();
-        remove_locations(&mut described);
-        described
-    }
+/// What the description of a route masks or leaves out, and a reload has to notice all the same.
+pub(crate) struct UndescribedKeys<'r> {
+    /// The description has only their names.
+    pub(crate) providers: &'r [Arc<AuthProvider>],
+    pub(crate) version_routes: &'r [Arc<Route>],
+    /// Secret values of headers are masked.
+    pub(crate) request: &'r RequestRewrite,
+    pub(crate) response: &'r ResponseRewrite,
+    /// The description does not say whether `first_byte` is written.
+    pub(crate) deadlines: &'r Option<Deadlines>,
+    pub(crate) is_max_body_written: bool,
+}
 
+impl Route {
     /// Returns the route with its match, action, policies and source location.
     pub fn describe(&self) -> Value {
-        let mut route = self.matcher.describe();
-        route["id"] = json!(self.id);
-        route["place"] = json!(self.place);
-        match &self.action {
-            RouteAction::Forward(forward) => {
-                match &forward.split[..] {
+        self.described_and_rest().0
+    }
+
+    /// What tells two routes apart: the description as it goes into [`GatewayConfig::shared_revision`], and what that lacks.
+    pub(crate) fn content(&self) -> (Value, UndescribedKeys<'_>) {
+        let (mut described, rest) = self.described_and_rest();
+        remove_locations(&mut described);
+        (described, rest)
+    }
+
+    /// The one list of a route's keys for `config show`, the revision and reloads. No pattern here has `..`, so that a new field does not
+    /// compile until it is described, is among the [`UndescribedKeys`], or follows from other fields.
+    fn described_and_rest(&self) -> (Value, UndescribedKeys<'_>) {
+        let Self {
+            id,
+            matcher,
+            action,
+            versions,
+            limits,
+            cost,
+            limit_headers,
+            networks: NetworkRules { allow, deny },
+            providers,
+            auth_rule,
+            access: AccessRules { scopes, roles, claims },
+            cors,
+            request,
+            response,
+            compress,
+            max_body,
+            is_max_body_written,
+            deadlines,
+            retry,
+            encoded_slash,
+            semicolon,
+            double_slash,
+            double_escape,
+            websocket,
+            place,
+            // These follow from the others.
+            index: _,
+            announcements: _,
+        } = self;
+        let RequestRewrite { headers: request_headers, path, query_set, query_templates, query_remove } = request;
+        let ResponseRewrite { headers: response_headers } = response;
+        let mut route = matcher.describe();
+        route["id"] = json!(id);
+        route["place"] = json!(place);
+        match action {
+            RouteAction::Forward(ForwardAction { split, sticky }) => {
+                match &split[..] {
                     [(service, _)] => route["service"] = json!(service.name),
                     split => {
                         route["split"] =
                             split.iter().map(|(service, weight)| json!({ "service": service.name, "weight": weight })).collect();
                     }
                 }
-                if let Some(sticky) = &forward.sticky {
+                if let Some(sticky) = sticky {
                     route["sticky"] = json!(sticky);
                 }
             }
-            RouteAction::Redirect(redirect) => {
+            RouteAction::Redirect(RedirectAction { status, scheme, host, port, path, keep_query }) => {
                 route["redirect"] = json!({
-                    "status": redirect.status,
-                    "scheme": redirect.scheme,
-                    "host": redirect.host,
-                    "port": redirect.port,
-                    "path": redirect.path.as_ref().map(PathTemplate::to_string),
-                    "query": if redirect.keep_query { "keep" } else { "drop" },
+                    "status": status,
+                    "scheme": scheme,
+                    "host": host,
+                    "port": port,
+                    "path": path.as_ref().map(PathTemplate::to_string),
+                    "query": if *keep_query { "keep" } else { "drop" },
                 });
             }
-            RouteAction::Respond(respond) => {
-                route["respond"] =
-                    json!({ "status": respond.status, "content_type": header_text(&respond.content_type), "body": respond.body });
+            RouteAction::Respond(DirectResponse { status, body, content_type }) => {
+                route["respond"] = json!({ "status": status, "content_type": header_text(content_type), "body": body });
             }
         }
-        if let Some(versions) = &self.versions {
-            route["api"] = json!(versions.api.name);
-            route["version_from"] = json!(versions.sources);
-            route["version_default"] = json!(versions.api.default.map(|index| &versions.api.versions[index].name));
+        if let Some(RouteVersions { api, sources, routes }) = versions {
+            route["api"] = json!(api.name);
+            route["version_from"] = json!(sources);
+            route["version_default"] = json!(api.default.map(|index| &api.versions[index].name));
             // The routes of the versions have the same keys, so only what differs is shown.
-            let shown = versions.routes.iter().zip(&versions.api.versions).map(|(route, version)| {
+            let shown = routes.iter().zip(&api.versions).map(|(route, version)| {
                 let described = route.describe();
                 let mut shown = json!(version);
                 ["id", "request", "response"].into_iter().for_each(|key| shown[key] = described[key].clone());
@@ -141,65 +192,67 @@ impl Route {
             });
             route["versions"] = shown.collect();
         }
-        route["limits"] = json!(self.limits);
-        route["cost"] = json!(self.cost);
-        route["limit_headers"] = json!(self.limit_headers);
-        route["auth"] = self.providers.iter().map(|provider| json!(provider.name)).collect();
-        route["scopes"] = json!(self.access.scopes);
+        route["limits"] = json!(limits);
+        route["cost"] = json!(cost);
+        route["limit_headers"] = json!(limit_headers);
+        route["auth"] = providers.iter().map(|provider| json!(provider.name)).collect();
+        route["scopes"] = json!(scopes);
         // Left out where there are none: nodes compare a hash of this, and older ones do not write them.
-        if !self.access.roles.values.is_empty() {
-            route["roles"] = json!(self.access.roles);
+        if !roles.values.is_empty() {
+            route["roles"] = json!(roles);
         }
-        if self.auth_rule != AuthRule::Any {
-            route["auth_rule"] = json!(self.auth_rule);
+        if *auth_rule != AuthRule::Any {
+            route["auth_rule"] = json!(auth_rule);
         }
-        if !self.access.claims.is_empty() {
-            route["claims"] =
-                self.access.claims.iter().map(|(name, values)| (name.to_string(), json!(values))).collect::<Map<_, _>>().into();
+        if !claims.is_empty() {
+            route["claims"] = claims.iter().map(|(name, values)| (name.to_string(), json!(values))).collect::<Map<_, _>>().into();
         }
-        route["cors"] = json!(self.cors);
-        route["allow"] = json!(self.networks.allow);
-        route["deny"] = json!(self.networks.deny);
-        route["request"] = edits(&self.request.headers);
-        match &self.request.path {
+        route["cors"] = json!(cors);
+        route["allow"] = json!(allow);
+        route["deny"] = json!(deny);
+        route["request"] = edits(request_headers);
+        match path {
             Some(PathRewrite::To(template)) => route["request"]["path"] = json!(template.to_string()),
             Some(PathRewrite::StripPrefix(prefix)) => route["request"]["strip_prefix"] = json!(prefix),
             None => {}
         }
-        let set = self.request.query_set.iter().map(|(name, value)| (name.to_string(), json!(value)));
-        let set = set.chain(self.request.query_templates.iter().map(|(name, value)| (name.to_string(), json!(value.to_string()))));
-        route["request"]["query"] = json!({ "set": set.collect::<Map<_, _>>(), "remove": self.request.query_remove });
-        route["response"] = edits(&self.response.headers);
+        let set = query_set.iter().map(|(name, value)| (name.to_string(), json!(value)));
+        let set = set.chain(query_templates.iter().map(|(name, value)| (name.to_string(), json!(value.to_string()))));
+        route["request"]["query"] = json!({ "set": set.collect::<Map<_, _>>(), "remove": query_remove });
+        route["response"] = edits(response_headers);
         // Left out like `roles`.
-        if self.compress {
+        if *compress {
             route["compress"] = json!(true);
         }
-        route["max_body"] = self.max_body.map_or(json!("unlimited"), |size| json!(size));
-        route["deadlines"] = json!(self.deadlines);
-        route["retry"] = json!(self.retry);
-        route["encoded_slash"] = json!(if self.encoded_slash { "keep" } else { "reject" });
-        route["semicolon"] = json!(if self.semicolon { "keep" } else { "reject" });
-        route["double_slash"] = json!(if self.double_slash { "keep" } else { "merge" });
-        route["double_escape"] = json!(if self.double_escape { "keep" } else { "reject" });
-        route["websocket"] = json!(self.websocket);
-        route
+        route["max_body"] = max_body.map_or(json!("unlimited"), |size| json!(size));
+        route["deadlines"] = json!(deadlines);
+        route["retry"] = json!(retry);
+        route["encoded_slash"] = json!(if *encoded_slash { "keep" } else { "reject" });
+        route["semicolon"] = json!(if *semicolon { "keep" } else { "reject" });
+        route["double_slash"] = json!(if *double_slash { "keep" } else { "merge" });
+        route["double_escape"] = json!(if *double_escape { "keep" } else { "reject" });
+        route["websocket"] = json!(websocket);
+        let version_routes = versions.as_ref().map_or(&[][..], |versions| &versions.routes);
+        (route, UndescribedKeys { providers, version_routes, request, response, deadlines, is_max_body_written: *is_max_body_written })
     }
 }
 
 impl RouteMatcher {
     fn describe(&self) -> Value {
-        let headers = self.headers.iter().map(|(name, wanted)| (name.to_string(), condition(wanted)));
-        let query = self.query.iter().map(|(name, wanted)| (name.to_string(), condition(wanted)));
+        // `http_only_hosts` follows from the action.
+        let Self { match_text, methods, host, path, headers, query, path_regex, priority, listeners, http_only_hosts: _ } = self;
+        let headers = headers.iter().map(|(name, wanted)| (name.to_string(), condition(wanted)));
+        let query = query.iter().map(|(name, wanted)| (name.to_string(), condition(wanted)));
         json!({
-            "match": self.match_text,
-            "methods": self.methods.iter().map(http::Method::as_str).collect::<Vec<_>>(),
-            "host": self.host.to_string(),
-            "path": self.path.to_string(),
+            "match": match_text,
+            "methods": methods.iter().map(http::Method::as_str).collect::<Vec<_>>(),
+            "host": host.to_string(),
+            "path": path.to_string(),
             "headers": headers.collect::<Map<_, _>>(),
             "query": query.collect::<Map<_, _>>(),
-            "path_regex": self.path_regex.as_ref().map(regex::Regex::as_str),
-            "priority": self.priority,
-            "listen": self.listeners,
+            "path_regex": path_regex.as_ref().map(regex::Regex::as_str),
+            "priority": priority,
+            "listen": listeners,
         })
     }
 }
@@ -213,7 +266,7 @@ fn condition(wanted: &ValueMatch) -> Value {
     }
 }
 
-fn edits(edits: &HeaderEdits) -> Value {
+fn edits(HeaderEdits { remove, set, add }: &HeaderEdits) -> Value {
     let written = |value: &HeaderEditValue| match value {
         HeaderEditValue::Fixed(value) => header_text(value),
         HeaderEditValue::Template { sensitive: true, .. } => MASKED.to_string(),
@@ -223,9 +276,9 @@ fn edits(edits: &HeaderEdits) -> Value {
         pairs.iter().map(|(name, value)| (name.to_string(), json!(written(value)))).collect::<Map<_, _>>().into()
     };
     json!({
-        "set": pairs(&edits.set),
-        "add": pairs(&edits.add),
-        "remove": edits.remove.iter().map(HeaderName::as_str).collect::<Vec<_>>(),
+        "set": pairs(set),
+        "add": pairs(add),
+        "remove": remove.iter().map(HeaderName::as_str).collect::<Vec<_>>(),
     })
 }
 

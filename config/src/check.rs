@@ -29,10 +29,12 @@ mod service;
 mod tokens;
 
 use crate::{
-    AuthProvider, DrillsConfig, GatewayConfig, Limit, LimitBackend, ListenerConfig, Revision, RoutingTable, ServiceConfig, SourceLocation,
+    AuthProvider, DrillsConfig, GatewayConfig, Limit, LimitBackend, ListenerConfig, NamedHeaders, Revision, RoutingTable, ServiceConfig,
+    SourceLocation,
     document::{Span, Spanned},
     file::{
         ConfigReader, ConfigValue, Root, closest_match,
+        reader::Section,
         value::{ConfigName, SpannedMap},
     },
     problem::codes,
@@ -203,11 +205,20 @@ struct Definition<T> {
     at: Span,
     /// `None` if the part has errors.
     value: Option<Arc<T>>,
+    header_names: NamedHeaders,
     used: bool,
 }
 
+impl<T> Definition<T> {
+    /// What refers to a part names its headers, too.
+    fn mark_used(&mut self, r: &mut ConfigReader<'_>) {
+        self.used = true;
+        r.header_names.include(&self.header_names);
+    }
+}
+
 impl<T> Definitions<T> {
-    fn new<W>(
+    fn new<W: Section>(
         kind: &'static str,
         header: &'static str,
         written: NamedTables<W>,
@@ -225,9 +236,17 @@ impl<T> Definitions<T> {
             if !ConfigName::is_valid(&name) {
                 ConfigName::report_invalid(&name, name.at, r);
             }
+            let begun = r.header_names.mark();
+            r.header_names.include(&table.value.meta().header_names);
             let value = make(&name.value, table, r).map(Arc::new);
             definitions.index.insert(Arc::clone(&name.value), definitions.all.len());
-            definitions.all.push(Definition { name: name.value, at: name.at, value, used: false });
+            definitions.all.push(Definition {
+                name: name.value,
+                at: name.at,
+                value,
+                header_names: r.header_names.since(begun),
+                used: false,
+            });
         }
         definitions
     }
@@ -240,7 +259,7 @@ impl<T> Definitions<T> {
     fn resolve(&mut self, name: &Spanned<Arc<str>>, unknown: &'static str, r: &mut ConfigReader<'_>) -> Option<Option<Arc<T>>> {
         if let Some(index) = self.index.get(&name.value) {
             let definition = &mut self.all[*index];
-            definition.used = true;
+            definition.mark_used(r);
             return Some(definition.value.clone());
         }
         if !r.lost_header {
@@ -253,8 +272,8 @@ impl<T> Definitions<T> {
     }
 
     /// Returns all parts and marks them as used.
-    fn use_all(&mut self) -> Vec<Arc<T>> {
-        self.all.iter_mut().for_each(|definition| definition.used = true);
+    fn use_all(&mut self, r: &mut ConfigReader<'_>) -> Vec<Arc<T>> {
+        self.all.iter_mut().for_each(|definition| definition.mark_used(r));
         self.all.iter().filter_map(|definition| definition.value.clone()).collect()
     }
 

@@ -14,7 +14,7 @@ pub(crate) use path::{ParsedPathTemplate, parse_path, parse_path_template};
 pub(crate) use value_template::{parse_value_template, placeholder};
 
 use crate::{HostPattern, PathPattern, document::Span, file::ConfigReader, problem::codes};
-use http::{HeaderName, Method};
+use http::Method;
 use std::ops::Range;
 
 /// An error within a string: where it is, and what would be right.
@@ -27,7 +27,7 @@ pub(crate) struct PatternError {
 }
 
 impl PatternError {
-    fn new(code: &'static str, range: Range<usize>, message: impl Into<String>, help: impl Into<String>) -> Self {
+    pub(crate) fn new(code: &'static str, range: Range<usize>, message: impl Into<String>, help: impl Into<String>) -> Self {
         Self { code, range, message: message.into(), help: help.into() }
     }
 
@@ -165,18 +165,6 @@ pub(crate) fn is_host(name: &str) -> bool {
             && !label.ends_with('-')
     };
     name.len() <= 253 && name.split('.').all(label)
-}
-
-pub(crate) fn parse_header_name(text: &str) -> Result<HeaderName, PatternError> {
-    let all = 0..text.len();
-    if text.contains('_') {
-        let help = format!("write `{}`: many servers cannot tell the two apart", text.replace('_', "-"));
-        return Err(PatternError::new(codes::BAD_HEADER, all, format!("the header's name `{text}` has an underscore"), help));
-    }
-    HeaderName::from_bytes(text.as_bytes()).map_err(|_| {
-        let help = "the name of a header consists of letters, digits and `-`";
-        PatternError::new(codes::BAD_HEADER, all, format!("`{text}` is not the name of a header"), help)
-    })
 }
 
 /// Derives the id of a route from its match: `GET shop.example.com/v1/{sku}` becomes `get-shop.example.com-v1-sku`.

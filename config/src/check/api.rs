@@ -130,6 +130,8 @@ pub(super) fn versions(
     });
     let vary: Vec<HeaderName> = vary.collect();
     let routes = api.versions.iter().zip(&definition.tables).map(|(version, table)| {
+        let begun = r.header_names.mark();
+        r.header_names.include(&base.named_headers);
         let service = known.services.resolve(table.service.as_ref()?, codes::UNKNOWN_SERVICE, r)??;
         let request = base.request.then(route::request(&table.request, Some(path), r)?);
         let edits = header_edits(&table.response.set, &table.response.add, &table.response.remove, Some(path), r);
@@ -141,6 +143,7 @@ pub(super) fn versions(
             response: ResponseRewrite { headers },
             versions: None,
             announcements: announcements(version, &vary),
+            named_headers: r.header_names.since(begun),
             ..base.clone()
         }))
     });

@@ -19,7 +19,7 @@ pub(super) fn route_providers(
     r: &mut ConfigReader<'_>,
 ) -> Option<Vec<Arc<AuthProvider>>> {
     let Some(written) = &table.auth else {
-        let all = table.meta.has_valid(&["auth"]).then(|| known.providers.use_all())?;
+        let all = table.meta.has_valid(&["auth"]).then(|| known.providers.use_all(r))?;
         let kind = |provider: &Arc<AuthProvider>| std::mem::discriminant(&provider.method);
         if all.iter().any(|provider| kind(provider) != kind(&all[0])) {
             let names = all.iter().map(|provider| format!("\"{}\"", provider.name)).collect::<Vec<_>>().join(", ");

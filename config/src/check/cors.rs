@@ -5,7 +5,6 @@ use crate::{
     CorsOrigin, CorsPolicy, Route, RouteAction,
     document::Spanned,
     file::{ConfigReader, auth::CorsTable},
-    pattern::parse_header_name,
     problem::codes,
 };
 use std::sync::Arc;
@@ -40,7 +39,7 @@ pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPo
         problem.help("name the origins of the pages that may").also(written.at);
     }
     let mut names = |written: &[Spanned<Arc<str>>]| {
-        written.iter().filter_map(|name| parse_header_name(name).map_or_else(|error| error.report(name.at, name, r), Some)).collect()
+        written.iter().filter_map(|name| r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some)).collect()
     };
     let (headers, expose) = (names(&table.headers), names(&table.expose));
     (r.problems.errors() == errors).then(|| CorsPolicy {

@@ -9,7 +9,7 @@ use crate::{
         reference::ExternalText,
         value::{SpannedList, SpannedMap},
     },
-    pattern::{self, parse_header_name},
+    pattern,
     problem::codes,
 };
 use http::{HeaderName, HeaderValue};
@@ -92,7 +92,7 @@ pub(super) fn value_template(
 
 /// Returns the name of a header that an operator may set, or reports why it is not one.
 pub(super) fn editable(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<HeaderName> {
-    let header = match parse_header_name(name) {
+    let header = match r.header_names.parse(name) {
         Ok(header) => header,
         Err(error) => return error.report(name.at, name, r),
     };

@@ -216,7 +216,7 @@ pub(super) fn route_limits(
             continue;
         }
         if is_inline_limit(text) {
-            match parse_inline_limit(text) {
+            match parse_inline_limit(text, &mut r.header_names) {
                 Ok(limit) => {
                     for (part, range) in &limit.key {
                         let at = r.documents.subspan(text.at, text, range.clone());

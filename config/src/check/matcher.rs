@@ -6,7 +6,6 @@ use crate::{
     document::{Span, Spanned},
     file::{ConfigReader, RouteTable, text::FullMatchRegex, value::KeepOrReject},
     is_identity_header,
-    pattern::parse_header_name,
     problem::codes,
 };
 use std::sync::Arc;
@@ -17,7 +16,7 @@ pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut
     report_case_duplicates(&table.headers, r);
     let mut headers = Vec::new();
     for (name, wanted) in &table.headers.0 {
-        match parse_header_name(name) {
+        match r.header_names.parse(name) {
             Ok(header) if header == http::header::HOST => {
                 let message = "the host does not belong to the headers of a route";
                 r.problems.error(codes::FORBIDDEN_HEADER, name.at, message).help("write it in `match`, as in \"shop.example.com/**\"");

@@ -12,7 +12,6 @@ use crate::{
         value::{BuiltinPage, ListenerProtocol, MetricsAccess},
     },
     is_bind_conflict,
-    pattern::parse_header_name,
     problem::codes,
 };
 use http::HeaderName;
@@ -255,7 +254,7 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
 pub(super) fn telemetry(telemetry: Spanned<TelemetryTable>, r: &mut ConfigReader<'_>) -> Option<TelemetryConfig> {
     let log = &telemetry.access_log;
     let names = |written: &[Spanned<Arc<str>>], r: &mut ConfigReader<'_>| -> Vec<HeaderName> {
-        written.iter().filter_map(|name| parse_header_name(name).map_or_else(|error| error.report(name.at, name, r), Some)).collect()
+        written.iter().filter_map(|name| r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some)).collect()
     };
     let headers = names(&log.headers, r);
     let mut redact = names(&log.redact, r);

@@ -8,7 +8,6 @@ use crate::{
     ClientCertificateFiles, EndpointTls, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio, Secret,
     document::{Span, Spanned},
     file::{ConfigReader, credentials::HttpUrl, otlp::OtlpTable},
-    pattern::parse_header_name,
     percent,
     problem::codes,
 };
@@ -198,7 +197,7 @@ impl Variables<'_, '_> {
         let Some((name, value)) = self.exporter(signal, "HEADERS") else { return Vec::new() };
         let read = |(name, value): (Arc<str>, Arc<str>)| {
             HeaderValue::from_str(&value).ok()?;
-            Some((parse_header_name(&name).ok()?, Secret::new(value)))
+            Some((self.r.header_names.parse(&name).ok()?, Secret::new(value)))
         };
         let headers = pairs(&value).and_then(|pairs| pairs.into_iter().map(read).collect());
         headers.unwrap_or_else(|| {

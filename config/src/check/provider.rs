@@ -11,7 +11,7 @@ use crate::{
         reference::InputFile,
         value::{ProviderKind, SecretEncoding, SpannedList},
     },
-    pattern::{lookalikes, parse_header_name},
+    pattern::lookalikes,
     problem::codes,
 };
 use http::{HeaderName, Uri, header::AUTHORIZATION};
@@ -63,7 +63,7 @@ pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut C
     let default = if kind == ProviderKind::ApiKey { HeaderName::from_static("x-api-key") } else { AUTHORIZATION };
     Some(AuthProvider {
         name: ProviderName::new(name.clone()),
-        header: header.unwrap_or(default),
+        header: header.unwrap_or_else(|| r.header_names.implied(default)),
         query: table.query.map(|name| name.value),
         cookie: table.cookie.map(|name| name.value),
         plan: table.plan.map(|plan| plan.value),
@@ -440,7 +440,7 @@ fn required<'t, T>(
 }
 
 fn header_name(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<HeaderName> {
-    match parse_header_name(written) {
+    match r.header_names.parse(written) {
         Ok(header) => Some(header),
         Err(error) => error.report(written.at, written, r),
     }

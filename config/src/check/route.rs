@@ -45,7 +45,7 @@ pub(super) fn routes(
     let mut warned = BTreeSet::new();
     for (table, id) in written.into_iter().zip(ids) {
         let before = r.problems.count();
-        let made = route(table, id, known, r);
+        let made = route(table, id, defaults, known, r);
         r.problems.drop_repeated_warnings(before, &mut warned);
         drafts.extend(made.draft);
         routes.extend(made.route);
@@ -99,10 +99,21 @@ struct CheckedRoute {
     draft: Option<RouteDraft>,
 }
 
-fn route(table: Spanned<RouteTable>, id: RouteId, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> CheckedRoute {
+fn route(
+    table: Spanned<RouteTable>,
+    id: RouteId,
+    defaults: Option<&DefaultsTable>,
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> CheckedRoute {
     let at = table.at;
     let table = table.value;
     let errors = r.problems.errors();
+    let begun = r.header_names.mark();
+    r.header_names.include(&table.meta.header_names);
+    if let Some(defaults) = defaults {
+        r.header_names.include(&defaults.meta.header_names);
+    }
     let matched = matcher(&table, known, r);
     let path = table.r#match.as_ref().map(|written| &written.parsed.path);
 
@@ -180,11 +191,13 @@ fn route(table: Spanned<RouteTable>, id: RouteId, known: &mut ConfigDefinitions,
         double_slash: table.double_slash.value == DoubleSlashRule::Keep,
         double_escape: table.double_escape.value == KeepOrReject::Keep,
         websocket: table.websocket.value,
+        named_headers: r.header_names.since(begun),
         place: place(at, r),
     });
     if let (Some(base), Some((name, Some(definition)))) = (&mut route, api) {
         let versions = api::versions(base, &definition, &name, known, r);
         base.versions = versions;
+        base.named_headers = r.header_names.since(begun);
     }
     CheckedRoute { route, draft }
 }

@@ -7,7 +7,7 @@ use super::{
     value::{ConfigName, OneOrMany, SpannedMap},
     value_schema::ValueSchema,
 };
-use crate::{VersionSource, pattern::parse_header_name, problem::codes};
+use crate::{VersionSource, problem::codes};
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
 use toml::de::DeValue;
 
@@ -77,8 +77,11 @@ impl ConfigValue for VersionSource {
         let text = r.text(node, &Self::schema())?;
         let source = match text.split_once(':') {
             None if text == "path" => Some(Self::Path),
-            None if text == "media_type" => Some(Self::MediaType),
-            Some(("header", name)) => parse_header_name(name).ok().map(Self::Header),
+            None if text == "media_type" => {
+                r.header_names.implied(http::header::ACCEPT);
+                Some(Self::MediaType)
+            }
+            Some(("header", name)) => r.header_names.parse(name).ok().map(Self::Header),
             Some(("query", name)) if !name.is_empty() => Some(Self::Query(name.into())),
             _ => None,
         };

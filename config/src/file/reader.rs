@@ -4,6 +4,7 @@ use super::value_schema::ValueSchema;
 use crate::{
     ConfigSource,
     document::{Documents, Span, Spanned},
+    header_names::{HeaderNameLog, HeaderNameMark, NamedHeaders},
     problem::{ProblemList, codes},
 };
 use std::{
@@ -36,6 +37,7 @@ pub(crate) struct ConfigReader<'s> {
     source: &'s dyn ConfigSource,
     pub(crate) documents: Documents,
     pub(crate) problems: ProblemList,
+    pub(crate) header_names: HeaderNameLog,
     /// Files that the configuration refers to, even if they could not be read.
     pub(crate) referenced_files: BTreeSet<PathBuf>,
     /// Whether a header could not be read. Definitions may then seem to be missing.
@@ -64,6 +66,7 @@ impl<'s> ConfigReader<'s> {
             source,
             documents: Documents::default(),
             problems: ProblemList::default(),
+            header_names: HeaderNameLog::default(),
             referenced_files: BTreeSet::new(),
             lost_header: false,
             has_cluster: false,
@@ -224,10 +227,17 @@ pub(crate) fn io_error_text(error: &io::Error) -> String {
     }
 }
 
+/// A table that `section!` defines.
+pub(crate) trait Section {
+    fn meta(&self) -> &TableMeta;
+}
+
 /// The place of a table, and which of its keys are unreliable.
 #[derive(Clone, Debug)]
 pub(crate) struct TableMeta {
     pub(crate) at: Span,
+    /// Header names that were parsed while the table was read. Most are parsed later, when it is checked.
+    pub(crate) header_names: NamedHeaders,
     /// Keys with errors.
     bad: Vec<&'static str>,
     /// Keys that are missing and have their default.
@@ -262,13 +272,16 @@ pub(crate) struct TableReader<'v> {
     table: &'v DeTable<'v>,
     keys: &'static [&'static str],
     meta: TableMeta,
+    opened: HeaderNameMark,
 }
 
 impl<'v> TableReader<'v> {
     pub(crate) fn open(node: TomlNode<'v>, r: &mut ConfigReader<'_>, keys: &'static [&'static str]) -> Option<Self> {
         match node.value {
             DeValue::Table(table) => {
-                Some(Self { table, keys, meta: TableMeta { at: node.at, bad: Vec::new(), absent: Vec::new(), unknown: false } })
+                let meta =
+                    TableMeta { at: node.at, header_names: NamedHeaders::default(), bad: Vec::new(), absent: Vec::new(), unknown: false };
+                Some(Self { table, keys, meta, opened: r.header_names.mark() })
             }
             _ => r.wrong_type(node, &ValueSchema::Map(Box::new(ValueSchema::Boolean))),
         }
@@ -343,6 +356,7 @@ impl<'v> TableReader<'v> {
             };
             r.problems.error(codes::UNKNOWN_KEY, at, format!("unknown key `{key}` in {table}{similar}")).help(help);
         }
+        self.meta.header_names = r.header_names.since(self.opened);
         self.meta
     }
 

@@ -12,8 +12,13 @@ macro_rules! section {
         #[deny(dead_code)]
         pub(crate) struct $name {
             $($(#[doc = $key_doc])* pub(crate) $key: section!(@field $type $(, $default)?),)*
-            #[allow(dead_code, reason = "some tables need no further checks")]
             pub(crate) meta: $crate::file::reader::TableMeta,
+        }
+
+        impl $crate::file::reader::Section for $name {
+            fn meta(&self) -> &$crate::file::reader::TableMeta {
+                &self.meta
+            }
         }
 
         impl $crate::file::reader::ConfigValue for $name {

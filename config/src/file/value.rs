@@ -332,7 +332,7 @@ impl ConfigValue for KeyPart {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        match parse_key_part(text) {
+        match parse_key_part(text, &mut r.header_names) {
             Ok(part) => Some(part),
             Err(error) => error.report(node.at, text, r),
         }

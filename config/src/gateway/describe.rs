@@ -146,6 +146,7 @@ impl Route {
             // These follow from the others.
             index: _,
             announcements: _,
+            named_headers: _,
         } = self;
         let RequestRewrite { headers: request_headers, path, query_set, query_templates, query_remove } = request;
         let ResponseRewrite { headers: response_headers } = response;

@@ -1,8 +1,8 @@
 //! Routes: which requests match, where they go, and how requests and responses are changed.
 
 use crate::{
-    AccessRules, AuthProvider, AuthRule, ByteSize, Deadlines, HeaderEditValue, KeyPart, Limit, LimitMode, ListenerName, RetryPolicy,
-    RouteId, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
+    AccessRules, AuthMethod, AuthProvider, AuthRule, ByteSize, Deadlines, HeaderEditValue, KeyPart, Limit, LimitMode, ListenerName,
+    NamedHeaders, RetryPolicy, RouteId, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
 };
 use http::{HeaderName, HeaderValue, Method};
 use ipnet::IpNet;
@@ -57,6 +57,8 @@ pub struct Route {
     pub double_escape: bool,
     /// Whether WebSocket connections are allowed.
     pub websocket: bool,
+    /// For [`names_header`](Self::names_header).
+    pub named_headers: NamedHeaders,
     pub place: SourceLocation,
 }
 
@@ -64,6 +66,15 @@ impl Route {
     /// Whether a caller without any credential is refused.
     pub fn requires_credentials(&self) -> bool {
         self.auth_rule != AuthRule::Optional && self.providers.iter().any(|provider| provider.mode == LimitMode::Enforce)
+    }
+
+    /// Whether the route may read or change this header of a request: it is named by the route, by `[defaults]`, or by a limit, service,
+    /// provider or API that the route uses. A route with versions names what any of them does.
+    ///
+    /// Names of response headers count, too. Ask once for each revision, not for each request.
+    pub fn names_header(&self, name: &HeaderName) -> bool {
+        // An external service gets the headers of the request, and may change any of them.
+        self.named_headers.contains(name) || self.providers.iter().any(|provider| matches!(provider.method, AuthMethod::External(_)))
     }
 }
 

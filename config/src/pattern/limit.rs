@@ -1,7 +1,7 @@
 //! Parses inline limits of routes, and keys.
 
-use super::{PatternError, parse_header_name, path, value_template::is_claim_name};
-use crate::{KeyPart, Rate, problem::codes};
+use super::{PatternError, path, value_template::is_claim_name};
+use crate::{KeyPart, Rate, header_names::HeaderNameLog, problem::codes};
 use std::ops::Range;
 
 /// A limit written in a route.
@@ -18,7 +18,7 @@ pub(crate) fn is_inline_limit(text: &str) -> bool {
     text.contains(['/', ' '])
 }
 
-pub(crate) fn parse_inline_limit(text: &str) -> Result<InlineLimit, PatternError> {
+pub(crate) fn parse_inline_limit(text: &str, header_names: &mut HeaderNameLog) -> Result<InlineLimit, PatternError> {
     const FORM: &str = "a limit is the name of a [limit.NAME], or RATE[ burst N] per KEY[,KEY], as in `10/s burst 20 per client_ip`";
     let wrong = |range: Range<usize>, message: String| Err(PatternError::new(codes::BAD_LIMIT, range, message, FORM));
     let mut words = Vec::new();
@@ -52,7 +52,7 @@ pub(crate) fn parse_inline_limit(text: &str) -> Result<InlineLimit, PatternError
     let mut key = Vec::new();
     let mut at = range.start;
     for word in keys.split(',') {
-        let part = parse_key_part(word).map_err(|error| error.shifted(at))?;
+        let part = parse_key_part(word, header_names).map_err(|error| error.shifted(at))?;
         if key.iter().any(|(earlier, _)| *earlier == part) {
             return wrong(at..at + word.len(), format!("`{word}` is named twice"));
         }
@@ -65,7 +65,7 @@ pub(crate) fn parse_inline_limit(text: &str) -> Result<InlineLimit, PatternError
 /// Above any real burst, and small enough not to overflow.
 pub(crate) const BURST_MAX: u64 = 1_000_000_000;
 
-pub(crate) fn parse_key_part(text: &str) -> Result<KeyPart, PatternError> {
+pub(crate) fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Result<KeyPart, PatternError> {
     const FORM: &str = "a key is client_ip, client, api_key, claim:NAME, header:NAME, cookie:NAME, path:CAPTURE, host or route";
     let all = 0..text.len();
     let wrong = |message: String| Err(PatternError::new(codes::BAD_KEY, all.clone(), message, FORM));
@@ -83,7 +83,7 @@ pub(crate) fn parse_key_part(text: &str) -> Result<KeyPart, PatternError> {
         },
         Some((_, "")) => wrong(format!("`{text}` lacks a name after the colon")),
         Some(("claim", name)) if is_claim_name(name) => Ok(KeyPart::Claim(name.into())),
-        Some(("header", name)) => match parse_header_name(name) {
+        Some(("header", name)) => match header_names.parse(name) {
             Ok(name) => Ok(KeyPart::Header(name)),
             Err(error) => Err(error.shifted("header:".len())),
         },
@@ -116,14 +116,14 @@ mod tests {
             ("principal", Err(codes::BAD_KEY)),
             ("claim:sub", Ok(KeyPart::Claim("sub".into()))),
         ] {
-            assert_eq!(parse_key_part(text).map_err(|error| error.code), expected, "{text}");
+            assert_eq!(parse_key_part(text, &mut HeaderNameLog::default()).map_err(|error| error.code), expected, "{text}");
         }
     }
 
     #[test]
     fn an_inline_limit_has_a_rate_a_burst_and_keys() {
         let check = |text: &str, expected: &str| {
-            let found = match parse_inline_limit(text) {
+            let found = match parse_inline_limit(text, &mut HeaderNameLog::default()) {
                 Ok(limit) => {
                     format!("{} {:?} {:?}", limit.rate, limit.burst, limit.key.iter().map(|(_, at)| &text[at.clone()]).collect::<Vec<_>>())
                 }

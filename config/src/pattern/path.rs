@@ -289,7 +289,7 @@ mod tests {
             for text in [format!("/{text}"), format!("/{tail}")] {
                 let _ = (parse_path(&text), parse_path_template(&text, true));
             }
-            let _ = (super::super::parse_match(&text), super::super::parse_match(&tail), super::super::parse_inline_limit(&text));
+            let _ = (super::super::parse_match(&text), super::super::parse_match(&tail), super::super::parse_inline_limit(&text, &mut Default::default()));
         }
 
         #[test]

@@ -6,6 +6,7 @@ mod cluster;
 mod credentials;
 mod defaults;
 mod grpc;
+mod header_names;
 mod health;
 mod includes;
 mod kubernetes;

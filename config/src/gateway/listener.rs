@@ -123,3 +123,11 @@ pub enum ClientAuth {
     Optional,
     Required,
 }
+
+/// Returns whether two sockets cannot be bound to these addresses at the same time. An unspecified address includes all addresses of its
+/// family. Port 0 never conflicts, because the system picks a free port.
+pub fn is_bind_conflict(a: SocketAddr, b: SocketAddr) -> bool {
+    let family = a.is_ipv4() == b.is_ipv4();
+    let includes = a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified();
+    a.port() == b.port() && a.port() != 0 && family && includes
+}

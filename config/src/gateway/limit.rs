@@ -1,0 +1,151 @@
+//! Rate limits and quotas, and the keys by which they count.
+
+use crate::{LimitName, Quota, Rate, SourceLocation, TimeZone};
+use http::HeaderName;
+use serde::Serialize;
+use std::{sync::Arc, time::Duration};
+
+/// A rate limit: `rate` on average and `burst` at once, separately for every value of `key`.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct Limit {
+    pub name: LimitName,
+    pub rate: Rate,
+    /// At least 1.
+    pub burst: u64,
+    /// If set, requests are counted per calendar window. `rate` and `burst` then describe the longest such window.
+    pub quota: Option<Quota>,
+    /// Time zone in which the windows of the quota begin.
+    pub time_zone: TimeZone,
+    pub key: Vec<KeyPart>,
+    /// If set, only callers with this plan are limited.
+    pub plan: Option<Arc<str>>,
+    pub mode: LimitMode,
+    pub missing: MissingKeyPolicy,
+    pub scope: LimitScope,
+    pub backend: LimitBackend,
+    /// `None` if each node decides by itself, without waiting.
+    pub strict: Option<StrictMode>,
+    pub partitioned: PartitionPolicy,
+    pub place: SourceLocation,
+}
+
+impl Limit {
+    /// A limit that each node enforces by itself and that counts all requests together.
+    pub fn new(name: LimitName, rate: Rate, burst: u64) -> Self {
+        Self {
+            name,
+            rate,
+            burst,
+            quota: None,
+            time_zone: TimeZone::UTC,
+            key: Vec::new(),
+            plan: None,
+            mode: LimitMode::Enforce,
+            missing: MissingKeyPolicy::Share,
+            scope: LimitScope::Node,
+            backend: LimitBackend::Memory,
+            strict: None,
+            partitioned: PartitionPolicy::Share,
+            place: SourceLocation::default(),
+        }
+    }
+
+    /// Returns what the limit allows, as in a file: `100/s burst 20` or `100000/month`.
+    pub fn rate_text(&self) -> String {
+        match self.quota {
+            Some(quota) => quota.to_string(),
+            None => format!("{} burst {}", self.rate, self.burst),
+        }
+    }
+}
+
+/// Where a limit is counted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LimitBackend {
+    Memory,
+    /// In Redis, and in the nodes while Redis does not answer.
+    Redis,
+}
+
+/// One member decides about all requests for a value of the key; other nodes ask it for each request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub struct StrictMode {
+    pub within: StrictScope,
+    /// Longest time that a request waits for the decision.
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub wait: Duration,
+}
+
+/// How many members decide.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StrictScope {
+    /// One in each region.
+    Region,
+    /// One for the whole cluster.
+    Cluster,
+}
+
+/// What nodes may admit while they cannot reach others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PartitionPolicy {
+    /// Their share of the limit, which grows once the unreachable members count as dead.
+    Share,
+    /// Their share of the limit, however long it takes.
+    Keep,
+    /// The whole limit.
+    Local,
+    /// Nothing. For strict limits only.
+    Deny,
+}
+
+/// Which nodes count a limit together.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LimitScope {
+    /// Each node by itself.
+    Node,
+    /// All nodes of the cluster.
+    Cluster,
+}
+
+/// The part of a request by which limits, sticky splits and hash balancing distinguish callers.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyPart {
+    /// The caller's address, or its /64 network for IPv6.
+    ClientIp,
+    /// The client that the request's credential belongs to.
+    Client,
+    /// The credential itself: an API key, or what a token says of its subject.
+    ApiKey,
+    /// A claim of the caller's token.
+    Claim(Arc<str>),
+    Header(#[serde(serialize_with = "super::header_name")] HeaderName),
+    /// A cookie's value.
+    Cookie(Arc<str>),
+    /// A capture of the route's path.
+    Path(Arc<str>),
+    Host,
+    Route,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LimitMode {
+    Enforce,
+    /// Counts and reports, refuses nothing.
+    Shadow,
+}
+
+/// What happens to requests without a value for the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MissingKeyPolicy {
+    /// They share one bucket.
+    Share,
+    Skip,
+    Refuse,
+}

@@ -1,0 +1,46 @@
+//! The settings of the node itself.
+
+use ipnet::IpNet;
+use serde::Serialize;
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct NodeConfig {
+    pub name: Arc<str>,
+    pub region: Arc<str>,
+    pub zone: Arc<str>,
+    pub state_dir: Option<PathBuf>,
+    /// Threads that serve requests; `None` means one per core.
+    pub workers: Option<usize>,
+    /// On all listeners together.
+    pub max_connections: usize,
+    /// Per client address, except loopback and trusted proxies.
+    pub max_connections_per_address: usize,
+    /// Networks whose `X-Forwarded-*`, `Forwarded` and PROXY headers are trusted.
+    pub trusted_proxies: Vec<IpNet>,
+    /// DNS servers, asked in this order. If empty, those of the system.
+    pub dns: Vec<SocketAddr>,
+    /// How long a draining node still accepts connections, so that load balancers notice.
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub drain_wait: Duration,
+    /// How long requests in flight may take after that.
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub drain_bound: Duration,
+}
+
+impl NodeConfig {
+    /// The zone as other nodes are told it. Gossip carries only DNS labels with dots between them, so `-` replaces what does not fit.
+    /// Endpoints are compared with `zone` itself.
+    pub fn announced_zone(&self) -> Arc<str> {
+        let zone = self.zone.replace('_', "-");
+        let has_bad_label = ["..", ".-", "-."].iter().any(|pair| zone.contains(pair));
+        if has_bad_label { zone.replace('.', "-").into() } else { zone.into() }
+    }
+}
+
+/// Fault injection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub struct DrillsConfig {
+    /// Whether operators may kill and stall parts of the node.
+    pub allow: bool,
+}

@@ -1,0 +1,48 @@
+//! The Redis that counts limits.
+
+use crate::{ClientCertificateFiles, Secret, UpstreamCredentials};
+use serde::{Serialize, Serializer};
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+
+/// The Redis that counts limits. Requests wait for it at most `wait`.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct RedisConfig {
+    /// Tried in this order until one answers.
+    pub servers: Vec<RedisServer>,
+    pub tls: bool,
+    /// PEM file with trusted authorities; `None` means those of the system.
+    pub ca: Option<PathBuf>,
+    /// Client certificate for servers that ask for one.
+    pub identity: Option<ClientCertificateFiles>,
+    pub user: Option<Arc<str>>,
+    #[serde(skip)]
+    pub password: Option<Secret>,
+    /// Of a type that fetches tokens, which take the place of `password`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<UpstreamCredentials>,
+    /// Prefix of all keys in Redis.
+    pub prefix: Arc<str>,
+    pub database: u16,
+    /// Longest time that a request waits for Redis.
+    pub wait: Duration,
+}
+
+/// Address of a Redis server.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RedisServer {
+    pub host: Arc<str>,
+    pub port: u16,
+}
+
+impl fmt::Display for RedisServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, port } = self;
+        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+    }
+}
+
+impl Serialize for RedisServer {
+    fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
+        s.collect_str(self)
+    }
+}

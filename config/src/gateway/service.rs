@@ -1,0 +1,152 @@
+//! Services: how requests are spread over their endpoints, how long they may take, and when they are retried.
+
+use crate::{
+    BreakerPolicy, DiscoveryPolicy, Endpoint, EndpointProtocol, EndpointTls, GrpcTranscoding, HealthPolicy, KeyPart, OutlierPolicy,
+    PodEndpoints, Ratio, ServiceName, SourceLocation, UpstreamCredentials,
+};
+use http::HeaderValue;
+use serde::Serialize;
+use std::time::Duration;
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct ServiceConfig {
+    pub name: ServiceName,
+    /// Each address of a host name is an endpoint. Empty only if `discovery` looks up SRV records, or if all endpoints are `pods`.
+    pub endpoints: Vec<Endpoint>,
+    /// Services of Kubernetes whose pods are endpoints. Left out where there are none, so that nodes of earlier versions compute the same
+    /// revision.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pods: Vec<PodEndpoints>,
+    pub discovery: DiscoveryPolicy,
+    pub balance: BalancePolicy,
+    pub spread: SpreadPolicy,
+    pub protocol: EndpointProtocol,
+    pub tls: EndpointTls,
+    /// The `Host` header that endpoints receive.
+    pub host: HostHeaderPolicy,
+    pub query: QueryEncoding,
+    /// Whether requests to endpoints carry a `Via` header.
+    pub via: bool,
+    pub deadlines: Deadlines,
+    pub retry: RetryPolicy,
+    pub pool: PoolPolicy,
+    /// `None` if endpoints are not probed.
+    pub health: Option<HealthPolicy>,
+    /// `None` if endpoints are not ejected for failed requests.
+    pub outlier: Option<OutlierPolicy>,
+    pub breaker: BreakerPolicy,
+    /// Left out where there are none, so that nodes of earlier versions compute the same revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<UpstreamCredentials>,
+    /// `None` if only calls of gRPC reach the endpoints as such. Left out then, for the same reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grpc: Option<GrpcTranscoding>,
+    pub place: SourceLocation,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BalancePolicy {
+    /// The better of two random endpoints, by peak-EWMA latency times requests in flight.
+    PeakEwma,
+    RoundRobin,
+    LeastRequests,
+    /// Requests with the same key go to the same endpoint, unless it carries more than `bound` times its fair share.
+    Hash {
+        key: KeyPart,
+        bound: f64,
+    },
+}
+
+/// How requests are distributed over endpoints that differ in health, age and distance.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize)]
+pub struct SpreadPolicy {
+    /// If a smaller share of a level is healthy, health is ignored there; Envoy's `healthy_panic_threshold`.
+    pub panic_threshold: Ratio,
+    pub slow_start: SlowStart,
+    /// How many times its normal load a healthy endpoint may get before a farther level is used; Envoy's `overprovisioning_factor`.
+    pub spill: f64,
+    /// How long a level must have had more capacity before it gets more requests.
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub hysteresis: Duration,
+}
+
+/// How the weight of a new or recovered endpoint increases.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize)]
+pub struct SlowStart {
+    /// Time until the full weight is reached; zero turns slow start off.
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub window: Duration,
+    /// Share of the weight at the start.
+    pub weight_min: Ratio,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HostHeaderPolicy {
+    /// The caller's `Host`.
+    Keep,
+    /// The endpoint's own authority.
+    Endpoint,
+    Name(#[serde(serialize_with = "super::header_value")] HeaderValue),
+}
+
+/// How the query of a request is passed on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum QueryEncoding {
+    /// Characters that are invalid in a query are percent-encoded (RFC 3986, section 3.4).
+    Escaped,
+    /// Unchanged.
+    Raw,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub struct Deadlines {
+    /// From the first byte of the request to the last of the response; `None` for no limit.
+    #[serde(serialize_with = "super::serialize_duration_or_none")]
+    pub total: Option<Duration>,
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub connect: Duration,
+    /// From the end of the request to the response headers.
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub first_byte: Duration,
+    /// Whether the file sets `first_byte`. The default does not apply to a gRPC call with a deadline of its own. Not described, so that
+    /// nodes of earlier releases compute the same revision for the same file.
+    #[serde(skip)]
+    pub is_first_byte_written: bool,
+    /// Between two parts of the response body.
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub idle: Duration,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct RetryPolicy {
+    /// Number of retries after the first attempt.
+    pub max: u32,
+    /// Response statuses that may be retried. Connection failures always may.
+    pub statuses: Vec<u16>,
+    /// Share of the service's requests that may be retries, in addition to `budget_min` per second.
+    pub budget: Ratio,
+    pub budget_min: u32,
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub backoff_min: Duration,
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub backoff_max: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize)]
+pub struct PoolPolicy {
+    /// Connections per endpoint, busy and idle.
+    pub max_connections: usize,
+    pub max_idle: usize,
+    /// Connections that are opened in advance and kept open; at most `max_idle`.
+    pub warm: usize,
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub idle: Duration,
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub age_max: Duration,
+    /// How long requests in flight may take after their endpoint was removed.
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub drain: Duration,
+}

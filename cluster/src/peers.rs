@@ -6,19 +6,24 @@
 //!
 //! The modules that decide do not wait: `hello.rs` checks introductions, `link_table.rs` chooses between two links to
 //! one peer, `outbox.rs` queues frames, `receive_limiter.rs` limits what a peer may send, `link_clock.rs` evaluates
-//! heartbeats, and `connection_limiter.rs` limits connections without a link. The others do input and output: `link.rs`
-//! runs a link from its first frame to its last, `dial.rs` and `accept.rs` open and accept connections.
+//! heartbeats, and `connection_limiter.rs` limits connections without a link. The others do input and output: `dial.rs`
+//! and `accept.rs` open and accept connections, `link_session.rs` runs a link from its first frame to its last,
+//! `frame_receiver.rs` reads its frames, and `link_state.rs` hands over those to send.
 
 mod accept;
 mod closable_stream;
 mod connection_limiter;
 mod counters;
 mod dial;
+mod frame_receiver;
 #[doc(hidden)]
 pub mod fuzzing;
 mod hello;
 mod link;
 mod link_clock;
+mod link_end;
+mod link_session;
+mod link_state;
 mod link_table;
 mod outbox;
 mod receive_limiter;
@@ -30,8 +35,8 @@ pub use counters::{FrameCounters, PeerCounters, RefusalCounters};
 pub use dial::{PeerCallError, enrol};
 use hello::INTRODUCED_MAX;
 pub use hello::{LinkRefusal, NAME_MAX, PeerInfo, is_name, refusal};
-pub use link::LinkEndReason;
 pub use link_clock::{LinkLiveness, SilenceTimeouts};
+pub use link_end::LinkEndReason;
 pub use proto::{
     AskReply, AskRequest, EnrolReply, EnrolRequest, Reason, Refusal, Signer,
     frame::{BATCH_MAX, Frame, FrameKind, Ring},

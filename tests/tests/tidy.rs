@@ -66,7 +66,10 @@ const SHELL_PARTS: &[&str] = &[
     "cluster/src/peers/dial.rs",
     "cluster/src/peers/accept.rs",
     "cluster/src/peers/closable_stream.rs",
+    "cluster/src/peers/frame_receiver.rs",
     "cluster/src/peers/link.rs",
+    "cluster/src/peers/link_end.rs",
+    "cluster/src/peers/link_session.rs",
     "cluster/src/peers/tests",
     "cluster/src/peer_authenticator.rs",
 ];

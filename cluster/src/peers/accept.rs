@@ -4,8 +4,10 @@ use super::{
     PeersInner,
     closable_stream::ClosableStream,
     connection_limiter::ConnectionStage,
+    frame_receiver::FrameReceiver,
     hello::{LinkRefusal, refusal},
-    link::{FrameReceiver, LinkSession, LinkState, OutgoingFrames},
+    link_session::LinkSession,
+    link_state::{LinkState, OutgoingFrames},
 };
 use crate::{
     BoxStream, Listener,

@@ -3,8 +3,12 @@
 use super::{
     AskReply, AskRequest, EnrolReply, EnrolRequest, FailedLink, PeersInner, WantedLinks,
     closable_stream::{ClosableStream, SingleConnector, StreamHandle},
+    frame_receiver::FrameReceiver,
     hello::{self, LinkRefusal, refusal},
-    link::{CloseReason, FrameReceiver, LinkOutcome, LinkSession, LinkState, OutgoingFrames, cause},
+    link::CloseReason,
+    link_end::{LinkOutcome, cause},
+    link_session::LinkSession,
+    link_state::{LinkState, OutgoingFrames},
 };
 use crate::{
     World,

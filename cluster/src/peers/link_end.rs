@@ -1,0 +1,70 @@
+//! Why a link has ended or was never set up, and the words for it.
+
+use super::hello;
+use proto::{Reason, frame::FrameKind};
+use std::{fmt, time::Duration};
+use tonic::Status;
+
+/// Why a link has ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LinkEndReason {
+    /// The peer announced that it leaves.
+    Left,
+    /// The peer was restarted.
+    Restarted,
+    /// The peer closed the link without a reason.
+    Closed,
+    Broken(String),
+    /// No frame was received for too long.
+    Silent,
+    /// The peer does not read what this node sends.
+    Stuck,
+    /// The peer sent a malformed frame.
+    Malformed(String),
+    /// The peer sent a frame that is not allowed on an established link.
+    UnexpectedFrame(FrameKind),
+    Refused(Reason),
+    /// The peer is no longer a target.
+    Unwanted,
+    /// The future that ran the link was dropped.
+    ClosedByUs,
+}
+
+impl fmt::Display for LinkEndReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Left => f.write_str("it has left the cluster"),
+            Self::Restarted => f.write_str("it was restarted"),
+            Self::Closed => f.write_str("it closed the link"),
+            Self::Broken(why) => write!(f, "the connection broke: {why}"),
+            Self::Silent => f.write_str("it was silent for too long"),
+            Self::Stuck => f.write_str("it does not read any more"),
+            Self::Malformed(why) => write!(f, "it has sent a malformed frame: {why}"),
+            Self::UnexpectedFrame(kind) => write!(f, "it has sent an unexpected {kind} frame"),
+            Self::Refused(reason) => write!(f, "it refused the link ({})", reason.as_str_name().to_lowercase()),
+            Self::Unwanted => f.write_str("the link is no longer wanted"),
+            Self::ClosedByUs => f.write_str("this node ended the link"),
+        }
+    }
+}
+
+/// The result of dialing or accepting.
+#[derive(Debug)]
+pub(super) enum LinkOutcome {
+    Linked { lasted: Duration },
+    Refused(Reason),
+    Failed(String),
+}
+
+/// The innermost source of an error, which names the actual problem.
+pub(super) fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut innermost = error;
+    while let Some(source) = innermost.source() {
+        innermost = source;
+    }
+    match innermost.downcast_ref::<Status>() {
+        // The peer may have written the message.
+        Some(status) => hello::printable(status.message()).to_string(),
+        None => innermost.to_string(),
+    }
+}

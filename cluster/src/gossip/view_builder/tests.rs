@@ -1,8 +1,11 @@
 use super::{
     super::ring_table,
+    departures::DOUBTED_AFTER,
+    own_region::RESUMES_FOR,
     representative_role::{BRIDGES_FOR, ELECTED_FOR, GOODBYE_FOR},
     *,
 };
+use crate::member::{ForgetScope, REMEMBERED_FOR};
 
 /// The view builder of node `me` in region `eu`, with simulated chitchat state.
 struct Scene {

@@ -1,0 +1,71 @@
+//! Tells `representative_role.rs` what the view and the links say about whether this node belongs in the world ring.
+
+use super::{ViewBuilder, other_regions::OtherRegions, representative_role};
+use crate::member::MemberState;
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The minimum delay before a node with a link into an unknown region enters the world ring: links into the own region
+/// are set up this much later.
+const BRIDGE_LEAST: Duration = Duration::from_millis(250);
+
+/// After this time in the region ring, a node has received what its first peer there knows.
+const LISTENS_FOR: Duration = Duration::from_millis(1_500);
+
+impl ViewBuilder {
+    /// Notes that a member of `region` tries to reach this node in the world ring, which it is not in. Returns whether
+    /// that matters.
+    pub(in crate::gossip) fn record_contact(&mut self, region: &Arc<str>) -> bool {
+        let linked = || self.linked.iter().flat_map(BTreeMap::values).any(|linked| linked == region);
+        let news =
+            !self.contacting_regions.contains(region) && !self.view.regions.get(region).is_some_and(|region| region.reachable) && linked();
+        if news {
+            self.contacting_regions.insert(Arc::clone(region));
+            self.needs_update = true;
+        }
+        news
+    }
+
+    /// Returns whether this node should be in the world ring, and the rank with which it speaks for its region.
+    pub(super) fn decide_role(&mut self, other_regions: &OtherRegions, now: Instant) -> (bool, Option<usize>) {
+        let rank = self.rank();
+        let contacting_regions = std::mem::take(&mut self.contacting_regions);
+        let was_contacted = contacting_regions.iter().any(|region| !other_regions.is_noticed(region));
+        let listening_time = self.listening_time(now);
+        let patience = if was_contacted {
+            Duration::ZERO
+        } else {
+            BRIDGE_LEAST + representative_role::bridge_delay(&self.me, self.ours.len()) + listening_time
+        };
+        let bridges = was_contacted || self.is_bridge(other_regions);
+        let in_world = self.role.decide(rank.is_some() && listening_time.is_zero(), bridges, patience, now);
+        (in_world, self.role.speaks_as(rank, now))
+    }
+
+    /// This node's rank among the representatives of its region. A node that leaves keeps the first rank to announce
+    /// that.
+    fn rank(&self) -> Option<usize> {
+        if self.info.state == MemberState::Left {
+            return self.world_id.is_some().then_some(0);
+        }
+        self.view.regions.get(&self.info.region)?.representatives.iter().position(|name| *name == self.me)
+    }
+
+    /// Whether this node has a link into a region that no other member of its region hears.
+    fn is_bridge(&self, other_regions: &OtherRegions) -> bool {
+        let mut regions = self.linked.iter().flat_map(BTreeMap::values).filter(|region| **region != self.info.region);
+        regions.any(|region| !other_regions.is_noticed(region))
+    }
+
+    /// For how much longer this node only listens to the region ring before it may enter the world ring. A node that
+    /// has just started may know too few members to determine the representatives. Without linked peers in its region
+    /// there is nothing to wait for.
+    fn listening_time(&self, now: Instant) -> Duration {
+        let accompanied = self.linked.iter().flat_map(BTreeMap::values).any(|region| *region == self.info.region);
+        let listened = self.entered.map(|entered| entered + LISTENS_FOR).filter(|_| accompanied);
+        listened.map_or(Duration::ZERO, |listened| listened.saturating_duration_since(now))
+    }
+}

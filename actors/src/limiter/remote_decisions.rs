@@ -4,7 +4,7 @@
 //! or sends. If the owner does not answer in time, the asking node decides by itself. After several missing replies it
 //! no longer asks for every request.
 
-use super::{Limiter, REPLY_WANTED, RemoteVerdict, ReportValidity};
+use super::{Limiter, REPLY_WANTED, RemoteVerdict, recent_resets::ReportValidity};
 use cluster::{
     limits::{DecisionReply, DecisionRequest, ItemBody, ItemHeader, KeyOwners, KeyReset, LimitItem, LimitKey, LimitMessage},
     member::ClusterView,

@@ -5,9 +5,10 @@
 //! and has no other effect.
 
 use super::{
-    Limiter, ReportValidity,
+    Limiter,
     key::KeyHash,
     quota_sync::{OutgoingItem, QuotaSync},
+    recent_resets::ReportValidity,
     usage_reporter::UsageReporter,
 };
 use cluster::{

@@ -1,9 +1,15 @@
 //! Tests of the limiter as a whole. Its parts have tests of their own.
 
-use super::*;
-use config::{LimitMode, Rate};
+use super::{cell::BucketCell, *};
+use config::{Limit, LimitMode, Rate};
 use proptest::prelude::*;
-use std::{collections::BTreeMap, sync::atomic::AtomicBool};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 mod pressure;
 

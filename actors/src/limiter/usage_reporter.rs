@@ -5,11 +5,13 @@
 //! that are no longer there.
 
 use super::{
-    Limiter, RegisteredLimit, UNREPORTED_RATE_DIVISOR,
+    Limiter,
     cell::{BucketCell, REPORT_DUE, WATCHED},
     key::KeyHash,
     lease::PackedLease,
+    registry::RegisteredLimit,
     report_queues::ReportRequest,
+    shared_keys::UNREPORTED_RATE_DIVISOR,
 };
 use cluster::limits::{ItemStamp, Lease, LeaseGrant, LimitKey, REPORT_TIMEOUT, RateTerms, UsageReport, next_round};
 use config::PartitionPolicy;

@@ -1,0 +1,260 @@
+//! Takes the tokens of a request, and gives them back.
+//!
+//! A request under several limits takes tokens of all of them or of none. It first looks at all limits; if one would
+//! refuse, nothing changes. Otherwise it takes from one limit after the other. If another request empties a later limit
+//! in between, the tokens taken so far are given back and the request is refused.
+
+use super::{
+    LimitCheck, Limiter,
+    bucket::BucketState,
+    cell::BucketCell,
+    decision::{Decision, LimitVerdict},
+    inline_list::InlineList,
+    key::KeyHash,
+    policy::CounterStripe,
+    table::AssignedCell,
+};
+use std::{sync::atomic::Ordering::Relaxed, time::Instant};
+
+impl Limiter {
+    /// Takes tokens of all limits or of none. A limit in shadow mode counts and never refuses.
+    pub fn admit(&self, checks: &[LimitCheck<'_>], now: Instant) -> Decision {
+        let now = self.clock.ticks(now);
+        match checks {
+            [check] => self.admit_one(check, now),
+            _ => self.admit_all(checks, now),
+        }
+    }
+
+    /// The same for a request that something else may still refuse.
+    pub fn reserve<'a>(&'a self, checks: &[LimitCheck<'a>], now: Instant) -> TokenReservation<'a> {
+        let (taken, decision) = self.take_all(checks, self.clock.ticks(now));
+        TokenReservation { limiter: self, taken, decision }
+    }
+
+    /// What [`Limiter::admit`] would return, without taking or counting anything.
+    pub fn peek(&self, checks: &[LimitCheck<'_>], now: Instant) -> Decision {
+        let now = self.clock.ticks(now);
+        let mut verdicts = InlineList::new();
+        for check in checks {
+            verdicts.push(self.peek_one(check, now));
+        }
+        let granted = verdicts.iter().all(LimitVerdict::can_pass);
+        Decision::new(granted, verdicts)
+    }
+
+    fn admit_one(&self, check: &LimitCheck<'_>, now: u64) -> Decision {
+        let receipt = self.take(check, now);
+        let verdict = receipt.verdict(check, now);
+        if verdict.granted() {
+            self.count_granted(check, &receipt);
+        } else {
+            self.count_refused(check, receipt.cell);
+            check.count_refused();
+        }
+        Decision::new(verdict.can_pass(), InlineList::one(verdict))
+    }
+
+    fn admit_all(&self, checks: &[LimitCheck<'_>], now: u64) -> Decision {
+        let (taken, decision) = self.take_all(checks, now);
+        taken.iter().for_each(|(check, receipt)| self.count_granted(check, receipt));
+        decision
+    }
+
+    fn count_granted(&self, check: &LimitCheck<'_>, receipt: &Receipt<'_>) {
+        receipt.cell.count_admitted(check.cost);
+        check.stripe().granted.fetch_add(1, Relaxed);
+        if check.policy.is_quota() {
+            receipt.cell.release_pending(check.cost);
+            if !receipt.overflowed {
+                self.mark_quota_used(check, receipt.cell);
+            }
+        }
+    }
+
+    fn count_refused(&self, check: &LimitCheck<'_>, cell: &BucketCell) {
+        if check.policy.is_quota() {
+            // Reported even though refused: the key's owner may know of a reset or a larger quota.
+            self.mark_quota_used(check, cell);
+        } else {
+            cell.count_refused(check.cost);
+        }
+    }
+
+    /// Takes tokens of every limit that grants. If a limit that is not in shadow mode refuses, takes nothing and counts
+    /// the refusal.
+    fn take_all<'a>(&'a self, checks: &[LimitCheck<'a>], now: u64) -> (InlineList<(LimitCheck<'a>, Receipt<'a>)>, Decision) {
+        let mut verdicts = InlineList::new();
+        for check in checks {
+            verdicts.push(self.peek_one(check, now));
+        }
+        let mut taken = InlineList::new();
+        let granted = verdicts.iter().all(LimitVerdict::can_pass) && self.take_each(checks, &mut verdicts, &mut taken, now);
+        for (check, _) in checks.iter().zip(verdicts.iter()).filter(|(_, verdict)| !verdict.granted()) {
+            check.count_refused();
+            if let Some(cell) = self.table_of(check.policy).find(check.key) {
+                self.count_refused(check, cell);
+                if check.policy.is_leased() {
+                    // A lease by portion earns tokens with each request, also with one that was refused without a take.
+                    cell.earn_portion(now, check.cost);
+                    self.request_report(check, cell, Err(0), now);
+                }
+            }
+        }
+        (taken, Decision::new(granted, verdicts))
+    }
+
+    /// Returns false if another request has emptied one of the limits since they were looked at. Then nothing stays
+    /// taken.
+    fn take_each<'a>(
+        &'a self,
+        checks: &[LimitCheck<'a>],
+        verdicts: &mut InlineList<LimitVerdict>,
+        taken: &mut InlineList<(LimitCheck<'a>, Receipt<'a>)>,
+        now: u64,
+    ) -> bool {
+        for (check, verdict) in checks.iter().zip(verdicts.iter_mut()).filter(|(_, verdict)| verdict.granted()) {
+            let receipt = self.take(check, now);
+            let verdict_now = receipt.verdict(check, now);
+            if verdict_now.granted() {
+                taken.push((*check, receipt));
+                continue;
+            }
+            *verdict = verdict_now;
+            if !verdict_now.can_pass() {
+                std::mem::replace(taken, InlineList::new()).iter().rev().for_each(|(check, receipt)| receipt.give_back(check, now));
+                return false;
+            }
+        }
+        let granted = verdicts.iter_mut().filter(|verdict| verdict.granted());
+        taken.iter().zip(granted).for_each(|((check, receipt), verdict)| *verdict = receipt.verdict(check, now));
+        true
+    }
+
+    pub(super) fn take<'a>(&'a self, check: &LimitCheck<'a>, now: u64) -> Receipt<'a> {
+        let LimitCheck { policy, key, cost } = *check;
+        let (rule, time) = (policy.rule(), policy.bucket_time(now));
+        let table = self.table_of(policy);
+        let own = if policy.is_leased() {
+            table.visit(key, |cell| Some((cell, cell.take_leased(key, rule, now, cost)?)))
+        } else if policy.is_quota() {
+            table.visit(key, |cell| Some((cell, cell.take_pending(key, rule, time, cost)?)))
+        } else {
+            table.visit(key, |cell| Some((cell, cell.take(key, rule, now, cost)?)))
+        };
+        if let Some((cell, outcome)) = own {
+            if policy.is_leased() {
+                self.request_report(check, cell, outcome, now);
+            } else if policy.is_quota() && outcome.is_err() && policy.bucket_time(now) != time {
+                // The window changed between reading the time and taking.
+                return self.take(check, now);
+            }
+            return Receipt { outcome, cell, overflowed: false };
+        }
+        table.with_assigned_cell(key, policy.state(), now, |assigned| {
+            let (cell, key, overflowed) = match assigned {
+                AssignedCell::Own(cell) => (cell, key, false),
+                AssignedCell::Overflow(cell) => (cell, KeyHash::OVERFLOW, true),
+            };
+            if overflowed {
+                check.stripe().overflowed.fetch_add(1, Relaxed);
+            }
+            let outcome = if policy.is_quota() { cell.take_pending(key, rule, time, cost) } else { cell.take(key, rule, now, cost) };
+            let outcome = outcome.expect("a cell stays with its key while its shard is locked");
+            if policy.is_leased() && !overflowed {
+                self.request_report(check, cell, outcome, now);
+            }
+            Receipt { outcome, cell, overflowed }
+        })
+    }
+
+    /// What a take would find, without taking. A key without a cell would start with the debt of its overflow cell, or
+    /// with a full bucket.
+    pub(super) fn peek_one(&self, check: &LimitCheck<'_>, now: u64) -> LimitVerdict {
+        let LimitCheck { policy, key, cost } = *check;
+        let time = policy.bucket_time(now);
+        let own = self.table_of(policy).visit(key, |cell| {
+            if policy.is_leased() {
+                return cell.peek_leased(key, policy.rule(), now, cost);
+            }
+            let debt = cell.debt(key, time)?;
+            Some((debt, policy.rule().grants(debt, cost)))
+        });
+        if let Some((debt, granted)) = own {
+            return LimitVerdict::new(policy, cost, debt, granted, now);
+        }
+        let debt = policy.state().existing_overflow_cell(key).map_or(0, |cell| cell.bucket().debt(time));
+        LimitVerdict::new(policy, cost, debt, policy.rule().grants(debt, cost), now)
+    }
+}
+
+/// Tokens taken for a request that something else may still refuse. Dropping it keeps them taken and counts them as
+/// admitted; [`cancel`](Self::cancel) gives them back.
+pub struct TokenReservation<'a> {
+    limiter: &'a Limiter,
+    taken: InlineList<(LimitCheck<'a>, Receipt<'a>)>,
+    decision: Decision,
+}
+
+impl TokenReservation<'_> {
+    pub fn decision(&self) -> &Decision {
+        &self.decision
+    }
+
+    /// Gives the tokens back, because something else has refused the request.
+    pub fn cancel(mut self, now: Instant) {
+        let now = self.limiter.clock.ticks(now);
+        std::mem::replace(&mut self.taken, InlineList::new()).iter().rev().for_each(|(check, receipt)| receipt.give_back(check, now));
+    }
+}
+
+impl Drop for TokenReservation<'_> {
+    fn drop(&mut self) {
+        self.taken.iter().for_each(|(check, receipt)| self.limiter.count_granted(check, receipt));
+    }
+}
+
+/// What was taken of one limit, and what is needed to give it back.
+pub(super) struct Receipt<'a> {
+    /// The bucket after the take, or the debt for which it was refused.
+    pub(super) outcome: Result<BucketState, u64>,
+    pub(super) cell: &'a BucketCell,
+    overflowed: bool,
+}
+
+impl Receipt<'_> {
+    fn verdict(&self, check: &LimitCheck<'_>, now: u64) -> LimitVerdict {
+        let (granted, debt) = match self.outcome {
+            Ok(state) => (true, state.debt(check.policy.bucket_time(now))),
+            Err(debt) => (false, debt),
+        };
+        let verdict = LimitVerdict::new(check.policy, check.cost, debt, granted, now);
+        if self.overflowed { verdict.overflowed() } else { verdict }
+    }
+
+    fn give_back(&self, check: &LimitCheck<'_>, now: u64) {
+        if check.policy.is_quota() && self.outcome.is_ok() {
+            self.cell.release_pending(check.cost);
+        }
+        if let Ok(state) = self.outcome
+            && self.cell.give_back(check.policy.rule(), state.generation(), check.cost)
+        {
+            if check.policy.is_leased() && !self.overflowed {
+                self.cell.return_to_lease(now, check.cost);
+            }
+            check.stripe().returned.fetch_add(check.cost, Relaxed);
+        }
+    }
+}
+
+impl LimitCheck<'_> {
+    fn stripe(&self) -> &CounterStripe {
+        self.policy.state().stripe(self.key)
+    }
+
+    fn count_refused(&self) {
+        let stripe = self.stripe();
+        let counter = if self.policy.is_shadow() { &stripe.shadow_refused } else { &stripe.refused };
+        counter.fetch_add(1, Relaxed);
+    }
+}

@@ -2,6 +2,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "these tests run the program as a process with real files and sockets")]
 
+#[path = "../../tests/src/skipped.rs"]
+#[expect(dead_code, unreachable_pub, reason = "it is part of a library, whose tests print the list")]
+mod skipped;
+
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
@@ -182,8 +186,8 @@ fn a_token_of_the_demo_is_got_and_used_by_the_commands_that_it_prints() {
     let done = Command::new("sh").args(["-c", &pasted]).env("no_proxy", "*").output().expect("there is a shell");
     demo.kill().expect("it has not been waited for");
     demo.wait().expect("it ends");
-    if done.status.code() == Some(127) && std::env::var_os("SHOAL_REQUIRE_PEERS").is_none() {
-        return;
+    if done.status.code() == Some(127) {
+        return skipped::note("the programs in the commands of the demo", &String::from_utf8_lossy(&done.stderr).trim());
     }
     let answer = String::from_utf8_lossy(&done.stdout);
     assert!(commands.len() == 2 && answer.starts_with("HTTP/1.1 200") && answer.contains("x-shoal-client: demo"), "{pasted}{done:?}");

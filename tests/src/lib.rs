@@ -29,6 +29,7 @@ pub mod peers;
 pub mod processes;
 pub mod regions;
 pub mod released;
+pub mod skipped;
 pub mod tokens;
 pub mod traced_shop;
 pub mod wait;

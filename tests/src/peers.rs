@@ -1,6 +1,6 @@
 //! Installed programs, such as curl.
 //!
-//! Without the program that it needs, a test prints a note and passes; with `SHOAL_REQUIRE_PEERS=1` it fails.
+//! Without the program that it needs, a test passes and is listed as skipped; with `SHOAL_REQUIRE_PEERS=1` it fails.
 //! `.ci/run peers` installs all of them.
 
 use crate::wait::within;
@@ -62,13 +62,9 @@ pub(crate) fn newest(program: &str) -> String {
     if file.exists() { file.display().to_string() } else { program.to_string() }
 }
 
-/// Prints that the program is missing, or fails.
+/// Notes that the program is missing, or fails.
 pub(crate) fn missing<T>(program: &str, error: &io::Error) -> Option<T> {
-    assert!(std::env::var_os("SHOAL_REQUIRE_PEERS").is_none_or(|value| value != "1"), "{program} is required and not installed");
-    #[expect(clippy::print_stderr, reason = "a test that is skipped says so where people look")]
-    {
-        eprintln!("SKIPPED what needs {program}: {error}");
-    }
+    crate::skipped::note(program, error);
     None
 }
 

@@ -27,17 +27,17 @@ pub struct Release(PathBuf);
 impl Release {
     /// What `cargo build` has built. `None` if it has not.
     pub fn current() -> Option<Self> {
-        Self::at("debug/shoal")
+        Self::at("debug/shoal", "shoal, which `cargo build` builds")
     }
 
     /// What `.ci/run previous_release` has built from the history. `None` if it has not.
     pub fn previous() -> Option<Self> {
-        Self::at("previous/shoal")
+        Self::at("previous/shoal", "the previous release, which `bash .ci/run previous_release` builds")
     }
 
-    fn at(path: &str) -> Option<Self> {
+    fn at(path: &str, what: &str) -> Option<Self> {
         let program = beside_build(path);
-        if program.exists() { Some(Self(program)) } else { missing(&program.display().to_string(), &Error::from(ErrorKind::NotFound)) }
+        if program.exists() { Some(Self(program)) } else { missing(what, &Error::from(ErrorKind::NotFound)) }
     }
 }
 

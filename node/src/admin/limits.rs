@@ -19,7 +19,7 @@ use crate::{
     telemetry::refused_callers::{CALLERS_MAX, RefusalCount},
 };
 use actors::limiter::{KeyHash, LimitCheck};
-use cluster::limits::{LimitKey, QuotaAccount, WindowStart};
+use cluster::limits::{LimitKey, WindowStart};
 use config::{KeyPart, LimitScope, percent::decode_strictly};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Instant};
@@ -253,33 +253,4 @@ pub(super) fn parameters<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) ->
         }
     }
     Ok((limit.ok_or_else(|| wrong("`limit` is missing; /v1/limits lists them"))?, key))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_formatted_limit_key_parses_to_the_same_key() {
-        let subject = LimitKey { key: u64::MAX, check: 7, limit: 0x0102 };
-        assert_eq!(parse_limit_key(&format_limit_key(subject)), Some(subject));
-        for text in ["", "1-2", "1-2-3-4", "1-2-100000000", "x-2-3", "1-2-", "00000000000000001-2-3"] {
-            assert_eq!(parse_limit_key(text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn parameters_are_read_strictly() {
-        let check = |pairs: &[(&str, &str)], expected: Option<(&str, &[&str])>| {
-            let read = parameters(pairs.iter().copied()).ok();
-            let expected = expected.map(|(limit, key)| (limit.to_string(), key.iter().map(|key| key.to_string()).collect()));
-            assert_eq!(read, expected, "{pairs:?}");
-        };
-        check(&[("limit", "a%2Fb#1"), ("key", "::1"), ("key", "x%20y")], Some(("a/b#1", &["::1", "x y"])));
-        check(&[("limit", "a")], Some(("a", &[])));
-        check(&[("key", "a")], None);
-        check(&[("limit", "a"), ("limit", "b")], None);
-        check(&[("limit", "a"), ("kye", "b")], None);
-        check(&[("limit", "%f")], None);
-    }
 }

@@ -1,5 +1,8 @@
 use super::*;
-use crate::world::RealWorld;
+use crate::{
+    membership::member_pages::{ForgetRequest, MemberLocation, MemberPageReply},
+    world::RealWorld,
+};
 use config::Secret;
 use http::Request;
 use serde_json::json;

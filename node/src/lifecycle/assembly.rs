@@ -2,18 +2,8 @@
 
 use crate::{
     admin::node_metrics::update_metrics,
-    live::{
-        current_snapshot::CurrentSnapshot,
-        listeners::Listeners,
-        snapshot::Snapshot,
-        status::NodeStatus,
-        supervision::{self, Supervision},
-    },
-    membership::{
-        cluster_node::ClusterNode,
-        limit_usage::LimitUsage,
-        quotas::{self, QuotaTask},
-    },
+    live::{current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, status::NodeStatus, supervision::Supervision},
+    membership::{cluster_node::ClusterNode, limit_usage::LimitUsage, quotas::QuotaTask},
     node::Node,
     outbound::Outbound,
     records::{ReplicatedRecords, passwords::Logins},

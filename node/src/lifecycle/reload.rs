@@ -13,7 +13,7 @@ use crate::{
 };
 use cluster::{FileStamp, World, offload, planted};
 use config::{ConfigSource, LoadResult};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{
     collections::BTreeMap,
     fmt, io,

@@ -2,6 +2,7 @@
 
 use crate::{
     lifecycle::{problem_counts::count, running_node::RunningNode},
+    live::drain::DrainStage,
     telemetry::events::{Event, EventKind},
 };
 use actors::inspect::Drill;

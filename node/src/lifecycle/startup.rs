@@ -13,7 +13,6 @@ use crate::{
         rollout::{self, HeldAddresses, Preparation},
         running_node::RunningNode,
         saved_configuration,
-        startup::StartOptions,
     },
     live::{
         snapshot::{SharedState, Snapshot},

@@ -8,7 +8,7 @@ use crate::{
     protocol::{
         head_checks::ExtendedConnect,
         http2::{self, BodyReceiver, BodySender, FlowControlWindows, ReceivedBody, declared_length},
-        incoming_body::{IncomingBody, InterimResponses},
+        incoming_body::{IncomingBody, InterimResponses, TrailerCheck as _},
     },
     request::{self, connection::ConnectionContext},
     telemetry::{metrics::ConnectionEnd, unreadable_requests::UnreadableCause},
@@ -196,7 +196,7 @@ async fn answer(
         .await
     };
     let Some(response) = response else { return };
-    if rest.is_some() && caller.timer.has_malformed_trailers(respond.stream_id().as_u32()) {
+    if rest.is_some() && caller.timer.is_malformed(respond.stream_id().as_u32()) {
         respond.send_reset(Reason::PROTOCOL_ERROR);
         return;
     }

@@ -34,7 +34,7 @@ pub(crate) struct Listeners {
 
 /// A bound address and the settings for its connections. The address stays the same; a revision may change the settings.
 pub(crate) struct LiveListener {
-    pub(crate) name: config::ListenerName,
+    pub(crate) name: ListenerName,
     pub(crate) address: SocketAddr,
     pub(crate) settings: ArcSwap<ListenerSettings>,
     pub(crate) drain: DrainState,

@@ -12,7 +12,7 @@ use crate::{
     },
     outbound::{
         Outbound,
-        added_headers::names_added_header,
+        added_headers::added_names,
         kubernetes::PodWatches,
         upstream::{EndpointProber, Upstream, Upstreams},
         upstream_credentials::ServiceCredentials,
@@ -60,8 +60,8 @@ pub(crate) struct Snapshot {
     pub(crate) services: Vec<Arc<LiveService>>,
     pub(crate) log: access_log::AccessLogPolicy,
     pub(crate) otlp: OtlpSettings,
-    /// Whether the headers that shoal adds to requests have to be among the caller's.
-    pub(crate) names_added_header: bool,
+    /// Whether a route matches by a header that shoal adds, which then has to be there before the route is known.
+    pub(crate) routes_by_added_header: bool,
 }
 
 /// A route with everything that its requests need.
@@ -87,6 +87,8 @@ pub(crate) struct LiveRoute {
     pub(crate) limit_policies: Option<HeaderValue>,
     pub(crate) metrics: RouteMetrics,
     pub(crate) loop_marks: LoopMarks,
+    /// Whether the headers that shoal adds to requests have to be among the caller's.
+    pub(crate) names_added_header: bool,
 }
 
 /// A way to authenticate callers.
@@ -230,7 +232,9 @@ impl Snapshot {
         let routes = gateway.routes.iter().map(live).collect();
         let services = gateway.services.iter().map(|service| services[&service.name].clone()).collect();
         let log = access_log::AccessLogPolicy::new(&gateway.telemetry.access_log, &gateway.node, &gateway.revision, otlp.sends_logs());
-        Ok(Self { names_added_header: names_added_header(&gateway), gateway, routes, services, providers, log, otlp })
+        let routes_by_added_header =
+            gateway.routes.iter().flat_map(|route| &route.matcher.headers).any(|(name, _)| added_names().contains(name));
+        Ok(Self { routes_by_added_header, gateway, routes, services, providers, log, otlp })
     }
 
     /// Makes these the limits by which other nodes get replies, and opens the windows of new quotas. To be called right before the snapshot
@@ -488,8 +492,17 @@ impl LiveRoute {
             limit_policies,
             metrics: RouteMetrics::new(shared.metrics, route.id.as_str(), path_template(route)),
             loop_marks,
+            names_added_header: names_added_header(route),
         }
     }
+}
+
+/// Whether the route, one of its versions or anything that they use may read or change a header that shoal adds.
+fn names_added_header(route: &Route) -> bool {
+    // An external service gets the headers of the request, and may change any of them.
+    route.providers.iter().any(|provider| matches!(provider.method, AuthMethod::External(_)))
+        || added_names().iter().any(|name| route.names_header(name))
+        || route.versions.iter().flat_map(|versions| &versions.routes).any(|route| names_added_header(route))
 }
 
 /// The path of a match as it was written, without the host.

@@ -111,7 +111,7 @@ impl LimitUsage {
 }
 
 /// The key as a segment of a path; [`parse_limit_key`] reads it.
-pub(crate) fn format_limit_key(LimitKey { key, check, limit }: LimitKey) -> String {
+fn format_limit_key(LimitKey { key, check, limit }: LimitKey) -> String {
     format!("{limit:016x}-{key:016x}-{check:08x}")
 }
 
@@ -130,4 +130,33 @@ fn whole(number: f64) -> u64 {
 
 pub(crate) fn seconds(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 1e3).round() / 1e3
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_formatted_limit_key_parses_to_the_same_key() {
+        let subject = LimitKey { key: u64::MAX, check: 7, limit: 0x0102 };
+        assert_eq!(parse_limit_key(&format_limit_key(subject)), Some(subject));
+        for text in ["", "1-2", "1-2-3-4", "1-2-100000000", "x-2-3", "1-2-", "00000000000000001-2-3"] {
+            assert_eq!(parse_limit_key(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn parameters_are_read_strictly() {
+        let check = |pairs: &[(&str, &str)], expected: Option<(&str, &[&str])>| {
+            let read = parameters(pairs.iter().copied()).ok();
+            let expected = expected.map(|(limit, key)| (limit.to_string(), key.iter().map(|key| key.to_string()).collect()));
+            assert_eq!(read, expected, "{pairs:?}");
+        };
+        check(&[("limit", "a%2Fb#1"), ("key", "::1"), ("key", "x%20y")], Some(("a/b#1", &["::1", "x y"])));
+        check(&[("limit", "a")], Some(("a", &[])));
+        check(&[("key", "a")], None);
+        check(&[("limit", "a"), ("limit", "b")], None);
+        check(&[("limit", "a"), ("kye", "b")], None);
+        check(&[("limit", "%f")], None);
+    }
 }

@@ -1,13 +1,12 @@
 //! The headers that shoal adds to every request that it forwards.
 //!
 //! To put them among the caller's headers costs a tenth of a request. So they are written straight into the head that an endpoint gets,
-//! unless the configuration names one of them: then they are among the others, where routes, limits and edits find them.
+//! unless the route names one of them: then they are among the others, where its limits and edits find them.
 
 use crate::{
     protocol::caller_address::{Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
     telemetry::request_id::{RequestId, X_REQUEST_ID},
 };
-use config::{AuthMethod, BalancePolicy, GatewayConfig, KeyPart, Route, RouteAction, UpstreamCredentials, VersionSource};
 use http::{HeaderMap, HeaderName, HeaderValue, header::HOST};
 
 pub(crate) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
@@ -63,45 +62,16 @@ fn write_line<const N: usize>(name: &[u8; N], value: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Whether anything in a configuration may read or change one of these headers.
-pub(crate) fn names_added_header(gateway: &GatewayConfig) -> bool {
-    let by_provider = gateway.providers.iter().any(|provider| {
-        // An external service gets the headers of the request, and may change any of them.
-        matches!(provider.method, AuthMethod::External(_)) || is_added(&provider.header)
-    });
-    let by_service = gateway.services.iter().any(|service| {
-        matches!(&service.balance, BalancePolicy::Hash { key, .. } if is_added_key(key))
-            || matches!(&service.credentials, Some(UpstreamCredentials::Header { name, .. }) if is_added(name))
-    });
-    by_provider || by_service || gateway.routes.iter().any(|route| is_named_by(route))
-}
-
-fn is_named_by(route: &Route) -> bool {
-    let edits = &route.request.headers;
-    route.matcher.headers.iter().any(|(name, _)| is_added(name))
-        || edits.remove.iter().chain(edits.set.iter().chain(&edits.add).map(|(name, _)| name)).any(is_added)
-        || route.limits.iter().flat_map(|limit| limit.key.iter()).any(is_added_key)
-        || matches!(&route.action, RouteAction::Forward(to) if to.sticky.as_ref().is_some_and(is_added_key))
-        || route.versions.as_ref().is_some_and(|versions| {
-            versions.sources.iter().any(|source| matches!(source, VersionSource::Header(name) if is_added(name)))
-                || versions.routes.iter().any(|route| is_named_by(route))
-        })
-}
-
-fn is_added_key(key: &KeyPart) -> bool {
-    matches!(key, KeyPart::Header(name) if is_added(name))
-}
-
-fn is_added(name: &HeaderName) -> bool {
-    [&HOST, &X_FORWARDED_FOR, &X_FORWARDED_PROTO, &X_FORWARDED_HOST, &X_REQUEST_ID, &CDN_LOOP].contains(&name)
+/// The names of these headers.
+pub(crate) fn added_names() -> [HeaderName; 6] {
+    [HOST, X_FORWARDED_FOR, X_FORWARDED_PROTO, X_FORWARDED_HOST, X_REQUEST_ID.clone(), CDN_LOOP]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::protocol::caller_address::{ConnectionFacts, RequestOrigin, address_text};
-    use config::{OsSource, load_text};
-    use std::{path::Path, time::UNIX_EPOCH};
+    use std::time::UNIX_EPOCH;
 
     fn lines(headers: &HeaderMap) -> String {
         headers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().expect("text"))).collect()
@@ -124,39 +94,7 @@ mod tests {
             added.write_lines(&mut written);
             assert_eq!(lines(&late), lines(&early));
             assert_eq!(String::from_utf8_lossy(&written), lines(&early));
-            assert!(early.keys().all(is_added));
-        }
-    }
-
-    #[test]
-    fn every_place_that_can_name_a_header_is_looked_at() {
-        const TO_A: &str = "service = \"a\"\n";
-        for (service, route) in [
-            ("", format!("{TO_A}headers = {{ NAME = \"https\" }}")),
-            ("", format!("{TO_A}request.remove = [\"NAME\"]")),
-            ("", format!("{TO_A}request.set = {{ NAME = \"a\" }}")),
-            ("", format!("{TO_A}request.add = {{ NAME = \"a\" }}")),
-            ("", format!("{TO_A}limit = [\"1/s per header:NAME\"]")),
-            ("", format!("{TO_A}limit = [\"l\"]\n[limit.l]\nrate = \"1/s\"\nkey = \"header:NAME\"")),
-            ("", format!("{TO_A}[auth.k]\ntype = \"api_key\"\nheader = \"NAME\"")),
-            (
-                "[service.b]\nendpoints = [\"http://127.0.0.1:3\"]",
-                "split = [{ service = \"a\" }, { service = \"b\" }]\nsticky = \"header:NAME\"".to_string(),
-            ),
-            ("balance = { hash = \"header:NAME\" }", TO_A.to_string()),
-            ("credentials = { type = \"header\", name = \"NAME\", value = { env = \"SECRET\" } }", TO_A.to_string()),
-            ("", format!("api = \"o\"\n[api.o]\nfrom = \"header:NAME\"\n[api.o.versions.v1]\n{TO_A}")),
-            ("", format!("api = \"o\"\n[api.o]\nfrom = \"query:v\"\n[api.o.versions.v1]\n{TO_A}request.remove = [\"NAME\"]")),
-        ] {
-            for (name, expected) in [("x-request-id", true), ("x-tenant", false)] {
-                let text = format!(
-                    "[listen.main]\nbind = \"127.0.0.1:1\"\n[service.a]\nendpoints = [\"http://127.0.0.1:2\"]\n{service}\n[[route]]\nmatch = \"/**\"\n{route}"
-                );
-                let source = OsSource::new([("SECRET".into(), "a long secret".into())]);
-                let loaded = load_text(Path::new("shoal.toml"), &text.replace("NAME", name), &source);
-                let gateway = loaded.gateway.unwrap_or_else(|| panic!("{text}: {:?}", loaded.problems));
-                assert_eq!(names_added_header(&gateway), expected, "{name} in {text}");
-            }
+            assert!(early.keys().all(|name| added_names().contains(name)));
         }
     }
 }

@@ -1,9 +1,12 @@
 //! Reads the body of a request where it is not sent on as it comes.
 
-use crate::{protocol::incoming_body::IncomingBody, request::rejection::Rejection};
+use crate::{
+    protocol::incoming_body::IncomingBody,
+    request::{Admission, AdmittedRequest, EarlyAnswer, RequestContext, connection::ConnectionContext, rejection::Rejection},
+};
 use bytes::{Bytes, BytesMut};
 use http::{Version, header, request::Parts};
-use http_body::{Body, Body as _};
+use http_body::Body as _;
 use std::{future::poll_fn, pin::Pin, time::Duration};
 
 /// How much of an unneeded body is read and discarded, so that the connection can carry another request.
@@ -12,8 +15,22 @@ const DISCARDED_MAX: u64 = 64 * 1024;
 /// How long discarding may take.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reads a body to its end and discards it. Returns false if it exceeds `DISCARDED_MAX` or `DISCARD_TIMEOUT`.
-pub(crate) async fn discard_body(body: &mut IncomingBody) -> bool {
+/// Whether the request has a body that nothing is going to read.
+#[inline]
+pub(super) fn is_unneeded(body: &IncomingBody, admission: &Admission<'_>) -> bool {
+    !body.is_end_stream() && !admission.as_ref().map_or_else(EarlyAnswer::reads_body, |admitted| admitted.action.reads_body())
+}
+
+/// Discards a body where that lets the connection carry another request.
+pub(super) async fn discard(body: &mut IncomingBody, parts: &Parts, context: &mut RequestContext) {
+    // A caller that sends `Expect: 100-continue` is not told to go on, so its body is not read. HTTP/2 ends this stream alone, and the
+    // connection stays open.
+    let is_skippable = context.is_h1() && !parts.headers.contains_key(header::EXPECT);
+    context.has_unread_body = !(is_skippable && read_to_end(body).await);
+}
+
+/// Returns false if it exceeds `DISCARDED_MAX` or `DISCARD_TIMEOUT`.
+async fn read_to_end(body: &mut IncomingBody) -> bool {
     if body.size_hint().lower() > DISCARDED_MAX {
         return false;
     }
@@ -48,19 +65,21 @@ pub(crate) async fn read_whole(mut body: IncomingBody, max: usize, within: Durat
     tokio::time::timeout(within, reading).await.unwrap_or(Err(Rejection::BodyTooSlow))
 }
 
-/// Whether an HTTP/2 request declares a length of 0 without having ended its stream.
-pub(crate) fn declares_no_body(parts: &Parts, body: &IncomingBody) -> bool {
+/// Whether an HTTP/2 request whose body is read declares a length of 0 without having ended its stream.
+#[inline]
+pub(super) fn is_declared_empty(body: &IncomingBody, parts: &Parts, admitted: &AdmittedRequest<'_>) -> bool {
     parts.version == Version::HTTP_2
+        && admitted.action.reads_body()
         && !body.is_end_stream()
         && parts.headers.get(header::CONTENT_LENGTH).is_some_and(|length| length == "0")
 }
 
 /// Waits for the end of a stream that declared no body. An HTTP/1.1 endpoint would take further bytes for another request.
-pub(crate) async fn confirm_no_body(mut body: IncomingBody, within: Duration) -> Result<IncomingBody, Rejection> {
-    let next = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
-    match tokio::time::timeout(within, next).await {
-        Ok(None) => Ok(body),
-        Ok(Some(Ok(frame))) if frame.data_ref().is_some_and(Bytes::is_empty) && body.is_end_stream() => Ok(body),
+pub(super) async fn confirm_empty(body: &mut IncomingBody, connection: &ConnectionContext) -> Result<(), Rejection> {
+    let next = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx));
+    match tokio::time::timeout(connection.settings.listener.bounds.body_idle, next).await {
+        Ok(None) => Ok(()),
+        Ok(Some(Ok(frame))) if frame.data_ref().is_some_and(Bytes::is_empty) && body.is_end_stream() => Ok(()),
         Ok(Some(_)) => Err(Rejection::BadRequest("the body is longer than its declared length")),
         Err(_elapsed) => Err(Rejection::BodyTooSlow),
     }

@@ -14,9 +14,9 @@ pub(crate) use compressor::Compressor;
 pub(crate) use memory::CompressionMemory;
 
 use super::response_body::ResponseBody;
-use crate::{protocol::content_coding::ContentCoding, request::environment::RequestEnvironment};
+use crate::{live::snapshot::LiveRoute, protocol::content_coding::ContentCoding, request::environment::RequestEnvironment};
 use accepted_codings::AcceptedCodings;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use http_body::Body as _;
 use std::str;
 
@@ -70,8 +70,14 @@ pub(crate) struct ResponseCompression {
 }
 
 impl ResponseCompression {
+    /// `None` if the route does not compress.
+    #[inline]
+    pub(crate) fn of_route(live: &LiveRoute, parts: &mut Parts) -> Option<Box<Self>> {
+        live.route.compress.then(|| Box::new(Self::of_request(&parts.method, &mut parts.headers)))
+    }
+
     /// Reads the caller's preferences, and writes the tags in its conditions as the endpoint knows them.
-    pub(crate) fn of_request(method: &Method, headers: &mut HeaderMap) -> Self {
+    fn of_request(method: &Method, headers: &mut HeaderMap) -> Self {
         let accepted = AcceptedCodings::of(headers);
         // A 304 has the caller use what it holds, so that must be in a coding which this request accepts.
         let held_tags = remove_suffixes(headers, header::IF_NONE_MATCH, |coding| accepted.accepts(coding));
@@ -94,9 +100,7 @@ impl ResponseCompression {
         }
         let Some(memory) = environment.compression_memory.reserve(encoder::memory_max(coding)) else { return response };
         describe_coding(coding, response.headers_mut());
-        response.map(|body| {
-            body.compressed(Compressor::new(coding, length, environment.telemetry.stats.environment.compression(coding), memory))
-        })
+        response.map(|body| body.compressed(Compressor::new(coding, length, environment.telemetry.stats.node.compression(coding), memory)))
     }
 
     /// Returns the coding that the response should get. `length` is that of the original body, if it is known in advance. The head then

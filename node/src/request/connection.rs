@@ -12,6 +12,7 @@ use crate::{
     },
     request::{Rejection, connection_timer::ConnectionTimer, environment::RequestEnvironment},
 };
+use actors::service::EndpointFailure;
 use std::{
     net::SocketAddr,
     sync::{
@@ -68,6 +69,12 @@ impl ConnectionContext {
     /// Whether the caller is a trusted proxy. Then the addresses in its headers are used.
     pub(crate) fn is_trusted(&self) -> bool {
         self.environment.is_trusted(self.address.ip())
+    }
+
+    /// Whether a failure does not count against the endpoint: a caller that has closed its sending side has probably gone, and nothing
+    /// waits for the response.
+    pub(crate) fn excuses(&self, failure: EndpointFailure) -> bool {
+        failure == EndpointFailure::Timeout && self.timer.is_half_closed()
     }
 
     pub(crate) fn connection_facts(&self) -> ConnectionFacts {

@@ -6,6 +6,7 @@
 
 mod attempt;
 mod attempt_failure;
+mod attempts;
 mod call_body;
 mod call_verdict;
 mod deadlines;
@@ -13,55 +14,106 @@ mod grpc_timeout;
 mod resend;
 mod upstream_request;
 
+pub(crate) use attempts::{Attempts, InFlightGuard};
 pub(crate) use call_body::CallBody;
 pub(crate) use upstream_request::{AttemptBody, UpstreamRequest};
 
 use crate::{
     live::snapshot::{LiveRoute, LiveService},
-    outbound::upstream_credentials::{ServiceCredentials, TOKEN_WAIT},
-    request::{RequestContext, ResponseBody, connection::ConnectionContext, context::is_grpc, rejection::Rejection},
-    telemetry::metrics::RetryResult,
+    outbound::{
+        added_headers::AddedHeaders,
+        upstream_credentials::{ServiceCredentials, TOKEN_WAIT},
+    },
+    protocol::incoming_body::InterimResponses,
+    request::{ResponseBody, connection::ConnectionContext, context::is_grpc, rejection::Rejection},
+    telemetry::{access_log::AttemptOutcome, metrics::RetryResult, traces::Trace},
 };
-use actors::service::TriedEndpoints;
+use actors::service::{EndpointFailure, TriedEndpoints};
 use attempt::{Attempt, Resend};
 use cluster::{World, backoff::backoff};
 use config::RetryPolicy;
 use deadlines::AttemptDeadlines;
-use http::{Response, Version};
-use std::{sync::Arc, time::Duration};
+use http::{Method, Response, Version};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-/// Returns the head of the endpoint's response; its body is still to come. `affinity` is what a hashing balancer goes by.
-pub(crate) async fn forward(
-    connection: &ConnectionContext,
-    live: &LiveRoute,
-    service: &Arc<LiveService>,
-    request: &mut UpstreamRequest,
-    affinity: Option<u64>,
-    context: &mut RequestContext,
-) -> Result<Response<ResponseBody>, Rejection> {
-    let mut deadlines = AttemptDeadlines::new(
-        live.route.deadlines.unwrap_or(service.service.deadlines),
-        context.started,
-        context.is_h1().then_some(&*connection.timer),
-        &connection.environment.world,
-    );
-    // A service with methods gets calls of gRPC also for callers that have sent another form, over any version of HTTP.
-    let translates = service.methods.is_some();
-    let is_call = (translates || !context.is_h1()) && is_grpc(Version::HTTP_2, &request.method, &request.headers);
-    if is_call {
-        context.trace_call(&request.path);
-        if let Some(timeout) = grpc_timeout::read(&request.headers) {
-            deadlines.set_grpc_timeout(timeout, context.started, translates);
-        }
+/// Where a request goes.
+#[derive(Clone, Copy)]
+pub(crate) struct Destination<'a> {
+    /// Has the deadlines and the retry policy, where they differ from those of the service.
+    pub(crate) route: &'a LiveRoute,
+    pub(crate) service: &'a Arc<LiveService>,
+    /// What a hashing balancer goes by.
+    pub(crate) affinity: Option<u64>,
+}
+
+/// What forwarding needs to know of a request beside its content.
+pub(crate) struct ForwardContext<'a> {
+    pub(crate) world: &'a Arc<dyn World>,
+    /// Deadlines count from here.
+    pub(crate) started: Instant,
+    /// `None` if they are among the request's headers already.
+    pub(crate) added: Option<AddedHeaders<'a>>,
+    /// `None` if endpoints are not told of a trace.
+    pub(crate) trace: Option<&'a Trace>,
+    /// `None` for a request that the node sends on its own.
+    pub(crate) caller: Option<Caller<'a>>,
+    /// To be kept until the body of the response has ended.
+    pub(crate) attempts: &'a mut Attempts,
+}
+
+/// The caller that waits for the response.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller<'a> {
+    pub(crate) connection: &'a Arc<ConnectionContext>,
+    pub(crate) version: Version,
+    pub(crate) method: &'a Method,
+    /// Where interim responses go, if it accepts any.
+    pub(crate) interims: Option<&'a Arc<InterimResponses>>,
+}
+
+impl ForwardContext<'_> {
+    fn interims(&self) -> Option<Arc<InterimResponses>> {
+        self.caller?.interims.cloned()
     }
-    context.set_service(service);
+
+    fn attempt_failed(&mut self, failure: Option<EndpointFailure>, outcome: Option<AttemptOutcome>) {
+        let failure = failure.filter(|failure| self.caller.is_none_or(|caller| !caller.connection.excuses(*failure)));
+        self.attempts.failed(failure, outcome, self.world.now());
+    }
+}
+
+/// Whether endpoints get a call of gRPC. A service with methods gets one also for callers that have sent another form, over any version
+/// of HTTP.
+pub(crate) fn is_call(service: &LiveService, request: &UpstreamRequest, is_from_h1: bool) -> bool {
+    (service.methods.is_some() || !is_from_h1) && is_grpc(Version::HTTP_2, &request.method, &request.headers)
+}
+
+/// Returns the head of the endpoint's response; its body is still to come.
+pub(crate) async fn forward(
+    to: Destination<'_>,
+    request: &mut UpstreamRequest,
+    mut context: ForwardContext<'_>,
+) -> Result<Response<ResponseBody>, Rejection> {
+    let Destination { route: live, service, affinity } = to;
+    let context = &mut context;
+    let h1_timer = context.caller.filter(|caller| caller.version != Version::HTTP_2).map(|caller| &*caller.connection.timer);
+    let mut deadlines =
+        AttemptDeadlines::new(live.route.deadlines.unwrap_or(service.service.deadlines), context.started, h1_timer, context.world);
+    let is_call = is_call(service, request, h1_timer.is_some());
+    if is_call && let Some(timeout) = grpc_timeout::read(&request.headers) {
+        deadlines.set_grpc_timeout(timeout, context.started, service.methods.is_some());
+    }
+    context.attempts.service = Some(service.clone());
     service.budget.deposit(context.started);
-    context.permit = Some(service.state.breaker().acquire_request()?);
+    context.attempts.permit = Some(service.state.breaker().acquire_request()?);
     let tokens = service.credentials.as_ref().and_then(ServiceCredentials::tokens);
     if let Some(tokens) = tokens
-        && !tokens.attach(&mut request.headers, context.world().now())
+        && !tokens.attach(&mut request.headers, context.world.now())
         // Boxed, so that the future of a request has no room for what happens once.
-        && !Box::pin(tokens.wait_and_attach(&mut request.headers, &**context.world(), deadlines.at_most(TOKEN_WAIT))).await
+        && !Box::pin(tokens.wait_and_attach(&mut request.headers, &**context.world, deadlines.at_most(TOKEN_WAIT))).await
     {
         return Err(Rejection::NoCredentials);
     }
@@ -88,13 +140,14 @@ pub(crate) async fn forward(
                     continue;
                 }
                 if let Some(tokens) = tokens {
-                    tokens.response_received(response.status(), &request.headers, &**context.world());
+                    tokens.response_received(response.status(), &request.headers, &**context.world);
                 }
+                request.finish();
                 return Ok(response);
             }
             Err(failure) => deadlines.excuse(failure),
         };
-        if let Some(rejection) = context.upload.as_deref().and_then(Rejection::of_upload) {
+        if let Some(rejection) = context.attempts.upload.as_deref().and_then(Rejection::of_upload) {
             return Err(rejection);
         }
         let resend = attempt.resend_after(&mut failure);
@@ -134,21 +187,23 @@ impl Retries<'_> {
         attempt: &Attempt<'_>,
         may_repeat_endpoint: bool,
         deadlines: &AttemptDeadlines<'_>,
-        context: &RequestContext,
+        context: &ForwardContext<'_>,
     ) -> Option<Duration> {
-        let world = context.world();
-        let delay = backoff(context.retries + 1, world.random_u64(), self.policy.backoff_min, self.policy.backoff_max);
+        let world = context.world;
+        let delay = backoff(context.attempts.retries + 1, world.random_u64(), self.policy.backoff_min, self.policy.backoff_max);
         let is_allowed = !deadlines.is_over(world.now() + delay)
             && (may_repeat_endpoint || self.has_endpoint_besides(self.tried))
-            && context.retries < self.policy.max
+            && context.attempts.retries < self.policy.max
             // A request that tries an endpoint which failed others does so on behalf of all, and does not pay for its next attempt.
             && (attempt.is_trial || self.withdraw(&**world));
         is_allowed.then_some(delay)
     }
 
     /// Whether the policy would have the request sent elsewhere if this endpoint answered it with a failure.
-    fn may_follow_status(&self, endpoint: usize, context: &RequestContext) -> bool {
-        context.retries < self.policy.max && !self.policy.statuses.is_empty() && self.has_endpoint_besides(self.tried.with(endpoint))
+    fn may_follow_status(&self, endpoint: usize, context: &ForwardContext<'_>) -> bool {
+        context.attempts.retries < self.policy.max
+            && !self.policy.statuses.is_empty()
+            && self.has_endpoint_besides(self.tried.with(endpoint))
     }
 
     fn has_endpoint_besides(&self, tried: TriedEndpoints) -> bool {
@@ -164,7 +219,7 @@ impl Retries<'_> {
     }
 }
 
-async fn wait_before_retry(delay: Duration, context: &mut RequestContext) {
-    context.retries += 1;
+async fn wait_before_retry(delay: Duration, context: &mut ForwardContext<'_>) {
+    context.attempts.retries += 1;
     tokio::time::sleep(delay).await;
 }

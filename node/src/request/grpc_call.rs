@@ -3,7 +3,7 @@
 mod response;
 mod translated_body;
 
-pub(super) use response::watch_upload;
+pub(super) use response::{finish, is_open};
 pub(crate) use translated_body::TranslatedBody;
 
 use crate::{
@@ -20,6 +20,7 @@ use crate::{
         RequestContext,
         forward::{AttemptBody, UpstreamRequest},
         grpc_web::WebForm,
+        prepare::PreparedAction,
         rejection::Rejection,
         response_body::ResponseError,
     },
@@ -52,17 +53,33 @@ pub(super) struct JsonCall {
 }
 
 /// A request on its way to a service with `grpc`.
-pub(super) struct CallRequest<'a> {
-    pub(super) methods: &'a GrpcMethods,
-    pub(super) service: &'a LiveService,
-    pub(super) live: &'a LiveRoute,
-    pub(super) request: &'a mut UpstreamRequest,
-    pub(super) context: &'a RequestContext,
+struct CallRequest<'a> {
+    methods: &'a GrpcMethods,
+    service: &'a LiveService,
+    live: &'a LiveRoute,
+    request: &'a mut UpstreamRequest,
+    context: &'a RequestContext,
 }
 
-/// Makes the request a call, once its body has come or its first message can. `None` if it is one already. The form of a call by Connect
-/// is noted in `notes` for [`connect_form`], because its headers do not show it afterwards.
-pub(super) async fn begin(mut call: CallRequest<'_>, notes: &mut Extensions) -> Result<Option<PendingCall>, Rejection> {
+/// Whether the request goes to a service with `grpc`.
+#[inline]
+pub(super) fn is_wanted(action: &PreparedAction<'_>) -> bool {
+    matches!(action, PreparedAction::Forward(forward) if forward.to.service.methods.is_some())
+}
+
+/// Makes the request a call, once its body has come or its first message can.
+pub(super) async fn begin(action: &mut PreparedAction<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
+    let PreparedAction::Forward(forward) = action else { return Ok(()) };
+    let (live, service) = (forward.to.route, forward.to.service);
+    let Some(methods) = &service.methods else { return Ok(()) };
+    let begun = begin_call(CallRequest { methods, service, live, request: &mut forward.request, context }, &mut parts.extensions).await;
+    forward.call = begun.inspect_err(|_| forward.return_headers(parts))?.map(Box::new);
+    Ok(())
+}
+
+/// `None` if the request is a call already. The form of a call by Connect is noted in `notes` for [`connect_form`], because its headers do
+/// not show it afterwards.
+async fn begin_call(mut call: CallRequest<'_>, notes: &mut Extensions) -> Result<Option<PendingCall>, Rejection> {
     let transcoder = call.methods.transcoder();
     let request = &*call.request;
     let by_name = || transcoder.as_ref().and_then(|transcoder| transcoder.method(request.path.path()));
@@ -188,7 +205,7 @@ impl CallRequest<'_> {
         let mut body = self.take_upload().map_or(UploadBody::Empty, UploadBody::Once);
         let mut whole = BytesMut::new();
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-            let rejection = || self.context.upload.as_deref().and_then(Rejection::of_upload);
+            let rejection = || self.context.attempts.upload.as_deref().and_then(Rejection::of_upload);
             let frame = frame.map_err(|_| rejection().unwrap_or(Rejection::CallerGone))?;
             let data = frame.data_ref().map_or(&[][..], |data| data);
             if whole.len() + data.len() > max {

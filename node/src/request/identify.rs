@@ -8,10 +8,10 @@ mod credentials;
 mod refusal;
 mod tally;
 
-pub(super) use credentials::{query_without_credentials, remove_credentials};
+pub(super) use credentials::remove_credentials;
 
 use super::{
-    CheckedRequest, MatchedRequest, RequestContext, RoutingHooks,
+    AdmitHooks, CheckedRequest, RequestContext, limits,
     rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
 };
 use crate::{
@@ -25,13 +25,13 @@ use crate::{
     request::connection::ConnectionContext,
 };
 use actors::{
-    api_keys::{KeyRefusal, RefusedApiKey},
+    api_keys::{KeyRefusal, RefusedApiKey, contains_api_key},
     claims::Claims,
     identity::{Client, Credential, Identity},
     token_verifier::TokenRefusal,
 };
 use config::{AccessRules, AuthRule};
-use credentials::{ShownRequest, apply_edits};
+use credentials::{ShownRequest, apply_edits, query_without_credentials};
 use http::request::Parts;
 use refusal::{IdentityRefusal, password_refusal, token_refusal};
 use std::{
@@ -46,13 +46,13 @@ pub(super) const GRANTED: &str = "granted";
 /// After this many unknown keys on one connection, each further one is answered after `WRONG_KEY_DELAY`, which slows down guessing. Trusted
 /// proxies are exempt, because all their callers would wait.
 const WRONG_KEYS_MAX: u32 = 10;
-const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
 
-/// How long the response to this rejection is held back.
-pub(super) fn wrong_key_delay(rejection: &Rejection, connection: &ConnectionContext) -> Option<Duration> {
-    let Rejection::Unidentified(AuthenticationRejection { why: Some(why), .. }) = rejection else { return None };
+/// Counts a wrong key or password. Returns whether the response to this rejection is held back.
+pub(super) fn is_guessing(rejection: &Rejection, connection: &ConnectionContext) -> bool {
+    let Rejection::Unidentified(AuthenticationRejection { why: Some(why), .. }) = rejection else { return false };
     let is_guess = matches!(why, CredentialRefusal::Key(KeyRefusal::Unknown) | CredentialRefusal::Password(PasswordRefusal::Wrong));
-    (is_guess && !connection.is_trusted() && connection.wrong_keys.fetch_add(1, Relaxed) >= WRONG_KEYS_MAX).then_some(WRONG_KEY_DELAY)
+    is_guess && !connection.is_trusted() && connection.wrong_keys.fetch_add(1, Relaxed) >= WRONG_KEYS_MAX
 }
 
 /// What is known of a caller without waiting.
@@ -60,6 +60,34 @@ pub(crate) enum Identification {
     /// `Ok(None)` where the route has no provider, or lets a caller pass that none accepts.
     Decided(Result<Option<Arc<Identity>>, Rejection>),
     Pending(PendingIdentity),
+}
+
+impl Identification {
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(self, Self::Pending(_))
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        matches!(self, Self::Decided(Err(_)))
+    }
+
+    pub(super) fn identity(&self) -> Option<&Identity> {
+        if let Self::Decided(Ok(identity)) = self { identity.as_deref() } else { None }
+    }
+
+    pub(super) fn into_result(self) -> Result<Option<Arc<Identity>>, Rejection> {
+        match self {
+            Self::Decided(identified) => identified,
+            Self::Pending(_) => unreachable!("providers that have to wait were asked"),
+        }
+    }
+}
+
+/// A request whose route is known.
+#[derive(Clone, Copy)]
+pub(crate) struct MatchedRequest<'a> {
+    pub(crate) checked: &'a CheckedRequest<'a>,
+    pub(crate) live_route: &'a LiveRoute,
 }
 
 /// Providers that have to wait before they can decide.
@@ -101,7 +129,12 @@ impl<'a> Inquiry<'a> {
 
 /// Once the caller is known, `parts` has what the providers tell the endpoint.
 #[inline]
-pub(crate) fn identify(live: &LiveRoute, parts: &mut Parts, checked: &CheckedRequest<'_>, hooks: &mut impl RoutingHooks) -> Identification {
+pub(super) fn from_memory(
+    live: &LiveRoute,
+    parts: &mut Parts,
+    checked: &CheckedRequest<'_>,
+    hooks: &mut impl AdmitHooks,
+) -> Identification {
     if live.providers.is_empty() {
         return Identification::Decided(Ok(None));
     }
@@ -114,12 +147,43 @@ pub(crate) fn identify(live: &LiveRoute, parts: &mut Parts, checked: &CheckedReq
     Identification::Pending(pending)
 }
 
+/// Takes credentials out of the query, so that no endpoint gets them.
+#[inline]
+pub(super) fn remove_from_query(live: &LiveRoute, checked: &mut CheckedRequest<'_>, hooks: &impl AdmitHooks) {
+    let is_key = |value: &[u8]| {
+        contains_api_key(value) || !matches!(hooks.authenticate_key(value), Err(RefusedApiKey { reason: KeyRefusal::Unknown, .. }))
+    };
+    if !checked.query.is_empty()
+        && let Some(query) = query_without_credentials(&checked.query, live, is_key)
+    {
+        checked.query = query.into();
+        checked.is_key_removed = true;
+    }
+}
+
+/// Waits for an issuer's keys, a slow hash or a service. A caller that is beyond a limit already causes no such work.
+pub(super) async fn by_waiting(
+    caller: &mut Identification,
+    live_route: &LiveRoute,
+    checked: &CheckedRequest<'_>,
+    parts: &mut Parts,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
+    let request = MatchedRequest { checked, live_route };
+    limits::peek(request, parts, hooks)?;
+    *caller = match std::mem::replace(caller, Identification::Decided(Ok(None))) {
+        Identification::Pending(pending) => Identification::Decided(hooks.ask_providers(pending, &request, parts).await),
+        decided => decided,
+    };
+    Ok(())
+}
+
 /// Identifies a caller by any of these providers, for a page of the listener.
 pub(super) fn identify_by_any(
     providers: &[Arc<LiveProvider>],
     parts: &Parts,
     checked: &CheckedRequest<'_>,
-    hooks: &mut impl RoutingHooks,
+    hooks: &mut impl AdmitHooks,
 ) -> Identification {
     let (mut pending, access) = (PendingIdentity::new(AuthRule::Any), &AccessRules::default());
     pending.ask_from_memory(&Inquiry { providers, access, route: None, request: ShownRequest { parts, checked, cors: None } }, hooks);
@@ -136,7 +200,7 @@ impl PendingIdentity {
     }
 
     /// Asks all providers that can decide at once, and notes the others unless their answers are not needed.
-    fn ask_from_memory(&mut self, inquiry: &Inquiry<'_>, hooks: &mut impl RoutingHooks) {
+    fn ask_from_memory(&mut self, inquiry: &Inquiry<'_>, hooks: &mut impl AdmitHooks) {
         for (place, provider) in inquiry.providers.iter().enumerate() {
             match try_provider(provider, &inquiry.request, hooks) {
                 Attempt::Decided(answer) => {
@@ -160,7 +224,7 @@ impl PendingIdentity {
         inquiry: &Inquiry<'_>,
         place: usize,
         answer: Result<Arc<Identity>, IdentityRefusal>,
-        hooks: &mut impl RoutingHooks,
+        hooks: &mut impl AdmitHooks,
     ) -> bool {
         let provider = &inquiry.providers[place];
         let answer = answer.and_then(|identity| {
@@ -192,7 +256,7 @@ impl PendingIdentity {
         context: &mut RequestContext,
     ) -> Result<Option<Arc<Identity>>, Rejection> {
         let (live, mut edits) = (request.live_route, Vec::new());
-        let inquiry = Inquiry::of_route(live, parts, &request.checked);
+        let inquiry = Inquiry::of_route(live, parts, request.checked);
         for (place, reason) in std::mem::take(&mut self.waiting) {
             let provider = &live.providers[place];
             let answer = match (reason, &provider.method) {
@@ -222,12 +286,12 @@ impl PendingIdentity {
             }
         }
         edits.append(&mut self.moved_tokens);
-        apply_edits(parts, &request.checked, live, edits);
+        apply_edits(parts, request.checked, live, edits);
         self.tally.outcome(&live.providers, &live.route.access)
     }
 }
 
-fn try_provider(provider: &LiveProvider, request: &ShownRequest<'_>, hooks: &mut impl RoutingHooks) -> Attempt {
+fn try_provider(provider: &LiveProvider, request: &ShownRequest<'_>, hooks: &mut impl AdmitHooks) -> Attempt {
     Attempt::Decided(match &provider.method {
         LiveAuthMethod::ApiKey => identify_by_key(provider, request, hooks),
         LiveAuthMethod::External(_) => return Attempt::Waits(WaitReason::ExternalService),
@@ -251,7 +315,7 @@ fn try_provider(provider: &LiveProvider, request: &ShownRequest<'_>, hooks: &mut
 fn identify_by_key(
     provider: &LiveProvider,
     request: &ShownRequest<'_>,
-    hooks: &mut impl RoutingHooks,
+    hooks: &mut impl AdmitHooks,
 ) -> Result<Arc<Identity>, IdentityRefusal> {
     let key = hooks.authenticate_key(&request.api_key(provider)?).map_err(|RefusedApiKey { key, reason }| {
         key.inspect(|key| hooks.caller_identified(key.identity(), true));
@@ -266,11 +330,7 @@ fn identify_by_key(
 }
 
 /// Decides from memory. `None` if the password has to be hashed first.
-fn check_login(
-    passwords: &PasswordFile,
-    login: &LoginAttempt,
-    hooks: &impl RoutingHooks,
-) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
+fn check_login(passwords: &PasswordFile, login: &LoginAttempt, hooks: &impl AdmitHooks) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
     // Before the password is looked at, so that a caller that has to wait learns nothing about it.
     if let Err(wait) = hooks.check_login(login) {
         return Some(Err(PasswordRefusal::Throttled(wait)));
@@ -291,7 +351,7 @@ async fn ask_service(
     edits: &mut Vec<HeaderEdit>,
     context: &mut RequestContext,
 ) -> Result<Arc<Identity>, IdentityRefusal> {
-    let checked = &request.checked;
+    let checked = request.checked;
     let host = checked.origin.host.as_ref().or(checked.head.authority.as_ref()).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let mut path_and_query = checked.path.text.to_string();
     if !checked.query.is_empty() {

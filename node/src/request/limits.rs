@@ -11,8 +11,10 @@ use crate::{
     live::snapshot::{LiveLimit, LiveRoute, finish_mixed},
     protocol::caller_address::address_key,
     request::{
+        AdmitHooks, CheckedRequest,
         context::RemainingLimit,
         cookies::{cookies, decoded_cookie},
+        identify::{Identification, MatchedRequest},
         limits::key_text::{is_secret_key_part, key_part_value},
         rejection::{LimitRejection, Rejection},
     },
@@ -23,7 +25,7 @@ use actors::{
 };
 use config::{BalancePolicy, KeyPart, Limit, MissingKeyPolicy, NetworkRules, Route};
 use fnv::FnvHasher;
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 use smallvec::SmallVec;
 use std::{hash::Hasher, net::IpAddr, sync::Arc, time::Duration};
 
@@ -228,6 +230,40 @@ pub(crate) struct LimitResult<'a> {
     checked_limits: Option<Vec<usize>>,
     /// The keys for all checks, while another node or a store has to decide some of them.
     undecided_keys: Vec<KeyHash>,
+}
+
+/// Takes the request from the limits of its route, unless another node or a store decides one of them. A request without a valid
+/// credential uses up the limits that do not count by client or key, so guessing keys is limited, too.
+#[inline]
+pub(super) fn take<'a>(
+    live: &'a LiveRoute,
+    checked: &CheckedRequest<'_>,
+    caller: &Identification,
+    parts: &Parts,
+    hooks: &mut impl AdmitHooks,
+) -> Result<LimitResult<'a>, Rejection> {
+    let keys = checked.key_inputs(&parts.headers, &live.route, caller.identity());
+    check_limits(live, &keys, !caller.is_refused(), |checks| hooks.take_from_limits(checks))
+        .inspect_err(|why| hooks.limit_refused(why, &keys))
+}
+
+/// Refuses a request whose caller is not known yet, if it is beyond a limit already. Takes nothing.
+pub(super) fn peek(request: MatchedRequest<'_>, parts: &Parts, hooks: &mut impl AdmitHooks) -> Result<(), Rejection> {
+    let live = request.live_route;
+    let keys = request.checked.key_inputs(&parts.headers, &live.route, None);
+    check_limits(live, &keys, false, |checks| hooks.peek_limits(checks)).map(drop).inspect_err(|why| hooks.limit_refused(why, &keys))
+}
+
+/// Waits for the nodes and the store that decide what [`take`] has left open.
+pub(super) async fn take_remotely(
+    limits: &mut LimitResult<'_>,
+    checked: &CheckedRequest<'_>,
+    identity: Option<&Identity>,
+    parts: &Parts,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
+    let taken = hooks.take_remotely(limits).await;
+    taken.inspect_err(|why| hooks.limit_refused(why, &checked.key_inputs(&parts.headers, &limits.live.route, identity)))
 }
 
 /// Checks a request against all limits of its route that apply, by `take`: either all of them admit it, or it is refused and none counts

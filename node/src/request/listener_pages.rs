@@ -1,11 +1,9 @@
 //! The pages that a listener serves beside its routes: health, metrics, and what callers have left of their limits.
 
 use super::{
-    Rejection, RequestContext, ResponseBody, RoutingHooks as _,
+    AdmitHooks as _, Rejection, RequestContext, ResponseBody,
     identify::{self, Identification},
     rejection::AuthenticationRejection,
-    transform::CheckedRequest,
-    with_request_id,
 };
 use crate::{
     live::{
@@ -17,6 +15,8 @@ use crate::{
     request::{
         caller_body::read_whole,
         environment::RequestEnvironment,
+        finish::with_request_id,
+        head::CheckedRequest,
         limits::KeyInputs,
         token_service::{self, TokenPage, TokenRequest, TokenService},
     },
@@ -119,7 +119,7 @@ pub(super) async fn serve_page(
     context: &mut RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
     let environment = context.connection.environment.clone();
-    context.unrouted = match page {
+    context.report.unrouted = match page {
         ListenerPage::Health(_) | ListenerPage::Metrics => Unrouted::Monitoring,
         ListenerPage::Limits | ListenerPage::Token(_) => Unrouted::OwnPage,
     };
@@ -127,11 +127,11 @@ pub(super) async fn serve_page(
         ListenerPage::Token(page) => token_response(page, &environment, checked, parts, body, context).await?,
         ListenerPage::Health(probe) => health_response(probe.passes(&environment.status), &parts.method),
         ListenerPage::Metrics => {
-            let rendered = offload(&*node.world, {
+            let rendered = offload(&*environment.world, {
                 let environment = environment.clone();
                 move || {
                     (environment.pages.refresh_metrics)();
-                    node.telemetry.metrics.render()
+                    environment.telemetry.metrics.render()
                 }
             })
             .await;
@@ -176,7 +176,7 @@ async fn token_response(
     let snapshot = context.snapshot.clone();
     let (response, error) = token_service::respond(page, &environment.pages.token_service, &snapshot.gateway.tokens, &request).await;
     let (mut head, body) = response.into_parts();
-    context.oauth_error = error;
+    context.report.oauth_error = error;
     if let Some(identity) = request.caller.into_inner() {
         context.caller_identified(&identity, false);
     }

@@ -497,7 +497,6 @@ pub(crate) fn response_error_code(error: &ResponseError) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::protocol::error_codes::REJECTION_CODES;
 
     #[test]

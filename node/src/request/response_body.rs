@@ -10,8 +10,7 @@ use crate::{
         RequestContext,
         compression::Compressor,
         connection_timer::{StalledResponse, has_fired},
-        context::InFlightGuard,
-        forward::CallBody,
+        forward::{CallBody, InFlightGuard},
         grpc_call::TranslatedBody,
     },
 };
@@ -360,12 +359,16 @@ impl ResponseBody {
 
     /// Ends the request when this body ends.
     pub(crate) fn set_context(&mut self, mut context: Box<RequestContext>) {
-        context.has_unknown_length = !self.has_known_end();
+        context.report.has_unknown_length = !self.has_known_end();
         if !context.is_h1() {
             self.source = match std::mem::replace(&mut self.source, ResponseSource::Whole(None)) {
                 ResponseSource::Streamed(streamed) => {
-                    let state =
-                        SharedBodyState { streamed, is_unread: true, unread_since: None, in_flight: Some(context.take_in_flight()) };
+                    let state = SharedBodyState {
+                        streamed,
+                        is_unread: true,
+                        unread_since: None,
+                        in_flight: Some(context.attempts.take_in_flight()),
+                    };
                     let shared = Arc::new(SharedBody(Mutex::new(state)));
                     let watched: Weak<SharedBody> = Arc::downgrade(&shared);
                     context.connection.timer.watch_response(watched);
@@ -412,9 +415,9 @@ impl ResponseBody {
             Some(Ok(frame)) => {
                 if let Some(context) = &mut self.context {
                     if let Some(data) = frame.data_ref() {
-                        context.bytes_out += data.len() as u64;
+                        context.report.bytes_out += data.len() as u64;
                     } else if let Some(trailers) = frame.trailers_ref() {
-                        context.read_trailers(trailers);
+                        context.report.read_trailers(trailers);
                     }
                 }
                 if self.is_end_stream() {
@@ -433,7 +436,7 @@ impl ResponseBody {
             if let ResponseSource::Shared(shared) = &self.source
                 && let Some(in_flight) = shared.lock().in_flight.take()
             {
-                context.restore_in_flight(in_flight);
+                context.attempts.restore_in_flight(in_flight);
             }
             context.finish(error);
         }

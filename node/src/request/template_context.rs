@@ -1,7 +1,7 @@
 //! Fills in the templates of a route: captures of the path, the client, the request's id and the like.
 
-use super::{rejection::Rejection, transform::CheckedRequest};
-use crate::{protocol::request_target, telemetry::request_id::RequestId};
+use super::rejection::Rejection;
+use crate::{protocol::request_target, request::head::CheckedRequest, telemetry::request_id::RequestId};
 use actors::identity::Identity;
 use config::{HeaderEditValue, HeaderEdits, PathTemplate, PathTemplatePart, RequestVariable, Route, ValueTemplate, ValueTemplatePart};
 use http::{HeaderMap, HeaderValue};

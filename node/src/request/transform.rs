@@ -1,140 +1,22 @@
 //! Changes the request before an endpoint receives it, and the response before the caller does.
 
 use crate::{
-    live::snapshot::{LiveRoute, LiveService},
-    outbound::request_body::{LimitedUpload, ReplayBuffer, UploadBody, UploadLimits, UploadStatus},
+    live::snapshot::LiveService,
     protocol::{
-        caller_address::{RequestOrigin, Scheme},
-        head_checks::{self, CheckedHead, Upgrade},
-        incoming_body::IncomingBody,
-        request_target::{self, NormalPath, RawTarget, TargetError},
+        head_checks::{self, Upgrade},
+        request_target,
     },
     request::{
-        ForwardTarget, RequestContext, ResponseBody,
-        forward::{AttemptBody, UpstreamRequest},
-        identify::remove_credentials,
-        limits::KeyInputs,
+        CheckedRequest, ResponseBody,
         rejection::Rejection,
         template_context::{TemplateContext, render_path},
     },
     telemetry::request_id::X_REQUEST_ID,
 };
-use actors::identity::Identity;
 use bytes::Bytes;
-use config::{DirectResponse, ListenerConfig, PathRewrite, QueryEncoding, Route, RoutingRequest};
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri, Version, header, request::Parts, uri::PathAndQuery};
-use http_body::Body as _;
-use hyper::upgrade::OnUpgrade;
-use std::{borrow::Cow, sync::Arc};
-
-/// A request whose head has been checked.
-pub(crate) struct CheckedRequest<'a> {
-    pub(crate) head: CheckedHead,
-    pub(crate) origin: RequestOrigin,
-    pub(crate) path: NormalPath<'a>,
-    pub(crate) query: Cow<'a, str>,
-    /// Whether a credential was removed from the query. Endpoints then get no raw query, which has it still.
-    pub(crate) is_key_removed: bool,
-}
-
-impl CheckedRequest<'_> {
-    /// Refuses spellings of the path that the route does not allow.
-    pub(crate) fn check_path_rules(&self, route: &Route) -> Result<(), Rejection> {
-        if self.path.encoded_slash && !route.encoded_slash {
-            return Err(Rejection::BadTarget("the path contains an encoded slash"));
-        }
-        if self.path.semicolon && !route.semicolon {
-            return Err(Rejection::BadTarget("the path contains a semicolon"));
-        }
-        if self.path.double_escape && !route.double_escape {
-            return Err(TargetError::DoubleEncoding.into());
-        }
-        Ok(())
-    }
-
-    pub(crate) fn routing_request<'k>(
-        &'k self,
-        listener: &'k ListenerConfig,
-        method: &'k Method,
-        headers: &'k HeaderMap,
-    ) -> RoutingRequest<'k> {
-        let https = self.origin.scheme == Scheme::Https;
-        RoutingRequest {
-            listener: &listener.name,
-            method,
-            host: self.head.host(),
-            path: self.path.match_text(),
-            query: &self.query,
-            headers,
-            https,
-            explicit_listener_only: listener.redirect.is_some() && !https,
-        }
-    }
-
-    pub(crate) fn key_inputs<'k>(&'k self, headers: &'k HeaderMap, route: &'k Route, identity: Option<&'k Identity>) -> KeyInputs<'k> {
-        KeyInputs { client_ip: self.origin.client_ip, headers, host: self.head.host_bytes(), path: self.path.match_text(), route, identity }
-    }
-}
-
-/// Builds the request that the endpoints of a route receive.
-pub(crate) fn upstream_request(
-    parts: &mut Parts,
-    body: IncomingBody,
-    target: &mut ForwardTarget<'_>,
-    checked: &CheckedRequest<'_>,
-    live: &LiveRoute,
-    identity: Option<&Arc<Identity>>,
-    context: &mut RequestContext,
-) -> UpstreamRequest {
-    let edits = &live.route.request.headers;
-    let upgrade = checked.head.upgrade.and_then(|Upgrade::WebSocket| parts.extensions.remove::<OnUpgrade>());
-    let headers = &mut parts.headers;
-    head_checks::strip_request(headers, &checked.head);
-    let names_added_header = context.snapshot.names_added_header;
-    if names_added_header && let Some(authority) = &checked.head.authority {
-        headers.insert(header::HOST, authority.clone());
-    }
-    remove_credentials(headers, live, context.accepted_by, &context.connection.environment.keys);
-    // The caller's own headers of these names were removed before. Edits may change them, and so need them among the others.
-    if let Some(identity) = identity.filter(|_| !edits.is_empty()) {
-        identity.header_fields().for_each(|(name, value)| _ = headers.append(name, value.clone()));
-    }
-    if let Some(credentials) = &target.service.credentials {
-        credentials.replace(headers);
-    }
-    if names_added_header {
-        context.added_headers().insert_into(headers);
-    }
-    context.trace_upstream_request(headers, &target.path);
-    if target.service.service.via {
-        headers.append(header::VIA, HeaderValue::from_static(if context.is_h1() { "1.1 shoal" } else { "2.0 shoal" }));
-    }
-    // After everything that shoal writes, so that the route's edits win.
-    if !edits.is_empty() {
-        TemplateContext { route: &live.route, checked, identity: identity.map(|identity| &**identity), request_id: context.request_id() }
-            .edit_headers(headers, edits);
-    }
-    head_checks::remove_underscored_duplicates(headers, &checked.head, edits);
-    if upgrade.is_some() {
-        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-        headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-    }
-    // A raw query need not be a valid URI, so it is carried beside the path.
-    let raw_target = parts.extensions.get::<RawTarget>().filter(|_| wants_raw_query(target.service, &live.route, checked));
-    let query = raw_target.and_then(RawTarget::query);
-    let body = upload(body, &parts.method, live, context);
-    let identity = identity.filter(|_| edits.is_empty()).cloned();
-    UpstreamRequest {
-        method: parts.method.clone(),
-        is_idempotent: false,
-        path: std::mem::replace(&mut target.path, const { PathAndQuery::from_static("/") }),
-        query,
-        headers: std::mem::take(&mut parts.headers),
-        identity,
-        body,
-        upgrade,
-    }
-}
+use config::{DirectResponse, PathRewrite, QueryEncoding, Route};
+use http::{HeaderValue, Method, Response, StatusCode, Uri, Version, header, uri::PathAndQuery};
+use std::borrow::Cow;
 
 /// Refuses a WebSocket that the route does not allow.
 pub(crate) fn check_upgrade(checked: &CheckedRequest<'_>, method: &Method, route: &Route) -> Result<(), Rejection> {
@@ -214,21 +96,6 @@ fn edit_query(template: &TemplateContext<'_>) -> String {
         query.push_str(&value);
     }
     query
-}
-
-/// Puts the body under its limits. It is kept for another attempt if the method is idempotent.
-fn upload(body: IncomingBody, method: &Method, live: &LiveRoute, context: &mut RequestContext) -> AttemptBody {
-    if body.is_end_stream() {
-        return AttemptBody::Empty;
-    }
-    let size_max = live.route.max_body.map_or(u64::MAX, |size| size.0);
-    let bounds = &context.connection.settings.listener.bounds;
-    let limits = UploadLimits { size_max, idle: bounds.body_idle, rate_min: bounds.body_rate_min.0 };
-    let status = Arc::new(UploadStatus::default());
-    context.upload = Some(status.clone());
-    let limited = Box::new(LimitedUpload::new(body, limits, status, context.world().clone()));
-    let is_repeatable = matches!(*method, Method::PUT | Method::DELETE | Method::OPTIONS | Method::GET | Method::HEAD);
-    if is_repeatable { AttemptBody::Replayable(ReplayBuffer::new(limited)) } else { AttemptBody::Once(Some(UploadBody::Once(limited))) }
 }
 
 /// Prepares the endpoint's response for the caller.

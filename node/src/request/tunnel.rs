@@ -1,7 +1,10 @@
 //! Joins two upgraded connections until either ends or neither has sent anything for the idle timeout.
 
-use super::context::InFlightGuard;
-use crate::{live::drain::DrainStage, outbound::upstream::Tunnel, request::connection::ConnectionContext};
+use crate::{
+    live::drain::DrainStage,
+    outbound::upstream::Tunnel,
+    request::{connection::ConnectionContext, forward::InFlightGuard},
+};
 use bytes::{Buf as _, Bytes};
 use cluster::BoxStream;
 use hyper::upgrade::OnUpgrade;

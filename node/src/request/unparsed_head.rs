@@ -7,11 +7,10 @@ use std::{borrow::Cow, sync::Arc};
 
 /// Answers like any other rejection. `request` stands in for the one that could not be parsed, and the log names the real cause.
 pub(crate) fn reject_unread(caller: &Arc<ConnectionContext>, request: &Parts, why: Rejection) -> Response<ResponseBody> {
-    caller.timer.request_started();
     let environment = &caller.environment;
-    let mut context = RequestContext::new(caller, environment.snapshot.load_full(), request);
-    context.is_unread_request = true;
-    context.set_rejection(&why);
+    let mut context = RequestContext::new(caller, request, None);
+    context.report.is_unread_request = true;
+    context.report.set_rejection(&why);
     let reason = match why.detail() {
         Cow::Borrowed(reason) => reason,
         // A detail that quotes a header cannot occur here: the head was not parsed.

@@ -10,7 +10,7 @@ use cluster::{BoxFuture, BoxStream, Disk, FileStamp, Listener, dns};
 use config::ConfigSource;
 use rcgen::{CertificateParams, KeyPair};
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -19,7 +19,7 @@ use std::{
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll},
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 const CONFIGURATIONS: u64 = 200;
@@ -80,16 +80,17 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
     let caller = ConnectionContext::for_test(&node.requests, &listener, address, parsed.server_name.as_deref());
     let (mut parts, uri) = (parsed.parts.clone(), parsed.parts.uri.clone());
     let snapshot = node.snapshot.load_full();
-    let mut request_context = RequestContext::new(&caller, snapshot.clone(), &parts);
-    let decision = decide(&mut parts, &uri, parsed.declared, &caller.info(), &snapshot, &mut *request_context);
+    let mut request_context = RequestContext::new(&caller, &parts, None);
+    let arrival = Arrival { uri: &uri, declared_length: parsed.declared, connection: caller.info(), snapshot: &snapshot };
+    let decision = admit(&mut parts, &arrival, &mut *request_context).now_or_never();
 
     let (chosen, path) = match &decision {
-        Ok(RoutingDecision::Routed(RoutedRequest { action: ResolvedAction::Forward(target), .. })) => {
+        Some(Ok(AdmittedRequest { action: ResolvedAction::Forward(target), .. })) => {
             (Some(target.service.service.name.to_string()), Some(target.path.to_string()))
         }
         _ => (None, None),
     };
-    let route = request_context.route.as_ref().map(|live| live.route.id.to_string());
+    let route = request_context.report.route.as_ref().map(|live| live.route.id.to_string());
     let verdict = verdict(decision);
     let about = || format!("{request:?}\n{explanation}");
     assert_eq!(explanation.verdict, verdict, "{}", about());
@@ -97,7 +98,12 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
     assert_eq!(explanation.service.as_ref().map(|chosen| chosen.name.clone()), chosen, "{}", about());
     assert_eq!(explanation.service.as_ref().map(|chosen| chosen.path.clone()), path, "{}", about());
     if explanation.understood.is_some() {
-        assert_eq!(explanation.understood.as_ref().map(|understood| understood.client_ip), Some(request_context.client_ip), "{}", about());
+        assert_eq!(
+            explanation.understood.as_ref().map(|understood| understood.client_ip),
+            Some(request_context.report.client_ip),
+            "{}",
+            about()
+        );
     }
 
     match (&explanation.verdict, &explanation.service) {

@@ -52,7 +52,7 @@ impl ServiceEnvironment for NodeServiceEnvironment {
     fn publish(&self, service: Arc<ServiceConfig>, endpoints: Arc<[LocatedEndpoint]>) -> BoxFuture<'static, ()> {
         let supervision = self.supervision.upgrade();
         Box::pin(async move {
-            let Some(supervision) = node else { return };
+            let Some(supervision) = supervision else { return };
             let world = supervision.outbound.world.clone();
             // This waits for a reload that is being applied, and building a hash ring takes long: too long for a thread that serves.
             offload(&*world, move || log_unsupervised(&supervision.publish(&service, endpoints))).await;

@@ -2,7 +2,7 @@
 //!
 //! Spans are made when the request has ended, so that failed and slow requests have theirs whether they are traced or not.
 
-use super::RequestContext;
+use super::report::{EndedRequest, RequestReport};
 use crate::{
     live::snapshot::Snapshot,
     protocol::caller_address::Scheme,
@@ -11,12 +11,11 @@ use crate::{
         otlp::{AttemptSpan, GrpcCall, GrpcStatus, RequestSpan, SpanTime},
         traces::{
             Trace,
-            propagation::{caller_decision, is_sampled, replace_parent, write_parent},
+            propagation::{caller_decision, is_sampled, write_parent},
         },
     },
 };
 use http::{HeaderMap, HeaderValue, header, uri::PathAndQuery};
-use std::time::{Duration, Instant};
 
 /// An initial size for two spans.
 const SPANS_SIZE: usize = 1536;
@@ -59,7 +58,7 @@ impl RequestTracing {
     }
 }
 
-impl RequestContext {
+impl RequestReport {
     /// The request is a gRPC call, whose status is among these fields if it has ended.
     pub(crate) fn read_grpc_status(&mut self, fields: &HeaderMap) {
         if let Some(tracing) = &mut self.tracing {
@@ -92,20 +91,17 @@ impl RequestContext {
         }
     }
 
-    /// Names the span of a further attempt. To be called after [`RequestContext::start_attempt`].
-    pub(crate) fn trace_next_attempt(&self, headers: &mut HeaderMap) {
-        let number = self.earlier_attempts.len();
-        if number > 0 && self.tracing.as_ref().is_some_and(|tracing| tracing.is_told) {
-            replace_parent(headers, self.trace.attempt_id(number - 1), self.trace.attempt_id(number));
-        }
+    /// The trace, if endpoints are told of it.
+    pub(super) fn told_trace(&self) -> Option<&Trace> {
+        self.tracing.as_ref().is_some_and(|tracing| tracing.is_told).then_some(&self.trace)
     }
 
     /// Leaves the spans of a request that has ended with the exporter.
-    pub(super) fn export_spans(&self, now: Instant, duration: Duration) {
-        let (Some(tracing), Some(settings)) = (&self.tracing, &self.snapshot.otlp.traces) else { return };
-        let grpc_status =
-            if tracing.is_grpc { tracing.grpc_status } else { self.last_attempt.as_ref().and_then(|last| last.grpc_status()) };
-        if self.is_unread_request || !(tracing.is_sampled || self.is_notable(duration, grpc_status)) {
+    pub(super) fn export_spans(&self, ended: &EndedRequest<'_>) {
+        let EndedRequest { connection, snapshot, attempts, now, duration } = *ended;
+        let (Some(tracing), Some(settings)) = (&self.tracing, &snapshot.otlp.traces) else { return };
+        let grpc_status = if tracing.is_grpc { tracing.grpc_status } else { attempts.last.as_ref().and_then(|last| last.grpc_status()) };
+        if self.is_unread_request || !(tracing.is_sampled || self.is_notable(ended, grpc_status)) {
             return;
         }
         // Probes of a load balancer are no part of a trace.
@@ -114,7 +110,7 @@ impl RequestContext {
         }
         let authority = self.authority.as_ref().filter(|_| settings.shows_host);
         let user_agent = tracing.user_agent.as_ref().or_else(|| self.logged.get(header::USER_AGENT)).filter(|_| settings.shows_user_agent);
-        let service = self.service.as_ref().map(|live| live.service.name.as_str());
+        let service = attempts.service.as_ref().map(|live| live.service.name.as_str());
         let endpoint_path = tracing.endpoint_path.as_ref().map_or("", PathAndQuery::path);
         let request = RequestSpan {
             trace: &self.trace,
@@ -127,14 +123,14 @@ impl RequestContext {
             path: self.path(),
             template: self.route.as_ref().map(|live| live.metrics.template()),
             status: self.status.map(|status| status.as_u16()),
-            broken_off: self.broken_off.map(|_| self.error_code.unwrap_or("broken_off")),
+            broken_off: attempts.broken_off.map(|_| self.error_code.unwrap_or("broken_off")),
             client_ip: self.client_ip,
-            peer: self.connection.peer,
+            peer: connection.peer,
             user_agent: user_agent.and_then(|user_agent| user_agent.to_str().ok()),
             grpc: (tracing.is_grpc || tracing.is_call).then(|| GrpcCall {
                 path: if tracing.is_grpc { self.path() } else { endpoint_path },
                 // A call that was not forwarded says nothing of the service.
-                is_known: self.service.is_some() && grpc_status != Some(GrpcStatus::UNIMPLEMENTED),
+                is_known: attempts.service.is_some() && grpc_status != Some(GrpcStatus::UNIMPLEMENTED),
                 status: grpc_status,
             }),
             own: &[
@@ -148,12 +144,11 @@ impl RequestContext {
         };
         let mut spans = Vec::with_capacity(SPANS_SIZE);
         request.encode(&mut spans);
-        let attempts = self.earlier_attempts.iter().chain(&self.last_attempt);
-        let last = self.earlier_attempts.len();
-        for (number, attempt) in attempts.enumerate() {
+        let last = attempts.earlier.len();
+        for (number, attempt) in attempts.earlier.iter().chain(&attempts.last).enumerate() {
             // As in the access log.
             let outcome = match attempt.outcome {
-                Some(AttemptOutcome::Answered(status)) if number == last && self.broken_off.flatten().is_some() => {
+                Some(AttemptOutcome::Answered(status)) if number == last && attempts.broken_off.flatten().is_some() => {
                     AttemptOutcome::BrokenOff(status)
                 }
                 Some(outcome) => outcome,
@@ -179,17 +174,18 @@ impl RequestContext {
             };
             span.encode(&request, &mut spans);
         }
-        let count = 1 + last as u64 + u64::from(self.last_attempt.is_some());
-        self.environment().telemetry.spans.add(&spans, count, self.trace.chance() as usize);
+        let count = 1 + last as u64 + u64::from(attempts.last.is_some());
+        connection.environment.telemetry.spans.add(&spans, count, self.trace.chance() as usize);
     }
 
     /// Whether the request has failed or was slow.
-    fn is_notable(&self, duration: Duration, grpc_status: Option<GrpcStatus>) -> bool {
+    fn is_notable(&self, ended: &EndedRequest<'_>, grpc_status: Option<GrpcStatus>) -> bool {
+        let EndedRequest { snapshot, attempts, duration, .. } = *ended;
         let waited = if self.status.is_some() { self.time_to_head } else { duration };
-        self.broken_off.is_some()
+        attempts.broken_off.is_some()
             || self.status.is_some_and(|status| status.as_u16() >= 500)
             // Callers can ask for methods that do not exist, as for paths.
             || grpc_status.is_some_and(|status| status.is_server_error() && status != GrpcStatus::UNIMPLEMENTED)
-            || waited >= self.snapshot.gateway.telemetry.requests.slow
+            || waited >= snapshot.gateway.telemetry.requests.slow
     }
 }

@@ -1,16 +1,17 @@
 //! One attempt: one endpoint is sent the request over one connection, and answers or fails.
 
-use super::{AttemptDeadlines, CallBody, UpstreamRequest, attempt_failure::AttemptFailure};
+use super::{AttemptDeadlines, CallBody, ForwardContext, UpstreamRequest, attempt_failure::AttemptFailure};
 use crate::{
     live::snapshot::LiveService,
     outbound::upstream::{ConnectError, ConnectionPurpose, ExchangeError, PooledConnection, Upstream, UpstreamH1, UpstreamStream},
     protocol::head_checks,
     request::{
-        RequestContext, ResponseBody,
-        context::has_grpc_content,
+        ResponseBody,
+        context::{has_grpc_content, is_grpc},
         response_body::{StreamedBody, UpstreamBody},
         tunnel,
     },
+    telemetry::traces::propagation::replace_parent,
 };
 use actors::service::{BreakerRefusal, TriedEndpoints, pick_and_admit};
 use bytes::Bytes;
@@ -74,7 +75,7 @@ impl<'a> Attempt<'a> {
         deadlines: &'a AttemptDeadlines<'a>,
         affinity: Option<u64>,
         tried: TriedEndpoints,
-        context: &mut RequestContext,
+        context: &mut ForwardContext<'_>,
     ) -> Result<Self, BreakerRefusal> {
         let (started, random) = (deadlines.world.now(), deadlines.world.random_u64());
         let endpoints = service.endpoints.load();
@@ -82,8 +83,12 @@ impl<'a> Attempt<'a> {
         let (endpoint, in_flight) = pick_and_admit(tried, started, pick, |at| &endpoints.upstreams[at].load)?;
         let upstream = endpoints.upstreams[endpoint].clone();
         let is_trial = in_flight.is_trial();
-        context.start_attempt(&upstream, in_flight, started);
-        context.trace_next_attempt(&mut request.headers);
+        context.attempts.start(&upstream, in_flight, started);
+        if let Some(trace) = context.trace
+            && let number @ 1.. = context.attempts.earlier.len()
+        {
+            replace_parent(&mut request.headers, trace.attempt_id(number - 1), trace.attempt_id(number));
+        }
         deadlines.write_grpc_timeout(&mut request.headers);
         let (connection, expected) = (AttemptConnection::New, ExpectedAnswer::Http);
         Ok(Self { request, service, upstream, endpoint, is_trial, started, deadlines, connection, expected, failure_status: None })
@@ -98,7 +103,7 @@ impl<'a> Attempt<'a> {
     pub(super) async fn run(
         &mut self,
         needs_new_connection: bool,
-        context: &mut RequestContext,
+        context: &mut ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, AttemptFailure> {
         let purpose = if self.request.upgrade.is_some() { ConnectionPurpose::Upgrade } else { ConnectionPurpose::Requests };
         let needs_new = needs_new_connection || purpose == ConnectionPurpose::Upgrade;
@@ -151,18 +156,20 @@ impl<'a> Attempt<'a> {
     async fn exchange_h1(
         &mut self,
         mut connection: Box<UpstreamH1>,
-        context: &mut RequestContext,
+        context: &mut ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, AttemptFailure> {
         let upload = self.request.upload();
-        let head = self.request.head(context.missing_headers(), &self.upstream, &self.service.service.host);
-        connection.start_request(&head, upload, context.interims.clone());
-        let response = self.deadlines.wait_for_head(|cx| connection.poll_head(cx), self.started, context.upload.as_deref()).await?;
+        let head = self.request.head(context.added, &self.upstream, &self.service.service.host);
+        connection.start_request(&head, upload, context.interims());
+        let response =
+            self.deadlines.wait_for_head(|cx| connection.poll_head(cx), self.started, context.attempts.upload.as_deref()).await?;
         let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        let caller_half = if switches { Some(self.request.upgrade.take().ok_or(AttemptFailure::Ambiguous)?) } else { None };
-        context.response_received(response.status(), self.deadlines.world.now());
-        if let Some(caller_half) = caller_half {
-            let (idle, caller) = (self.deadlines.idle(), context.connection.clone());
-            tunnel::spawn_tunnel(caller_half, connection.into_tunnel(), idle, caller, context.take_in_flight());
+        let caller_half =
+            if switches { Some(self.request.upgrade.take().zip(context.caller).ok_or(AttemptFailure::Ambiguous)?) } else { None };
+        context.attempts.response_received(response.status(), self.deadlines.world.now());
+        if let Some((caller_half, caller)) = caller_half {
+            let (idle, caller) = (self.deadlines.idle(), caller.connection.clone());
+            tunnel::spawn_tunnel(caller_half, connection.into_tunnel(), idle, caller, context.attempts.take_in_flight());
             return Ok(response.map(|()| ResponseBody::whole(Bytes::new())));
         }
         let source = UpstreamBody::H1 { connection, upstream: self.upstream.clone() };
@@ -172,20 +179,22 @@ impl<'a> Attempt<'a> {
     async fn exchange_h2(
         &mut self,
         mut stream: UpstreamStream,
-        context: &mut RequestContext,
+        context: &mut ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, AttemptFailure> {
         self.request.keep_body();
         // In gRPC both sides may send at any time, and many servers send no response head before their first message.
-        if let Some(upload) = context.upload.as_ref().filter(|_| context.is_grpc(&self.request.headers)) {
+        if let Some(upload) = &context.attempts.upload
+            && context.caller.is_some_and(|caller| is_grpc(caller.version, caller.method, &self.request.headers))
+        {
             upload.allow_pauses();
         }
         let upload = self.request.upload();
-        let request = self.request.to_h2(context.missing_headers(), &self.upstream, &self.service.service.host);
+        let request = self.request.to_h2(context.added, &self.upstream, &self.service.service.host);
         let mut exchange = stream.send(request, upload).await.map_err(AttemptFailure::Exchange)?;
-        let interims = context.interims.clone();
+        let interims = context.interims();
         let forward_interim = |response| interims.iter().for_each(|interims| interims.forward(&response));
         let poll_head = |cx: &mut std::task::Context<'_>| exchange.poll_head(cx, forward_interim);
-        let response = match self.deadlines.wait_for_head(poll_head, self.started, context.upload.as_deref()).await {
+        let response = match self.deadlines.wait_for_head(poll_head, self.started, context.attempts.upload.as_deref()).await {
             Ok(response) => response,
             Err(failure) => {
                 match failure {
@@ -212,12 +221,12 @@ impl<'a> Attempt<'a> {
             self.failure_status = call.failure_status();
             source = UpstreamBody::Call(call);
         } else {
-            context.response_received(head.status, self.deadlines.world.now());
+            context.attempts.response_received(head.status, self.deadlines.world.now());
         }
         Ok(Response::from_parts(head, self.response_body(source, context)))
     }
 
-    fn response_body(&self, source: UpstreamBody, context: &RequestContext) -> ResponseBody {
-        ResponseBody::streamed(StreamedBody::new(source, self.deadlines.idle(), self.deadlines.timer(), context.upload.clone()))
+    fn response_body(&self, source: UpstreamBody, context: &ForwardContext<'_>) -> ResponseBody {
+        ResponseBody::streamed(StreamedBody::new(source, self.deadlines.idle(), self.deadlines.timer(), context.attempts.upload.clone()))
     }
 }

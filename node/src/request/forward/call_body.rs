@@ -2,11 +2,13 @@
 //!
 //! A head is no success yet, because a failure may follow in the trailers. The first message is one, until the status says otherwise.
 
-use super::call_verdict::{CallDeadline, CallEvent, CallVerdict, judge};
+use super::{
+    ForwardContext,
+    call_verdict::{CallDeadline, CallEvent, CallVerdict, judge},
+};
 use crate::{
     outbound::request_body::UploadStatus,
     request::{
-        RequestContext,
         connection::ConnectionContext,
         connection_timer::has_fired,
         response_body::{ResponseError, UpstreamBody},
@@ -15,6 +17,7 @@ use crate::{
 };
 use actors::service::{EndpointFailure, InFlightRequest};
 use bytes::Bytes;
+use cluster::World;
 use http::response::Parts;
 use http_body::{Body, Frame, SizeHint};
 use std::{
@@ -42,7 +45,8 @@ pub(crate) struct CallBody {
     /// Shared with the request's context, for spans and the access log.
     status: Arc<OnceLock<GrpcStatus>>,
     upload: Option<Arc<UploadStatus>>,
-    caller: Arc<ConnectionContext>,
+    caller: Option<Arc<ConnectionContext>>,
+    world: Arc<dyn World>,
 }
 
 enum CallStage {
@@ -54,12 +58,22 @@ enum CallStage {
 
 impl CallBody {
     /// Takes over the attempt's place at the endpoint from `context`, until the body is dropped.
-    pub(super) fn new(head: &Parts, source: UpstreamBody, deadline: Option<CallDeadline>, context: &mut RequestContext) -> Box<Self> {
-        let (head_at, status) = (context.world().now(), Arc::<OnceLock<GrpcStatus>>::default());
-        let in_flight = context.call_answered(head.status, status.clone(), head_at);
-        let (upload, caller) = (context.upload.clone(), context.connection.clone());
-        let mut body =
-            Box::new(Self { source, first: None, stage: CallStage::Head(None), in_flight, head_at, deadline, status, upload, caller });
+    pub(super) fn new(head: &Parts, source: UpstreamBody, deadline: Option<CallDeadline>, context: &mut ForwardContext<'_>) -> Box<Self> {
+        let (head_at, status) = (context.world.now(), Arc::<OnceLock<GrpcStatus>>::default());
+        let in_flight = context.attempts.call_answered(head.status, status.clone(), head_at);
+        let (upload, caller) = (context.attempts.upload.clone(), context.caller.map(|caller| caller.connection.clone()));
+        let mut body = Box::new(Self {
+            source,
+            first: None,
+            stage: CallStage::Head(None),
+            in_flight,
+            head_at,
+            deadline,
+            status,
+            upload,
+            caller,
+            world: context.world.clone(),
+        });
         match GrpcStatus::of(&head.headers) {
             Some(status) => body.count(CallEvent::StatusInHead(status)),
             None if body.source.is_end_stream() => body.count(CallEvent::Broken),
@@ -125,7 +139,7 @@ impl CallBody {
         let CallStage::Head(timer) = &mut self.stage else { return };
         let due = self.head_at + QUIET_STREAM_AFTER;
         let due = self.deadline.map_or(due, |deadline| deadline.at.min(due));
-        let world = &self.caller.environment.world;
+        let world = &self.world;
         if has_fired(timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(due.saturating_duration_since(world.now())))).as_mut(), cx) {
             self.count(CallEvent::Running);
         }
@@ -140,7 +154,7 @@ impl CallBody {
             self.status.get_or_init(|| status);
         }
         let Some(in_flight) = &self.in_flight else { return };
-        let now = self.caller.environment.world.now();
+        let now = self.world.now();
         match judge(event, self.deadline, now) {
             CallVerdict::Success if matches!(before, CallStage::Head(_)) => in_flight.record_response(200, self.head_at),
             CallVerdict::Failure(failure) if !self.is_callers_fault(failure) => in_flight.record_failure(failure, now),
@@ -156,6 +170,6 @@ impl CallBody {
     /// An endpoint fails a call whose upload has broken off, and a caller that has probably gone does not wait for anything.
     fn is_callers_fault(&self, failure: EndpointFailure) -> bool {
         self.upload.as_ref().is_some_and(|upload| upload.failure().is_some())
-            || failure == EndpointFailure::Timeout && self.caller.timer.is_half_closed()
+            || self.caller.as_ref().is_some_and(|caller| caller.excuses(failure))
     }
 }

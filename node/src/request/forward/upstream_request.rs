@@ -42,8 +42,9 @@ pub(crate) enum AttemptBody {
 
 impl UpstreamRequest {
     /// Ends the request once no further attempt can follow. The next response on this thread gets the memory of its headers.
-    pub(crate) fn finish(self) {
-        header_map::recycle(self.headers);
+    pub(super) fn finish(&mut self) {
+        self.body = AttemptBody::Empty;
+        header_map::recycle(std::mem::take(&mut self.headers));
     }
 
     /// What one attempt sends of the body.

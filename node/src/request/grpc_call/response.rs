@@ -12,7 +12,7 @@ use crate::{
             error_json,
         },
     },
-    request::{RequestContext, ResponseBody, grpc_web::WebForm, rejection::Rejection},
+    request::{RequestContext, ResponseBody, grpc_web::WebForm, prepare::PreparedAction, rejection::Rejection},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header, response::Parts};
@@ -21,13 +21,30 @@ use std::{future::poll_fn, pin::Pin};
 
 const STATUS: &str = "grpc-status";
 
+/// Whether the response may have to be translated, or to end with a status of shoal's.
+#[inline]
+pub(in crate::request) fn is_open(action: &PreparedAction<'_>, context: &RequestContext) -> bool {
+    matches!(action, PreparedAction::Forward(forward) if forward.call.is_some() || context.has_unread_upload())
+}
+
+/// Gives the answer to a call the form that its caller expects.
+pub(in crate::request) async fn finish(
+    action: &mut PreparedAction<'_>,
+    response: &mut Response<ResponseBody>,
+    context: &RequestContext,
+) -> Result<(), Rejection> {
+    let PreparedAction::Forward(forward) = action else { return Ok(()) };
+    let answer = std::mem::replace(response, Response::new(ResponseBody::whole(Bytes::new())));
+    *response = match forward.call.take() {
+        Some(call) => call.finish(answer, context).await?,
+        None => watch_upload(answer, context),
+    };
+    Ok(())
+}
+
 impl PendingCall {
     /// The response is complete if the method sends one message, and otherwise goes on as messages come.
-    pub(in crate::request) async fn finish(
-        self,
-        response: Response<ResponseBody>,
-        context: &RequestContext,
-    ) -> Result<Response<ResponseBody>, Rejection> {
+    async fn finish(self, response: Response<ResponseBody>, context: &RequestContext) -> Result<Response<ResponseBody>, Rejection> {
         if !transcoding::is_grpc_content(response.headers()) {
             // Something before the service has answered, and has not done so by gRPC.
             return Ok(response);
@@ -43,7 +60,7 @@ impl PendingCall {
 }
 
 /// Has a call of gRPC end with a status if the rest of its body is refused. Other responses stay as they are.
-pub(in crate::request) fn watch_upload(response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
+fn watch_upload(response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
     let kind = response.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
     let has_fixed_end = || response.headers().contains_key(STATUS) || response.headers().contains_key(header::CONTENT_LENGTH);
     if kind.is_none_or(|rest| rest.starts_with(b"-")) || has_fixed_end() {

@@ -29,7 +29,7 @@ pub(super) struct CallUpload {
 
 impl CallUpload {
     pub(super) fn of(context: &RequestContext) -> Self {
-        Self { status: context.upload.clone(), request_id: context.request_id().clone() }
+        Self { status: context.attempts.upload.clone(), request_id: context.request_id().clone() }
     }
 
     /// Why shoal has ended the body. `None` if it has not.

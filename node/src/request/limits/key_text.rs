@@ -1,8 +1,7 @@
 //! The parts of a limit's key as operators are shown them.
 
 use super::KeyInputs;
-use actors::api_keys::ApiKey;
-use config::{KeyPart, Route};
+use config::KeyPart;
 use std::net::IpAddr;
 
 /// Returns a part of a key as a configuration file has it.

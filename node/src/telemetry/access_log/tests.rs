@@ -96,7 +96,7 @@ fn log_world(full: bool) -> (LogDiskWorld, mpsc::UnboundedReceiver<(PathBuf, Str
 }
 
 fn access_log(threads: usize) -> AccessLog {
-    AccessLog::new(threads, Counter::default(), ExportQueue::new(Signal::Logs, Counter::default(), Counter::default()))
+    AccessLog::new(threads, Counter::default(), ExportQueue::new(Signal::Logs, Counter::default()))
 }
 
 fn policy() -> AccessLogPolicy {

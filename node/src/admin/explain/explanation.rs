@@ -1,0 +1,181 @@
+//! An explanation as the admin API sends it.
+
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, net::IpAddr};
+
+/// What would happen to a request, and why.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Explanation {
+    pub verdict: ExplainVerdict,
+    /// `None` if the head was refused before it could be parsed.
+    pub understood: Option<NormalizedRequest>,
+    pub listener: String,
+    pub route: Option<MatchedRoute>,
+    /// The result of each provider that was asked to authenticate the caller.
+    #[serde(default)]
+    pub auth: Vec<AuthAttempt>,
+    pub others: Vec<OtherRoute>,
+    /// Number of other routes that are not listed.
+    pub others_left_out: usize,
+    pub limits: Vec<ExplainedLimit>,
+    pub service: Option<ChosenService>,
+    /// Revision of the configuration.
+    pub config: String,
+    pub node: String,
+    pub elapsed_us: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum ExplainVerdict {
+    Forward,
+    Respond {
+        status: u16,
+    },
+    Redirect {
+        status: u16,
+        location: String,
+    },
+    /// The listener would respond with one of the pages in its `serve`.
+    Health,
+    /// An external service or a slow check of the credential decides.
+    AwaitsIdentity,
+    Reject {
+        status: u16,
+        code: String,
+        detail: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        retry_after_s: Option<u64>,
+    },
+}
+
+/// The normalized request, on which all decisions are based.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NormalizedRequest {
+    pub client_ip: IpAddr,
+    pub scheme: String,
+    pub host: String,
+    pub path: String,
+}
+
+/// The route that handles the request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MatchedRoute {
+    pub id: String,
+    pub place: String,
+    #[serde(rename = "match")]
+    pub matcher: String,
+    pub captures: BTreeMap<String, String>,
+}
+
+/// A route that does not handle the request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OtherRoute {
+    pub id: String,
+    pub place: String,
+    #[serde(rename = "match")]
+    pub matcher: String,
+    pub how: OtherRouteReason,
+    pub reason: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OtherRouteReason {
+    /// It matches as well, but another route takes precedence.
+    Over,
+    /// Its host and path match, but another condition does not.
+    Not,
+}
+
+/// The result of one authentication provider.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AuthAttempt {
+    pub provider: String,
+    /// One of the results of `shoal_auth_decisions_total`.
+    pub result: String,
+    /// Name of the client, and id of its key.
+    pub client: Option<String>,
+    pub key: Option<String>,
+    /// What is wrong with the token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// A limit of the route. Explaining takes nothing from it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ExplainedLimit {
+    pub name: String,
+    pub answer: ExplainedLimitResult,
+    pub rate: String,
+    pub burst: u64,
+    /// The parts of the key that requests are counted by; `None` for a part that the request does not have.
+    pub key: Vec<(String, Option<String>)>,
+    /// Whole tokens that are left; `None` if the limit was not checked.
+    pub remaining: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_after_s: Option<u64>,
+    /// Whose counts these are.
+    pub basis: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ExplainedLimitResult {
+    Grant,
+    Refusal,
+    /// It would refuse the request if it were not in shadow mode.
+    ShadowRefusal,
+    /// It applies to clients with another plan.
+    Others,
+    /// The request lacks a part of the key, and the limit ignores such requests.
+    Skipped,
+    /// The request lacks a part of the key, and the limit refuses such requests.
+    Missing,
+    /// The request was refused before this limit was checked.
+    NotAsked,
+}
+
+/// The service that the request would be sent to.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ChosenService {
+    pub name: String,
+    pub by: ServiceChoiceReason,
+    /// The services of the route's split, with their weights.
+    pub split: Vec<(String, u64)>,
+    pub balance: String,
+    /// The endpoint that would get the request at this moment.
+    pub endpoint: Option<String>,
+    pub endpoints: usize,
+    /// Endpoints that would get no requests.
+    pub left_out: Vec<ExcludedEndpoint>,
+    /// Whether health is ignored because too few endpoints are healthy, at least in one level of distance.
+    pub panic: bool,
+    /// Path and query as the endpoint gets them.
+    pub path: String,
+    /// The method of gRPC that a request with JSON calls, or why it calls none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub calls: Option<String>,
+}
+
+/// An endpoint that gets no requests while there are others.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ExcludedEndpoint {
+    pub endpoint: String,
+    /// As `shoal upstreams` shows it.
+    pub verdict: String,
+    pub reason: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tried_in_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ServiceChoiceReason {
+    /// It is the only one.
+    Only,
+    /// The route is sticky, and the caller belongs to this service.
+    Sticky,
+    /// Chosen at random.
+    Chance,
+}

@@ -1,0 +1,207 @@
+//! Records the steps by which a request is admitted.
+
+use super::{AuthAttempt, ExplainContext, NormalizedRequest, OTHERS_MAX, OtherRoute, OtherRouteReason};
+use crate::{
+    live::{
+        auth::LoginAttempt,
+        snapshot::{LiveProvider, LiveRoute},
+    },
+    request::{AdmitHooks, CheckedRequest, CredentialRefusal, KeyInputs, LimitResult, MatchedRequest, PendingIdentity, Rejection},
+    telemetry::request_id::RequestId,
+};
+use actors::{
+    api_keys::{ApiKey, RefusedApiKey},
+    identity::Identity,
+    limiter::{Decision, LimitCheck, LimitVerdict},
+    token_verifier::TokenRefusal,
+};
+use config::{LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable};
+use http::{HeaderMap, request::Parts};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+
+/// Hooks that record the steps of a decision and change nothing.
+pub(super) struct ExplainHooks<'a> {
+    pub(super) context: &'a ExplainContext<'a>,
+    pub(super) now: Instant,
+    /// Zeros in place of a real request id.
+    pub(super) request_id: RequestId,
+    pub(super) trace: DecisionTrace,
+}
+
+/// The recorded steps of a decision.
+#[derive(Default)]
+pub(super) struct DecisionTrace {
+    pub(super) understood: Option<NormalizedRequest>,
+    pub(super) others: Vec<OtherRoute>,
+    pub(super) left_out: usize,
+    pub(super) route: Option<Arc<LiveRoute>>,
+    identity: Option<Arc<Identity>>,
+    pub(super) proofs: Vec<AuthAttempt>,
+    pub(super) verdicts: Vec<(LimitName, LimitVerdict)>,
+}
+
+impl DecisionTrace {
+    pub(super) fn path(&self) -> &str {
+        self.understood.as_ref().map_or("", |understood| &understood.path)
+    }
+
+    /// Returns what keys of limits are built from, once the head was checked.
+    pub(super) fn keys<'a>(&'a self, parts: &'a Parts, route: &'a Route) -> Option<KeyInputs<'a>> {
+        let understood = self.understood.as_ref()?;
+        let NormalizedRequest { client_ip, host, path, .. } = understood;
+        Some(KeyInputs {
+            client_ip: *client_ip,
+            headers: &parts.headers,
+            host: host.as_bytes(),
+            path,
+            route,
+            identity: self.identity.as_deref(),
+        })
+    }
+}
+
+impl AdmitHooks for ExplainHooks<'_> {
+    fn head_checked(&mut self, checked: &CheckedRequest<'_>) {
+        self.trace.understood = Some(NormalizedRequest {
+            client_ip: checked.origin.client_ip,
+            scheme: checked.origin.scheme.as_str().to_string(),
+            host: checked.head.host().to_string(),
+            path: checked.path.text.to_string(),
+        });
+    }
+
+    fn find_route<'t>(&mut self, table: &'t RoutingTable, request: &RoutingRequest<'_>) -> Option<&'t Arc<Route>> {
+        let mut mismatches = RouteMismatches::default();
+        let (winner, outranked) = table.find_with_alternatives(request, &mut mismatches);
+        if winner.is_none() {
+            table.report_near_misses(request, &mut mismatches);
+        }
+        self.trace.left_out = outranked.len().saturating_sub(OTHERS_MAX) + mismatches.0.len().saturating_sub(OTHERS_MAX);
+        let over = outranked.iter().take(OTHERS_MAX).map(outranked_route);
+        let not = mismatches
+            .0
+            .iter()
+            .take(OTHERS_MAX)
+            .map(|(route, why)| other(route, OtherRouteReason::Not, mismatch_text(route, *why, request)));
+        self.trace.others = over.chain(not).collect();
+        winner
+    }
+
+    fn route_found(&mut self, live: &Arc<LiveRoute>, _headers: &HeaderMap) {
+        self.trace.route = Some(live.clone());
+    }
+
+    fn wall_time(&self) -> SystemTime {
+        self.context.world.wall_time()
+    }
+
+    fn peek_limits(&self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
+        Some(self.context.limiter.peek(checks, self.now))
+    }
+
+    fn authenticate_key(&self, shown: &[u8]) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        self.context.keys.authenticate(shown, self.context.world.wall_time())
+    }
+
+    fn check_login(&self, login: &LoginAttempt) -> Result<(), Duration> {
+        self.context.login_throttle.peek(&login.counted_name, login.from, self.now)
+    }
+
+    fn caller_identified(&mut self, identity: &Arc<Identity>, is_refused: bool) {
+        if !is_refused {
+            self.trace.identity = Some(identity.clone());
+        }
+    }
+
+    fn region_silence(&self) -> Duration {
+        self.context.region_silence
+    }
+
+    fn provider_waits(&mut self, provider: &LiveProvider, why: Option<&TokenRefusal>) {
+        self.trace.proofs.push(AuthAttempt {
+            provider: provider.provider.name.to_string(),
+            result: "not_asked".to_string(),
+            client: None,
+            key: None,
+            reason: why.map(ToString::to_string),
+        });
+    }
+
+    fn provider_tried(&mut self, provider: &LiveProvider, result: &'static str, why: Option<&CredentialRefusal>) {
+        let identity = self.trace.identity.as_ref();
+        self.trace.proofs.push(AuthAttempt {
+            provider: provider.provider.name.to_string(),
+            result: result.to_string(),
+            client: identity.map(|identity| identity.client.name.to_string()),
+            key: identity.map(|identity| identity.credential.id().to_string()),
+            reason: why.and_then(CredentialRefusal::operator_text),
+        });
+    }
+
+    /// An explanation asks nothing, and ends here.
+    async fn ask_providers(
+        &mut self,
+        _: PendingIdentity,
+        _: &MatchedRequest<'_>,
+        _: &mut Parts,
+    ) -> Result<Option<Arc<Identity>>, Rejection> {
+        std::future::pending().await
+    }
+
+    async fn take_remotely(&mut self, _: &mut LimitResult<'_>) -> Result<(), Rejection> {
+        unreachable!("this node's counts decide every limit of an explanation")
+    }
+
+    fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
+        let decision = self.context.limiter.peek(checks, self.now);
+        let names = checks.iter().map(|check| check.policy.name().clone());
+        self.trace.verdicts = names.zip(decision.verdicts().copied()).collect();
+        Some(decision)
+    }
+
+    fn request_id(&self) -> &RequestId {
+        &self.request_id
+    }
+
+    fn random_u64(&mut self) -> u64 {
+        self.context.world.random_u64()
+    }
+}
+
+#[derive(Default)]
+struct RouteMismatches(Vec<(Arc<Route>, RouteMismatch)>);
+
+impl config::MismatchObserver for RouteMismatches {
+    fn on_mismatch(&mut self, route: &Arc<Route>, why: RouteMismatch) {
+        self.0.push((route.clone(), why));
+    }
+}
+
+fn outranked_route(candidate: &RouteAlternative) -> OtherRoute {
+    other(&candidate.route, OtherRouteReason::Over, candidate.reason.to_string())
+}
+
+fn other(route: &Route, how: OtherRouteReason, reason: String) -> OtherRoute {
+    OtherRoute { id: route.id.to_string(), place: route.place.to_string(), matcher: route.matcher.match_text.to_string(), how, reason }
+}
+
+fn mismatch_text(route: &Route, why: RouteMismatch, request: &RoutingRequest<'_>) -> String {
+    let matcher = &route.matcher;
+    match why {
+        RouteMismatch::Host => format!("its host is not {}", if request.host.is_empty() { "left out" } else { request.host }),
+        RouteMismatch::TrailingSlash if request.path.ends_with('/') => "its path does not end with a slash".to_string(),
+        RouteMismatch::TrailingSlash => "its path ends with a slash".to_string(),
+        RouteMismatch::Listener if request.explicit_listener_only => {
+            format!("listener `{}` redirects all routes to https that do not name it", request.listener)
+        }
+        RouteMismatch::Listener => format!("it is not served on listener `{}`", request.listener),
+        RouteMismatch::Https => "it redirects to https, and the caller came by it".to_string(),
+        RouteMismatch::Method => format!("its method is not {}", request.method),
+        RouteMismatch::Header(index) => format!("header `{}` does not match", matcher.headers[index].0),
+        RouteMismatch::Query(index) => format!("query parameter `{}` does not match", matcher.query[index].0),
+        RouteMismatch::PathRegex => "its path_regex does not match".to_string(),
+    }
+}

@@ -1,0 +1,80 @@
+//! Resolves the action of a route for one request: which service gets it, under which path, or where it is redirected to.
+
+use crate::{
+    live::snapshot::{LiveAction, LiveRoute, LiveService},
+    protocol::request_target,
+    request::{
+        grpc_call,
+        head::{Arrival, CheckedRequest},
+        hooks::AdmitHooks,
+        redirect,
+        rejection::Rejection,
+        template_context::TemplateContext,
+        transform,
+    },
+};
+use actors::identity::Identity;
+use config::{DirectResponse, RedirectAction};
+use http::{HeaderValue, request::Parts, uri::PathAndQuery};
+use std::sync::Arc;
+
+/// The action of the route, with what it needs resolved.
+pub(crate) enum ResolvedAction<'a> {
+    Respond(&'a DirectResponse),
+    Redirect(&'a RedirectAction, HeaderValue),
+    Forward(ForwardTarget<'a>),
+}
+
+pub(crate) struct ForwardTarget<'a> {
+    pub(crate) service: &'a Arc<LiveService>,
+    /// The hash by which a hashing balancer chooses an endpoint.
+    pub(crate) affinity: Option<u64>,
+    /// The path and query that the endpoint receives.
+    pub(crate) path: PathAndQuery,
+}
+
+impl ResolvedAction<'_> {
+    /// The body of a request whose action does not read it is discarded.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    pub(super) fn reads_body(&self) -> bool {
+        match self {
+            Self::Forward(_) => true,
+            Self::Respond(_) | Self::Redirect(..) => false,
+        }
+    }
+}
+
+#[inline]
+pub(super) fn resolve<'a>(
+    live: &'a LiveRoute,
+    checked: &CheckedRequest<'_>,
+    identity: Option<&Identity>,
+    parts: &Parts,
+    arrival: &Arrival<'_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<ResolvedAction<'a>, Rejection> {
+    let (route, uri, declared_length) = (&live.route, arrival.uri, arrival.declared_length);
+    Ok(match &live.action {
+        LiveAction::Respond(respond) => ResolvedAction::Respond(respond),
+        LiveAction::Redirect(redirect) => ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?),
+        LiveAction::Forward(to) => {
+            let keys = checked.key_inputs(&parts.headers, route, identity);
+            let service = to.choose_service(keys.split_number(to.sticky.as_ref(), || hooks.random_u64()));
+            let affinity = keys.affinity(&service.service.balance);
+            transform::check_upgrade(checked, &parts.method, route)?;
+            let template = TemplateContext { route, checked, identity, request_id: hooks.request_id() };
+            let mut path = transform::upstream_path(&template, uri)?;
+            if transform::wants_raw_query(service, route, checked)
+                && let Some(sent) = uri.query()
+            {
+                path = request_target::with_raw_query(path, sent).map_err(|_| Rejection::BadTarget("the query is no query"))?;
+            }
+            if let Err(too_large) = transform::check_declared_length(route, declared_length)
+                && !grpc_call::is_exempt_from_max_body(route, service, parts, &path)
+            {
+                return Err(too_large);
+            }
+            ResolvedAction::Forward(ForwardTarget { service, affinity, path })
+        }
+    })
+}

@@ -1,0 +1,130 @@
+//! What a real request does when it is admitted: it takes from limits, counts wrong passwords, and notes what was found.
+
+use crate::{
+    live::{
+        auth::LoginAttempt,
+        snapshot::{LiveProvider, LiveRoute},
+    },
+    request::{
+        MatchedRequest,
+        context::RequestContext,
+        head::CheckedRequest,
+        hooks::AdmitHooks,
+        identify::{self, PendingIdentity},
+        limits::{self, KeyInputs, LimitDeciders, LimitResult},
+        rejection::{CredentialRefusal, Rejection},
+    },
+    telemetry::request_id::RequestId,
+};
+use actors::{
+    api_keys::{ApiKey, RefusedApiKey},
+    identity::Identity,
+    limiter::{Decision, LimitCheck},
+};
+use config::{Route, RoutingRequest, RoutingTable};
+use http::{HeaderMap, header, request::Parts};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+impl AdmitHooks for RequestContext {
+    fn head_checked(&mut self, checked: &CheckedRequest<'_>) {
+        self.report.authority.clone_from(&checked.head.authority);
+        self.report.client_ip = checked.origin.client_ip;
+        if let Some(tracing) = &mut self.report.tracing {
+            tracing.scheme = checked.origin.scheme;
+        }
+    }
+
+    fn find_route<'t>(&mut self, table: &'t RoutingTable, request: &RoutingRequest<'_>) -> Option<&'t Arc<Route>> {
+        table.find(request, &mut ())
+    }
+
+    fn route_found(&mut self, live: &Arc<LiveRoute>, headers: &HeaderMap) {
+        if live.route.cors.is_some() {
+            self.page_origin = headers.get(header::ORIGIN).cloned();
+        }
+        self.report.route = Some(live.clone());
+    }
+
+    fn wall_time(&self) -> SystemTime {
+        self.report.wall_time
+    }
+
+    fn authenticate_key(&self, shown: &[u8]) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        self.environment().keys.authenticate(shown, self.report.wall_time)
+    }
+
+    fn check_login(&self, login: &LoginAttempt) -> Result<(), Duration> {
+        self.environment().login_throttle.check(&login.counted_name, login.from, self.report.started)
+    }
+
+    fn login_checked(&self, login: &LoginAttempt, is_right: bool) {
+        let (throttle, name) = (&self.environment().login_throttle, &login.counted_name);
+        if is_right {
+            throttle.record_success(name, login.from, self.report.started)
+        } else {
+            throttle.record_failure(name, login.from, self.report.started)
+        }
+    }
+
+    fn caller_identified(&mut self, identity: &Arc<Identity>, _is_refused: bool) {
+        // The access log names the client of a refused key, too, so that operators know which client to tell.
+        self.report.identity = Some(identity.clone());
+    }
+
+    fn region_silence(&self) -> Duration {
+        self.environment().region_silence()
+    }
+
+    fn provider_tried(&mut self, provider: &LiveProvider, result: &'static str, _why: Option<&CredentialRefusal>) {
+        provider.metrics.count_result(result);
+    }
+
+    fn provider_accepted(&mut self, provider: &LiveProvider) {
+        self.accepted_by = Some(provider.index);
+        provider.metrics.count_result(identify::GRANTED);
+    }
+
+    async fn ask_providers(
+        &mut self,
+        pending: PendingIdentity,
+        request: &MatchedRequest<'_>,
+        parts: &mut Parts,
+    ) -> Result<Option<Arc<Identity>>, Rejection> {
+        pending.resolve(request, parts, self).await
+    }
+
+    async fn take_remotely(&mut self, limits: &mut LimitResult<'_>) -> Result<(), Rejection> {
+        limits.decide_remotely(&LimitDeciders::of(self.environment())).await
+    }
+
+    fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
+        let is_remote = checks.iter().any(|check| check.policy.is_decided_remotely());
+        (!is_remote).then(|| self.environment().limiter.admit(checks, self.report.started))
+    }
+
+    fn peek_limits(&self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
+        let is_remote = checks.iter().any(|check| check.policy.is_decided_remotely());
+        (!is_remote).then(|| self.environment().limiter.peek(checks, self.report.started))
+    }
+
+    fn limit_refused(&mut self, why: &Rejection, keys: &KeyInputs<'_>) {
+        let Rejection::Limited(limited) = why else { return };
+        let Some(live) = self.report.route.as_ref().and_then(|route| route.limits.iter().find(|live| live.limit.name == limited.policy))
+        else {
+            return;
+        };
+        let redact = &self.snapshot.gateway.telemetry.access_log.redact;
+        self.environment().telemetry.stats.refused_callers.count(&limited.policy, || keys.displayed_key(live, redact), self.report.started);
+    }
+
+    fn request_id(&self) -> &RequestId {
+        &self.report.request_id
+    }
+
+    fn random_u64(&mut self) -> u64 {
+        self.environment().world.random_u64()
+    }
+}

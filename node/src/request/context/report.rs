@@ -1,0 +1,233 @@
+//! What is recorded of a request when it has ended: in metrics, the access log, the recent requests and traces.
+
+use crate::{
+    live::snapshot::{LiveRoute, Snapshot},
+    request::{
+        connection::ConnectionContext,
+        context::tracing::RequestTracing,
+        forward::Attempts,
+        rejection::{self, Rejection},
+    },
+    telemetry::{
+        access_log::{AccessLogLine, RequestRecord},
+        metrics::{CompletedRequest, Unrouted},
+        recent_requests::{RequestKind, RequestOutcome},
+        request_id::RequestId,
+        traces::Trace,
+    },
+};
+use actors::identity::Identity;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, request::Parts, uri::PathAndQuery};
+use std::{
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+
+pub(crate) struct RequestReport {
+    pub(super) started: Instant,
+    /// When the request came, by the wall clock.
+    pub(super) wall_time: SystemTime,
+    pub(super) trace: Trace,
+    /// `None` if no traces are sent.
+    pub(super) tracing: Option<RequestTracing>,
+    pub(super) request_id: RequestId,
+    pub(super) method: Method,
+    target: Option<PathAndQuery>,
+    pub(super) version: Version,
+    /// In normal form: lower case, with the port if one was given.
+    pub(super) authority: Option<HeaderValue>,
+    /// The headers that the access log shows.
+    pub(super) logged: HeaderMap,
+    pub(crate) client_ip: IpAddr,
+    pub(crate) route: Option<Arc<LiveRoute>>,
+    /// What the request counts as if it has no route.
+    pub(crate) unrouted: Unrouted,
+    /// The caller, also if its credential was refused.
+    pub(super) identity: Option<Arc<Identity>>,
+    /// The limit that has refused the request.
+    pub(super) limit: Option<config::LimitName>,
+    /// What was left of the limit with the least, after this request.
+    pub(crate) remaining: Option<RemainingLimit>,
+    /// Whether the head could not be read. The access log has separate lines for such requests.
+    pub(crate) is_unread_request: bool,
+    /// `None` until the head of the response is ready.
+    pub(super) status: Option<StatusCode>,
+    /// The time from the request to the head of its response.
+    pub(super) time_to_head: Duration,
+    /// Whether the length of the response is not known in advance: a stream may never end.
+    pub(crate) has_unknown_length: bool,
+    pub(super) error_code: Option<&'static str>,
+    /// The error that a client of `/auth` got, by its name in OAuth 2.0.
+    pub(crate) oauth_error: Option<&'static str>,
+    pub(crate) bytes_out: u64,
+}
+
+/// The state of a limit after a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RemainingLimit {
+    /// Among the limits of the route.
+    pub(crate) index: usize,
+    pub(crate) left: u64,
+    pub(crate) burst: u64,
+}
+
+/// What a report needs beside its own fields.
+#[derive(Clone, Copy)]
+pub(super) struct EndedRequest<'a> {
+    pub(super) connection: &'a ConnectionContext,
+    pub(super) snapshot: &'a Snapshot,
+    pub(super) attempts: &'a Attempts,
+    pub(super) now: Instant,
+    pub(super) duration: Duration,
+}
+
+impl RequestReport {
+    #[inline(always)]
+    pub(super) fn new(connection: &ConnectionContext, snapshot: &Snapshot, request: &Parts) -> Self {
+        let world = &*connection.environment.world;
+        let (started, wall) = (world.now(), world.wall_time());
+        let headers = &request.headers;
+        let trusted = snapshot.is_trusted(connection.address.ip());
+        // The id of a trace that begins here has the same random numbers, which cost more than most else here.
+        let chance = [world.random_u64(), world.random_u64()];
+        let request_id = RequestId::of(headers, trusted, wall, chance);
+        let trace = Trace::of(headers, world.random_u64(), chance);
+        let logged = snapshot.log.select_headers(headers);
+        Self {
+            started,
+            wall_time: wall,
+            tracing: RequestTracing::begin(snapshot, headers, &logged, &trace, trusted),
+            trace,
+            request_id,
+            method: request.method.clone(),
+            target: request.uri.path_and_query().cloned(),
+            version: request.version,
+            authority: None,
+            logged,
+            client_ip: connection.address.ip(),
+            route: None,
+            unrouted: Unrouted::Unmatched,
+            identity: None,
+            limit: None,
+            remaining: None,
+            is_unread_request: false,
+            status: None,
+            time_to_head: Duration::ZERO,
+            has_unknown_length: false,
+            error_code: None,
+            oauth_error: None,
+            bytes_out: 0,
+        }
+    }
+
+    /// As the caller has sent it.
+    pub(super) fn path(&self) -> &str {
+        self.target.as_ref().map_or("", PathAndQuery::path)
+    }
+
+    pub(crate) fn set_rejection(&mut self, rejection: &Rejection) {
+        self.error_code = Some(rejection.code());
+        if let Rejection::Limited(limited) = rejection {
+            self.limit = Some(limited.policy.clone());
+        }
+    }
+
+    /// Records the request everywhere. `status` is that of its response, or what stands for none.
+    pub(super) fn submit(&self, ended: &EndedRequest<'_>, status: StatusCode) {
+        let EndedRequest { connection, attempts, duration, .. } = *ended;
+        let environment = &connection.environment;
+        let bytes_in = attempts.upload.as_ref().map_or(0, |upload| upload.bytes());
+        let latency = if self.has_unknown_length { self.time_to_head } else { duration };
+        let completed = CompletedRequest { method: &self.method, status, duration: latency, bytes_in, bytes_out: self.bytes_out };
+        match &self.route {
+            Some(live) => live.metrics.record(completed),
+            None => environment.telemetry.stats.unrouted.record(self.unrouted, completed),
+        }
+        match &attempts.service {
+            Some(service) => service.metrics.count_response(status),
+            None => environment.telemetry.stats.node.count_response(status),
+        }
+        if let Some(code) = self.error_code {
+            environment.telemetry.stats.node.count_rejection(code);
+        }
+        connection.listener.metrics.active_requests.sub(1);
+        if let Some(version) = self.route.as_ref().and_then(|live| live.version.as_ref()) {
+            let caller = self.identity.as_ref().map_or_else(|| self.client_ip.to_string().into(), |identity| identity.client.name.clone());
+            environment.telemetry.version_calls.record(version, caller, self.wall_time);
+        }
+        self.log(ended, status, bytes_in);
+        self.export_spans(ended);
+    }
+
+    /// Writes the request into the access log, and remembers it for operators, each if it is wanted there.
+    fn log(&self, ended: &EndedRequest<'_>, status: StatusCode, bytes_in: u64) {
+        if self.is_unread_request {
+            return;
+        }
+        let EndedRequest { connection, snapshot, attempts, duration, .. } = *ended;
+        let environment = &connection.environment;
+        let (policy, chance) = (&snapshot.log, self.trace.chance());
+        let settings = &snapshot.gateway.telemetry.requests;
+        let outcome = RequestOutcome {
+            status: status.as_u16(),
+            has_error: self.error_code.is_some(),
+            is_broken_off: attempts.broken_off.is_some(),
+            is_retried: attempts.retries > 0,
+            waited: if self.status.is_some() { self.time_to_head } else { duration },
+        };
+        let kind = RequestKind::of(&outcome, settings, chance);
+        let is_logged = policy.wants(status, self.error_code.is_some(), chance);
+        if !is_logged && kind.is_none() {
+            return;
+        }
+        let (attempt, listed) = (attempts.last.as_ref(), attempts.to_log(status));
+        let line = AccessLogLine {
+            wall: environment.world.wall_time(),
+            request_id: self.request_id.as_str(),
+            trace: Some(&self.trace),
+            method: self.method.as_str(),
+            host: self.authority.as_ref().and_then(|authority| authority.to_str().ok()),
+            path: self.path(),
+            route: self.route.as_ref().map(|live| live.route.id.as_str()),
+            status,
+            error_code: self.error_code.or(self.oauth_error),
+            bytes_in,
+            bytes_out: self.bytes_out,
+            duration,
+            upstream_duration: attempt.and_then(|attempt| attempt.time_to_head),
+            service: attempts.service.as_ref().map(|live| live.service.name.as_str()),
+            upstream: attempt.and_then(|attempt| attempt.upstream.target.authority.to_str().ok()),
+            retries: attempts.retries,
+            attempts: &listed,
+            limit: self.limit.as_ref().map(config::LimitName::as_str),
+            client: self.identity.as_ref().map(|identity| &*identity.client.name),
+            key: self.identity.as_ref().map(|identity| identity.credential.id()),
+            peer_ip: connection.peer.ip(),
+            client_ip: self.client_ip,
+            tls: connection.tls.as_ref().map(|tls| tls.version),
+            proto: match self.version {
+                Version::HTTP_2 => "HTTP/2",
+                Version::HTTP_10 => "HTTP/1.0",
+                _ => "HTTP/1.1",
+            },
+            headers: &self.logged,
+            claims: self.identity.as_ref().map(|identity| &identity.claims),
+        };
+        if is_logged {
+            environment.telemetry.access_log.write(policy, &line);
+        }
+        if let Some(kind) = kind {
+            let route = self.route.as_ref().map(|live| &live.route.place);
+            let record = RequestRecord { kind: kind.name(), waited: outcome.waited, route, remaining: self.remaining_limit() };
+            environment.telemetry.recent_requests.add(kind, &policy.encode_record(&line, &record), settings);
+        }
+    }
+
+    /// The name of the limit, the requests that are left of it, and its burst.
+    fn remaining_limit(&self) -> Option<(&str, u64, u64)> {
+        let RemainingLimit { index, left, burst } = self.remaining?;
+        let live = self.route.as_ref()?.limits.get(index)?;
+        Some((live.limit.name.as_str(), left, burst))
+    }
+}

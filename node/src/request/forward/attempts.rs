@@ -1,0 +1,222 @@
+//! What is known of the attempts of one request, and what they hold of their service and endpoints until the response has ended.
+
+use crate::{
+    live::snapshot::LiveService,
+    outbound::{request_body::UploadStatus, upstream::Upstream},
+    request::response_body::ResponseError,
+    telemetry::{
+        access_log::{AttemptOutcome, AttemptRecord},
+        metrics::RetryResult,
+        otlp::GrpcStatus,
+    },
+};
+use actors::service::{EndpointFailure, InFlightRequest, Permit};
+use http::StatusCode;
+use std::{
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
+
+#[derive(Default)]
+pub(crate) struct Attempts {
+    /// `None` if the request has no body, or if nothing reads it.
+    pub(crate) upload: Option<Arc<UploadStatus>>,
+    pub(crate) retries: u32,
+    /// Counts the request against the service's `max_requests`.
+    pub(super) permit: Option<Permit>,
+    /// Also set if no endpoint was available.
+    pub(crate) service: Option<Arc<LiveService>>,
+    pub(crate) last: Option<EndpointAttempt>,
+    /// The attempts before the last one. Empty, and free, for most requests.
+    pub(crate) earlier: Vec<EndpointAttempt>,
+    /// How long those took, with the delays after them.
+    earlier_duration: Duration,
+    /// `Some` if the response broke off; with the failure if the endpoint caused it.
+    pub(crate) broken_off: Option<Option<EndpointFailure>>,
+}
+
+/// What is known of one attempt.
+pub(crate) struct EndpointAttempt {
+    pub(crate) upstream: Arc<Upstream>,
+    pub(crate) started: Instant,
+    pub(crate) time_to_head: Option<Duration>,
+    /// `None` after the endpoint's load has recorded the result, and while an [`InFlightGuard`] or the body of a gRPC call holds it.
+    in_flight: Option<InFlightRequest>,
+    /// Whether the attempt's result has been recorded.
+    is_ended: bool,
+    /// `None` until the attempt has failed or its response has begun.
+    pub(crate) outcome: Option<AttemptOutcome>,
+    /// `None` unless the endpoint has begun to answer a gRPC call. The body sets it when the call ends.
+    grpc_status: Option<Arc<OnceLock<GrpcStatus>>>,
+    /// The time until the head of the response, or until the attempt failed.
+    pub(crate) duration: Duration,
+    /// Whether it is an attempt beyond the first.
+    is_retry: bool,
+}
+
+/// Counts a request as in flight at its service and endpoint until it is dropped.
+pub(crate) struct InFlightGuard {
+    _permit: Option<Permit>,
+    in_flight: Option<InFlightRequest>,
+}
+
+impl EndpointAttempt {
+    /// The time until the head of the response, or until `now` if there is none yet.
+    fn head_duration(&self, now: Instant) -> Duration {
+        self.time_to_head.unwrap_or_else(|| now.saturating_duration_since(self.started))
+    }
+
+    pub(crate) fn grpc_status(&self) -> Option<GrpcStatus> {
+        self.grpc_status.as_ref()?.get().copied()
+    }
+
+    /// A gRPC call that has failed is shown with the status of HTTP that it counts as.
+    fn to_log(&self, outcome: AttemptOutcome) -> AttemptRecord {
+        let outcome = match (outcome, self.grpc_status().and_then(GrpcStatus::failure)) {
+            (AttemptOutcome::Answered(_), Some(failure)) => AttemptOutcome::Answered(failure.http_status()),
+            _ => outcome,
+        };
+        AttemptRecord { upstream: self.upstream.target.endpoint_name(), outcome, duration: self.duration }
+    }
+}
+
+impl Attempts {
+    /// An attempt at this endpoint begins.
+    pub(crate) fn start(&mut self, upstream: &Arc<Upstream>, in_flight: InFlightRequest, now: Instant) {
+        // An attempt without a response or a failure met a closed connection, which does not count against the endpoint.
+        self.end(now, false, None);
+        self.earlier_duration += self.last.as_ref().map_or(Duration::ZERO, |attempt| now.saturating_duration_since(attempt.started));
+        if let Some(upload) = self.upload.as_ref().filter(|_| self.last.is_some()) {
+            upload.forbid_pauses();
+        }
+        if let Some(service) = &self.service {
+            service.metrics.active_requests.add(1);
+        }
+        let retry = self.retries > 0;
+        let attempt = EndpointAttempt {
+            upstream: upstream.clone(),
+            started: now,
+            time_to_head: None,
+            in_flight: Some(in_flight),
+            is_ended: false,
+            outcome: None,
+            grpc_status: None,
+            duration: Duration::ZERO,
+            is_retry: retry,
+        };
+        self.earlier.extend(self.last.replace(attempt));
+    }
+
+    /// The endpoint has sent a valid head.
+    pub(crate) fn response_received(&mut self, status: StatusCode, now: Instant) {
+        // A caller that receives a response may pause its upload.
+        if let Some(upload) = &self.upload {
+            upload.allow_pauses();
+        }
+        if let Some(attempt) = &mut self.last {
+            attempt.time_to_head = Some(now.saturating_duration_since(attempt.started));
+            attempt.outcome = Some(AttemptOutcome::Answered(status.as_u16()));
+            if let Some(in_flight) = &attempt.in_flight {
+                in_flight.record_response(status.as_u16(), now);
+            }
+        }
+    }
+
+    /// The endpoint has sent the head of its answer to a gRPC call. Returns the request in flight, for the body to count the outcome.
+    pub(crate) fn call_answered(
+        &mut self,
+        status: StatusCode,
+        grpc_status: Arc<OnceLock<GrpcStatus>>,
+        now: Instant,
+    ) -> Option<InFlightRequest> {
+        let attempt = self.last.as_mut()?;
+        attempt.grpc_status = Some(grpc_status);
+        let in_flight = attempt.in_flight.take();
+        self.response_received(status, now);
+        in_flight
+    }
+
+    /// The attempt has failed. `failure` is `None` if the endpoint is not to blame, or if its response has been recorded. `outcome` is for
+    /// the access log and replaces the response's status there.
+    pub(crate) fn failed(&mut self, failure: Option<EndpointFailure>, outcome: Option<AttemptOutcome>, now: Instant) {
+        if let Some(attempt) = &mut self.last {
+            attempt.outcome = outcome.or(attempt.outcome);
+        }
+        self.end(now, true, failure);
+    }
+
+    /// Hands over the request's in-flight counts, to be released before or after the request ends.
+    pub(crate) fn take_in_flight(&mut self) -> InFlightGuard {
+        InFlightGuard { _permit: self.permit.take(), in_flight: self.last.as_mut().and_then(|attempt| attempt.in_flight.take()) }
+    }
+
+    /// Takes back counts that were not released in the meantime.
+    pub(crate) fn restore_in_flight(&mut self, taken: InFlightGuard) {
+        if let Some(attempt) = &mut self.last {
+            attempt.in_flight = taken.in_flight;
+        }
+    }
+
+    /// Takes the request off the endpoint's load.
+    pub(crate) fn end(&mut self, now: Instant, failed: bool, failure: Option<EndpointFailure>) {
+        let Some(attempt) = self.last.as_mut().filter(|attempt| !attempt.is_ended) else { return };
+        attempt.is_ended = true;
+        attempt.duration = attempt.head_duration(now);
+        match (attempt.in_flight.take(), failure) {
+            (Some(in_flight), Some(failure)) => in_flight.record_failure(failure, now),
+            (Some(in_flight), None)
+                if attempt.time_to_head.is_none() && self.upload.as_ref().is_none_or(|upload| !upload.holds_up_endpoint()) =>
+            {
+                in_flight.record_abandoned(now);
+            }
+            _ => {}
+        }
+        let Some(service) = &self.service else { return };
+        service.metrics.active_requests.sub(1);
+        service.metrics.request_duration.record(attempt.duration);
+        if attempt.is_retry {
+            service.metrics.count_retry(if failed { RetryResult::Failure } else { RetryResult::Success });
+        }
+    }
+
+    /// All attempts, if there were several or the only one failed; otherwise none.
+    pub(crate) fn to_log(&self, status: StatusCode) -> Vec<AttemptRecord> {
+        let Some(last) = &self.last else { return Vec::new() };
+        let outcome = match last.outcome {
+            Some(AttemptOutcome::Answered(status)) if self.broken_off.flatten().is_some() => AttemptOutcome::BrokenOff(status),
+            outcome => outcome.unwrap_or(AttemptOutcome::Cancelled),
+        };
+        let has_failed = status.is_server_error() || last.grpc_status().and_then(GrpcStatus::failure).is_some();
+        if self.earlier.is_empty() && !has_failed && matches!(outcome, AttemptOutcome::Answered(_)) {
+            return Vec::new();
+        }
+        // An attempt without an outcome when the next began met a connection that the endpoint was closing.
+        let before = self.earlier.iter().map(|attempt| attempt.to_log(attempt.outcome.unwrap_or(AttemptOutcome::Closed)));
+        before.chain([last.to_log(outcome)]).collect()
+    }
+
+    /// How long endpoints were waited for until the head of the response, or until `now` if there is none.
+    pub(crate) fn waited(&self, now: Instant) -> Duration {
+        self.earlier_duration + self.last.as_ref().map_or(Duration::ZERO, |attempt| attempt.head_duration(now))
+    }
+
+    /// The body of the response has ended with an error.
+    pub(crate) fn break_off(&mut self, error: &ResponseError) {
+        let is_upload_failed = self.upload.as_ref().is_some_and(|upload| upload.failure().is_some());
+        let is_caller_waited_for = self.upload.as_ref().is_some_and(|upload| upload.is_waiting_for_caller());
+        self.broken_off = Some(match error {
+            ResponseError::Broken(_) if !is_upload_failed => Some(EndpointFailure::Reset),
+            ResponseError::Idle if !is_caller_waited_for => Some(EndpointFailure::Timeout),
+            // The endpoint is not known to be the cause.
+            ResponseError::Broken(_) | ResponseError::Idle | ResponseError::Deadline | ResponseError::CallerStalled => None,
+        });
+    }
+}
+
+impl Drop for Attempts {
+    fn drop(&mut self) {
+        if let Some(service) = self.service.as_ref().filter(|_| self.last.as_ref().is_some_and(|attempt| !attempt.is_ended)) {
+            service.metrics.active_requests.sub(1);
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Checks the head of a request, and finds out where it comes from and what its path is.
+
+use crate::{
+    live::snapshot::Snapshot,
+    protocol::{
+        caller_address::{RequestOrigin, Scheme},
+        head_checks::{self, CheckedHead},
+        request_target::{self, NormalPath, TargetError},
+    },
+    request::{connection::ConnectionInfo, hooks::AdmitHooks, limits::KeyInputs, rejection::Rejection},
+};
+use actors::identity::Identity;
+use config::{ListenerConfig, Route, RoutingRequest};
+use http::{HeaderMap, HeaderName, Method, Uri, request::Parts};
+use std::borrow::Cow;
+
+/// What is known of a request beside its head.
+pub(crate) struct Arrival<'a> {
+    /// The target of the head, on its own because what is decided outlives the head.
+    pub(crate) uri: &'a Uri,
+    pub(crate) declared_length: Option<u64>,
+    pub(crate) connection: ConnectionInfo<'a>,
+    pub(crate) snapshot: &'a Snapshot,
+}
+
+/// A request whose head has been checked.
+pub(crate) struct CheckedRequest<'a> {
+    pub(crate) head: CheckedHead,
+    pub(crate) origin: RequestOrigin,
+    pub(crate) path: NormalPath<'a>,
+    pub(crate) query: Cow<'a, str>,
+    /// Whether a credential was removed from the query. Endpoints then get no raw query, which has it still.
+    pub(crate) is_key_removed: bool,
+    /// Whether the headers say where the request comes from. Otherwise that is among the `AddedHeaders`.
+    pub(crate) is_origin_written: bool,
+}
+
+impl CheckedRequest<'_> {
+    /// Puts the forwarded headers among the others, for what reads them before the endpoint does.
+    pub(crate) fn write_origin(&mut self, headers: &mut HeaderMap) {
+        if !std::mem::replace(&mut self.is_origin_written, true) {
+            self.origin.write_headers(headers, self.head.authority.as_ref());
+        }
+    }
+
+    /// Refuses spellings of the path that the route does not allow.
+    pub(crate) fn check_path_rules(&self, route: &Route) -> Result<(), Rejection> {
+        if self.path.encoded_slash && !route.encoded_slash {
+            return Err(Rejection::BadTarget("the path contains an encoded slash"));
+        }
+        if self.path.semicolon && !route.semicolon {
+            return Err(Rejection::BadTarget("the path contains a semicolon"));
+        }
+        if self.path.double_escape && !route.double_escape {
+            return Err(TargetError::DoubleEncoding.into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn routing_request<'k>(
+        &'k self,
+        listener: &'k ListenerConfig,
+        method: &'k Method,
+        headers: &'k HeaderMap,
+    ) -> RoutingRequest<'k> {
+        let https = self.origin.scheme == Scheme::Https;
+        RoutingRequest {
+            listener: &listener.name,
+            method,
+            host: self.head.host(),
+            path: self.path.match_text(),
+            query: &self.query,
+            headers,
+            https,
+            explicit_listener_only: listener.redirect.is_some() && !https,
+        }
+    }
+
+    pub(crate) fn key_inputs<'k>(&'k self, headers: &'k HeaderMap, route: &'k Route, identity: Option<&'k Identity>) -> KeyInputs<'k> {
+        KeyInputs { client_ip: self.origin.client_ip, headers, host: self.head.host_bytes(), path: self.path.match_text(), route, identity }
+    }
+}
+
+/// Also removes the headers that only shoal or a trusted proxy may set.
+#[inline]
+pub(super) fn check<'a>(parts: &mut Parts, arrival: &Arrival<'a>, hooks: &mut impl AdmitHooks) -> Result<CheckedRequest<'a>, Rejection> {
+    let Arrival { uri, connection, snapshot, .. } = arrival;
+    let underscores = connection.listener.underscores_in_headers;
+    let head = head_checks::check_head(parts, &connection.listener.bounds, underscores)
+        .map_err(|error| Rejection::of_head(error, &parts.headers))?;
+    let origin = RequestOrigin::determine(connection.facts, &parts.headers, &snapshot.gateway.node.trusted_proxies);
+    // Routes, limits and balancers read headers, so untrusted ones are removed before anything is decided.
+    head_checks::apply_underscore_rule(&mut parts.headers, &head, underscores);
+    let shows_key = |name: &HeaderName| snapshot.gateway.providers.iter().any(|provider| provider.header == name);
+    head_checks::remove_untrusted_headers(&mut parts.headers, &head, origin.is_from_trusted_proxy(), shows_key);
+    // `OPTIONS *` concerns everything that the host serves, and is routed like `/`.
+    let is_whole_host = parts.method == Method::OPTIONS && uri.path() == "*";
+    let path = request_target::normalise(if is_whole_host { "/" } else { uri.path() })?;
+    let query = request_target::escape_query(uri.query().unwrap_or_default());
+    let mut checked = CheckedRequest { head, origin, path, query, is_key_removed: false, is_origin_written: false };
+    if checked.origin.is_from_trusted_proxy() || snapshot.routes_by_added_header {
+        checked.write_origin(&mut parts.headers);
+    }
+    hooks.head_checked(&checked);
+    // A trusted proxy shares its connections among callers, so its TLS server name is not that of the request's host.
+    if !checked.origin.is_from_trusted_proxy() {
+        connection.check_host(&checked.head)?;
+    }
+    Ok(checked)
+}

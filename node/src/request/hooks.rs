@@ -1,0 +1,89 @@
+//! What [`admit`](super::admit) needs from outside and reports on its way. Requests act on it; `explain` only records it.
+
+use crate::{
+    live::{
+        auth::LoginAttempt,
+        snapshot::{LiveProvider, LiveRoute},
+    },
+    request::{
+        head::CheckedRequest,
+        identify::{self, MatchedRequest, PendingIdentity},
+        limits::{self, KeyInputs, LimitResult},
+        rejection::{CredentialRefusal, Rejection},
+    },
+    telemetry::request_id::RequestId,
+};
+use actors::{
+    api_keys::{ApiKey, RefusedApiKey},
+    identity::Identity,
+    limiter::{Decision, LimitCheck},
+    token_verifier::TokenRefusal,
+};
+use config::{Route, RoutingRequest, RoutingTable};
+use http::{HeaderMap, request::Parts};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+pub(crate) trait AdmitHooks {
+    /// The head has been checked. Called again if the path changes to the form with repeated slashes.
+    fn head_checked(&mut self, checked: &CheckedRequest<'_>);
+
+    fn find_route<'t>(&mut self, table: &'t RoutingTable, ask: &RoutingRequest<'_>) -> Option<&'t Arc<Route>>;
+
+    /// Called again for the route of the version that the request gets.
+    fn route_found(&mut self, live: &Arc<LiveRoute>, headers: &HeaderMap);
+
+    fn wall_time(&self) -> SystemTime;
+
+    /// Verifies an API key.
+    fn authenticate_key(&self, shown: &[u8]) -> Result<Arc<ApiKey>, RefusedApiKey>;
+
+    /// Whether a password for a name may be looked at, or how long the caller has to wait because of wrong ones.
+    fn check_login(&self, login: &LoginAttempt) -> Result<(), Duration>;
+
+    /// The password was found to be right or wrong, from memory.
+    fn login_checked(&self, _login: &LoginAttempt, _is_right: bool) {}
+
+    /// The caller has shown a credential of this identity. `is_refused` if the credential was revoked, has expired or is disabled.
+    fn caller_identified(&mut self, identity: &Arc<Identity>, is_refused: bool);
+
+    /// How long the region that has been silent for longest has been so. Keys may have been revoked there.
+    fn region_silence(&self) -> Duration;
+
+    /// The result of one authentication provider.
+    fn provider_tried(&mut self, _provider: &LiveProvider, _result: &'static str, _why: Option<&CredentialRefusal>) {}
+
+    /// A provider has accepted the caller.
+    fn provider_accepted(&mut self, provider: &LiveProvider) {
+        self.provider_tried(provider, identify::GRANTED, None);
+    }
+
+    /// A provider cannot decide from memory. `why` is the reason why a token is not accepted with the keys at hand.
+    fn provider_waits(&mut self, _provider: &LiveProvider, _why: Option<&TokenRefusal>) {}
+
+    /// Asks the providers that cannot decide from memory.
+    async fn ask_providers(
+        &mut self,
+        pending: PendingIdentity,
+        request: &MatchedRequest<'_>,
+        parts: &mut Parts,
+    ) -> Result<Option<Arc<Identity>>, Rejection>;
+
+    /// Takes a request from its limits. `None` where another node or a store has to decide.
+    fn take_from_limits(&mut self, takes: &[LimitCheck<'_>]) -> Option<Decision>;
+
+    /// What these limits would decide now. `None` where another node or a store has to decide.
+    fn peek_limits(&self, checks: &[LimitCheck<'_>]) -> Option<Decision>;
+
+    /// Has another node or a store decide the limits that [`AdmitHooks::take_from_limits`] has left open.
+    async fn take_remotely(&mut self, limits: &mut LimitResult<'_>) -> Result<(), Rejection>;
+
+    /// A limit has refused the request, which has these values for the limit's key.
+    fn limit_refused(&mut self, _why: &Rejection, _keys: &KeyInputs<'_>) {}
+
+    fn random_u64(&mut self) -> u64;
+
+    fn request_id(&self) -> &RequestId;
+}

@@ -1,0 +1,145 @@
+//! Builds what the action of a route needs, such as the request that endpoints receive.
+
+use crate::{
+    live::snapshot::LiveRoute,
+    outbound::request_body::{LimitedUpload, ReplayBuffer, UploadBody, UploadLimits, UploadStatus},
+    protocol::{
+        head_checks::{self, Upgrade},
+        incoming_body::IncomingBody,
+        request_target::RawTarget,
+    },
+    request::{
+        AdmittedRequest,
+        action::{ForwardTarget, ResolvedAction},
+        context::RequestContext,
+        forward::{AttemptBody, Destination, UpstreamRequest},
+        grpc_call::PendingCall,
+        head::CheckedRequest,
+        identify::remove_credentials,
+        template_context::TemplateContext,
+        transform::wants_raw_query,
+    },
+};
+use actors::identity::Identity;
+use config::DirectResponse;
+use http::{HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
+use http_body::Body as _;
+use hyper::upgrade::OnUpgrade;
+use std::sync::Arc;
+
+#[expect(clippy::large_enum_variant, reason = "nearly every request is forwarded, and needs no allocation for it")]
+pub(super) enum PreparedAction<'a> {
+    Respond(&'a DirectResponse),
+    Redirect(u16, HeaderValue),
+    Forward(PreparedForward<'a>),
+}
+
+pub(super) struct PreparedForward<'a> {
+    pub(super) to: Destination<'a>,
+    pub(super) request: UpstreamRequest,
+    /// Set once the request has been made a call of gRPC, whose answer the caller gets in another form.
+    pub(super) call: Option<Box<PendingCall>>,
+}
+
+impl PreparedForward<'_> {
+    /// Gives a rejected request its headers back. They say in which form its caller expects the error.
+    pub(super) fn return_headers(&mut self, parts: &mut Parts) {
+        parts.headers = std::mem::take(&mut self.request.headers);
+    }
+}
+
+/// A request that is forwarded takes the headers out of `parts`.
+#[inline]
+pub(super) fn action<'a>(
+    admitted: &mut AdmittedRequest<'a>,
+    parts: &mut Parts,
+    body: IncomingBody,
+    context: &mut RequestContext,
+) -> PreparedAction<'a> {
+    let AdmittedRequest { checked, live_route: live, identity, limit_result, action } = admitted;
+    context.report.remaining = limit_result.remaining();
+    match action {
+        ResolvedAction::Respond(respond) => PreparedAction::Respond(respond),
+        ResolvedAction::Redirect(redirect, location) => PreparedAction::Redirect(redirect.status, location.clone()),
+        ResolvedAction::Forward(target) => PreparedAction::Forward(PreparedForward {
+            to: Destination { route: live, service: target.service, affinity: target.affinity },
+            request: upstream_request(parts, body, target, checked, live, identity.as_ref(), context),
+            call: None,
+        }),
+    }
+}
+
+/// Builds the request that the endpoints of a route receive.
+fn upstream_request(
+    parts: &mut Parts,
+    body: IncomingBody,
+    target: &mut ForwardTarget<'_>,
+    checked: &CheckedRequest<'_>,
+    live: &LiveRoute,
+    identity: Option<&Arc<Identity>>,
+    context: &mut RequestContext,
+) -> UpstreamRequest {
+    let edits = &live.route.request.headers;
+    let upgrade = checked.head.upgrade.and_then(|Upgrade::WebSocket| parts.extensions.remove::<OnUpgrade>());
+    let headers = &mut parts.headers;
+    head_checks::strip_request(headers, &checked.head);
+    let names_added_header = live.names_added_header;
+    if names_added_header && let Some(authority) = &checked.head.authority {
+        headers.insert(header::HOST, authority.clone());
+    }
+    remove_credentials(headers, live, context.accepted_by, &context.connection.environment.keys);
+    // The caller's own headers of these names were removed before. Edits may change them, and so need them among the others.
+    if let Some(identity) = identity.filter(|_| !edits.is_empty()) {
+        identity.header_fields().for_each(|(name, value)| _ = headers.append(name, value.clone()));
+    }
+    if let Some(credentials) = &target.service.credentials {
+        credentials.replace(headers);
+    }
+    if names_added_header {
+        context.added_headers(checked).insert_into(headers);
+    }
+    context.report.trace_upstream_request(headers, &target.path);
+    if target.service.service.via {
+        headers.append(header::VIA, HeaderValue::from_static(if context.is_h1() { "1.1 shoal" } else { "2.0 shoal" }));
+    }
+    // After everything that shoal writes, so that the route's edits win.
+    if !edits.is_empty() {
+        TemplateContext { route: &live.route, checked, identity: identity.map(|identity| &**identity), request_id: context.request_id() }
+            .edit_headers(headers, edits);
+    }
+    head_checks::remove_underscored_duplicates(headers, &checked.head, edits);
+    if upgrade.is_some() {
+        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+    }
+    // A raw query need not be a valid URI, so it is carried beside the path.
+    let raw_target = parts.extensions.get::<RawTarget>().filter(|_| wants_raw_query(target.service, &live.route, checked));
+    let query = raw_target.and_then(RawTarget::query);
+    let body = upload(body, &parts.method, live, context);
+    let identity = identity.filter(|_| edits.is_empty()).cloned();
+    UpstreamRequest {
+        method: parts.method.clone(),
+        is_idempotent: false,
+        path: std::mem::replace(&mut target.path, const { PathAndQuery::from_static("/") }),
+        query,
+        headers: std::mem::take(&mut parts.headers),
+        identity,
+        body,
+        upgrade,
+    }
+}
+
+/// Puts the body under its limits. It is kept for another attempt if the method is idempotent.
+fn upload(body: IncomingBody, method: &Method, live: &LiveRoute, context: &mut RequestContext) -> AttemptBody {
+    if body.is_end_stream() {
+        return AttemptBody::Empty;
+    }
+    let size_max = live.route.max_body.map_or(u64::MAX, |size| size.0);
+    let bounds = &context.connection.settings.listener.bounds;
+    let limits = UploadLimits { size_max, idle: bounds.body_idle, rate_min: bounds.body_rate_min.0 };
+    let status = Arc::new(UploadStatus::default());
+    context.attempts.upload = Some(status.clone());
+    let limited = Box::new(LimitedUpload::new(body, limits, status, context.world().clone()));
+    let is_repeatable = matches!(*method, Method::PUT | Method::DELETE | Method::OPTIONS | Method::GET | Method::HEAD);
+    if is_repeatable { AttemptBody::Replayable(ReplayBuffer::new(limited)) } else { AttemptBody::Once(Some(UploadBody::Once(limited))) }
+}

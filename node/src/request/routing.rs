@@ -1,0 +1,98 @@
+//! Finds the route of a request, and checks that the request may use it.
+
+use crate::{
+    live::snapshot::{LiveAction, LiveRoute},
+    protocol::request_target,
+    request::{
+        api_version::{self, VersionRequest},
+        cors,
+        early_answer::EarlyAnswer,
+        head::{Arrival, CheckedRequest},
+        hooks::AdmitHooks,
+        limits, redirect,
+        rejection::Rejection,
+    },
+};
+use config::RoutingRequest;
+use http::request::Parts;
+use std::sync::Arc;
+
+/// Ends the request early if it is a preflight of CORS, or has to come by https.
+#[inline]
+pub(super) fn find_route<'a>(
+    checked: &mut CheckedRequest<'a>,
+    parts: &mut Parts,
+    arrival: &Arrival<'a>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<&'a Arc<LiveRoute>, EarlyAnswer<'a>> {
+    let Arrival { connection, snapshot, .. } = arrival;
+    let routing = checked.routing_request(connection.listener, &parts.method, &parts.headers);
+    let mut found = None;
+    // A preflight is sent with `OPTIONS` and names the method that it asks about.
+    if let Some(method) = cors::preflight_method(parts) {
+        let candidate = hooks.find_route(snapshot.routing_table(), &RoutingRequest { method: &method, ..routing });
+        if let Some((route, cors)) = candidate.and_then(|route| Some((route, route.cors.as_ref()?))) {
+            hooks.route_found(snapshot.live_route(route), &parts.headers);
+            limits::check_network(&route.networks, checked.origin.client_ip)?;
+            return Err(EarlyAnswer::Preflight { cors, method });
+        }
+        found = candidate.filter(|route| cors::forwards_preflight(route, snapshot.routing_table(), &routing));
+    }
+    let Some(route) = found.or_else(|| hooks.find_route(snapshot.routing_table(), &routing)) else {
+        if !routing.explicit_listener_only {
+            return Err(Rejection::NoRoute.into());
+        }
+        let (status, location) = redirect::to_https(connection.listener, checked)?;
+        return Err(EarlyAnswer::RedirectToHttps { status, location });
+    };
+    let live = snapshot.live_route(route);
+    hooks.route_found(live, &parts.headers);
+    if live.names_added_header {
+        checked.write_origin(&mut parts.headers);
+    }
+    Ok(live)
+}
+
+/// The route as it is for the version of its API that the request asks for; the route itself if it has no versions.
+#[inline]
+pub(super) fn choose_version<'a>(
+    live: &'a Arc<LiveRoute>,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+    hooks: &mut impl AdmitHooks,
+) -> Result<&'a LiveRoute, Rejection> {
+    let Some(versions) = &live.route.versions else { return Ok(live) };
+    let asked = VersionRequest { path: &checked.path.text, query: &checked.query, headers: &parts.headers };
+    let index = api_version::choose_version(versions, asked).map_err(|why| Rejection::Version(Box::new(why)))?;
+    hooks.route_found(&live.versions[index], &parts.headers);
+    if versions.api.versions[index].has_ended(hooks.wall_time()) {
+        return Err(Rejection::VersionEnded);
+    }
+    Ok(&live.versions[index])
+}
+
+/// Refuses a request that goes in a loop, spells its path in a way that the route does not allow, or comes from the wrong network.
+#[inline]
+pub(super) fn check_route<'a>(
+    live: &LiveRoute,
+    checked: &mut CheckedRequest<'a>,
+    parts: &Parts,
+    arrival: &Arrival<'a>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
+    let (route, listener) = (&live.route, arrival.connection.listener);
+    if checked.head.was_forwarded() && live.loop_marks.are_in(&parts.headers, &listener.name) {
+        return Err(Rejection::Loop);
+    }
+    if checked.path.double_slash && route.double_slash && matches!(live.action, LiveAction::Forward(_)) {
+        let path = request_target::normalise_keeping_slashes(arrival.uri.path())?;
+        // The endpoint receives the path that was matched, so the route has to match it in both forms.
+        let routing = RoutingRequest { path: path.match_text(), ..checked.routing_request(listener, &parts.method, &parts.headers) };
+        if arrival.snapshot.routing_table().find(&routing, &mut ()).is_some_and(|other| other.index == route.index) {
+            checked.path = path;
+            hooks.head_checked(checked);
+        }
+    }
+    checked.check_path_rules(route)?;
+    limits::check_network(&route.networks, checked.origin.client_ip)
+}

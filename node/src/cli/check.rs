@@ -127,7 +127,7 @@ struct ConfigSummary {
 
 impl ConfigSummary {
     fn of(gateway: &GatewayConfig) -> Self {
-        let listeners = gateway.listeners.iter().map(|listener| (listener.name.to_string(), super::run::listens(listener)));
+        let listeners = gateway.listeners.iter().map(|listener| (listener.name.to_string(), super::banner::listens(listener)));
         Self {
             revision: gateway.revision.to_string(),
             listeners: listeners.collect(),

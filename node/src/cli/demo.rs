@@ -13,9 +13,9 @@ use super::{
     CliContext, CliError, Exit, Terminal,
     admin_client::{CertificateTrust, HostAddress, send_request},
     error,
-    run::{Signals, runtime},
     version::VERSION,
 };
+use crate::cli::{serve::runtime, signals::Signals};
 use cluster::World;
 use control::DemoCommand;
 use http::{

@@ -1,6 +1,6 @@
 //! `shoal proxy`: forwards all requests of one address to one target. It builds the configuration that a file would have.
 
-use super::{CliContext, CliError, Exit, FILE, Terminal, admin_client::HostAddress, run};
+use super::{CliContext, CliError, Exit, FILE, Terminal, admin_client::HostAddress, serve};
 use ::config::{OsSource, load_text};
 use std::{net::SocketAddr, path::Path};
 
@@ -23,7 +23,7 @@ pub(super) fn proxy(args: &Args, context: &CliContext, terminal: &mut Terminal<'
         write!(terminal.err, "{problem}")?;
     }
     let Some(gateway) = loaded.gateway else { return Err(CliError::problems(&loaded.problems)) };
-    run::serve(gateway, None, crate::lifecycle::startup::StartOptions::default(), context, terminal)
+    serve::serve(gateway, None, crate::lifecycle::startup::StartOptions::default(), context, terminal)
 }
 
 fn listen(text: &str) -> Result<SocketAddr, CliError> {

@@ -10,7 +10,7 @@ use crate::{
     request::{ListenerPages, environment::RequestEnvironment, token_service::TokenService},
     telemetry::Telemetry,
 };
-use actors::limiter::{self, Limiter};
+use actors::limiter::Limiter;
 use cluster::store::NodeStore;
 use config::StartupSettings;
 use std::sync::{Arc, OnceLock, Weak};

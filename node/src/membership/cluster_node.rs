@@ -20,16 +20,21 @@ mod admin_backend;
 mod background_tasks;
 mod certificate;
 mod departed_peers;
+mod gossip_run;
 mod issuer_keys;
+mod known_peers;
 mod limit_messages;
 mod log_throttle;
 mod member_log;
 mod metrics;
 mod missing_peers;
 mod mutual_view;
+mod own_info;
 mod peer_handler;
 mod quota_fetch;
 mod record_sync;
+mod seeds;
+mod view_changes;
 
 use super::{
     enrolment::EnrolmentServer,

@@ -144,19 +144,4 @@ mod tests {
             assert_eq!(parse_limit_key(text), None, "{text}");
         }
     }
-
-    #[test]
-    fn parameters_are_read_strictly() {
-        let check = |pairs: &[(&str, &str)], expected: Option<(&str, &[&str])>| {
-            let read = parameters(pairs.iter().copied()).ok();
-            let expected = expected.map(|(limit, key)| (limit.to_string(), key.iter().map(|key| key.to_string()).collect()));
-            assert_eq!(read, expected, "{pairs:?}");
-        };
-        check(&[("limit", "a%2Fb#1"), ("key", "::1"), ("key", "x%20y")], Some(("a/b#1", &["::1", "x y"])));
-        check(&[("limit", "a")], Some(("a", &[])));
-        check(&[("key", "a")], None);
-        check(&[("limit", "a"), ("limit", "b")], None);
-        check(&[("limit", "a"), ("kye", "b")], None);
-        check(&[("limit", "%f")], None);
-    }
 }

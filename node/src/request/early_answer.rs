@@ -10,7 +10,7 @@ use crate::{
         head::CheckedRequest,
         listener_pages::{self, ListenerPage},
         redirect,
-        rejection::{self, Rejection},
+        rejection::Rejection,
         response_body::ResponseBody,
     },
 };

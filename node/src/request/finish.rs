@@ -3,13 +3,8 @@
 use crate::{
     live::auth,
     request::{
-        AdmittedRequest, api_version,
-        context::RequestContext,
-        cors, grpc_call, identify,
-        rejection::{self, Rejection},
-        response_body::ResponseBody,
-        template_context::TemplateContext,
-        transform,
+        AdmittedRequest, api_version, context::RequestContext, cors, grpc_call, identify, rejection::Rejection,
+        response_body::ResponseBody, template_context::TemplateContext, transform,
     },
     telemetry::request_id::X_REQUEST_ID,
 };

@@ -8,7 +8,7 @@ use crate::{
     request::{
         head::CheckedRequest,
         identify::{self, MatchedRequest, PendingIdentity},
-        limits::{self, KeyInputs, LimitResult},
+        limits::{KeyInputs, LimitResult},
         rejection::{CredentialRefusal, Rejection},
     },
     telemetry::request_id::RequestId,

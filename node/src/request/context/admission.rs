@@ -11,7 +11,7 @@ use crate::{
         head::CheckedRequest,
         hooks::AdmitHooks,
         identify::{self, PendingIdentity},
-        limits::{self, KeyInputs, LimitDeciders, LimitResult},
+        limits::{KeyInputs, LimitDeciders, LimitResult},
         rejection::{CredentialRefusal, Rejection},
     },
     telemetry::request_id::RequestId,

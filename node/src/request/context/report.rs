@@ -2,12 +2,7 @@
 
 use crate::{
     live::snapshot::{LiveRoute, Snapshot},
-    request::{
-        connection::ConnectionContext,
-        context::tracing::RequestTracing,
-        forward::Attempts,
-        rejection::{self, Rejection},
-    },
+    request::{connection::ConnectionContext, context::tracing::RequestTracing, forward::Attempts, rejection::Rejection},
     telemetry::{
         access_log::{AccessLogLine, RequestRecord},
         metrics::{CompletedRequest, Unrouted},

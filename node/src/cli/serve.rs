@@ -1,0 +1,185 @@
+//! Serves a configuration until a signal or an operator ends the node.
+//!
+//! SIGHUP reads the files again, and so does a change of them. SIGTERM drains the node: it becomes unready, waits for `drain.wait`, closes
+//! its listeners, and lets requests in flight finish within `drain.bound`. SIGINT (ctrl-c) does the same without the wait. A second signal
+//! ends the process at once.
+
+use super::{
+    CliContext, CliError, Exit, Terminal,
+    banner::StartupBanner,
+    count,
+    local_node::{TokenFile, remove_old_tokens},
+    signals::{Signals, setup_failed},
+    workers::Workers,
+};
+use crate::{
+    lifecycle::{
+        reload::{ConfigFiles, ReloadOutcome},
+        running_node::RunningNode,
+        startup::{StartOptions, start_with_options},
+    },
+    live::{drain::ShutdownMode, reload_request::ReloadRequest},
+    telemetry::log::TimestampWriter,
+};
+use config::GatewayConfig;
+use std::{
+    fmt,
+    io::{self, Write},
+    pin::pin,
+    time::Duration,
+};
+use tokio::sync::mpsc;
+
+/// How long background tasks may take to end.
+const LAST_TASKS: Duration = Duration::from_secs(1);
+
+/// Serves a gateway until a signal ends it. `files` are the files it was read from, for reloads.
+pub(super) fn serve(
+    gateway: GatewayConfig,
+    files: Option<ConfigFiles>,
+    given: StartOptions,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let runtime = runtime(gateway.node.workers)?;
+    let terminal = &mut Terminal { out: terminal.out, err: &mut TimestampWriter(terminal.err) };
+    let served = runtime.block_on(async {
+        let mut signals = Signals::new()?;
+        let running = start_with_options(context.world.clone(), gateway, given).await?;
+        let source = files.as_ref().map(|files| files.path.display().to_string());
+        let mut banner = StartupBanner::of(&running, source);
+        running.admin_address().into_iter().for_each(|address| remove_old_tokens(address, context));
+        let token_file =
+            running.admin_address().zip(banner.token.as_deref()).map(|(address, token)| TokenFile::write(address, token, context));
+        banner.token_place = token_file.as_ref().map(|written| match written {
+            Ok(file) => format!("commands of this user find it in {}", file.path.display()),
+            Err(why) => format!("commands need it in SHOAL_TOKEN: {why}"),
+        });
+        write!(terminal.err, "{banner}")?;
+        let (leaving, by) = serve_until_shutdown(&running, files.as_ref(), &mut signals, terminal.err).await;
+        leave(running, leaving, by, &mut signals, terminal.err).await
+    });
+    // A task that is stuck in a write to a blocked terminal must not keep the process alive.
+    runtime.stop(LAST_TASKS);
+    served
+}
+
+pub(super) fn runtime(workers: Option<usize>) -> Result<Workers, CliError> {
+    Workers::start(workers).map_err(|error| setup_failed(&error))
+}
+
+/// What made a node leave.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeaveTrigger {
+    Signal,
+    /// A request on the admin API. The process manager may still send a signal, which must not cut the drain short.
+    Operator,
+}
+
+/// Handles reloads, and returns when the node has to leave.
+async fn serve_until_shutdown(
+    running: &RunningNode,
+    files: Option<&ConfigFiles>,
+    signals: &mut Signals,
+    err: &mut (dyn Write + Send),
+) -> (ShutdownMode, LeaveTrigger) {
+    let Some(files) = files else {
+        return tokio::select! {
+            leaving = signals.leaving() => (leaving, LeaveTrigger::Signal),
+            leaving = running.shutdown_requested() => (leaving, LeaveTrigger::Operator),
+        };
+    };
+    // One pending reload covers all signals that arrive before it is done.
+    let (ask, asked) = mpsc::channel(1);
+    running.set_reload_sender(ask.clone());
+    let path = files.path.display();
+    let mut watch = pin!(files.watch(running, asked, |reloaded| {
+        // If standard error is closed, the result is still in the metrics.
+        let _ = report_reload(&reloaded, &path, &running.gateway().revision.0, err);
+    }));
+    loop {
+        tokio::select! {
+            () = &mut watch => unreachable!("files are watched for as long as the node runs"),
+            _ = signals.hangup.recv() => {
+                let _ = ask.try_send(ReloadRequest::default());
+            }
+            _ = signals.terminate.recv() => return (ShutdownMode::Graceful, LeaveTrigger::Signal),
+            _ = signals.interrupt.recv() => return (ShutdownMode::Immediate, LeaveTrigger::Signal),
+            leaving = running.shutdown_requested() => return (leaving, LeaveTrigger::Operator),
+        }
+    }
+}
+
+fn report_reload(reloaded: &ReloadOutcome, path: &impl fmt::Display, serving: &str, err: &mut (dyn Write + Send)) -> io::Result<()> {
+    if let ReloadOutcome::Rejected { problems, .. } = reloaded {
+        problems.iter().try_for_each(|problem| write!(err, "{problem}"))?;
+    }
+    writeln!(err, "{}", reloaded.summary(path, serving))
+}
+
+async fn leave(
+    running: RunningNode,
+    leaving: ShutdownMode,
+    by: LeaveTrigger,
+    signals: &mut Signals,
+    err: &mut (dyn Write + Send),
+) -> Result<Exit, CliError> {
+    let gateway = running.gateway();
+    let bound = gateway.node.drain_bound;
+    let wait = match leaving {
+        ShutdownMode::Graceful => gateway.node.drain_wait,
+        ShutdownMode::Immediate => Duration::ZERO,
+    };
+    let _ = writeln!(err, "leaving: {}", running.drain_plan(wait, bound));
+    let hurried = async {
+        if by == LeaveTrigger::Operator {
+            signals.leaving().await;
+        }
+        signals.leaving().await
+    };
+    tokio::select! {
+        cut_off = running.drain(wait, bound) => {
+            let _ = match cut_off {
+                0 => writeln!(err, "left"),
+                cut_off => writeln!(err, "left; {} had to be cut off", count(cut_off, "connection")),
+            };
+        }
+        _ = hurried => {
+            let _ = writeln!(err, "left at once");
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use config::{ConfigDiff, Revision};
+
+    #[test]
+    fn a_reload_is_reported_in_one_line() {
+        let line = |reloaded: &ReloadOutcome| {
+            let mut err = Vec::new();
+            report_reload(reloaded, &"shop.toml", "a1f3c9", &mut err).expect("a vector takes everything");
+            String::from_utf8(err).expect("text")
+        };
+        let applied = ReloadOutcome::Applied { revision: Revision("b2".into()), diff: Box::default() };
+        assert_eq!(line(&applied), "reloaded shop.toml (b2): nothing in the files has changed; certificates and secrets were read again\n");
+        let applied = ReloadOutcome::Applied {
+            revision: Revision("b2".into()),
+            diff: Box::new(ConfigDiff { admin: true, later: vec!["[admin]"], ..ConfigDiff::default() }),
+        };
+        assert_eq!(line(&applied), "reloaded shop.toml (b2): admin; at the next start: [admin]\n");
+        let kept = Some("[admin]: the certificate has expired".to_string());
+        let applied =
+            ReloadOutcome::Applied { revision: Revision("b2".into()), diff: Box::new(ConfigDiff { kept, ..ConfigDiff::default() }) };
+        let expected =
+            "nothing in the files has changed; certificates and secrets were read again; as it was: [admin]: the certificate has expired";
+        assert_eq!(line(&applied), format!("reloaded shop.toml (b2): {expected}\n"));
+        let error = Some("[listen.main]: 127.0.0.1:1 is taken".to_string());
+        let rejected = ReloadOutcome::Rejected { problems: Vec::new(), error };
+        assert_eq!(line(&rejected), "not reloaded: [listen.main]: 127.0.0.1:1 is taken; still serving revision a1f3c9\n");
+        let rejected = ReloadOutcome::Rejected { problems: Vec::new(), error: None };
+        assert_eq!(line(&rejected), "not reloaded: 0 errors, 0 warnings; still serving revision a1f3c9\n");
+    }
+}

@@ -1,0 +1,35 @@
+//! The signals that a node handles.
+
+use super::{CliError, Exit, error};
+use crate::live::drain::ShutdownMode;
+use std::io;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+pub(super) struct Signals {
+    pub(super) hangup: Signal,
+    pub(super) terminate: Signal,
+    pub(super) interrupt: Signal,
+}
+
+impl Signals {
+    /// Signals are kept from now on, even if nothing waits for them yet.
+    pub(super) fn new() -> Result<Self, CliError> {
+        let listen = |kind| signal(kind).map_err(|error| setup_failed(&error));
+        Ok(Self {
+            hangup: listen(SignalKind::hangup())?,
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+        })
+    }
+
+    pub(super) async fn leaving(&mut self) -> ShutdownMode {
+        tokio::select! {
+            _ = self.terminate.recv() => ShutdownMode::Graceful,
+            _ = self.interrupt.recv() => ShutdownMode::Immediate,
+        }
+    }
+}
+
+pub(super) fn setup_failed(error: &io::Error) -> CliError {
+    CliError { exit: Exit::Failed, code: error::SIGNALS, message: format!("the process cannot be set up: {error}"), help: None }
+}

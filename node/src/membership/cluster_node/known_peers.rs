@@ -1,0 +1,135 @@
+//! Stores the peers that this node knows, so that it finds them after a restart.
+
+use super::{
+    ClusterNode,
+    background_tasks::{CHECK_INTERVAL, GOSSIP_ENDED, PUBLISH_INTERVAL},
+};
+use cluster::{
+    gossip::Membership,
+    member::{ClusterView, Member},
+    offload,
+    store::{KnownPeer, PEERS_MAX, StoreError},
+};
+use std::{
+    sync::{Arc, PoisonError},
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+/// How often the known peers are stored: soon if there are new ones, because a node may stop shortly after its start; less often if new
+/// ones would replace others, or if the last write failed; and rarely if only the time has changed at which they were last seen.
+const SAVE_INTERVAL_NEW: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL_FULL: Duration = Duration::from_secs(10);
+const SAVE_INTERVAL: Duration = Duration::from_secs(600);
+
+impl ClusterNode {
+    /// Stores the known peers, and reloads the keyring if an operator has changed the file.
+    pub(super) async fn update_store(&self) -> String {
+        let mut changed = self.gossip.changed();
+        let (mut saved, mut checked): (Option<Instant>, Option<Instant>) = (None, None);
+        loop {
+            changed.borrow_and_update();
+            let view = self.gossip.view();
+            let now = self.world.now();
+            self.forget_departed_peers(&view, now).await;
+            self.mark_former_peers().await;
+            let interval = match self.has_room_for_new_peers(&view) {
+                Some(true) => SAVE_INTERVAL_NEW,
+                Some(false) => SAVE_INTERVAL_FULL,
+                None if self.store.trouble().is_some() => SAVE_INTERVAL_FULL,
+                None => SAVE_INTERVAL,
+            };
+            if saved.is_none_or(|at| now - at >= interval) && self.save_known_peers(&view).await {
+                saved = Some(now);
+            }
+            if checked.is_none_or(|at| now - at >= CHECK_INTERVAL) {
+                checked = Some(now);
+                self.reload_keyring().await;
+            }
+            let wait = time_until_due(now, [(saved, interval), (checked, CHECK_INTERVAL)]);
+            if let Ok(Err(_)) = tokio::time::timeout(wait, changed.changed()).await {
+                return GOSSIP_ENDED.into();
+            }
+        }
+    }
+
+    /// Stops looking for members that have left or are forgotten, where they were.
+    async fn forget_departed_peers(&self, view: &Arc<ClusterView>, now: Instant) {
+        let forgotten = self.departed.lock().unwrap_or_else(PoisonError::into_inner).update(view, now);
+        if !forgotten.is_empty() {
+            let store = self.store.clone();
+            // If the disk does not take it, their addresses are tried in vain after the next start.
+            let _ = offload(&*self.world, move || store.forget(|peer| forgotten.contains(&peer.name))).await;
+        }
+    }
+
+    /// Whether the store has room for all live members that it does not have as they are now; `None` if there are none.
+    fn has_room_for_new_peers(&self, view: &ClusterView) -> Option<bool> {
+        let saved = self.store.peers();
+        let is_saved = |member: &Member| {
+            let is_current =
+                |peer: &KnownPeer| !peer.is_former && (peer.address, peer.generation) == (member.info.address, member.generation);
+            saved.iter().any(|peer| peer.name == member.name && is_current(peer))
+        };
+        let mut others = view.alive().filter(|member| member.name != view.me);
+        others.any(|member| !is_saved(member)).then_some(saved.len() < PEERS_MAX)
+    }
+
+    /// Stores the live members. Returns false if there are none besides this node.
+    async fn save_known_peers(&self, view: &ClusterView) -> bool {
+        let seen = self.world.wall_time().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+        let peers: Vec<KnownPeer> = view
+            .alive()
+            .filter(|member| member.name != view.me)
+            .map(|member| KnownPeer {
+                name: member.name.clone(),
+                address: member.info.address,
+                region: member.info.region.clone(),
+                zone: member.info.zone.clone(),
+                seen,
+                generation: member.generation,
+                is_former: false,
+            })
+            .collect();
+        if peers.is_empty() {
+            return false;
+        }
+        let store = self.store.clone();
+        let saved = offload(&*self.world, move || store.save_peers(peers)).await;
+        if let Err(error) = saved
+            && error != StoreError::NoStateDir
+        {
+            self.log("memory", &format!("{error}; the known peers are not stored, and this node may not find them after a restart"));
+        }
+        true
+    }
+}
+
+/// How long until the first of several recurring jobs is due, each given by when it was last done and its interval.
+fn time_until_due<const COUNT: usize>(now: Instant, done: [(Option<Instant>, Duration); COUNT]) -> Duration {
+    let until = |(at, interval): (Option<Instant>, Duration)| {
+        at.map_or(CHECK_INTERVAL, |at| interval.saturating_sub(now.saturating_duration_since(at)))
+    };
+    done.map(until).into_iter().min().unwrap_or(CHECK_INTERVAL).max(PUBLISH_INTERVAL)
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "an instant to count from")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_ends_with_the_first_job_and_after_ten_seconds_at_the_latest() {
+        let start = Instant::now();
+        let at = |second: u64| start + Duration::from_secs(second);
+        let table = [(100, [Some(100), Some(95)], 5), (100, [Some(92), Some(100)], 2), (100, [None, Some(99)], 9), (100, [None, None], 10)];
+        for (now, done, expected) in table {
+            let waits = time_until_due(at(now), done.map(|done| (done.map(at), CHECK_INTERVAL)));
+            assert_eq!(waits, Duration::from_secs(expected), "{done:?} at {now}");
+        }
+        assert_eq!(
+            time_until_due(at(100), [(Some(at(80)), CHECK_INTERVAL), (None, CHECK_INTERVAL)]),
+            PUBLISH_INTERVAL,
+            "an overdue job does not run in a loop"
+        );
+    }
+}

@@ -5,6 +5,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "reading the tree is what this test is for")]
 
+#[path = "tidy/layers.rs"]
+mod layers;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -55,24 +58,6 @@ const CRATES: &[Row] = &[
     Row { folder: "tests", ours: &["config", "cluster", "node", "proto"], never: &["ractor", "chitchat", "turmoil", "libc"] },
 ];
 
-/// The crates whose files must not wait, and the names of files in them that may.
-const PURE: &[&str] = &["config/", "cluster/", "actors/"];
-const SHELLS: &[&str] = &["loader.rs", "gossip.rs", "peers.rs", "store.rs", "redis.rs", "actor.rs", "world.rs"];
-/// Further files that may wait, in folders of decision modules.
-const SHELL_PARTS: &[&str] = &[
-    "cluster/src/gossip/fuzzing.rs",
-    "cluster/src/gossip/ring.rs",
-    "cluster/src/gossip/tests.rs",
-    "cluster/src/peers/dial.rs",
-    "cluster/src/peers/accept.rs",
-    "cluster/src/peers/closable_stream.rs",
-    "cluster/src/peers/frame_receiver.rs",
-    "cluster/src/peers/link.rs",
-    "cluster/src/peers/link_end.rs",
-    "cluster/src/peers/link_session.rs",
-    "cluster/src/peers/tests",
-    "cluster/src/peer_authenticator.rs",
-];
 const WAITING: &[&str] = &["tokio", "ractor", "chitchat", "tonic", "redis", "async"];
 /// `redis` is a configuration word in `config`, which does not depend on the crate of that name.
 const WORD_OF_THE_FILE: &str = "redis";
@@ -92,6 +77,7 @@ const STATUS_CODES: &[(&str, &str)] = &[
     ("node/src/request/transform.rs", "fixed answers have the status that the operator wrote"),
     ("node/src/request/redirect.rs", "redirects have the status that the operator wrote"),
     ("node/src/request/token_service/oauth_error.rs", "clients of OAuth are answered as its standard says"),
+    ("node/src/live/auth/external.rs", "has the statuses for refusals of an external service that chooses none"),
     ("node/src/request/cors.rs", "a browser that asks whether it may is answered 204"),
     ("node/src/protocol/transcoding/status.rs", "the codes of gRPC have statuses that its authors chose"),
     ("node/src/protocol/incoming_body.rs", "a caller of HTTP/2 that waits for leave to send its body is told to go on"),

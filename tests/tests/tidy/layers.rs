@@ -1,0 +1,101 @@
+//! Checks that the folders of a crate import in one direction.
+
+use super::{File, before_tests, code, none, rust, words};
+
+/// The modules of a crate, from the top. Each imports only from those after it.
+const LAYERS: &[(&str, &[&str])] = &[(
+    "node/src/",
+    &[
+        "cli",
+        "lifecycle",
+        "admin",
+        "node",
+        "listener",
+        "request",
+        "membership",
+        "live",
+        "records",
+        "outbound",
+        "telemetry",
+        "protocol",
+        "world",
+    ],
+)];
+
+/// The crates whose files must not wait, and the names of files in them that may.
+const PURE: &[&str] = &["config/", "cluster/", "actors/"];
+const SHELLS: &[&str] = &["loader.rs", "gossip.rs", "peers.rs", "store.rs", "redis.rs", "actor.rs", "world.rs"];
+/// Further files that may wait, in folders of decision modules.
+const SHELL_PARTS: &[&str] = &[
+    "cluster/src/gossip/fuzzing.rs",
+    "cluster/src/gossip/ring.rs",
+    "cluster/src/gossip/tests.rs",
+    "cluster/src/peers/dial.rs",
+    "cluster/src/peers/accept.rs",
+    "cluster/src/peers/closable_stream.rs",
+    "cluster/src/peers/frame_receiver.rs",
+    "cluster/src/peers/link.rs",
+    "cluster/src/peers/link_end.rs",
+    "cluster/src/peers/link_session.rs",
+    "cluster/src/peers/tests",
+    "cluster/src/peer_authenticator.rs",
+];
+
+#[test]
+fn no_import_points_upwards() {
+    none(rust().flat_map(|file| upward_imports(&file)).collect(), "move what both need down, or pass it in; the order is in LAYERS");
+}
+
+#[test]
+fn an_import_that_points_upwards_is_found_however_it_is_written() {
+    let check = |path: &str, text: &str, expected: usize| {
+        let found = upward_imports(&File { path: format!("node/src/{path}"), text: text.into() });
+        assert_eq!(found.len(), expected, "{path}: {text}: {found:?}");
+    };
+    check("request/forward.rs", "use crate::{live::{admin, status}, request::Rejection, world};", 0);
+    check("request/forward.rs", "use crate::{live::status,\n node::Node, admin::{a, b}};", 2);
+    check("telemetry.rs", "fn f() { crate::cli::main() } // crate::admin", 1);
+    check("telemetry.rs", "use crate::RunningNode;", 1);
+    check("request/forward.rs", "use super::super::admin; use super::cors;", 1);
+    check("request.rs", "use super::admin;\n#[cfg(test)]\nmod tests { use super::*; }", 1);
+    check("cache.rs", "", 1);
+}
+
+fn upward_imports(file: &File) -> Vec<String> {
+    let Some((module, layers)) = LAYERS.iter().find_map(|(folder, layers)| Some((file.path.strip_prefix(folder)?, *layers))) else {
+        return Vec::new();
+    };
+    let module: Vec<&str> = module.trim_end_matches(".rs").split('/').collect();
+    let rank = |name: &str| layers.iter().position(|layer| *layer == name);
+    let own = match rank(module[0]) {
+        Some(own) => own,
+        None if module == ["lib"] || module == ["main"] => 0,
+        None => return vec![format!("{} is in no layer", file.path)],
+    };
+    let code = code(&file.text);
+    let to_root = "super::".repeat(module.len());
+    // In a test module, the first `super` is the file itself.
+    let by_super = before_tests(&code).match_indices(&to_root).map(|(at, path)| at + path.len());
+    let starts = code.match_indices("crate::").map(|(at, path)| at + path.len()).chain(by_super);
+    let named = starts.flat_map(|at| first_segments(&code[at..]));
+    // What the root of the crate exports counts as its top layer.
+    named.filter(|name| rank(name).unwrap_or(0) < own).map(|name| format!("{} imports {name}", file.path)).collect()
+}
+
+/// `a` for `a::b`; `a` and `c` for `{a::b, c}`.
+fn first_segments(path: &str) -> Vec<&str> {
+    let first_word = |at: usize| words(path[at..].split('}').next().unwrap_or_default()).next();
+    if !path.starts_with('{') {
+        return first_word(0).into_iter().collect();
+    }
+    let (mut depth, mut segments) = (0, Vec::new());
+    for (at, c) in path.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (0, _) => break,
+            (1, '{' | ',') => segments.extend(first_word(at)),
+            _ => {}
+        }
+    }
+    segments
+}

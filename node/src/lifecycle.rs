@@ -11,3 +11,5 @@ pub(crate) mod saved_configuration;
 pub(crate) mod shutdown;
 pub mod startup;
 mod tasks;
+#[cfg(test)]
+mod tests;

@@ -240,7 +240,7 @@ impl ExcludedEndpoint {
 }
 
 /// `None` stands for a request that has to wait for a provider.
-fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
+pub(crate) fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
     let Some(decision) = decision else { return ExplainVerdict::AwaitsIdentity };
     match decision {
         Err(EarlyAnswer::Page(..)) => ExplainVerdict::Health,
@@ -284,6 +284,3 @@ fn balance(balance: &config::BalancePolicy) -> &'static str {
 fn header_text(value: &HeaderValue) -> String {
     String::from_utf8_lossy(value.as_bytes()).into_owned()
 }
-
-#[cfg(test)]
-mod tests;

@@ -34,19 +34,19 @@ pub enum HeaderValues {
 }
 
 /// The parsed request.
-pub(super) struct ParsedExplainRequest {
+pub(crate) struct ParsedExplainRequest {
     /// As in HTTP/1.1: the path as target, and the authority in `Host`.
-    pub(super) parts: Parts,
-    pub(super) declared: Option<u64>,
-    pub(super) server_name: Option<String>,
+    pub(crate) parts: Parts,
+    pub(crate) declared: Option<u64>,
+    pub(crate) server_name: Option<String>,
     /// Whether the scheme of the URL is https; `None` if it has none.
-    pub(super) tls: Option<bool>,
-    pub(super) port: Option<u16>,
+    pub(crate) tls: Option<bool>,
+    pub(crate) port: Option<u16>,
     client_ip: IpAddr,
 }
 
 impl ExplainRequest {
-    pub(super) fn parse(&self) -> Result<ParsedExplainRequest, String> {
+    pub(crate) fn parse(&self) -> Result<ParsedExplainRequest, String> {
         let method = Method::from_bytes(self.method.as_bytes()).map_err(|_| format!("`{}` is not a method", self.method))?;
         let url: Uri = self.url.parse().map_err(|error| format!("`{}` is not a URL: {error}", self.url))?;
         let tls = match url.scheme_str() {
@@ -84,7 +84,7 @@ impl ExplainRequest {
 }
 
 impl ParsedExplainRequest {
-    pub(super) fn connection_facts(&self, tls: bool) -> ConnectionFacts {
+    pub(crate) fn connection_facts(&self, tls: bool) -> ConnectionFacts {
         ConnectionFacts { peer: self.client_ip, proxied: None, tls }
     }
 }

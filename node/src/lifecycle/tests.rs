@@ -1,13 +1,14 @@
 //! Compares explanations with the decisions for real requests: the same configuration, the same request, the same moment.
 
-use super::{request::HeaderValues, *};
 use crate::{
+    admin::explain::*,
     lifecycle::{running_node::RunningNode, startup::start},
     live::listeners::LiveListener,
-    request::{RequestContext, connection::ConnectionContext},
+    request::{AdmittedRequest, Arrival, RequestContext, ResolvedAction, admit, connection::ConnectionContext},
 };
-use cluster::{BoxFuture, BoxStream, Disk, FileStamp, Listener, dns};
+use cluster::{BoxFuture, BoxStream, Disk, FileStamp, Listener, World, dns};
 use config::ConfigSource;
+use futures_util::FutureExt as _;
 use rcgen::{CertificateParams, KeyPair};
 use std::{
     collections::{BTreeMap, HashMap},
@@ -15,7 +16,7 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::{
-        Mutex,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll},

@@ -12,6 +12,8 @@ mod call_verdict;
 mod deadlines;
 mod grpc_timeout;
 mod resend;
+#[cfg(test)]
+mod tests;
 mod upstream_request;
 
 pub(crate) use attempts::{Attempts, InFlightGuard};

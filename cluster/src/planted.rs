@@ -1,4 +1,4 @@
-//! Deliberate mistakes, which check that the simulator finds them: `docs/simulation.md` lists them.
+//! Deliberate mistakes, which check that the simulator finds them: `docs/contributing/simulator.md` lists them.
 //!
 //! A build with `--cfg planted` contains all of them and makes the one that the environment variable `SHOAL_PLANTED`
 //! names. In every other build [`planted`] is a constant `false`.

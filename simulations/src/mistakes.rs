@@ -51,7 +51,9 @@ const SEEDS: u64 = 10;
 
 pub(crate) fn mistakes() -> Result<(), SimError> {
     if cfg!(not(planted)) {
-        return Err(SimError::Broken("this build has no mistakes in it; docs/simulation.md says how to make one that has".to_owned()));
+        return Err(SimError::Broken(
+            "this build has no mistakes in it; docs/contributing/simulator.md says how to make one that has".to_owned(),
+        ));
     }
     let mut out = io::stdout().lock();
     // The same scenarios must pass without a mistake.

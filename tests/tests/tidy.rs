@@ -229,14 +229,14 @@ fn only_the_rejections_know_status_codes() {
 /// Mistakes that are made on purpose, for the simulator to find.
 #[test]
 fn every_planted_mistake_is_looked_for_and_told_of() {
-    let (list, page) = (read("simulations/src/mistakes.rs"), read("docs/simulation.md"));
+    let (list, page) = (read("simulations/src/mistakes.rs"), read("docs/contributing/simulator.md"));
     let mut found = Vec::new();
     for file in rust().filter(|file| !file.path.starts_with("simulations/") && !file.path.starts_with("tests/")) {
         let planted = file.text.split("planted(\"").skip(1).filter_map(|rest| rest.split('"').next());
         let forgotten = planted.filter(|name| !list.contains(&format!("\"{name}\"")) || !page.contains(&format!("`{name}`")));
         found.extend(forgotten.map(|name| format!("{}: {name}", file.path)));
     }
-    none(found, "list it in simulations/src/mistakes.rs, and put what comes of it into docs/simulation.md");
+    none(found, "list it in simulations/src/mistakes.rs, and put what comes of it into docs/contributing/simulator.md");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Which code an input reaches, in an instrumented build.
 //!
-//! With the compiler flags in `docs/simulation.md`, each basic block has a counter of one byte, and the location of the
+//! With the compiler flags in `docs/contributing/simulator.md`, each basic block has a counter of one byte, and the location of the
 //! counters is registered before `main` begins. In other builds there is no coverage data.
 
 /// The code that any input has reached so far.

@@ -174,7 +174,7 @@ const INTRODUCTION: &str = r#"# Configuration
 
 This page lists every key.
 `shoal check FILE` reports all mistakes in a file with their lines; `shoal config schema` prints a JSON Schema for editors.
-More about [limits](limits.md), [API keys](keys.md), [health checks and retries](health.md), [clusters](cluster.md) and [operation](operating.md).
+More about [routes and retries](routing.md), [headers](headers.md), [TLS](tls.md), [limits](limits.md), [API keys](keys.md), [health checks](health.md), [clusters](cluster.md) and [operation](operating.md).
 
 A small configuration:
 
@@ -263,5 +263,5 @@ A key of the route replaces the whole default: with `deadlines = { connect = "1s
 
 ### Keys
 
-`limit`, `sticky` and `balance.hash` distinguish requests by a key: `client_ip` (IPv6: the /64), `client` (the owner of the API key), `api_key`, `header:NAME`, `cookie:NAME`, `path:CAPTURE`, `host` or `route`.
+`limit`, `sticky` and `balance.hash` distinguish requests by a key: `client_ip` (IPv6: the /64), `client` (the owner of the API key), `api_key`, `claim:NAME`, `header:NAME`, `cookie:NAME`, `path:CAPTURE`, `host` or `route`.
 "#;

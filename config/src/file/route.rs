@@ -79,7 +79,7 @@ section! {
         /// Changes to the response, in the same order. Errors that shoal itself answers with stay as they are.
         response: ResponseTable = {},
         /// Whether text in responses is compressed with zstd, Brotli or gzip, as the caller's `Accept-Encoding` asks. Unsafe where a response
-        /// has both a secret and text from the request: see operating.md.
+        /// has both a secret and text from the request: see routing.md.
         compress: bool = false,
         /// Maximum size of a request body. Larger ones get 413. Unless it is written, it does not count for a method that the definitions in
         /// `grpc` of the service call a client stream: each of its messages may have `message_max`.

@@ -15,8 +15,8 @@ use cluster::{
     replica::{RecordEdit, RecordKind, Replica},
 };
 use config::Secret;
-use shoal_actors::api_keys::{
-    ApiKeyId, ApiKeyRegistry, client_record_id,
+use shoal_actors::credentials::{
+    api_keys::{ApiKeyId, ApiKeyRegistry, client_record_id},
     record_content::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, to_json},
 };
 use std::{

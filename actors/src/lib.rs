@@ -27,26 +27,18 @@
 //!
 //! All supervisors restart one for one: an actor that fails is restarted alone, with everything below it, and its
 //! siblings continue. This works because actors share only state that outlives them: cells, loads and snapshots belong
-//! to the node, and a restarted actor continues with them. The other strategies in `supervisor.rs` are for children
-//! that depend on state created by another child.
+//! to the node, and a restarted actor continues with them. The other strategies in `runtime/supervisor.rs` are for
+//! children that depend on state created by another child.
 //!
 //! An id such as `root/services/shop/pool:10.0.0.1:80` names a slot in the tree, which stays when its actor is
-//! restarted (`inspect.rs`). Messages are sent to slots (`mailbox.rs`), supervisors list slots
-//! (`supervisor/handle.rs`), and operators inspect slots. Only `runtime/actor.rs`, the actor of supervisors and the
-//! root watchdog use ractor.
+//! restarted (`runtime/inspect.rs`). Messages are sent to slots, supervisors list slots, and operators inspect slots.
+//! Only `runtime` uses ractor.
+//!
+//! Each folder imports only those before it: `runtime`, `limiter`, `service`, `pool_controller`. `credentials` has no
+//! actor and imports none of them.
 
-pub mod api_keys;
-pub mod background_task;
-pub mod claims;
-pub mod identity;
-pub mod inspect;
-pub mod issued_tokens;
+pub mod credentials;
 pub mod limiter;
-pub mod login_throttle;
-pub mod mailbox;
 pub mod pool_controller;
-pub mod root_watchdog;
 pub mod runtime;
 pub mod service;
-pub mod supervisor;
-pub mod token_verifier;

@@ -8,7 +8,8 @@ use cluster::{
     dns::{DnsQuery, DnsResponse},
 };
 use serde_json::{Value, json};
-use shoal_actors::{
+use shoal_actors::runtime::{
+    ActorContext, ActorEnvironment, ActorLogic,
     background_task::{self, BackgroundTask},
     inspect::{
         ActorInspection, ActorPath, ActorSlot, ActorState, ActorStatus, ActorTree, Drill, ExitReason, INSPECTION_TIMEOUT, TreeEntry,
@@ -16,7 +17,6 @@ use shoal_actors::{
     },
     mailbox::{ActorMessage, Mailbox, MailboxSendError, MailboxSender, OverflowPolicy},
     root_watchdog::RootWatchdog,
-    runtime::{ActorContext, ActorEnvironment, ActorLogic},
     supervisor::{AddChildError, Child, RestartPolicy, RestartStrategy, SupervisorHandle, SupervisorPolicy},
 };
 use std::{

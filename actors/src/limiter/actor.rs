@@ -5,9 +5,9 @@
 //! It then keeps to its last leases and counts new keys alone.
 
 use super::{Limiter, LimiterMemory, SHARDS, ShardSync, SweepResult, key::KeyHash, table::SHARD_BITS};
-use crate::{
+use crate::runtime::{
+    ActorContext, ActorLogic,
     mailbox::{ActorMessage, Mailbox, MailboxSender, OverflowPolicy},
-    runtime::{ActorContext, ActorLogic},
     supervisor::{Child, SupervisorHandle},
 };
 use cluster::{

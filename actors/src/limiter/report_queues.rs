@@ -2,7 +2,7 @@
 //! no request waits for it.
 
 use super::{SHARDS, key::KeyHash, table::SHARD_BITS};
-use crate::inspect::ActorSlot;
+use crate::runtime::inspect::ActorSlot;
 use std::sync::{
     Arc, Mutex, OnceLock, PoisonError,
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},

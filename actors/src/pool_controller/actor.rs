@@ -5,9 +5,9 @@
 //! connections, so a restarted actor continues where the last one ended.
 
 use super::{PoolController, PoolEffect, PoolObservation, PoolPhase, PoolSizes, ReapCriteria};
-use crate::{
+use crate::runtime::{
+    ActorContext, ActorLogic,
     mailbox::{ActorMessage, Mailbox, MailboxSender, OverflowPolicy},
-    runtime::{ActorContext, ActorLogic},
     supervisor::{Child, SupervisorHandle},
 };
 use cluster::BoxFuture;

@@ -18,9 +18,9 @@ use super::{
     service_state::{EndpointSet, ServiceState},
     verdict::{EndpointFailure, EndpointReport, EndpointVerdict},
 };
-use crate::{
+use crate::runtime::{
+    ActorContext, ActorLogic,
     mailbox::{ActorMessage, Mailbox, MailboxSender, OverflowPolicy},
-    runtime::{ActorContext, ActorLogic},
     supervisor::{Child, SupervisorHandle},
 };
 use cluster::BoxFuture;

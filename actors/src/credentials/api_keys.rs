@@ -1,0 +1,548 @@
+//! Authenticates API keys and says what they allow.
+//!
+//! Requests read the registry without waiting: keys are in short lists, each of which is replaced as a whole when one of its keys changes.
+//! A key is found by its id and verified by an HMAC of the whole key, compared in constant time. A fast hash is enough for 256 random bits,
+//! and without the pepper a stolen copy of the records is worthless. After the first verification, a key is recognised by a shorter hash,
+//! which costs less and never leaves the process.
+//!
+//! Keys of other gateways can be imported (`imported.rs`). They have no id in them and are found by their hash.
+//!
+//! The registry does not store records: [`ApiKeyRegistry::apply_records`] passes them in.
+
+mod imported;
+mod short_hash;
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub use super::api_key_format::{ApiKeyId, ENV_MAX, OPERATOR_ENV, strip_bearer};
+pub use imported::{IMPORTED_ENV, ImportedApiKey};
+
+use crate::credentials::{
+    api_key_format::{self, ID_LENGTH, ParsedApiKey, find_id},
+    identity::{AccessDenial, AssertionKeys, Client, Credential, Identity, User},
+    jwt::KeySet,
+    record_content::{
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP, CLIENT_PROFILE_GROUP, ClientKeys,
+        ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, from_json, unix_millis,
+    },
+    token_records::IssuedTokens,
+};
+use arc_swap::ArcSwap;
+use aws_lc_rs::{
+    aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},
+    hmac,
+};
+use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
+use cluster::{
+    keyring::{KeyId, KeyPurpose, Keyring},
+    replica::{Record, RecordId, RecordKind},
+};
+use config::Secret;
+use imported::KeyShortcuts;
+use short_hash::ShortHash;
+use smallvec::SmallVec;
+use std::{
+    borrow::Borrow,
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// With 100,000 keys, each shard has about six. A lookup searches one shard, and a change copies it.
+const SHARDS: usize = 1 << 14;
+
+/// Each key is listed with a part of its id's hash, so that a lookup reads no other key. Its cost is two reads of memory that is probably
+/// not in the cache: the shard and the key.
+type ApiKeyShard = SmallVec<[(u32, Arc<ApiKey>); 8]>;
+
+/// A key's new state; `None` if its record is not valid.
+type ShardChange = (ApiKeyId, Option<Arc<ApiKey>>);
+
+/// All API keys that a node knows.
+pub struct ApiKeyRegistry {
+    shards: Box<[ArcSwap<ApiKeyShard>]>,
+    /// By the id of the client's record.
+    clients: Mutex<BTreeMap<RecordId, Arc<Client>>>,
+    /// New keys are made with the first one.
+    peppers: ArcSwap<Vec<Pepper>>,
+    /// Its coefficients are derived from the first pepper that the node received.
+    short: OnceLock<ShortHash>,
+    /// Whether there has been an imported key. Without one, unknown texts are refused without a hash.
+    has_imported: AtomicBool,
+    /// Where imported keys were found before.
+    shortcuts: OnceLock<KeyShortcuts>,
+    /// The default terms, which most keys share.
+    default_terms: Arc<ApiKeyTerms>,
+    /// The tokens that clients get for their secrets.
+    pub issued: IssuedTokens,
+}
+
+#[derive(Clone)]
+struct Pepper {
+    id: KeyId,
+    key: hmac::Key,
+}
+
+impl Pepper {
+    fn sealing_key(&self) -> Option<RandomizedNonceKey> {
+        RandomizedNonceKey::new(&AES_256_GCM, hmac::sign(&self.key, b"seal").as_ref()).ok()
+    }
+}
+
+/// An API key and its terms. The fields that every request reads come first: with the counts of the [`Arc`], they fit into one cache line.
+#[repr(C)]
+pub struct ApiKey {
+    pub id: ApiKeyId,
+    /// When the key was last used, in minutes since 1970; 0 if never.
+    used: AtomicU32,
+    /// The short hash of the key after its first verification; 0 before. Guessing its 64 bits at a million requests per second would take
+    /// more than 100,000 years.
+    proven: AtomicU64,
+    pub client: Arc<Client>,
+    pub terms: Arc<ApiKeyTerms>,
+    pepper: KeyId,
+    pub purpose: ApiKeyPurpose,
+    /// Whether another gateway has made the key.
+    pub is_imported: bool,
+    ended: bool,
+    /// Made when the key is first used: most keys are never shown to this node.
+    identity: OnceLock<Arc<Identity>>,
+    hash: [u8; 32],
+}
+
+/// Who accepts a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ApiKeyPurpose {
+    /// Routes, from callers.
+    Caller,
+    /// The admin API, from operators.
+    Operator,
+    /// `/auth`, as the secret of a client that wants a token.
+    ClientSecret,
+}
+
+/// A new key.
+pub struct GeneratedApiKey {
+    pub id: ApiKeyId,
+    /// Shown once and not stored.
+    pub secret: Secret,
+    pub pepper: KeyId,
+    pub hash: [u8; 32],
+}
+
+/// Why a key is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyRefusal {
+    /// The key is malformed, or is not in the registry. Callers are not told which.
+    Unknown,
+    /// The key was revoked. This and the reasons below are given only to callers that have shown the whole correct key.
+    Revoked,
+    Expired,
+    Disabled,
+}
+
+/// A refused key.
+#[derive(Clone, Debug)]
+pub struct RefusedApiKey {
+    pub reason: KeyRefusal,
+    /// The key, if the caller has shown all of it: it was revoked, has expired or is disabled.
+    pub key: Option<Arc<ApiKey>>,
+}
+
+impl From<RefusedApiKey> for KeyRefusal {
+    fn from(refused: RefusedApiKey) -> Self {
+        refused.reason
+    }
+}
+
+impl Default for ApiKeyRegistry {
+    fn default() -> Self {
+        let none = Arc::<ApiKeyShard>::default();
+        Self {
+            shards: (0..SHARDS).map(|_| ArcSwap::new(none.clone())).collect(),
+            clients: Mutex::default(),
+            peppers: ArcSwap::default(),
+            short: OnceLock::new(),
+            has_imported: AtomicBool::new(false),
+            shortcuts: OnceLock::new(),
+            default_terms: Arc::default(),
+            issued: IssuedTokens::default(),
+        }
+    }
+}
+
+impl ApiKeyRegistry {
+    /// Authenticates a caller's key. Refusing a wrong key costs less than verifying a correct one.
+    pub fn authenticate(&self, shown: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        self.authenticate_as(shown, ApiKeyPurpose::Caller, wall)
+    }
+
+    /// Authenticates an operator's key.
+    pub fn authenticate_operator(&self, shown: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        self.authenticate_as(shown, ApiKeyPurpose::Operator, wall)
+    }
+
+    /// Authenticates the secret of a client. Whose it is has to be checked by its `client`.
+    pub fn authenticate_client_secret(&self, shown: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        self.authenticate_as(shown, ApiKeyPurpose::ClientSecret, wall)
+    }
+
+    fn authenticate_as(&self, shown: &[u8], purpose: ApiKeyPurpose, wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        let now = unix_millis(wall);
+        let key =
+            self.prove(shown, purpose).or_else(|| if purpose == ApiKeyPurpose::Caller { self.prove_imported(shown, now) } else { None });
+        let key = key.ok_or(RefusedApiKey { reason: KeyRefusal::Unknown, key: None })?;
+        match key.check_valid_at(now) {
+            Ok(()) => {
+                key.record_use(now);
+                Ok(key)
+            }
+            Err(why) => Err(RefusedApiKey { reason: why, key: Some(key) }),
+        }
+    }
+
+    /// The key of this cluster that `shown` is, also if it is not valid any more. `None` if any part of it is wrong.
+    fn prove(&self, shown: &[u8], purpose: ApiKeyPurpose) -> Option<Arc<ApiKey>> {
+        let key = self.find(find_id(shown)?).filter(|key| key.purpose == purpose && !key.is_imported)?;
+        let short = self.short.get()?.hash_of(shown)?;
+        if !key.is_proven_by(short) {
+            let signed = ParsedApiKey::parse(shown)?.signed;
+            let matches = |pepper: &Pepper| pepper.id == key.pepper && hmac::verify(&pepper.key, signed, &key.hash).is_ok();
+            if !self.peppers.load().iter().any(matches) {
+                return None;
+            }
+            return self.remember_proof(&key, short).then_some(key);
+        }
+        Some(key)
+    }
+
+    /// Recognises the key by its short hash from now on. Returns whether it can still be verified.
+    fn remember_proof(&self, key: &ApiKey, short: u64) -> bool {
+        key.remember_proof(short);
+        let can_verify = self.can_verify(key);
+        if !can_verify {
+            // The pepper was removed at the same time, and `set_peppers` may have cleared this key already.
+            key.remember_proof(0);
+        }
+        can_verify
+    }
+
+    pub fn get(&self, id: ApiKeyId) -> Option<Arc<ApiKey>> {
+        self.find(id.bytes())
+    }
+
+    fn find(&self, id: &[u8; ID_LENGTH]) -> Option<Arc<ApiKey>> {
+        let (shard, tag) = shard_and_tag(id);
+        self.shards[shard].load().iter().find(|(known, key)| *known == tag && key.id.bytes() == id).map(|(_, key)| key.clone())
+    }
+
+    fn all(&self) -> impl Iterator<Item = Arc<ApiKey>> {
+        self.shards.iter().flat_map(|shard| ApiKeyShard::clone(&shard.load())).map(|(_, key)| key)
+    }
+
+    pub fn len(&self) -> usize {
+        self.shards.iter().map(|shard| shard.load().len()).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The number of valid keys that cannot be verified, because their pepper is not in the keyring.
+    pub fn count_unverifiable(&self, wall: SystemTime) -> usize {
+        self.all().filter(|key| key.check_valid(wall).is_ok() && !self.can_verify(key)).count()
+    }
+
+    /// Whether the node holds the pepper that the key was made with.
+    pub fn can_verify(&self, key: &ApiKey) -> bool {
+        self.peppers.load().iter().any(|pepper| pepper.id == key.pepper)
+    }
+
+    /// Takes over the keyring's peppers. New keys are made with the active one; existing keys are verified with any of them.
+    pub fn set_peppers(&self, keyring: &Keyring) {
+        let used = keyring.active_key_id(KeyPurpose::Pepper);
+        let others = keyring.ids(KeyPurpose::Pepper).filter(|id| *id != used);
+        let pepper = |id| {
+            let key = hmac::Key::new(hmac::HMAC_SHA256, keyring.get(KeyPurpose::Pepper, id)?.bits());
+            Some(Pepper { id, key })
+        };
+        let peppers: Vec<Pepper> = std::iter::once(used).chain(others).filter_map(pepper).collect();
+        if let Some(pepper) = peppers.first() {
+            self.short.get_or_init(|| ShortHash::new(&pepper.key));
+        }
+        self.peppers.store(Arc::new(peppers));
+        self.all().filter(|key| !self.can_verify(key)).for_each(|key| key.remember_proof(0));
+    }
+
+    /// Makes a key. It is accepted when its record has arrived. `None` while the node has no pepper.
+    ///
+    /// `chance` need not be secret, because the key also depends on the pepper.
+    pub fn generate(&self, env: &str, id: ApiKeyId, chance: &[u8; 32]) -> Option<GeneratedApiKey> {
+        let Pepper { id: pepper, key, .. } = self.peppers.load().first().cloned()?;
+        let bits = hmac::sign(&key, &[&b"secret "[..], id.bytes(), chance].concat());
+        let secret = api_key_format::format_key(env, id, bits.as_ref().first_chunk()?);
+        let signed = ParsedApiKey::parse(secret.reveal().as_bytes())?.signed;
+        let hash = hmac::sign(&key, signed).as_ref().try_into().ok()?;
+        Some(GeneratedApiKey { id, secret, pepper, hash })
+    }
+
+    pub(crate) fn has_pepper(&self, id: Option<KeyId>) -> bool {
+        self.peppers.load().iter().any(|pepper| Some(pepper.id) == id)
+    }
+
+    /// Encrypts what only nodes of the cluster may read. `None` while the node has no pepper.
+    pub(crate) fn seal(&self, secret: &[u8]) -> Option<(KeyId, Vec<u8>)> {
+        let pepper = self.peppers.load().first().cloned()?;
+        let mut sealed = secret.to_vec();
+        let nonce = pepper.sealing_key()?.seal_in_place_append_tag(Aad::empty(), &mut sealed).ok()?;
+        Some((pepper.id, [&nonce.as_ref()[..], &sealed].concat()))
+    }
+
+    pub(crate) fn unseal(&self, pepper: KeyId, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
+        let peppers = self.peppers.load();
+        let pepper = peppers.iter().find(|known| known.id == pepper)?;
+        let (nonce, content) = sealed.split_at_mut_checked(NONCE_LEN)?;
+        let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
+        pepper.sealing_key()?.open_in_place(nonce, Aad::empty(), content).ok().map(|secret| secret.to_vec())
+    }
+
+    /// A keyed hash of a text, by which it can be recognised without being stored. It is the same on all nodes of a cluster.
+    pub fn keyed_hash(&self, text: &[u8]) -> Option<u128> {
+        let pepper = self.peppers.load().first().cloned()?;
+        let signed = hmac::sign(&pepper.key, &[b"mark ", text].concat());
+        signed.as_ref().first_chunk().map(|bits| u128::from_be_bytes(*bits))
+    }
+
+    /// Takes over the records of clients, API keys and issued tokens, and ignores others.
+    pub fn apply_records(&self, records: impl IntoIterator<Item = impl Borrow<Record>>) {
+        let mut changed: BTreeMap<usize, Vec<ShardChange>> = BTreeMap::new();
+        for record in records {
+            let record = record.borrow();
+            match record.kind {
+                RecordKind::CLIENT => self.apply_client(record),
+                RecordKind::API_KEY => {
+                    let Some(id) = ApiKeyId::from_record_id(record.id) else { continue };
+                    changed.entry(shard_and_tag(id.bytes()).0).or_default().push((id, self.parse_record(id, record).map(Arc::new)));
+                }
+                _ => self.issued.apply_record(record),
+            }
+        }
+        for (shard, keys) in changed {
+            let mut next = ApiKeyShard::clone(&self.shards[shard].load());
+            for (id, key) in keys {
+                let before = next.iter().position(|(_, known)| known.id == id).map(|at| next.swap_remove(at).1);
+                if let Some(key) = key {
+                    key.used.store(before.map_or(0, |before| before.used.load(Relaxed)), Relaxed);
+                    next.push((shard_and_tag(id.bytes()).1, key));
+                }
+            }
+            next.shrink_to_fit();
+            self.shards[shard].store(Arc::new(next));
+        }
+    }
+
+    fn apply_client(&self, record: &Record) {
+        let ended = record.end.is_some();
+        // The profile of a deleted client is removed after a while, and its keys still have to be refused.
+        let profile = from_json::<ClientProfile>(record.content(CLIENT_PROFILE_GROUP)).or_else(|| ended.then(ClientProfile::default));
+        let Some(profile) = profile else { return };
+        let client = self.client(record.id, &profile.name);
+        client.update(profile, ended);
+        let password: Option<UserPassword> = from_json(record.content(USER_PASSWORD_GROUP));
+        let user = password.filter(|password| !password.hash.is_empty() && !ended).map(|password| User {
+            password_hash: Secret::new(&*password.hash),
+            terms: from_json(record.content(USER_TERMS_GROUP)).unwrap_or_default(),
+        });
+        client.set_user(user);
+        let keys: Option<ClientKeys> = from_json(record.content(CLIENT_KEYS_GROUP)).filter(|_| !ended);
+        let keys = keys.and_then(|content| Some((KeySet::parse_any(content.public.as_bytes()).ok()?, content.scopes)));
+        client.set_assertion_keys(keys.map(|(keys, scopes)| AssertionKeys { keys, scopes }));
+    }
+
+    /// The client with this name, unless it was revoked, and the id of its record.
+    pub fn client_named(&self, name: &str) -> Option<(RecordId, Arc<Client>)> {
+        let clients = self.clients();
+        (0..CLIENT_NUMBERS_MAX)
+            .map(|number| client_record_id(name, number))
+            .map_while(|id| Some((id, clients.get(&id)?.clone())))
+            .find(|(_, client)| client.is_known() && !client.is_ended())
+    }
+
+    /// The client with this record, also if it was revoked.
+    pub(crate) fn client_of_record(&self, id: RecordId) -> Option<Arc<Client>> {
+        self.clients().get(&id).cloned()
+    }
+
+    /// Whether there are keys of this client while its own record is missing: it is under way, or was lost.
+    pub fn is_client_missing(&self, client: RecordId) -> bool {
+        self.clients().get(&client).is_some_and(|client| !client.is_known())
+    }
+
+    /// The record of a key may arrive before that of its client.
+    fn client(&self, id: RecordId, name: &Arc<str>) -> Arc<Client> {
+        self.clients().entry(id).or_insert_with(|| Arc::new(Client::new(name.clone()))).clone()
+    }
+
+    fn clients(&self) -> MutexGuard<'_, BTreeMap<RecordId, Arc<Client>>> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn parse_record(&self, id: ApiKeyId, record: &Record) -> Option<ApiKey> {
+        let proof: ApiKeyProof = from_json(record.content(API_KEY_PROOF_GROUP))?;
+        let hash = BASE64.decode(proof.hash.as_bytes()).ok()?.try_into().ok()?;
+        let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
+        let is_imported = proof.source.is_some();
+        if is_imported {
+            self.has_imported.store(true, Relaxed);
+        }
+        Some(ApiKey {
+            id,
+            identity: OnceLock::new(),
+            client: self.client(RecordId::parse(&proof.owner)?, &proof.client),
+            terms: if terms == *self.default_terms { self.default_terms.clone() } else { Arc::new(terms) },
+            purpose: match &*proof.env {
+                _ if is_imported => ApiKeyPurpose::Caller,
+                OPERATOR_ENV => ApiKeyPurpose::Operator,
+                _ if proof.is_secret => ApiKeyPurpose::ClientSecret,
+                _ => ApiKeyPurpose::Caller,
+            },
+            is_imported,
+            ended: record.end.is_some(),
+            pepper: proof.pepper.parse().ok()?,
+            hash,
+            used: AtomicU32::new(0),
+            proven: AtomicU64::new(0),
+        })
+    }
+}
+
+/// The shard of an id, and its tag there. Nodes generate the ids, so callers cannot fill one shard.
+fn shard_and_tag(id: &[u8; ID_LENGTH]) -> (usize, u32) {
+    let [a, b, c, d, e, f, g, h, i, j, k, l] = *id;
+    let (one, two) = (u64::from_le_bytes([a, b, c, d, e, f, g, h]), u64::from(u32::from_le_bytes([i, j, k, l])));
+    // Fibonacci hashing spreads similar ids (Knuth, The Art of Computer Programming 3, section 6.4).
+    let hash = (one ^ two << 17).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    ((hash >> 32) as usize % SHARDS, hash as u32)
+}
+
+impl ApiKey {
+    /// The caller that has shown the key. It is made once and shared by all requests.
+    pub fn identity(&self) -> &Arc<Identity> {
+        self.identity.get_or_init(|| {
+            let ApiKeyTerms { scopes, plan, .. } = &*self.terms;
+            Arc::new(Identity::new(self.client.clone(), Credential::ApiKey(self.id), scopes.clone(), plan.clone()))
+        })
+    }
+
+    /// Refuses a key that is not valid at this time.
+    pub fn check_valid(&self, wall: SystemTime) -> Result<(), KeyRefusal> {
+        self.check_valid_at(unix_millis(wall))
+    }
+
+    /// `now` is in milliseconds since 1970.
+    fn check_valid_at(&self, now: u64) -> Result<(), KeyRefusal> {
+        let client = &*self.client;
+        // Operators have no client record.
+        if self.purpose != ApiKeyPurpose::Operator && !client.is_known() {
+            return Err(KeyRefusal::Unknown);
+        }
+        if self.ended || client.is_ended() {
+            return Err(KeyRefusal::Revoked);
+        }
+        if self.terms.valid_until().is_some_and(|ends| ends <= now) {
+            return Err(KeyRefusal::Expired);
+        }
+        if self.terms.disabled || client.is_disabled() { Err(KeyRefusal::Disabled) } else { Ok(()) }
+    }
+
+    /// Whether the key may be used from this address and for this method.
+    pub fn check_access(&self, from: IpAddr, method: &http::Method) -> Result<(), AccessDenial> {
+        let ApiKeyTerms { networks, methods, .. } = &*self.terms;
+        if !networks.is_empty() && !networks.iter().any(|network| network.contains(&from)) {
+            return Err(AccessDenial::Network);
+        }
+        // `GET` includes `HEAD`.
+        let allowed = |name: &str| methods.iter().any(|allowed| **allowed == *name);
+        let head = method == http::Method::HEAD && allowed("GET");
+        if methods.is_empty() || allowed(method.as_str()) || head { Ok(()) } else { Err(AccessDenial::Method) }
+    }
+
+    /// When this node last accepted the key, to the minute.
+    pub fn last_used(&self) -> Option<SystemTime> {
+        let minutes = self.used.load(Relaxed);
+        (minutes > 0).then(|| UNIX_EPOCH + Duration::from_secs(60 * u64::from(minutes)))
+    }
+
+    fn is_proven_by(&self, short: u64) -> bool {
+        short != 0 && self.proven.load(Relaxed) == short
+    }
+
+    fn remember_proof(&self, short: u64) {
+        self.proven.store(short, Relaxed);
+    }
+
+    /// Written once a minute, so that threads do not contend for the cache line.
+    fn record_use(&self, now: u64) {
+        let now = (now / 60_000) as u32;
+        if self.used.load(Relaxed) != now {
+            self.used.store(now, Relaxed);
+        }
+    }
+}
+
+impl GeneratedApiKey {
+    /// The part of the key that its record stores.
+    pub fn to_proof(&self, client: Arc<str>, owner: RecordId, env: Arc<str>, wall: SystemTime) -> ApiKeyProof {
+        let made = unix_millis(wall);
+        proof_content((self.pepper, &self.hash), client, owner, env, made)
+    }
+}
+
+fn proof_content((pepper, hash): (KeyId, &[u8; 32]), client: Arc<str>, owner: RecordId, env: Arc<str>, made: u64) -> ApiKeyProof {
+    ApiKeyProof {
+        client,
+        owner: owner.to_string().into(),
+        env,
+        pepper: pepper.to_string().into(),
+        hash: BASE64.encode(hash).into(),
+        made,
+        wish: None,
+        source: None,
+        is_secret: false,
+        rest: BTreeMap::new(),
+    }
+}
+
+/// Whether a header's value is an API key, valid or not.
+pub fn contains_api_key(value: &[u8]) -> bool {
+    ParsedApiKey::parse(strip_bearer(value).unwrap_or(value)).is_some()
+}
+
+/// How often the name of a revoked client can be used again.
+pub const CLIENT_NUMBERS_MAX: u32 = 1_000;
+
+/// The id of a client's record. `number` counts the clients that have had this name before.
+pub fn client_record_id(name: &str, number: u32) -> RecordId {
+    RecordId::of(RecordKind::CLIENT, format!("{name}/{number}").as_bytes())
+}
+
+impl KeyRefusal {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Revoked => "revoked",
+            Self::Expired => "expired",
+            Self::Disabled => "disabled",
+        }
+    }
+}
+
+impl std::fmt::Debug for ApiKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ApiKey({} of {})", self.id, self.client.name)
+    }
+}

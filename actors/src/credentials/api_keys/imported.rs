@@ -1,0 +1,147 @@
+//! API keys that other gateways have made.
+//!
+//! Such a key is any text and has no id in it. Its id is the beginning of its hash, the HMAC of its SHA-256, so that it is found without a
+//! search, and nodes that import the same key make the same record. With another pepper the key has another id: while several peppers are
+//! held, a key may have a record for each, of which at most one is valid.
+//!
+//! Once a key was verified, a shorter hash leads to it: see [`KeyShortcuts`].
+
+use super::{ApiKey, ApiKeyId, ApiKeyRegistry, Pepper, proof_content, shard_and_tag, short_hash::ShortHash, strip_bearer};
+use crate::credentials::record_content::{ApiKeyProof, unix_millis};
+use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac};
+use cluster::{keyring::KeyId, replica::RecordId};
+use std::{
+    array,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::SystemTime,
+};
+
+/// The `env` of imported keys, which have none in their text.
+pub const IMPORTED_ENV: &str = "imported";
+
+/// An imported key with one of the peppers.
+pub struct ImportedApiKey {
+    pub id: ApiKeyId,
+    pepper: KeyId,
+    hash: [u8; 32],
+}
+
+impl ImportedApiKey {
+    fn new(pepper: &Pepper, sha256: &[u8]) -> Option<Self> {
+        // No other text that is signed with a pepper begins like this.
+        let signed = hmac::sign(&pepper.key, &[b"imported ", sha256].concat());
+        let hash: [u8; 32] = signed.as_ref().try_into().ok()?;
+        Some(Self { id: ApiKeyId::new(u128::from_be_bytes(*hash.first_chunk()?)), pepper: pepper.id, hash })
+    }
+
+    /// The part of the key that its record stores.
+    pub fn to_proof(&self, source: Arc<str>, client: Arc<str>, owner: RecordId, wall: SystemTime) -> ApiKeyProof {
+        let proof = proof_content((self.pepper, &self.hash), client, owner, IMPORTED_ENV.into(), unix_millis(wall));
+        ApiKeyProof { source: Some(source), ..proof }
+    }
+}
+
+impl ApiKeyRegistry {
+    /// The key with this SHA-256 with each pepper, beginning with the one for new keys. Empty while the node has no pepper.
+    pub fn imported_key(&self, sha256: &[u8; 32]) -> Vec<ImportedApiKey> {
+        self.peppers.load().iter().filter_map(|pepper| ImportedApiKey::new(pepper, sha256)).collect()
+    }
+
+    /// Whether a header's value is an imported key, valid or not. Such keys have no form by which [`contains_api_key`] could tell.
+    ///
+    /// [`contains_api_key`]: super::contains_api_key
+    pub fn contains_imported_key(&self, value: &[u8]) -> bool {
+        self.prove_imported(strip_bearer(value).unwrap_or(value), 0).is_some()
+    }
+
+    /// The imported key that `shown` is, also if it is not valid any more.
+    pub(super) fn prove_imported(&self, shown: &[u8], now: u64) -> Option<Arc<ApiKey>> {
+        if !self.has_imported.load(Relaxed) {
+            return None;
+        }
+        // Very short and very long keys have no short hash, and are verified each time.
+        let short = self.short.get().and_then(|short| short.hash_of(shown));
+        if let Some(key) = short.and_then(|short| self.recognise_imported(shown, short)) {
+            return Some(key);
+        }
+        let sha256 = digest::digest(&digest::SHA256, shown);
+        let peppers = self.peppers.load();
+        let with_pepper = |pepper: &Pepper| {
+            let imported = ImportedApiKey::new(pepper, sha256.as_ref())?;
+            let key = self.get(imported.id).filter(|key| key.is_imported && key.pepper == pepper.id)?;
+            verify_slices_are_equal(&key.hash, &imported.hash).is_ok().then_some(key)
+        };
+        let mut found = peppers.iter().filter_map(with_pepper);
+        let first = found.next()?;
+        let key =
+            if first.check_valid_at(now).is_ok() { first } else { found.find(|key| key.check_valid_at(now).is_ok()).unwrap_or(first) };
+        if let Some(short) = short {
+            if !self.remember_proof(&key, short) {
+                return None;
+            }
+            if let Some(pepper) = peppers.first() {
+                self.shortcuts.get_or_init(|| KeyShortcuts::new(&pepper.key)).add(shown, shard_and_tag(key.id.bytes()));
+            }
+        }
+        Some(key)
+    }
+
+    /// The key if it was verified before and has not changed since.
+    fn recognise_imported(&self, shown: &[u8], short: u64) -> Option<Arc<ApiKey>> {
+        let (shard, tag) = self.shortcuts.get()?.find(shown)?;
+        let shard = self.shards[shard].load();
+        shard.iter().find(|(known, key)| *known == tag && key.is_imported && key.is_proven_by(short)).map(|(_, key)| key.clone())
+    }
+}
+
+/// The most imported keys that have a shortcut. Others displace them, and displaced keys are verified again.
+const SHORTCUTS: usize = 1 << 16;
+/// A key can be in one of this many places, which share a cache line.
+const WAYS: usize = 8;
+
+/// Leads from a text to the shard and tag of the key that it was before. A wrong one does no harm, because the key itself has to recognise
+/// the text.
+///
+/// The hash has other coefficients than the one by which a key recognises a text. A guess is therefore compared with a few keys only, and
+/// not with all.
+pub(super) struct KeyShortcuts {
+    hash: ShortHash,
+    /// 18 bits of the text's hash, 14 bits for the shard and 32 for the tag.
+    places: Box<[[AtomicU64; WAYS]]>,
+}
+
+const SHARD_SHIFT: u32 = 32;
+const CHECK_SHIFT: u32 = 46;
+
+impl KeyShortcuts {
+    fn new(pepper: &hmac::Key) -> Self {
+        let own = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(pepper, b"shortcuts").as_ref());
+        Self { hash: ShortHash::new(&own), places: (0..SHORTCUTS / WAYS).map(|_| array::from_fn(|_| AtomicU64::new(0))).collect() }
+    }
+
+    fn line(&self, hash: u64) -> &[AtomicU64; WAYS] {
+        &self.places[hash as usize % self.places.len()]
+    }
+
+    fn find(&self, text: &[u8]) -> Option<(usize, u32)> {
+        let hash = self.hash.hash_of(text)?;
+        let found = self
+            .line(hash)
+            .iter()
+            .map(|place| place.load(Relaxed))
+            .find(|place| *place != 0 && place >> CHECK_SHIFT == hash >> CHECK_SHIFT)?;
+        Some(((found >> SHARD_SHIFT) as usize % super::SHARDS, found as u32))
+    }
+
+    fn add(&self, text: &[u8], (shard, tag): (usize, u32)) {
+        let Some(hash) = self.hash.hash_of(text) else { return };
+        let line = self.line(hash);
+        let is_ours =
+            |place: &&AtomicU64| matches!(place.load(Relaxed), known if known == 0 || known >> CHECK_SHIFT == hash >> CHECK_SHIFT);
+        let place = line.iter().find(is_ours).unwrap_or(&line[(hash >> SHARD_SHIFT) as usize % WAYS]);
+        place.store(hash >> CHECK_SHIFT << CHECK_SHIFT | (shard as u64) << SHARD_SHIFT | u64::from(tag), Relaxed);
+    }
+}

@@ -1,0 +1,269 @@
+//! What is known of a caller whose credential was accepted: its client, the credential, its scopes and its plan, and the claims of a token.
+//!
+//! Limits, templates, the access log and `explain` read an [`Identity`] and do not depend on the kind of credential.
+//! What verifies a credential makes the identity: for API keys, [`ApiKey::identity`](crate::credentials::api_keys::ApiKey::identity), for tokens,
+//! [`TokenVerifier::verify`](crate::credentials::token_verifier::TokenVerifier::verify).
+
+use crate::credentials::{
+    api_key_format::ApiKeyId,
+    claims::Claims,
+    jwt::KeySet,
+    record_content::{ClientProfile, UserTerms},
+};
+use arc_swap::ArcSwapOption;
+use config::{AccessRules, Secret};
+use http::{HeaderName, HeaderValue};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool,
+            Ordering::{Acquire, Relaxed, Release},
+        },
+    },
+};
+
+static X_SHOAL_CLIENT: HeaderName = HeaderName::from_static("x-shoal-client");
+static X_SHOAL_KEY: HeaderName = HeaderName::from_static("x-shoal-key");
+static X_SHOAL_SCOPES: HeaderName = HeaderName::from_static("x-shoal-scopes");
+
+/// A caller. It does not change; what can change at run time is in its [`Client`].
+#[derive(Debug)]
+pub struct Identity {
+    pub client: Arc<Client>,
+    pub credential: Credential,
+    /// The credential's public id, as endpoints receive it.
+    pub credential_header: HeaderValue,
+    pub scopes: Vec<Arc<str>>,
+    /// The scopes, separated by spaces, as endpoints receive them. `None` where there are none.
+    pub scopes_header: Option<HeaderValue>,
+    /// The [`header_fields`](Self::header_fields) as HTTP/1.1 has them, made once: each request that names a caller writes them.
+    pub h1_fields: Box<[u8]>,
+    pub roles: Vec<Arc<str>>,
+    /// What the issuer of a token says of the caller. Empty for other credentials.
+    pub claims: Claims,
+    /// The credential's own plan, which takes precedence over the client's.
+    plan: Option<Arc<str>>,
+}
+
+/// What proved an identity, by its public id. It holds no secret.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Credential {
+    ApiKey(ApiKeyId),
+    /// The subject of a token.
+    Token(Arc<str>),
+    /// The name that a caller has proven with its password.
+    Password(Arc<str>),
+    /// What an external service says of a caller that it accepts.
+    External(Arc<str>),
+}
+
+/// The owner of credentials. Its identities share it, so that a change applies to all of them at once.
+#[derive(Debug)]
+pub struct Client {
+    pub name: Arc<str>,
+    /// The name, as endpoints receive it.
+    pub header: HeaderValue,
+    plan: ArcSwapOption<Arc<str>>,
+    /// The client's id in other systems.
+    reference: ArcSwapOption<Arc<str>>,
+    /// Whether the client's record has arrived. Until then its state is unknown, and its API keys are refused.
+    known: AtomicBool,
+    disabled: AtomicBool,
+    ended: AtomicBool,
+    /// `None` for a client without a password.
+    user: ArcSwapOption<User>,
+    assertion_keys: ArcSwapOption<AssertionKeys>,
+}
+
+/// Public keys by which a client proves itself, and the scopes that its tokens may have then.
+pub struct AssertionKeys {
+    pub keys: KeySet,
+    pub scopes: Vec<Arc<str>>,
+}
+
+impl fmt::Debug for AssertionKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "AssertionKeys({})", self.keys.keys().len())
+    }
+}
+
+/// A client that signs in with a password.
+#[derive(Debug)]
+pub struct User {
+    /// Made by argon2id.
+    pub password_hash: Secret,
+    pub terms: UserTerms,
+}
+
+/// Why an accepted credential does not allow a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AccessDenial {
+    Network,
+    Method,
+    Scope,
+    Role,
+    Claim,
+    /// The route asks for a claim that the issuer has left out because it is too long.
+    ClaimTooLong,
+}
+
+impl Identity {
+    pub fn new(client: Arc<Client>, credential: Credential, scopes: Vec<Arc<str>>, plan: Option<Arc<str>>) -> Self {
+        let scopes_header = (!scopes.is_empty()).then(|| HeaderValue::from_str(&scopes.join(" ")).ok()).flatten();
+        let credential_header = header(credential.id());
+        let mut identity = Self {
+            client,
+            credential_header,
+            credential,
+            scopes,
+            scopes_header,
+            h1_fields: Box::default(),
+            roles: Vec::new(),
+            claims: Claims::default(),
+            plan,
+        };
+        let lines = identity.header_fields().map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
+        identity.h1_fields = lines.collect::<Vec<_>>().concat().into();
+        identity
+    }
+
+    /// What endpoints are told of the caller.
+    pub fn header_fields(&self) -> impl Iterator<Item = (&'static HeaderName, &HeaderValue)> {
+        let always = [(&X_SHOAL_CLIENT, &self.client.header), (&X_SHOAL_KEY, &self.credential_header)];
+        always.into_iter().chain(self.scopes_header.iter().map(|scopes| (&X_SHOAL_SCOPES, scopes)))
+    }
+
+    pub fn with_claims(self, roles: Vec<Arc<str>>, claims: Claims) -> Self {
+        Self { roles, claims, ..self }
+    }
+
+    /// This caller, with the scopes, roles and claims that another credential of the same request has, too.
+    pub fn joined_with(self: Arc<Self>, other: &Self) -> Arc<Self> {
+        if other.scopes.is_empty() && other.roles.is_empty() && other.claims.is_empty() {
+            return self;
+        }
+        let both =
+            |own: &[Arc<str>], others: &[Arc<str>]| own.iter().chain(others.iter().filter(|it| !own.contains(it))).cloned().collect();
+        let joined = Self::new(self.client.clone(), self.credential.clone(), both(&self.scopes, &other.scopes), self.plan.clone());
+        Arc::new(joined.with_claims(both(&self.roles, &other.roles), self.claims.joined_with(&other.claims)))
+    }
+
+    /// The plan of the credential or, without one, the client's current plan.
+    pub fn plan(&self) -> Option<Arc<str>> {
+        self.plan.clone().or_else(|| self.client.plan.load().as_deref().cloned())
+    }
+
+    /// Refuses an identity that lacks what a route asks for.
+    pub fn check_access(&self, rules: &AccessRules) -> Result<(), AccessDenial> {
+        if rules.is_empty() {
+            return Ok(());
+        }
+        if !rules.scopes.is_met(|scope| self.scopes.iter().any(|known| **known == *scope)) {
+            return Err(AccessDenial::Scope);
+        }
+        if !rules.roles.is_met(|role| self.roles.iter().any(|known| **known == *role)) {
+            // Entra ID's groups can stand for roles.
+            let is_unknown = self.roles.is_empty() && self.claims.is_left_out("groups");
+            return Err(if is_unknown { AccessDenial::ClaimTooLong } else { AccessDenial::Role });
+        }
+        for (name, values) in &rules.claims {
+            if self.claims.is_left_out(name) {
+                return Err(AccessDenial::ClaimTooLong);
+            }
+            if !self.claims.meets(name, values) {
+                return Err(AccessDenial::Claim);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Credential {
+    /// The public id, as the access log shows it.
+    pub fn id(&self) -> &str {
+        match self {
+            Self::ApiKey(id) => id.as_str(),
+            Self::Token(id) | Self::Password(id) | Self::External(id) => id,
+        }
+    }
+}
+
+impl Client {
+    /// A client whose record has not arrived.
+    pub(crate) fn new(name: Arc<str>) -> Self {
+        Self {
+            header: header(&name),
+            name,
+            plan: ArcSwapOption::empty(),
+            reference: ArcSwapOption::empty(),
+            known: AtomicBool::new(false),
+            disabled: AtomicBool::new(false),
+            ended: AtomicBool::new(false),
+            user: ArcSwapOption::empty(),
+            assertion_keys: ArcSwapOption::empty(),
+        }
+    }
+
+    /// A client that has no record: something other than shoal's own keys names it.
+    pub fn external(name: Arc<str>) -> Self {
+        let client = Self::new(name);
+        client.known.store(true, Release);
+        client
+    }
+
+    /// Takes over what the client's record says.
+    pub(crate) fn update(&self, profile: ClientProfile, ended: bool) {
+        self.plan.store(profile.plan.map(Arc::new));
+        self.reference.store(profile.reference.map(Arc::new));
+        self.disabled.store(profile.disabled, Relaxed);
+        self.ended.store(ended, Relaxed);
+        self.known.store(true, Release);
+    }
+
+    pub(crate) fn set_user(&self, user: Option<User>) {
+        self.user.store(user.map(Arc::new));
+    }
+
+    pub(crate) fn set_assertion_keys(&self, keys: Option<AssertionKeys>) {
+        self.assertion_keys.store(keys.map(Arc::new));
+    }
+
+    pub fn assertion_keys(&self) -> Option<Arc<AssertionKeys>> {
+        self.assertion_keys.load_full()
+    }
+
+    /// The client's password and what it allows.
+    pub fn user(&self) -> Option<Arc<User>> {
+        self.user.load_full()
+    }
+
+    /// Whether the client exists and is neither disabled nor revoked.
+    pub fn is_active(&self) -> bool {
+        self.is_known() && !self.is_disabled() && !self.is_ended()
+    }
+
+    /// The client's id in other systems, if its record has one.
+    pub fn reference(&self) -> Option<Arc<str>> {
+        self.reference.load().as_deref().cloned()
+    }
+
+    pub(crate) fn is_known(&self) -> bool {
+        self.known.load(Acquire)
+    }
+
+    pub(crate) fn is_disabled(&self) -> bool {
+        self.disabled.load(Relaxed)
+    }
+
+    /// Whether the client was deleted, which revokes its credentials.
+    pub(crate) fn is_ended(&self) -> bool {
+        self.ended.load(Relaxed)
+    }
+}
+
+/// A name as a header's value, in UTF-8; `-` for one that cannot be sent.
+fn header(name: &str) -> HeaderValue {
+    HeaderValue::from_bytes(name.as_bytes()).unwrap_or_else(|_| HeaderValue::from_static("-"))
+}

@@ -1,0 +1,12 @@
+//! Signed tokens (JWT) and the keys that verify them (JWK), as their standards define them. Whose tokens count is left to `token_verifier`.
+
+mod compact_token;
+mod key_material;
+mod key_set;
+mod refusal;
+mod strict_json;
+
+pub use compact_token::{CompactToken, TOKEN_MAX};
+pub use key_material::KeyFault;
+pub use key_set::{KeySet, UnusedKey, VerifyingKey};
+pub use refusal::TokenRefusal;

@@ -1,0 +1,98 @@
+//! Takes a token apart (RFC 7515, section 7.1). What it says is not to be believed before its signature has been verified.
+
+use super::{TokenRefusal, strict_json::parse_object};
+use crate::credentials::claims::Claims;
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
+use config::TokenAlgorithm;
+use serde_json::{Map, Value};
+
+/// A token with 200 groups has 12 KiB.
+pub const TOKEN_MAX: usize = 16 << 10;
+
+/// The longest id of a key, in bytes.
+const KEY_ID_MAX: usize = 128;
+
+/// The parts of a token.
+pub struct CompactToken<'t> {
+    pub algorithm: TokenAlgorithm,
+    pub key_id: Option<String>,
+    /// Header and payload, as they were signed.
+    pub signed: &'t str,
+    pub signature: &'t str,
+    pub claims: Claims,
+}
+
+impl<'t> CompactToken<'t> {
+    pub fn parse(token: &'t [u8]) -> Result<Self, TokenRefusal> {
+        if token.len() > TOKEN_MAX {
+            return Err(TokenRefusal::Malformed("it is longer than 16 KiB"));
+        }
+        let text = str::from_utf8(token).map_err(|_| TokenRefusal::Malformed("it is no text"))?;
+        let (signed, signature) = text.rsplit_once('.').ok_or(NOT_COMPACT)?;
+        let (header, payload) = signed.split_once('.').ok_or(NOT_COMPACT)?;
+        if payload.contains('.') {
+            return Err(TokenRefusal::Malformed("it has more than three parts; encrypted tokens are not accepted"));
+        }
+        let header = object(header, "its header is not the JSON object that it has to be")?;
+        for (name, why) in NOT_SUPPORTED {
+            if header.contains_key(name) {
+                return Err(TokenRefusal::Malformed(why));
+            }
+        }
+        let algorithm = match header.get("alg") {
+            Some(Value::String(name)) => algorithm(name).ok_or_else(|| TokenRefusal::Algorithm(name.chars().take(32).collect()))?,
+            _ => return Err(TokenRefusal::Malformed("it names no algorithm")),
+        };
+        let key_id = match header.get("kid") {
+            None | Some(Value::Null) => None,
+            Some(Value::String(id)) if id.len() <= KEY_ID_MAX => Some(id.clone()),
+            Some(_) => return Err(TokenRefusal::Malformed("the id of its key is too long, or no text")),
+        };
+        // Checked here, too, because the signature is not part of what is signed: a second spelling of it would be a second token.
+        if signature.is_empty() || BASE64.decode(signature).is_err() {
+            return Err(TokenRefusal::Malformed("its signature is not in base64url"));
+        }
+        // Some issuers write `zip` or `cty` into plain tokens, so they only explain a payload that cannot be read.
+        let why = match header.get("cty").and_then(Value::as_str) {
+            _ if header.contains_key("zip") => "it is compressed",
+            Some(kind) if kind.eq_ignore_ascii_case("jwt") => "it contains another token",
+            _ => "its payload is not the JSON object that it has to be",
+        };
+        let claims = Claims::new(object(payload, why)?);
+        Ok(Self { algorithm, key_id, signed, signature, claims })
+    }
+}
+
+const NOT_COMPACT: TokenRefusal = TokenRefusal::Malformed("it does not have the three parts of a signed token");
+
+/// Members of a header that change what the token means. Ignoring them would accept what the issuer did not sign. `jku`, `x5u`, `x5c` and `jwk`
+/// name keys that the token brings itself, and are never used.
+const NOT_SUPPORTED: [(&str, &str); 3] = [
+    ("crit", "its header has critical extensions, and none is supported"),
+    ("b64", "its payload is not encoded"),
+    ("enc", "it is encrypted"),
+];
+
+/// Base64url without padding, in the one canonical spelling.
+fn object(part: &str, why: &'static str) -> Result<Map<String, Value>, TokenRefusal> {
+    BASE64.decode(part).ok().and_then(|text| parse_object(&text)).ok_or(TokenRefusal::Malformed(why))
+}
+
+/// Names are compared exactly: `None` and `nOnE` are no algorithms either.
+pub(super) fn algorithm(name: &str) -> Option<TokenAlgorithm> {
+    Some(match name {
+        "HS256" => TokenAlgorithm::Hs256,
+        "HS384" => TokenAlgorithm::Hs384,
+        "HS512" => TokenAlgorithm::Hs512,
+        "RS256" => TokenAlgorithm::Rs256,
+        "RS384" => TokenAlgorithm::Rs384,
+        "RS512" => TokenAlgorithm::Rs512,
+        "PS256" => TokenAlgorithm::Ps256,
+        "PS384" => TokenAlgorithm::Ps384,
+        "PS512" => TokenAlgorithm::Ps512,
+        "ES256" => TokenAlgorithm::Es256,
+        "ES384" => TokenAlgorithm::Es384,
+        "EdDSA" | "Ed25519" => TokenAlgorithm::EdDsa,
+        _ => return None,
+    })
+}

@@ -1,0 +1,111 @@
+//! Why a token is not accepted, and the words for it.
+
+use super::UnusedKey;
+use std::fmt;
+
+/// Why a token is not accepted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TokenRefusal {
+    /// It is no signed token, or uses something that is not supported.
+    Malformed(&'static str),
+    Algorithm(String),
+    /// No key of the issuer has the token's key id, or none fits its algorithm.
+    UnknownKey(Option<String>),
+    /// The issuer has the token's key, and it cannot be used.
+    UnusedKey(UnusedKey),
+    Signature,
+    Missing(&'static str),
+    Issuer(String),
+    Tenant(String),
+    Audience(String),
+    /// The token lacks the claim of this name, which would be compared with the audiences.
+    NoAudience(String),
+    /// The token is for Microsoft Graph.
+    ForGraph,
+    /// This reason and the next two are only found after the signature has been verified.
+    Expired {
+        seconds_ago: u64,
+    },
+    NotYetValid {
+        in_seconds: u64,
+    },
+    /// The token, or the client that it belongs to, was revoked or disabled.
+    Revoked,
+    /// The issuer's keys have never arrived, or are too old. The token may be valid.
+    NoKeys,
+}
+
+impl TokenRefusal {
+    /// For callers. It says nothing that a token's owner cannot read in it.
+    pub fn caller_text(&self) -> &'static str {
+        match self {
+            Self::Malformed(_) => "the token is no signed JWT that this address accepts",
+            Self::Algorithm(_) => "the algorithm of the token is not accepted",
+            Self::UnknownKey(_) | Self::Signature => "the signature of the token is not valid",
+            Self::UnusedKey(_) => "the token is signed with a key that is not accepted",
+            Self::Missing(_) | Self::NoAudience(_) => "the token lacks a required claim",
+            Self::ForGraph => "the token is for Microsoft Graph; ask for a scope of this API",
+            Self::Issuer(_) | Self::Tenant(_) => "the issuer of the token is not accepted",
+            Self::Audience(_) => "the token is for another audience",
+            Self::Expired { .. } => "the token has expired",
+            Self::NotYetValid { .. } => "the token is not valid yet",
+            Self::Revoked => "the token was revoked, or its client is disabled",
+            Self::NoKeys => "the token cannot be checked at the moment",
+        }
+    }
+
+    /// The result in metrics.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            Self::Malformed(_) => "malformed",
+            Self::Algorithm(_) => "algorithm",
+            Self::UnknownKey(_) | Self::UnusedKey(_) => "unknown_key",
+            Self::Signature => "signature",
+            Self::Missing(_) | Self::NoAudience(_) => "claim_missing",
+            Self::Issuer(_) | Self::Tenant(_) => "issuer",
+            Self::Audience(_) | Self::ForGraph => "audience",
+            Self::Expired { .. } => "expired",
+            Self::NotYetValid { .. } => "not_yet_valid",
+            Self::Revoked => "revoked",
+            Self::NoKeys => "no_keys",
+        }
+    }
+}
+
+/// For operators: what is wrong, and with what value.
+impl fmt::Display for TokenRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Malformed(why) => write!(f, "the token is not valid: {why}"),
+            Self::Algorithm(name) => write!(f, "the token is signed with {name}, which is not among `algorithms`"),
+            Self::UnknownKey(Some(id)) => write!(f, "the issuer has no key `{}` for the token's algorithm", id.escape_debug()),
+            Self::UnknownKey(None) => f.write_str("the issuer has no key for the token's algorithm"),
+            Self::UnusedKey(key) => write!(f, "{key}"),
+            Self::NoAudience(claim) => {
+                write!(f, "the token has no valid claim `{claim}`; `audience_claim` names the one that says who it is for")
+            }
+            Self::ForGraph => {
+                f.write_str("the token is for Microsoft Graph, which alone can verify it; its client has to ask for a scope of your API")
+            }
+            Self::Signature => f.write_str("the signature is not the issuer's"),
+            Self::Missing(claim) => write!(f, "the token has no valid claim `{claim}`"),
+            Self::Issuer(issuer) => write!(f, "the token was issued by `{issuer}`"),
+            Self::Tenant(tenant) => write!(f, "the tenant `{tenant}` is not among `tenants`"),
+            Self::Audience(audience) => write!(f, "the token is for the audience `{audience}`, which is not among `audiences`"),
+            Self::Expired { seconds_ago } => write!(f, "the token ended {} ago", duration_text(*seconds_ago)),
+            Self::NotYetValid { in_seconds } => write!(f, "the token is valid in {} and not before", duration_text(*in_seconds)),
+            Self::Revoked => f.write_str("the token or its client was revoked or disabled"),
+            Self::NoKeys => f.write_str("the issuer's keys have not arrived yet"),
+        }
+    }
+}
+
+fn duration_text(seconds: u64) -> String {
+    let (count, unit) = match seconds {
+        0..120 => (seconds, "second"),
+        120..7_200 => (seconds / 60, "minute"),
+        7_200..172_800 => (seconds / 3_600, "hour"),
+        _ => (seconds / 86_400, "day"),
+    };
+    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,99 @@
+//! What the records of the cluster say of its own tokens: the keys that sign them, and which were revoked.
+
+pub(super) mod signing_key;
+
+use crate::credentials::{jwt::KeySet, record_content::from_json};
+use arc_swap::ArcSwap;
+use cluster::replica::{Record, RecordId, RecordKind};
+use serde_json::{Value, json};
+use signing_key::SigningKey;
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// The group of a signing key's content.
+pub const SIGNING_KEY_GROUP: u32 = 1;
+
+/// Tokens that may be revoked within a day, so that no client can fill the space for keys.
+const REVOKED_MAX: usize = 100_000;
+
+/// No token is valid for longer, in seconds. It has an hour for clocks that differ.
+const REVOKED_KEPT: u64 = 25 * 60 * 60;
+
+/// What the records say of issued tokens.
+#[derive(Default)]
+pub struct IssuedTokens {
+    /// The newest first.
+    pub(super) keys: ArcSwap<Vec<Arc<SigningKey>>>,
+    /// With the time of the revocation, in seconds since 1970.
+    revoked: Mutex<HashMap<RecordId, u64>>,
+    /// Changes with every change of the fields above.
+    version: AtomicU64,
+}
+
+impl IssuedTokens {
+    /// Takes over a record of a signing key or a revoked token.
+    pub(crate) fn apply_record(&self, record: &Record) {
+        match record.kind {
+            RecordKind::SIGNING_KEY => {
+                let key = from_json(record.content(SIGNING_KEY_GROUP)).filter(|_| record.end.is_none());
+                let key = key.map(|content| Arc::new(SigningKey::new(record.id, content)));
+                self.keys.rcu(|keys| {
+                    let others = keys.iter().filter(|known| known.id != record.id);
+                    let mut keys: Vec<_> = others.chain(&key).cloned().collect();
+                    keys.sort_by_key(|key| (std::cmp::Reverse(key.content.made), key.id));
+                    keys
+                });
+            }
+            RecordKind::REVOKED_TOKEN => {
+                let at = seconds(record.stamp().wall_time());
+                self.revoked().insert(record.id, at);
+                self.forget_revoked(at, 2 * REVOKED_MAX);
+            }
+            _ => return,
+        }
+        self.version.fetch_add(1, SeqCst);
+    }
+
+    /// Whether another token may be revoked.
+    pub fn can_revoke(&self, wall: SystemTime) -> bool {
+        self.forget_revoked(seconds(wall), REVOKED_MAX);
+        self.revoked().len() < REVOKED_MAX
+    }
+
+    /// Forgets revocations of tokens that have ended, once there are this many.
+    fn forget_revoked(&self, now: u64, count: usize) {
+        let mut revoked = self.revoked();
+        if revoked.len() >= count {
+            revoked.retain(|_, at| *at + REVOKED_KEPT > now);
+        }
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(SeqCst)
+    }
+
+    /// The keys that verify tokens.
+    pub(crate) fn key_set(&self, wall: SystemTime) -> KeySet {
+        KeySet::parse(self.jwks(wall).to_string().as_bytes()).unwrap_or_default()
+    }
+
+    /// The keys that verify tokens, as others read them (RFC 7517).
+    pub fn jwks(&self, wall: SystemTime) -> Value {
+        let keys = self.keys.load();
+        json!({ "keys": keys.iter().filter(|key| key.verifies(wall)).map(|key| key.to_jwk()).collect::<Vec<_>>() })
+    }
+
+    pub(super) fn revoked(&self) -> MutexGuard<'_, HashMap<RecordId, u64>> {
+        self.revoked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) fn seconds(wall: SystemTime) -> u64 {
+    wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}

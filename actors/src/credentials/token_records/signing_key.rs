@@ -1,0 +1,139 @@
+//! The keys that sign the cluster's tokens: their records, and which of them signs.
+
+use crate::credentials::record_content::unix_millis;
+use aws_lc_rs::{
+    encoding::AsDer,
+    rand::SystemRandom,
+    rsa::{KeyPair, KeySize},
+    signature::{KeyPair as _, RSA_PKCS1_SHA256},
+};
+use base64::{
+    Engine,
+    engine::general_purpose::{STANDARD_NO_PAD as BASE64, URL_SAFE_NO_PAD as BASE64URL},
+};
+use cluster::{keyring::KeyId, replica::RecordId};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::{Duration, SystemTime},
+};
+
+const HOUR: Duration = Duration::from_secs(60 * 60);
+const DAY: Duration = HOUR.saturating_mul(24);
+
+/// A new key does not sign before this time, so that services that have stored the old key set fetch the new one first.
+const PUBLISHED_FOR: Duration = HOUR;
+
+/// A key is replaced at this age.
+const REPLACED_AFTER: Duration = DAY.saturating_mul(30);
+
+/// At this age, any node makes the next key, and does not leave it to others.
+const OVERDUE_AFTER: Duration = DAY.saturating_mul(32);
+
+/// Tokens of a key are accepted until this age. Its record is removed later.
+const VERIFIES_FOR: Duration = DAY.saturating_mul(45);
+
+/// A signing key as its record has it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SigningKeyContent {
+    /// Milliseconds since 1970.
+    pub(crate) made: u64,
+    /// Modulus and exponent of the public RSA key, as in a key set.
+    n: Arc<str>,
+    e: Arc<str>,
+    /// The private key in PKCS#8, encrypted with this pepper of the cluster.
+    pub(crate) pepper: Arc<str>,
+    sealed: Arc<str>,
+    #[serde(flatten)]
+    rest: BTreeMap<String, Value>,
+}
+
+/// Whether a new signing key is needed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyDemand {
+    None,
+    /// One member should make it.
+    Due,
+    /// There is none to sign with, or it should have been replaced long ago.
+    Now,
+}
+
+pub(crate) struct SigningKey {
+    pub(crate) id: RecordId,
+    pub(crate) content: SigningKeyContent,
+    /// Decrypted when the key is first used.
+    signer: OnceLock<Arc<Signer>>,
+}
+
+pub(crate) struct Signer(KeyPair);
+
+impl SigningKeyContent {
+    /// `seal` encrypts the private key, and names the pepper that it has used.
+    pub(crate) fn generate(seal: impl FnOnce(&[u8]) -> Option<(KeyId, Vec<u8>)>, wall: SystemTime) -> Option<Self> {
+        let pair = KeyPair::generate(KeySize::Rsa2048).ok()?;
+        let private = pair.as_der().ok()?;
+        let (pepper, sealed) = seal(private.as_ref())?;
+        let public = pair.public_key();
+        Some(Self {
+            made: unix_millis(wall),
+            n: BASE64URL.encode(public.modulus().big_endian_without_leading_zero()).into(),
+            e: BASE64URL.encode(public.exponent().big_endian_without_leading_zero()).into(),
+            pepper: pepper.to_string().into(),
+            sealed: BASE64.encode(sealed).into(),
+            rest: BTreeMap::new(),
+        })
+    }
+}
+
+impl SigningKey {
+    pub(crate) fn new(id: RecordId, content: SigningKeyContent) -> Self {
+        Self { id, content, signer: OnceLock::new() }
+    }
+
+    fn age(&self, wall: SystemTime) -> Duration {
+        Duration::from_millis(unix_millis(wall).saturating_sub(self.content.made))
+    }
+
+    pub(crate) fn verifies(&self, wall: SystemTime) -> bool {
+        self.age(wall) < VERIFIES_FOR
+    }
+
+    pub(crate) fn to_jwk(&self) -> Value {
+        let SigningKeyContent { n, e, .. } = &self.content;
+        json!({ "kty": "RSA", "use": "sig", "alg": "RS256", "kid": self.id.to_string(), "n": n, "e": e })
+    }
+
+    /// `None` if the key cannot be decrypted.
+    pub(crate) fn signer(&self, unseal: impl FnOnce(KeyId, Vec<u8>) -> Option<Vec<u8>>) -> Option<&Arc<Signer>> {
+        if self.signer.get().is_none() {
+            let sealed = BASE64.decode(self.content.sealed.as_bytes()).ok()?;
+            let private = unseal(self.content.pepper.parse().ok()?, sealed)?;
+            let _ = self.signer.set(Arc::new(Signer(KeyPair::from_pkcs8(&private).ok()?)));
+        }
+        self.signer.get()
+    }
+}
+
+impl Signer {
+    pub(crate) fn sign(&self, text: &[u8]) -> Option<Vec<u8>> {
+        let mut signature = vec![0; self.0.public_modulus_len()];
+        self.0.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), text, &mut signature).ok()?;
+        Some(signature)
+    }
+}
+
+/// The newest key that has been published for long enough, or else the oldest one: on a new cluster, all nodes choose the same.
+pub(crate) fn choose_key(keys: &[Arc<SigningKey>], wall: SystemTime, can_use: impl Fn(&SigningKey) -> bool) -> Option<&Arc<SigningKey>> {
+    let usable = || keys.iter().filter(|key| key.age(wall) < VERIFIES_FOR - DAY && can_use(key));
+    usable().find(|key| key.age(wall) >= PUBLISHED_FOR).or_else(|| usable().next_back())
+}
+
+pub(crate) fn key_demand(keys: &[Arc<SigningKey>], wall: SystemTime, can_use: impl Fn(&SigningKey) -> bool) -> KeyDemand {
+    match keys.iter().find(|key| can_use(key)).map(|newest| newest.age(wall)) {
+        Some(age) if age < REPLACED_AFTER => KeyDemand::None,
+        Some(age) if age < OVERDUE_AFTER => KeyDemand::Due,
+        _ => KeyDemand::Now,
+    }
+}

@@ -1,0 +1,193 @@
+//! Verifies signed tokens (JWT) and makes callers' identities of them.
+//!
+//! A token is taken apart, its signature is verified with one of the issuer's keys, and only then is anything believed that it says. The result
+//! is remembered with the keys that gave it, so new keys begin with nothing remembered. Fetching keys is the node's task;
+//! [`key_refresh`] decides when.
+
+mod claim_checks;
+pub mod key_refresh;
+#[cfg(test)]
+mod tests;
+mod verified_tokens;
+
+pub use super::jwt::{CompactToken, KeyFault, KeySet, TOKEN_MAX, TokenRefusal, UnusedKey, VerifyingKey};
+
+use crate::credentials::{
+    api_keys::ApiKeyRegistry,
+    claims::Claims,
+    identity::{Client, Credential, Identity},
+};
+use arc_swap::ArcSwapOption;
+use claim_checks::{check_claims, meant_for_another};
+use config::{ClaimNames, TokenPolicy};
+use std::{
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+use verified_tokens::VerifiedTokens;
+
+/// Keys that a token is tried with if it does not name its own.
+const TRIES_MAX: usize = 8;
+
+/// Begins the id that stands for any keys but those with a certain checksum. Nodes ask each other for it as for the id of a key.
+const OTHER_KEYS: &str = "\0other than ";
+
+/// Accepts the tokens of one provider.
+pub struct TokenVerifier {
+    policy: Arc<TokenPolicy>,
+    /// `None` until the issuer's keys have arrived.
+    keys: ArcSwapOption<CurrentKeys>,
+    /// Set if the cluster itself is the issuer: what its records say.
+    records: Option<Arc<ApiKeyRegistry>>,
+}
+
+struct CurrentKeys {
+    set: KeySet,
+    /// What the set was read from.
+    source: Vec<u8>,
+    /// The id that stands for any keys but these.
+    other_keys: String,
+    verified: VerifiedTokens,
+}
+
+impl TokenVerifier {
+    pub fn new(policy: Arc<TokenPolicy>) -> Self {
+        Self { policy, keys: ArcSwapOption::empty(), records: None }
+    }
+
+    /// Accepts the tokens of this cluster.
+    pub fn of_cluster(policy: Arc<TokenPolicy>, records: Arc<ApiKeyRegistry>) -> Self {
+        Self { policy, keys: ArcSwapOption::empty(), records: Some(records) }
+    }
+
+    /// Takes over the current keys of the cluster's records. After any change, a revocation too, no token counts as verified.
+    pub fn follow_records(&self, wall: SystemTime) {
+        let Some(records) = &self.records else { return };
+        let version = records.issued.version().to_le_bytes();
+        if !self.has_keys_of(&version) {
+            self.set_keys(&version, records.issued.key_set(wall));
+        }
+    }
+
+    pub fn policy(&self) -> &Arc<TokenPolicy> {
+        &self.policy
+    }
+
+    /// Replaces the keys. If `source` is what the current ones were read from, they stay, with the tokens that they have verified.
+    pub fn set_keys(&self, source: &[u8], set: KeySet) {
+        if !self.has_keys_of(source) {
+            let other_keys = format!("{OTHER_KEYS}{:08x}", crc32fast::hash(source));
+            self.keys.store(Some(Arc::new(CurrentKeys { set, source: source.to_vec(), other_keys, verified: VerifiedTokens::default() })));
+        }
+    }
+
+    /// Whether the current keys were read from this text.
+    pub fn has_keys_of(&self, source: &[u8]) -> bool {
+        self.keys.load().as_ref().is_some_and(|keys| keys.source == source)
+    }
+
+    /// What the current keys were read from.
+    pub fn key_source(&self) -> Option<Vec<u8>> {
+        self.keys.load().as_ref().map(|keys| keys.source.clone())
+    }
+
+    /// Forgets keys that are too old.
+    pub fn clear_keys(&self) {
+        self.keys.store(None);
+    }
+
+    /// Passes the current keys to `read`; an empty list if there are none.
+    pub fn with_keys<T>(&self, read: impl FnOnce(&[VerifyingKey]) -> T) -> T {
+        let keys = self.keys.load();
+        read(keys.as_ref().map_or(&[], |keys| keys.set.keys()))
+    }
+
+    /// The keys of the issuer that verify no token.
+    pub fn unused_keys(&self) -> Vec<UnusedKey> {
+        self.keys.load().as_ref().map_or_else(Vec::new, |keys| keys.set.unused().to_vec())
+    }
+
+    /// Whether a key has this id, or the id is one of [`Self::other_keys`] and the keys have changed since.
+    pub fn knows_key(&self, id: &str) -> bool {
+        self.keys.load().as_ref().is_some_and(|keys| if id.starts_with(OTHER_KEYS) { keys.other_keys != id } else { keys.set.knows(id) })
+    }
+
+    /// An id that is unknown for as long as the keys stay as they are. An issuer may replace a key under its old id, or give it none.
+    pub fn other_keys(&self) -> Option<String> {
+        self.keys.load().as_ref().map(|keys| keys.other_keys.clone())
+    }
+
+    /// Returns the caller that the token names.
+    pub fn verify(&self, token: &[u8], wall: SystemTime) -> Result<Arc<Identity>, TokenRefusal> {
+        let now = wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let leeway = self.policy.leeway.as_secs();
+        self.follow_records(wall);
+        let keys = self.keys.load();
+        if let Some(verified) = keys.as_ref().and_then(|keys| keys.verified.get(token)) {
+            verified.lifetime.check(now, leeway)?;
+            // Its client may have been disabled since.
+            let is_active = self.records.is_none() || verified.identity.client.is_active();
+            return if is_active { Ok(verified.identity.clone()) } else { Err(TokenRefusal::Revoked) };
+        }
+        let parsed = CompactToken::parse(token)?;
+        let signed = self.find_signer(keys.as_deref(), &parsed);
+        let (keys, key) = signed.map_err(|refusal| meant_for_another(&self.policy, &parsed.claims).unwrap_or(refusal))?;
+        let lifetime = check_claims(&self.policy, key, &parsed.claims)?;
+        lifetime.check(now, leeway)?;
+        let client = self.records.as_ref().map(|records| records.owner_of_token(&parsed.claims)).transpose()?;
+        let identity = Arc::new(identity_of(parsed.claims, &self.policy.claims, client));
+        keys.verified.insert(token, lifetime, identity.clone(), now);
+        Ok(identity)
+    }
+
+    /// The key that has signed a token, with the keys that it is one of.
+    fn find_signer<'k>(
+        &self,
+        keys: Option<&'k CurrentKeys>,
+        token: &CompactToken<'_>,
+    ) -> Result<(&'k CurrentKeys, &'k VerifyingKey), TokenRefusal> {
+        let (algorithm, id) = (token.algorithm, token.key_id.as_deref());
+        if !self.policy.algorithms.contains(&algorithm) {
+            return Err(TokenRefusal::Algorithm(format!("{algorithm:?}").to_uppercase()));
+        }
+        let keys = keys.ok_or(TokenRefusal::NoKeys)?;
+        let mut candidates = keys.set.candidates(id, algorithm).take(TRIES_MAX).peekable();
+        if candidates.peek().is_none() {
+            return Err(keys
+                .set
+                .unused_key(id)
+                .cloned()
+                .map_or_else(|| TokenRefusal::UnknownKey(token.key_id.clone()), TokenRefusal::UnusedKey));
+        }
+        let key = candidates.find(|key| key.verify(token.signed, token.signature, algorithm));
+        Ok((keys, key.ok_or(TokenRefusal::Signature)?))
+    }
+}
+
+/// Reads the usual claims where the configuration names no others. `known` is the client if it has a record.
+fn identity_of(claims: Claims, names: &ClaimNames, known: Option<Arc<Client>>) -> Identity {
+    let first = |named: &Option<Arc<str>>, usual: &[&str]| {
+        let found = match named {
+            Some(name) => claims.text(name),
+            None => usual.iter().find_map(|name| claims.text(name)),
+        };
+        found.map(|text| Arc::<str>::from(&*text))
+    };
+    let words = |named: &Option<Arc<str>>, usual: &[&str]| -> Vec<Arc<str>> {
+        let found = match named {
+            Some(name) => claims.words(name),
+            None => usual.iter().map(|name| claims.words(name)).find(|words| !words.is_empty()).unwrap_or_default(),
+        };
+        found.into_iter().map(|word| Arc::from(&*word)).collect()
+    };
+    // Version 1 of Entra ID's tokens has `appid`, version 2 and OpenID Connect have `azp`, and RFC 9068 has `client_id`. Kong identifies a
+    // consumer by `iss`.
+    let client = first(&names.client, &["client_id", "azp", "appid", "sub", "iss"]).unwrap_or_else(|| "-".into());
+    // `sub` differs between applications of Entra ID, `oid` does not.
+    let subject = first(&None, &["oid", "sub", "jti"]).unwrap_or_else(|| client.clone());
+    let scopes = words(&names.scopes, &["scope", "scp"]);
+    let roles = claims.roles(names.roles.as_deref().unwrap_or("roles")).into_iter().map(|role| Arc::from(&*role)).collect();
+    let plan = if names.plan.is_some() || known.is_some() { first(&names.plan, &["plan"]) } else { None };
+    Identity::new(known.unwrap_or_else(|| Arc::new(Client::external(client))), Credential::Token(subject), scopes, plan)
+        .with_claims(roles, claims)
+}

@@ -1,0 +1,162 @@
+//! Remembers verified tokens, so that a caller's signature is verified once and not for every request.
+
+use super::claim_checks::TokenLifetime;
+use crate::credentials::identity::Identity;
+use arc_swap::ArcSwap;
+use aws_lc_rs::digest;
+use smallvec::SmallVec;
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+const SHARDS: usize = 1 << 12;
+
+/// Tokens in one shard. A further one replaces the oldest.
+const SHARD_MAX: usize = 8;
+
+/// A longer token is remembered by its hash, so that it takes no more room.
+const TEXT_MAX: usize = 4 << 10;
+
+/// What the remembered tokens may weigh, in bytes. Beyond it, shards are emptied in turn.
+const WEIGHT_MAX: usize = 64 << 20;
+
+/// What a token's claims take beside its text, as a multiple of it.
+const CLAIMS_WEIGHT: usize = 4;
+
+/// Tokens that one set of keys has verified. A new set of keys begins with an empty one.
+pub(super) struct VerifiedTokens {
+    shards: Box<[ArcSwap<Shard>]>,
+    weight: AtomicUsize,
+    /// The next shard to be emptied.
+    next: AtomicUsize,
+}
+
+type Shard = SmallVec<[(u32, Arc<VerifiedToken>); 2]>;
+
+pub(super) struct VerifiedToken {
+    text: TokenText,
+    weight: usize,
+    pub(super) lifetime: TokenLifetime,
+    pub(super) identity: Arc<Identity>,
+}
+
+enum TokenText {
+    Whole(Box<[u8]>),
+    Hash(digest::Digest),
+}
+
+impl TokenText {
+    fn of(token: &[u8]) -> Self {
+        if token.len() <= TEXT_MAX { Self::Whole(token.into()) } else { Self::Hash(digest::digest(&digest::SHA256, token)) }
+    }
+
+    fn is(&self, token: &[u8]) -> bool {
+        match self {
+            Self::Whole(text) => **text == *token,
+            Self::Hash(hash) => token.len() > TEXT_MAX && digest::digest(&digest::SHA256, token).as_ref() == hash.as_ref(),
+        }
+    }
+}
+
+impl Default for VerifiedTokens {
+    fn default() -> Self {
+        let empty = Arc::<Shard>::default();
+        Self { shards: (0..SHARDS).map(|_| ArcSwap::new(empty.clone())).collect(), weight: AtomicUsize::new(0), next: AtomicUsize::new(0) }
+    }
+}
+
+impl VerifiedTokens {
+    pub(super) fn get(&self, token: &[u8]) -> Option<Arc<VerifiedToken>> {
+        let (shard, tag) = shard_and_tag(token);
+        self.shards[shard]
+            .load()
+            .iter()
+            .find(|(known, verified)| *known == tag && verified.text.is(token))
+            .map(|(_, verified)| verified.clone())
+    }
+
+    /// `now` is in seconds since 1970.
+    pub(super) fn insert(&self, token: &[u8], lifetime: TokenLifetime, identity: Arc<Identity>, now: u64) {
+        let weight = token.len().min(TEXT_MAX) + CLAIMS_WEIGHT * token.len();
+        let (shard, tag) = shard_and_tag(token);
+        let verified = Arc::new(VerifiedToken { text: TokenText::of(token), weight, lifetime, identity });
+        self.change(shard, |tokens| {
+            tokens.retain(|(known, verified)| verified.lifetime.expires > now && !(*known == tag && verified.text.is(token)));
+            if tokens.len() == SHARD_MAX {
+                tokens.remove(0);
+            }
+            tokens.push((tag, verified.clone()));
+        });
+        for _ in 0..SHARDS {
+            if self.weight.load(Relaxed) <= WEIGHT_MAX {
+                break;
+            }
+            self.change(self.next.fetch_add(1, Relaxed) % SHARDS, Shard::clear);
+        }
+    }
+
+    fn change(&self, shard: usize, change: impl Fn(&mut Shard)) {
+        let mut after = 0;
+        let before = self.shards[shard].rcu(|tokens| {
+            let mut tokens = Shard::clone(tokens);
+            change(&mut tokens);
+            after = weight(&tokens);
+            tokens
+        });
+        self.weight.fetch_add(after, Relaxed);
+        self.weight.fetch_sub(weight(&before), Relaxed);
+    }
+}
+
+fn weight(tokens: &Shard) -> usize {
+    tokens.iter().map(|(_, verified)| verified.weight).sum()
+}
+
+/// The end of a token belongs to its signature, which differs between tokens and which callers cannot choose: only verified tokens are
+/// remembered.
+fn shard_and_tag(token: &[u8]) -> (usize, u32) {
+    let end = token.last_chunk::<16>().map_or(0, |end| {
+        let number = u128::from_le_bytes(*end);
+        (number as u64) ^ ((number >> 64) as u64).rotate_left(29)
+    });
+    let hash = end.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    ((hash >> 52) as usize % SHARDS, (hash >> 16) as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::credentials::{claims::Claims, token_verifier::tests::identity};
+
+    fn lifetime(expires: u64) -> TokenLifetime {
+        TokenLifetime { not_before: 0, expires }
+    }
+
+    #[test]
+    fn a_token_is_found_by_its_whole_text() {
+        let tokens = VerifiedTokens::default();
+        let long = [vec![b'a'; TEXT_MAX + 1], b"the same signature at the end".to_vec()].concat();
+        let other = [vec![b'b'; TEXT_MAX + 1], b"the same signature at the end".to_vec()].concat();
+        for token in [&b"short.token.of-some-signature"[..], &long] {
+            assert!(tokens.get(token).is_none());
+            tokens.insert(token, lifetime(9), identity(Claims::default()), 0);
+            assert!(tokens.get(token).is_some());
+        }
+        assert!(tokens.get(&other).is_none() && tokens.get(b"other.token.of-some-signature").is_none());
+    }
+
+    #[test]
+    fn memory_stays_under_its_bound() {
+        let tokens = VerifiedTokens::default();
+        let identity = identity(Claims::default());
+        for number in 0..6_000_u64 {
+            let token =
+                [&[b'a'; 3_000][..], format!("{:032x}", u128::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c)).as_bytes()].concat();
+            tokens.insert(&token, lifetime(u64::MAX), identity.clone(), 0);
+        }
+        assert!(tokens.weight.load(Relaxed) <= WEIGHT_MAX);
+        let counted: usize = tokens.shards.iter().map(|shard| weight(&shard.load())).sum();
+        assert_eq!(tokens.weight.load(Relaxed), counted);
+    }
+}

@@ -72,10 +72,9 @@ use crate::{
 };
 use ::{
     actors::{
-        identity::Identity,
-        inspect::{ActorInspection, ActorPath, ActorSlot, ActorStatus, TreeEntry},
+        credentials::{identity::Identity, token_verifier::TokenRefusal},
+        runtime::inspect::{ActorInspection, ActorPath, ActorSlot, ActorStatus, TreeEntry},
         service::{DrainCommand, DrainError, DrainResult},
-        token_verifier::TokenRefusal,
     },
     cluster::{limits::LimitKey, replica::Record},
 };

@@ -12,7 +12,7 @@ mod record_writer;
 
 pub(crate) use self::record_writer::RecordWriter;
 
-use actors::api_keys::ApiKeyRegistry;
+use actors::credentials::api_keys::ApiKeyRegistry;
 use cluster::{
     World,
     hybrid_clock::Hlc,
@@ -428,8 +428,8 @@ impl std::error::Error for RecordWriteError {}
 mod tests {
     use super::{record_writer::WRITTEN_AT_ONCE, *};
     use crate::world::RealWorld;
-    use actors::api_keys::{
-        ApiKeyId, client_record_id,
+    use actors::credentials::{
+        api_keys::{ApiKeyId, client_record_id},
         record_content::{API_KEY_PROOF_GROUP, CLIENT_PROFILE_GROUP, ClientProfile, to_json},
     };
     use cluster::{

@@ -54,7 +54,7 @@ use crate::{
     live::snapshot::LiveRoute,
     protocol::incoming_body::{IncomingBody, InterimResponses},
 };
-use actors::identity::Identity;
+use actors::credentials::identity::Identity;
 use http::{Response, request::Parts};
 use http_body::Body as _;
 use std::sync::Arc;

@@ -58,6 +58,24 @@ const CRATES: &[Row] = &[
     Row { folder: "tests", ours: &["config", "cluster", "node", "proto"], never: &["ractor", "chitchat", "turmoil", "libc"] },
 ];
 
+/// The crates whose files must not wait, and the names of files in them that may.
+const PURE: &[&str] = &["config/", "cluster/", "actors/"];
+const SHELLS: &[&str] = &["loader.rs", "gossip.rs", "peers.rs", "store.rs", "redis.rs", "actor.rs", "world.rs"];
+/// Further files that may wait, in folders of decision modules.
+const SHELL_PARTS: &[&str] = &[
+    "cluster/src/gossip/fuzzing.rs",
+    "cluster/src/gossip/ring.rs",
+    "cluster/src/gossip/tests.rs",
+    "cluster/src/peers/dial.rs",
+    "cluster/src/peers/accept.rs",
+    "cluster/src/peers/closable_stream.rs",
+    "cluster/src/peers/frame_receiver.rs",
+    "cluster/src/peers/link.rs",
+    "cluster/src/peers/link_end.rs",
+    "cluster/src/peers/link_session.rs",
+    "cluster/src/peers/tests",
+    "cluster/src/peer_authenticator.rs",
+];
 const WAITING: &[&str] = &["tokio", "ractor", "chitchat", "tonic", "redis", "async"];
 /// `redis` is a configuration word in `config`, which does not depend on the crate of that name.
 const WORD_OF_THE_FILE: &str = "redis";

@@ -148,8 +148,8 @@ section! {
     /// Changes to a request.
     RequestTable {
         /// Headers to set, replacing existing ones. Values may contain captures of the match and `{client}`, `{client_ref}`, `{client_ip}`,
-        /// `{request_id}`, `{host}` and `{route}`; if one is unknown for a request, the header is removed. `{client_ref}` is the client's id
-        /// in other systems. Values from `{ env }` or `{ file }` are used unchanged.
+        /// `{claim.NAME}`, `{request_id}`, `{host}` and `{route}`; if one is unknown for a request, the header is removed. `{client_ref}` is
+        /// the client's id in other systems. Values from `{ env }` or `{ file }` are used unchanged.
         set: SpannedMap<ExternalText> = {},
         /// Headers to add to existing ones.
         add: SpannedMap<ExternalText> = {},

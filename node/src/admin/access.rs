@@ -5,7 +5,7 @@
 //! those with a valid token, because the browser may know the token.
 
 use super::error::AdminError;
-use actors::api_keys::strip_bearer;
+use actors::credentials::api_keys::strip_bearer;
 use config::{AdminToken, OperatorRule, Secret};
 use http::{HeaderMap, header, request::Parts, uri::Authority};
 use std::{

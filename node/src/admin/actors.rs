@@ -8,7 +8,7 @@ use super::{
     error::StoppedAncestor,
     pages::{json_response, json_response_of, list_page},
 };
-use actors::inspect::{
+use actors::runtime::inspect::{
     ActorActivity, ActorIncarnation, ActorInspection, ActorPath, ActorSlot, ActorState, ActorStatus, Drill, ExitReason, TreeEntry,
 };
 use http::{Response, StatusCode};

@@ -16,10 +16,9 @@ use crate::{
     },
 };
 use actors::{
-    identity::Identity,
-    inspect::{ActorPath, ActorStatus, TreeEntry},
+    credentials::{identity::Identity, token_verifier::TokenRefusal},
+    runtime::inspect::{ActorPath, ActorStatus, TreeEntry},
     service::{DrainCommand, DrainError, DrainResult},
-    token_verifier::TokenRefusal,
 };
 use cluster::replica::Record;
 use config::ProviderName;

@@ -10,7 +10,7 @@ use crate::{
     records::clients::format_date,
     telemetry::events::{Event, EventKind, EventLog},
 };
-use actors::api_keys::record_content::unix_millis;
+use actors::credentials::record_content::unix_millis;
 use serde_json::{Value, json};
 use std::{
     cmp::Reverse,

@@ -29,9 +29,8 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use actors::{
-    api_keys::ApiKeyRegistry,
+    credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle},
     limiter::{LimitVerdict, Limiter},
-    login_throttle::LoginThrottle,
     service::{EndpointReport, EndpointVerdict as HealthVerdict, TriedEndpoints, VerdictReason},
 };
 use cluster::World;

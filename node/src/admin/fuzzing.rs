@@ -17,10 +17,9 @@ use crate::{
 };
 use ::{
     actors::{
-        identity::Identity,
-        inspect::{ActorPath, ActorStatus, TreeEntry},
+        credentials::{identity::Identity, token_verifier::TokenRefusal},
+        runtime::inspect::{ActorPath, ActorStatus, TreeEntry},
         service::{DrainCommand, DrainError, DrainResult},
-        token_verifier::TokenRefusal,
     },
     cluster::{
         World,

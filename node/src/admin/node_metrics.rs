@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use actors::{
-    inspect::ActorStatus,
+    runtime::inspect::ActorStatus,
     service::{EndpointVerdict, LEVELS_MAX, ServiceCounters},
 };
 use cluster::store::StoreError;

@@ -4,7 +4,7 @@
 
 use super::{AccessPolicy, AdminBackend, AdminError, access::bearer_token, roles::Operator};
 use crate::{live::auth::LiveAuthMethod, node::Node};
-use actors::{identity::Identity, token_verifier::TokenRefusal};
+use actors::credentials::{identity::Identity, token_verifier::TokenRefusal};
 use config::{OperatorRule, ProviderName};
 use http::HeaderMap;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ pub(super) async fn fetch_keys(access: &AccessPolicy, headers: &HeaderMap, node:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use actors::{
+    use actors::credentials::{
         claims::Claims,
         identity::{Client, Credential},
     };

@@ -6,7 +6,7 @@
 
 use super::{AdminError, is_read, page_table::AdminPage};
 use crate::records::{clients::PEER, passwords::PasswordUser};
-use actors::identity::Identity;
+use actors::credentials::identity::Identity;
 use config::{AdminRole, AdminToken};
 use http::Method;
 use std::sync::Arc;

@@ -20,7 +20,7 @@ use crate::{
     node::Node,
     telemetry::request_id::RequestId,
 };
-use actors::inspect::inspect_actor;
+use actors::runtime::inspect::inspect_actor;
 use bytes::Bytes;
 use cluster::{BoxFuture, BoxStream, Listener, WorkQueue, offload, offload_in_order};
 use config::Secret;

@@ -187,12 +187,12 @@ const ACTORS: [(&str, &str); 4] = [("root", "supervisor"), ("root/a", "superviso
 /// A slot without a running actor.
 fn slot(id: &str, kind: &'static str) -> Arc<ActorSlot> {
     enum Nothing {}
-    impl ::actors::mailbox::ActorMessage for Nothing {
+    impl ::actors::runtime::mailbox::ActorMessage for Nothing {
         fn kind(&self) -> &'static str {
             match *self {}
         }
     }
-    ::actors::mailbox::Mailbox::<Nothing>::new(ActorPath::from_text(id), kind).slot().clone()
+    ::actors::runtime::mailbox::Mailbox::<Nothing>::new(ActorPath::from_text(id), kind).slot().clone()
 }
 
 fn whole(reply: AdminReply) -> Response<Bytes> {

@@ -16,10 +16,8 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 use actors::{
-    api_keys::ApiKeyRegistry,
+    credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle, token_verifier::KeyFault},
     limiter::{self, Limiter},
-    login_throttle::LoginThrottle,
-    token_verifier::KeyFault,
 };
 use cluster::World;
 use config::{AuthMethod, ConfigProblem, GatewayConfig, SourceLocation};

@@ -11,7 +11,7 @@ use crate::{
     live::{drain::ShutdownMode, reload_request::ReloadRequest, start_error::StartError},
     node::Node,
 };
-use actors::root_watchdog::RootWatchdog;
+use actors::runtime::root_watchdog::RootWatchdog;
 use cluster::{World, offload, planted};
 use config::{ConfigDiff, GatewayConfig, ListenerName, ListenerTls, Secret};
 use std::{net::SocketAddr, sync::Arc};

@@ -5,7 +5,7 @@ use crate::{
     live::drain::DrainStage,
     telemetry::events::{Event, EventKind},
 };
-use actors::inspect::Drill;
+use actors::runtime::inspect::Drill;
 use cluster::{offload, planted};
 use config::format_duration;
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};

@@ -30,7 +30,7 @@ use crate::{
     },
 };
 use actors::{
-    api_keys::ApiKeyRegistry,
+    credentials::api_keys::ApiKeyRegistry,
     limiter::{self, Limiter},
 };
 use cluster::{

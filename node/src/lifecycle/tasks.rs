@@ -11,7 +11,7 @@ use crate::{
     records::RecordWriter,
     telemetry::{log, otlp::Signal},
 };
-use actors::root_watchdog::RootWatchdog;
+use actors::runtime::root_watchdog::RootWatchdog;
 use std::{io, sync::Arc};
 use tokio::task::JoinHandle;
 

@@ -15,7 +15,7 @@ use crate::{
     },
     telemetry::log,
 };
-use actors::background_task::BackgroundTask;
+use actors::runtime::background_task::BackgroundTask;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use cluster::{BoxFuture, World, backoff::Backoff, offload};

@@ -29,7 +29,7 @@ use crate::{
     },
 };
 use actors::{
-    api_keys::ApiKeyRegistry,
+    credentials::api_keys::ApiKeyRegistry,
     limiter::{LimitPolicy, Limiter},
     service::{
         Balancer, BalancerTarget, Breaker, EndpointRank, EndpointSet, RetryBudget, ServiceEndpoint, ServiceState,

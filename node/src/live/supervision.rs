@@ -25,14 +25,16 @@ use crate::{
     telemetry::log,
 };
 use actors::{
-    background_task::{self, BackgroundTask},
-    inspect::{ActorPath, ActorTree},
     limiter::{self, ClusterHandle, Limiter, ShardHandles},
-    mailbox::MailboxSender,
-    root_watchdog::RootWatchdog,
-    runtime::ActorEnvironment,
+    runtime::{
+        ActorEnvironment,
+        background_task::{self, BackgroundTask},
+        inspect::{ActorPath, ActorTree},
+        mailbox::MailboxSender,
+        root_watchdog::RootWatchdog,
+        supervisor::{AddChildError, Child, SupervisorHandle, SupervisorPolicy},
+    },
     service::{self, DrainCommand, DrainError, DrainResult, endpoint_list::LocatedEndpoint},
-    supervisor::{AddChildError, Child, SupervisorHandle, SupervisorPolicy},
 };
 use config::{PoolPolicy, ServiceConfig, ServiceName};
 use std::{

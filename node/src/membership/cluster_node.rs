@@ -53,10 +53,12 @@ use crate::{
     },
 };
 use actors::{
-    api_keys::ApiKeyRegistry,
-    background_task,
+    credentials::api_keys::ApiKeyRegistry,
     limiter::{Limiter, RemoteDecisions},
-    supervisor::{AddChildError, SupervisorHandle},
+    runtime::{
+        background_task,
+        supervisor::{AddChildError, SupervisorHandle},
+    },
 };
 use background_tasks::ClusterTask;
 use cluster::{

@@ -1,7 +1,7 @@
 //! Opens the windows of quotas when they begin, saves to the disk what was used, and asks other nodes at the start what they have counted.
 
 use crate::{membership::cluster_node::ClusterNode, telemetry::log};
-use actors::{background_task::BackgroundTask, limiter::Limiter};
+use actors::{limiter::Limiter, runtime::background_task::BackgroundTask};
 use cluster::{
     BoxFuture, World,
     limits::QuotaRow,

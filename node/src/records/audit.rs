@@ -12,7 +12,7 @@ use crate::{
     records::{ReplicatedRecords, clients::format_date},
     telemetry::access_log::{AccessLog, FIELD_MAX},
 };
-use actors::api_keys::record_content::{from_json, to_json, unix_millis};
+use actors::credentials::record_content::{from_json, to_json, unix_millis};
 use aws_lc_rs::digest;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, Replica};
 use serde::{Deserialize, Serialize};

@@ -27,8 +27,8 @@ pub(crate) use self::{
 
 use self::changes::{NOTE_MAX, list, name, present, reference, scope, text};
 use crate::records::{RecordWriteError, ReplicatedRecords, audit::AuditChanges};
-use actors::api_keys::{
-    ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id,
+use actors::credentials::{
+    api_keys::{ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id},
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, USER_PASSWORD_GROUP,
         USER_TERMS_GROUP, UserPassword, UserTerms, from_json, to_json, unix_millis,

@@ -11,7 +11,7 @@ mod tests;
 pub(crate) use self::argon2id::hash_password;
 
 use super::ReplicatedRecords;
-use actors::{
+use actors::credentials::{
     api_keys::ApiKeyRegistry,
     identity::{Client, User},
     login_throttle::LoginThrottle,

@@ -2,7 +2,7 @@
 //! because a disk may hang for any time.
 
 use super::{RecordState, RecordWriteError, ReplicatedRecords, keep_latest};
-use actors::background_task::BackgroundTask;
+use actors::runtime::background_task::BackgroundTask;
 use bytes::Bytes;
 use cluster::{
     BoxFuture, WorkQueue, offload_in_order,

@@ -13,7 +13,7 @@ use crate::{
         transform,
     },
 };
-use actors::identity::Identity;
+use actors::credentials::identity::Identity;
 use config::{DirectResponse, RedirectAction};
 use http::{HeaderValue, request::Parts, uri::PathAndQuery};
 use std::sync::Arc;

@@ -12,7 +12,10 @@ use crate::{
     request::{CompressionMemory, ListenerPages},
     telemetry::{Telemetry, access_log::UnreadableLine, unreadable_requests::UnreadableCause},
 };
-use actors::{api_keys::ApiKeyRegistry, limiter::Limiter, login_throttle::LoginThrottle};
+use actors::{
+    credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle},
+    limiter::Limiter,
+};
 use cluster::World;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 

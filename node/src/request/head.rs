@@ -9,7 +9,7 @@ use crate::{
     },
     request::{connection::ConnectionInfo, hooks::AdmitHooks, limits::KeyInputs, rejection::Rejection},
 };
-use actors::identity::Identity;
+use actors::credentials::identity::Identity;
 use config::{ListenerConfig, Route, RoutingRequest};
 use http::{HeaderMap, HeaderName, Method, Uri, request::Parts};
 use std::borrow::Cow;

@@ -14,10 +14,12 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use actors::{
-    api_keys::{ApiKey, RefusedApiKey},
-    identity::Identity,
+    credentials::{
+        api_keys::{ApiKey, RefusedApiKey},
+        identity::Identity,
+        token_verifier::TokenRefusal,
+    },
     limiter::{Decision, LimitCheck},
-    token_verifier::TokenRefusal,
 };
 use config::{Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, request::Parts};

@@ -24,7 +24,7 @@ use crate::{
     protocol::head_checks,
     request::connection::ConnectionContext,
 };
-use actors::{
+use actors::credentials::{
     api_keys::{KeyRefusal, RefusedApiKey, contains_api_key},
     claims::Claims,
     identity::{Client, Credential, Identity},

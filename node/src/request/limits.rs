@@ -20,7 +20,7 @@ use crate::{
     },
 };
 use actors::{
-    identity::{Credential, Identity},
+    credentials::identity::{Credential, Identity},
     limiter::{Decision, KeyHash, KeyHasher, LimitCheck},
 };
 use config::{BalancePolicy, KeyPart, Limit, MissingKeyPolicy, NetworkRules, Route};

@@ -23,7 +23,7 @@ use crate::{
     telemetry::metrics::{self, Unrouted},
 };
 use actors::{
-    identity::{Credential, Identity},
+    credentials::identity::{Credential, Identity},
     limiter::{KeyHash, LimitCheck},
 };
 use bytes::Bytes;

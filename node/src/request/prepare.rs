@@ -20,7 +20,7 @@ use crate::{
         transform::wants_raw_query,
     },
 };
-use actors::identity::Identity;
+use actors::credentials::identity::Identity;
 use config::DirectResponse;
 use http::{HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;

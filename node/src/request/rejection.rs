@@ -14,9 +14,8 @@ use crate::{
     request::{RequestContext, ResponseBody, api_version::VersionError, limits::RateLimitFields, response_body::ResponseError},
 };
 use actors::{
-    api_keys::{AccessDenial, KeyRefusal},
+    credentials::{api_keys::KeyRefusal, identity::AccessDenial, token_verifier::TokenRefusal},
     service::BreakerRefusal,
-    token_verifier::TokenRefusal,
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};

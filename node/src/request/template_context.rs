@@ -2,7 +2,7 @@
 
 use super::rejection::Rejection;
 use crate::{protocol::request_target, request::head::CheckedRequest, telemetry::request_id::RequestId};
-use actors::identity::Identity;
+use actors::credentials::identity::Identity;
 use config::{HeaderEditValue, HeaderEdits, PathTemplate, PathTemplatePart, RequestVariable, Route, ValueTemplate, ValueTemplatePart};
 use http::{HeaderMap, HeaderValue};
 use std::borrow::Cow;

@@ -20,7 +20,7 @@ use crate::{
     },
     telemetry::metrics::{Metrics, TOKEN_REQUESTS},
 };
-use actors::{
+use actors::credentials::{
     identity::{Client, Credential, Identity},
     issued_tokens::{SignedToken, TokenContent},
 };

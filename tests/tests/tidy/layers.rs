@@ -3,42 +3,26 @@
 use super::{File, before_tests, code, none, rust, words};
 
 /// The modules of a crate, from the top. Each imports only from those after it.
-const LAYERS: &[(&str, &[&str])] = &[(
-    "node/src/",
-    &[
-        "cli",
-        "lifecycle",
-        "admin",
-        "node",
-        "listener",
-        "request",
-        "membership",
-        "live",
-        "records",
-        "outbound",
-        "telemetry",
-        "protocol",
-        "world",
-    ],
-)];
-
-/// The crates whose files must not wait, and the names of files in them that may.
-const PURE: &[&str] = &["config/", "cluster/", "actors/"];
-const SHELLS: &[&str] = &["loader.rs", "gossip.rs", "peers.rs", "store.rs", "redis.rs", "actor.rs", "world.rs"];
-/// Further files that may wait, in folders of decision modules.
-const SHELL_PARTS: &[&str] = &[
-    "cluster/src/gossip/fuzzing.rs",
-    "cluster/src/gossip/ring.rs",
-    "cluster/src/gossip/tests.rs",
-    "cluster/src/peers/dial.rs",
-    "cluster/src/peers/accept.rs",
-    "cluster/src/peers/closable_stream.rs",
-    "cluster/src/peers/frame_receiver.rs",
-    "cluster/src/peers/link.rs",
-    "cluster/src/peers/link_end.rs",
-    "cluster/src/peers/link_session.rs",
-    "cluster/src/peers/tests",
-    "cluster/src/peer_authenticator.rs",
+const LAYERS: &[(&str, &[&str])] = &[
+    (
+        "node/src/",
+        &[
+            "cli",
+            "lifecycle",
+            "admin",
+            "node",
+            "listener",
+            "request",
+            "membership",
+            "live",
+            "records",
+            "outbound",
+            "telemetry",
+            "protocol",
+            "world",
+        ],
+    ),
+    ("actors/src/", &["pool_controller", "service", "limiter", "runtime", "overload", "credentials"]),
 ];
 
 #[test]

@@ -10,10 +10,12 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use actors::{
-    api_keys::{ApiKey, RefusedApiKey},
-    identity::Identity,
+    credentials::{
+        api_keys::{ApiKey, RefusedApiKey},
+        identity::Identity,
+        token_verifier::TokenRefusal,
+    },
     limiter::{Decision, LimitCheck, LimitVerdict},
-    token_verifier::TokenRefusal,
 };
 use config::{LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable};
 use http::{HeaderMap, request::Parts};

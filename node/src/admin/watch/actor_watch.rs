@@ -1,6 +1,6 @@
 //! Finds actors that were restarted since the last look. Those that were restarted with their supervisor are left out.
 
-use actors::inspect::{ActorPath, ActorStatus, ActorTree};
+use actors::runtime::inspect::{ActorPath, ActorStatus, ActorTree};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl ActorWatch {
 mod tests {
     use super::*;
     use crate::world::RealWorld;
-    use actors::inspect::{ActorState, ExitReason};
+    use actors::runtime::inspect::{ActorState, ExitReason};
     use cluster::World;
 
     fn status(number: usize, restarts: u64, failure: Option<ExitReason>) -> ActorStatus {

@@ -24,7 +24,7 @@ use crate::{
     telemetry::log,
     world::resolve::NameServers,
 };
-use actors::identity::Identity;
+use actors::credentials::identity::Identity;
 use bytes::Bytes;
 use cluster::World;
 use config::{EndpointProtocol, ExternalAuthPolicy, ExternalAuthProtocol, ProviderName};

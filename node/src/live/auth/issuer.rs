@@ -2,7 +2,7 @@
 
 use super::{AuthSetupError, saved_keys::SavedKeys};
 use crate::protocol::tls::{ReadFile, UpstreamTls};
-use actors::{
+use actors::credentials::{
     api_keys::ApiKeyRegistry,
     identity::Identity,
     token_verifier::{

@@ -1,4 +1,4 @@
-//! Fetches the keys of all issuers, each when [`KeyRefresh`](actors::token_verifier::key_refresh::KeyRefresh) says so.
+//! Fetches the keys of all issuers, each when [`KeyRefresh`](actors::credentials::token_verifier::key_refresh::KeyRefresh) says so.
 //!
 //! In a cluster, one member asks an issuer, and the others get the keys from it. A node that cannot reach that member asks the issuer itself.
 
@@ -17,8 +17,8 @@ use crate::{
     telemetry::log,
 };
 use actors::{
-    background_task::BackgroundTask,
-    token_verifier::{KeySet, key_refresh::FETCH_INTERVAL},
+    credentials::token_verifier::{KeySet, key_refresh::FETCH_INTERVAL},
+    runtime::background_task::BackgroundTask,
 };
 use bytes::Bytes;
 use cluster::{BoxFuture, World, offload};

@@ -11,7 +11,7 @@ mod password_hash;
 #[cfg(test)]
 mod tests;
 
-use actors::{
+use actors::credentials::{
     identity::{Client, Credential, Identity},
     login_throttle::LoginThrottle,
 };

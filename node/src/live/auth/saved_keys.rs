@@ -3,7 +3,7 @@
 //! They count only for the address that they came from, and for as long after their fetch as they would have in a node that went on running.
 
 use crate::protocol::tls::ReadFile;
-use actors::token_verifier::key_refresh::STALE_MAX;
+use actors::credentials::token_verifier::key_refresh::STALE_MAX;
 use config::ProviderName;
 use serde::{Deserialize, Serialize};
 use std::{

@@ -3,10 +3,12 @@
 use super::Supervision;
 use crate::outbound::upstream::Upstream;
 use actors::{
-    inspect::ActorPath,
-    mailbox::MailboxSender,
     pool_controller::{self, ConnectionPool, PoolCommand, PoolObservation, ReapCriteria},
-    supervisor::{AddChildError, SupervisorHandle},
+    runtime::{
+        inspect::ActorPath,
+        mailbox::MailboxSender,
+        supervisor::{AddChildError, SupervisorHandle},
+    },
 };
 use cluster::{BoxFuture, World};
 use config::PoolPolicy;

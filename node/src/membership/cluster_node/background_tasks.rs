@@ -1,7 +1,7 @@
 //! The background tasks that a node runs for its cluster. Each can fail and is restarted on its own.
 
 use super::ClusterNode;
-use actors::background_task::BackgroundTask;
+use actors::runtime::background_task::BackgroundTask;
 use cluster::{BoxFuture, gossip::Membership};
 use serde_json::{Value, json};
 use std::{

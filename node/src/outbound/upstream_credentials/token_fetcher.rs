@@ -11,7 +11,7 @@ use crate::{
     telemetry::log,
     world::resolve::NameServers,
 };
-use actors::background_task::BackgroundTask;
+use actors::runtime::background_task::BackgroundTask;
 use cluster::{BoxFuture, World, offload};
 use config::{EndpointProtocol, Secret, ServiceName, WorkloadIdentity};
 use serde_json::Value;

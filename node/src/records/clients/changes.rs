@@ -1,7 +1,7 @@
 //! What a command may change of a key or a client, and which values are valid.
 
 use super::ChangeError;
-use actors::api_keys::record_content::{ApiKeyTerms, ClientProfile, unix_millis};
+use actors::credentials::record_content::{ApiKeyTerms, ClientProfile, unix_millis};
 use config::parse_duration;
 use http::Method;
 use ipnet::IpNet;

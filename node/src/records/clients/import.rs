@@ -12,8 +12,8 @@ use super::{
     scope, text, unready,
 };
 use crate::records::{ReplicatedRecords, audit::AuditChanges};
-use actors::api_keys::{
-    ApiKeyId, ImportedApiKey,
+use actors::credentials::{
+    api_keys::{ApiKeyId, ImportedApiKey},
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
         unix_millis,

@@ -4,8 +4,8 @@ use super::{
     AppliedChange, ChangeContext, ChangeError, apply_edits, check_may_change, client_for, client_record_of, edit, list, name, scope,
 };
 use crate::records::ReplicatedRecords;
-use actors::{
-    api_keys::record_content::{CLIENT_KEYS_GROUP, ClientKeys, from_json, to_json},
+use actors::credentials::{
+    record_content::{CLIENT_KEYS_GROUP, ClientKeys, from_json, to_json},
     token_verifier::KeySet,
 };
 use cluster::replica::{RecordEdit, RecordKind};

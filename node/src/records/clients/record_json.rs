@@ -2,8 +2,8 @@
 
 use super::public_keys;
 use crate::{records::ReplicatedRecords, telemetry::access_log::timestamp};
-use actors::api_keys::{
-    ApiKey, ApiKeyId, KeyRefusal, OPERATOR_ENV,
+use actors::credentials::{
+    api_keys::{ApiKey, ApiKeyId, KeyRefusal, OPERATOR_ENV},
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP, CLIENT_PROFILE_GROUP, ClientKeys,
         ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, UserTerms, from_json,

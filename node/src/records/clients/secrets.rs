@@ -5,7 +5,7 @@ use super::{
     name, new_key_id, unready,
 };
 use crate::records::ReplicatedRecords;
-use actors::api_keys::record_content::{
+use actors::credentials::record_content::{
     API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json, unix_millis,
 };
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};

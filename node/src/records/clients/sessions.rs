@@ -9,8 +9,8 @@ use super::{
     unready,
 };
 use crate::records::{ReplicatedRecords, passwords::PasswordUser};
-use actors::api_keys::{
-    ApiKeyId, OPERATOR_ENV,
+use actors::credentials::{
+    api_keys::{ApiKeyId, OPERATOR_ENV},
     record_content::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json, unix_millis},
 };
 use cluster::replica::{Record, RecordEdit, RecordId};

@@ -1,6 +1,6 @@
 use super::{users::HashedPassword, *};
 use crate::{records::passwords::PasswordUser, world::RealWorld};
-use actors::api_keys::{ApiKeyPurpose, KeyRefusal};
+use actors::credentials::api_keys::{ApiKeyPurpose, KeyRefusal};
 use cluster::keyring::{Keyring, SecretKey};
 
 struct Fixture(ReplicatedRecords);

@@ -5,8 +5,8 @@ use super::{
     sessions, unready,
 };
 use crate::records::ReplicatedRecords;
-use actors::api_keys::{
-    OPERATOR_ENV,
+use actors::credentials::{
+    api_keys::OPERATOR_ENV,
     record_content::{API_KEY_PROOF_GROUP, ApiKeyProof, ApiKeyTerms, from_json},
 };
 use cluster::replica::{Record, RecordId, RecordKind};

@@ -8,7 +8,7 @@ use super::{
     tokens::check_operator_name,
 };
 use crate::records::{ReplicatedRecords, passwords::hash_password};
-use actors::api_keys::record_content::{
+use actors::credentials::record_content::{
     CLIENT_PROFILE_GROUP, ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, UserTerms, from_json, to_json,
 };
 use cluster::replica::{Record, RecordEdit, RecordKind};

@@ -2,7 +2,7 @@
 
 use super::format_date;
 use crate::records::ReplicatedRecords;
-use actors::api_keys::{ApiKey, ApiKeyPurpose, KeyRefusal, RefusedApiKey};
+use actors::credentials::api_keys::{ApiKey, ApiKeyPurpose, KeyRefusal, RefusedApiKey};
 use cluster::replica::Replica;
 use serde_json::{Value, json};
 use std::time::SystemTime;

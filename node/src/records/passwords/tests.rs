@@ -1,7 +1,7 @@
 use super::*;
 use crate::{records::ReplicatedRecords, world::RealWorld};
-use actors::api_keys::{
-    client_record_id,
+use actors::credentials::{
+    api_keys::client_record_id,
     record_content::{CLIENT_PROFILE_GROUP, ClientProfile, USER_PASSWORD_GROUP, UserPassword, to_json},
 };
 use cluster::replica::{RecordEdit, RecordKind};

@@ -17,8 +17,10 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use actors::{
-    api_keys::{ApiKey, RefusedApiKey},
-    identity::Identity,
+    credentials::{
+        api_keys::{ApiKey, RefusedApiKey},
+        identity::Identity,
+    },
     limiter::{Decision, LimitCheck},
 };
 use config::{Route, RoutingRequest, RoutingTable};

@@ -11,7 +11,7 @@ use crate::{
         traces::Trace,
     },
 };
-use actors::identity::Identity;
+use actors::credentials::identity::Identity;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, request::Parts, uri::PathAndQuery};
 use std::{
     net::IpAddr,

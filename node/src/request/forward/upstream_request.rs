@@ -8,7 +8,7 @@ use crate::{
     },
     protocol::header_map,
 };
-use actors::identity::Identity;
+use actors::credentials::identity::Identity;
 use bytes::Bytes;
 use config::HostHeaderPolicy;
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header, uri::PathAndQuery};

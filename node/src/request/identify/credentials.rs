@@ -16,7 +16,7 @@ use crate::{
         limits::only_value,
     },
 };
-use actors::{
+use actors::credentials::{
     api_keys::{self, ApiKeyRegistry, strip_bearer},
     token_verifier::TokenRefusal,
 };

@@ -7,10 +7,7 @@ use crate::{
     },
     request::rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
 };
-use actors::{
-    api_keys::{AccessDenial, KeyRefusal},
-    token_verifier::TokenRefusal,
-};
+use actors::credentials::{api_keys::KeyRefusal, identity::AccessDenial, token_verifier::TokenRefusal};
 use config::{AccessRules, AuthMethod, TokenIssuer};
 use http::HeaderValue;
 use std::{sync::Arc, time::Duration};

@@ -5,7 +5,7 @@
 
 use super::refusal::{IdentityRefusal, forbidden};
 use crate::{live::snapshot::LiveProvider, request::Rejection};
-use actors::identity::{Credential, Identity};
+use actors::credentials::identity::{Credential, Identity};
 use config::{AccessRules, AuthRule, LimitMode};
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Clients that sign their requests with a key of their own and so need no shared secret (`private_key_jwt`, RFC 7523).
 
 use super::{TokenRequest, TokenService, client_authentication::AuthenticatedClient, issuer, oauth_error::OAuthError};
-use actors::{claims::Claims, identity::Credential, token_verifier::CompactToken};
+use actors::credentials::{claims::Claims, identity::Credential, token_verifier::CompactToken};
 use config::{TokenAlgorithm, TokensConfig};
 use serde_json::Value;
 use std::{

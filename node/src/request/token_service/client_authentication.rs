@@ -7,7 +7,7 @@ use super::{
     oauth_error::OAuthError,
 };
 use crate::protocol::request_target::unescape;
-use actors::{
+use actors::credentials::{
     api_keys::{ApiKey, RefusedApiKey},
     identity::{Client, Credential},
 };

@@ -1,7 +1,7 @@
 //! Makes the keys that sign tokens: the first when it is needed, and later ones in time.
 
 use super::{TokenService, oauth_error::OAuthError, write_and_send};
-use actors::issued_tokens::{KeyDemand, SIGNING_KEY_GROUP, generate_signing_key};
+use actors::credentials::issued_tokens::{KeyDemand, SIGNING_KEY_GROUP, generate_signing_key};
 use cluster::{
     offload,
     replica::{Record, RecordEdit, RecordId, RecordKind},

@@ -8,7 +8,7 @@ use crate::{
     protocol::{caller_address::address_text, json},
     telemetry::{traces::Trace, unreadable_requests::UnreadableCause},
 };
-use actors::claims::Claims;
+use actors::credentials::claims::Claims;
 use config::{AccessLogTarget, NodeConfig, Ratio, Revision, SourceLocation};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use std::{

@@ -15,6 +15,7 @@ pub mod limits;
 pub mod member;
 pub mod peer_authenticator;
 pub mod peers;
+pub mod per_worker;
 mod planted;
 pub mod remembered_peers;
 pub mod replica;

@@ -13,10 +13,13 @@ use super::{
 use crate::protocol::{http2::WindowBudget, tls::UpstreamTls};
 use actors::service::EndpointState;
 use arc_swap::ArcSwapOption;
-use cluster::{BoxStream, World, planted};
+use cluster::{
+    BoxStream, World,
+    per_worker::{WORKER_SLOTS, own_slot},
+    planted,
+};
 use config::{EndpointProtocol, PoolPolicy, ServiceConfig};
 use std::{
-    cell::Cell,
     pin::pin,
     sync::{
         Arc, Mutex, MutexGuard,
@@ -36,15 +39,13 @@ pub(super) fn ticks(time: Duration) -> u32 {
     u32::try_from(time.as_millis() / TICK.as_millis()).unwrap_or(u32::MAX)
 }
 
-/// The number of lists of idle connections. Each thread returns connections to its own list, so that threads rarely wait for a lock.
-const IDLE_LISTS: usize = 8;
-
 pub(crate) struct Upstream {
     pub(crate) target: ConnectTarget,
     tls: ArcSwapOption<UpstreamTls>,
     policy: Mutex<PoolPolicy>,
     bounds: PoolBounds,
-    idle_lists: [Mutex<IdleList>; IDLE_LISTS],
+    /// Each thread returns connections to its own list, so that threads rarely wait for a lock.
+    idle_lists: [Mutex<IdleList>; WORKER_SLOTS],
     /// The number of connections in all idle lists.
     idle: AtomicUsize,
     h2_connections: Mutex<Vec<PooledH2>>,
@@ -115,20 +116,6 @@ impl PooledConnection {
             Self::H2(_) => true,
         }
     }
-}
-
-thread_local! {
-    static IDLE_LIST: Cell<usize> = const { Cell::new(usize::MAX) };
-}
-
-fn own_idle_list() -> usize {
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    IDLE_LIST.with(|list| {
-        if list.get() == usize::MAX {
-            list.set(NEXT.fetch_add(1, Relaxed) % IDLE_LISTS);
-        }
-        list.get()
-    })
 }
 
 impl Upstream {
@@ -261,10 +248,10 @@ impl Upstream {
     /// Returns the idle connection that was returned last, because the endpoint is least likely to have closed it. Connections that exceed
     /// our idle timeout or the endpoint's are skipped, even if the pool's actor has not closed them yet.
     fn take_idle(&self) -> Option<Box<UpstreamH1>> {
-        let own = own_idle_list();
+        let own = own_slot();
         let (now, idle_max) = (self.tick.load(Relaxed), self.bounds.idle_ticks.load(Relaxed));
         let mut cx = Context::from_waker(Waker::noop());
-        for list in (0..IDLE_LISTS).map(|step| (own + step) % IDLE_LISTS) {
+        for list in (0..WORKER_SLOTS).map(|step| (own + step) % WORKER_SLOTS) {
             loop {
                 let Some(mut connection) = lock(&self.idle_lists[list]).pop() else { break };
                 self.idle.fetch_sub(1, Relaxed);
@@ -288,7 +275,7 @@ impl Upstream {
         }
         connection.set_idle(self.tick.load(Relaxed));
         if self.idle.fetch_add(1, Relaxed) < self.bounds.idle.load(Relaxed) {
-            lock(&self.idle_lists[own_idle_list()]).push(connection);
+            lock(&self.idle_lists[own_slot()]).push(connection);
         } else {
             self.idle.fetch_sub(1, Relaxed);
         }

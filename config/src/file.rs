@@ -20,6 +20,7 @@ pub(crate) mod listener;
 pub(crate) mod manual;
 mod node;
 pub(crate) mod otlp;
+pub(crate) mod overload;
 pub(crate) mod quantity;
 pub(crate) mod reader;
 pub(crate) mod reference;

@@ -21,6 +21,7 @@ mod grpc_web;
 mod head;
 mod hooks;
 mod identify;
+mod importance;
 pub(crate) mod limits;
 mod listener_pages;
 pub(crate) mod open_streams;

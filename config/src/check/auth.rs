@@ -127,7 +127,8 @@ pub(super) fn check_plans(routes: &[Route], providers: &Definitions<AuthProvider
     }
     for definition in &providers.all {
         let Some(plan) = definition.value.as_ref().and_then(|provider| provider.plan.as_ref()) else { continue };
-        if !limits().any(|limit| limit.plan.as_ref() == Some(plan)) {
+        let has_importance = routes.iter().any(|route| route.importance.plans.contains_key(plan));
+        if !has_importance && !limits().any(|limit| limit.plan.as_ref() == Some(plan)) {
             let message = format!("no limit of a route is for plan `{plan}`");
             r.problems
                 .warning(codes::NO_EFFECT, definition.at, message)

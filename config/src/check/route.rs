@@ -128,6 +128,10 @@ fn route(
     if let (Some(limits), Some(providers)) = (&limits, &providers) {
         auth::check_anonymous_limits(limits, providers, table.limit.at, r);
     }
+    if table.meta.is_written("importance") && !table.importance.0.plans.is_empty() && providers.as_ref().is_some_and(Vec::is_empty) {
+        let message = "`importance` is given by plan, and this route has no authentication";
+        r.problems.warning(codes::NO_EFFECT, table.importance.at, message).help("add [auth.NAME], or write one importance for all callers");
+    }
     limit::check_cost(table.cost.get(), table.cost.at, limits.as_deref().unwrap_or_default(), table.limit.0.is_empty(), r);
     let services: Vec<&Arc<ServiceConfig>> = match &action {
         Some(RouteAction::Forward(forward)) => forward.split.iter().map(|(service, _)| service).collect(),
@@ -171,6 +175,7 @@ fn route(
         limits,
         cost: table.cost.get(),
         limit_headers: table.limit_headers.iter().map(|headers| headers.value).collect(),
+        importance: table.importance.0.clone(),
         networks: NetworkRules {
             allow: table.allow.iter().map(|network| network.value).collect(),
             deny: table.deny.iter().map(|network| network.value).collect(),

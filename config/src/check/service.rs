@@ -87,6 +87,7 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
         breaker,
         credentials,
         grpc: grpc.flatten(),
+        overload: table.overload.0,
         place: place(at, r),
     };
     (r.problems.errors() == errors).then_some(service)

@@ -4,6 +4,7 @@ use super::{
     DeadlinesOverride, RetryOverride,
     auth::AuthChoice,
     choice::CorsChoice,
+    overload::ImportanceChoice,
     quantity::SizeOrUnlimited,
     reader::SharedStr,
     reference::ExternalText,
@@ -23,6 +24,8 @@ section! {
         limit: OneOrMany<SharedStr>,
         /// As for a route.
         limit_headers: SpannedList<LimitHeaderFormat>,
+        /// As for a route.
+        importance: ImportanceChoice,
         /// As for a route.
         cors: CorsChoice,
         /// As for a route.

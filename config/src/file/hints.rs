@@ -55,6 +55,8 @@ const EQUIVALENTS: &[(&str, &[&str], &str)] = &[
     ("service", &["health_check", "health_checks", "healthcheck", "healthchecks", "checks"], "`health`"),
     ("service", &["outlier_detection"], "`outlier`"),
     ("service", &["circuit_breaker", "circuit_breakers"], "`breaker`"),
+    ("service", &["adaptive_concurrency", "admission_control", "load_shedding", "shed"], "`overload = true`"),
+    ("route", &["criticality"], "`importance`"),
     ("service", &["keepalive", "connection_pool"], "`pool`"),
     ("listen", &["port", "address", "listen", "addr"], "`bind`, as in `bind = \"0.0.0.0:8080\"`"),
     ("listen", &["server_name"], "a part of each route's `match`, as in `match = \"shop.example.com/**\"`"),

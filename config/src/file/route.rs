@@ -4,6 +4,7 @@ use super::{
     auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
     choice::CorsChoice,
     endpoint::ServerName,
+    overload::ImportanceChoice,
     quantity::{BoundedInt, DurationOrNone, DurationOrZero, SizeOrUnlimited},
     reader::SharedStr,
     reference::ExternalText,
@@ -55,6 +56,9 @@ section! {
         /// `-Remaining` and `-Reset` in seconds from now, as Envoy and Kong send them. `x-ratelimit-epoch`: the same with `-Reset` as Unix
         /// time, as GitHub sends it. `[]`: only `Retry-After`.
         limit_headers: SpannedList<LimitHeaderFormat> = ["ratelimit"],
+        /// Which requests are refused first if a service or the node is overloaded: `background`, then `low`, `normal` and `critical`. A table
+        /// gives it by plan. Callers can lower theirs with the header `X-Importance`.
+        importance: ImportanceChoice = "normal",
         /// Names of `[auth.NAME]`, one of which must accept the caller; `{ all = […] }`; `{ optional = … }`; or `"none"`.
         /// Default: all that are defined, if they have the same
         /// `type`; otherwise each route or `[defaults]` has to name its own.

@@ -8,6 +8,7 @@ use super::{
     grpc::GrpcTable,
     health::{BreakerTable, HealthTable, OutlierTable},
     kubernetes::PortChoice,
+    overload::OverloadChoice,
     quantity::{BoundedInt, DurationOrNone, DurationOrZero, LoadFactor},
     reader::SharedStr,
     reference::InputFile,
@@ -63,6 +64,8 @@ section! {
         outlier: OutlierTable = {},
         /// Limits on requests in flight, and circuit breakers.
         breaker: BreakerTable = {},
+        /// Refuses what the service cannot answer in time, the least important requests first; see [overload.md](overload.md).
+        overload: OverloadChoice = false,
     }
 }
 

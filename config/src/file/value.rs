@@ -6,8 +6,8 @@ use super::{
     value_schema::{TextSchema, ValueSchema, join_with_or},
 };
 use crate::{
-    AddressFamily, AdminRole, ClientAuth, EndpointProtocol, EntraCloud, ExternalAuthProtocol, KeyPart, LimitHeaderFormat, LimitMode,
-    MissingKeyPolicy, PartitionPolicy, QueryEncoding, StrictScope, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields,
+    AddressFamily, AdminRole, ClientAuth, EndpointProtocol, EntraCloud, ExternalAuthProtocol, Importance, KeyPart, LimitHeaderFormat,
+    LimitMode, MissingKeyPolicy, PartitionPolicy, QueryEncoding, StrictScope, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields,
     document::{Span, Spanned},
     pattern::parse_key_part,
     problem::codes,
@@ -113,6 +113,7 @@ pub(crate) enum SecretEncoding {
 words!(SecretEncoding { Text = "text", Base64 = "base64" });
 
 words!(LimitHeaderFormat { Standard = "ratelimit", Seconds = "x-ratelimit", Epoch = "x-ratelimit-epoch" });
+words!(Importance { Critical = "critical", Normal = "normal", Low = "low", Background = "background" });
 words!(LimitMode { Enforce = "enforce", Shadow = "shadow" });
 words!(MissingKeyPolicy { Share = "share", Skip = "skip", Refuse = "refuse" });
 words!(EndpointScheme { Http = "http", Https = "https", H2c = "h2c" });

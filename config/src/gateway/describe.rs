@@ -3,7 +3,7 @@
 use crate::{
     AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, GatewayConfig, HeaderEditValue, HeaderEdits,
     HostPattern, NetworkRules, PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart, RedirectAction, RequestRewrite,
-    ResponseRewrite, Revision, Route, RouteAction, RouteMatcher, RouteVersions, TokensConfig, ValueMatch,
+    ResponseRewrite, Revision, Route, RouteAction, RouteImportance, RouteMatcher, RouteVersions, TokensConfig, ValueMatch,
 };
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
@@ -125,6 +125,7 @@ impl Route {
             limits,
             cost,
             limit_headers,
+            importance,
             networks: NetworkRules { allow, deny },
             providers,
             auth_rule,
@@ -222,6 +223,9 @@ impl Route {
         route["request"]["query"] = json!({ "set": set.collect::<Map<_, _>>(), "remove": query_remove });
         route["response"] = edits(response_headers);
         // Left out like `roles`.
+        if *importance != RouteImportance::default() {
+            route["importance"] = json!(importance);
+        }
         if *compress {
             route["compress"] = json!(true);
         }

@@ -2,7 +2,7 @@
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, ByteSize, Deadlines, HeaderEditValue, KeyPart, Limit, LimitMode, ListenerName,
-    NamedHeaders, RetryPolicy, RouteId, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
+    NamedHeaders, RetryPolicy, RouteId, RouteImportance, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
 };
 use http::{HeaderName, HeaderValue, Method};
 use ipnet::IpNet;
@@ -27,6 +27,7 @@ pub struct Route {
     pub cost: u64,
     /// Headers that tell callers their limits.
     pub limit_headers: Vec<LimitHeaderFormat>,
+    pub importance: RouteImportance,
     pub networks: NetworkRules,
     /// Empty if the route needs no authentication.
     pub providers: Vec<Arc<AuthProvider>>,

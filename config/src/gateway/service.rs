@@ -2,7 +2,7 @@
 
 use crate::{
     BreakerPolicy, DiscoveryPolicy, Endpoint, EndpointProtocol, EndpointTls, GrpcTranscoding, HealthPolicy, KeyPart, OutlierPolicy,
-    PodEndpoints, Ratio, ServiceName, SourceLocation, UpstreamCredentials,
+    OverloadPolicy, PodEndpoints, Ratio, ServiceName, SourceLocation, UpstreamCredentials,
 };
 use http::HeaderValue;
 use serde::Serialize;
@@ -41,6 +41,9 @@ pub struct ServiceConfig {
     /// `None` if only calls of gRPC reach the endpoints as such. Left out then, for the same reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc: Option<GrpcTranscoding>,
+    /// `None` if nothing is refused for the service's sake. Left out then, for the same reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overload: Option<OverloadPolicy>,
     pub place: SourceLocation,
 }
 

@@ -1,0 +1,75 @@
+//! `overload` of a service and `importance` of a route.
+
+use super::{
+    reader::{ConfigReader, ConfigValue, TomlNode},
+    section::section,
+    value::SpannedMap,
+    value_schema::ValueSchema,
+};
+use crate::{Importance, LimitMode, OverloadPolicy, RouteImportance};
+use std::time::Duration;
+use toml::de::DeValue;
+
+section! {
+    /// Protection of a service against more requests than it can answer in time.
+    OverloadTable {
+        /// `shadow` only counts the requests that would be refused.
+        mode: LimitMode = "enforce",
+        /// Mean time to the head of a response that is still fine. Up to it nothing is refused. Default: twice what the service takes
+        /// in calm times, which a node has to learn first. Write it if all nodes may start in the middle of a spike.
+        latency: Duration,
+    }
+}
+
+section! {
+    /// Importance by the caller's plan.
+    ImportanceTable {
+        /// For callers without a plan, or with one that `plans` does not name.
+        default: Importance = "normal",
+        /// For callers with these plans, as in `{ gold = "critical", free = "low" }`.
+        plans: SpannedMap<Importance> = {},
+    }
+}
+
+/// `true`, `false`, or a table.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OverloadChoice(pub(crate) Option<OverloadPolicy>);
+
+impl ConfigValue for OverloadChoice {
+    fn schema() -> ValueSchema {
+        ValueSchema::Any(vec![ValueSchema::Boolean, OverloadTable::schema()])
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        match node.value {
+            DeValue::Boolean(is_on) => Some(Self(is_on.then_some(OverloadPolicy { mode: LimitMode::Enforce, latency: None }))),
+            DeValue::Table(_) => {
+                let table = OverloadTable::read(node, r)?;
+                Some(Self(Some(OverloadPolicy { mode: table.mode.value, latency: table.latency.map(|latency| latency.value) })))
+            }
+            _ => r.wrong_type(node, &Self::schema()),
+        }
+    }
+}
+
+/// One of the four words, or a table.
+#[derive(Clone, Debug)]
+pub(crate) struct ImportanceChoice(pub(crate) RouteImportance);
+
+impl ConfigValue for ImportanceChoice {
+    fn schema() -> ValueSchema {
+        ValueSchema::Any(vec![Importance::schema(), ImportanceTable::schema()])
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        match node.value {
+            DeValue::String(_) => Importance::read(node, r).map(|default| Self(RouteImportance { default, ..RouteImportance::default() })),
+            DeValue::Table(_) => {
+                let table = ImportanceTable::read(node, r)?;
+                let plans = table.plans.0.iter().map(|(plan, importance)| (plan.value.clone(), importance.value)).collect();
+                Some(Self(RouteImportance { default: table.default.value, plans }))
+            }
+            _ => r.wrong_type(node, &Self::schema()),
+        }
+    }
+}

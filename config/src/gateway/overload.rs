@@ -1,0 +1,52 @@
+//! What a service does when it is asked for more than it can do, and which requests are refused first then.
+
+use super::serialize_duration_or_none;
+use crate::LimitMode;
+use serde::Serialize;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub struct OverloadPolicy {
+    pub mode: LimitMode,
+    /// A mean time to the head of a response up to which the service is never taken for overloaded.
+    #[serde(serialize_with = "serialize_duration_or_none")]
+    pub latency: Option<Duration>,
+}
+
+/// The least important requests come first, and are refused first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Importance {
+    Background,
+    Low,
+    #[default]
+    Normal,
+    Critical,
+}
+
+impl Importance {
+    pub const ALL: [Self; 4] = [Self::Background, Self::Low, Self::Normal, Self::Critical];
+
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Background => "background",
+            Self::Low => "low",
+            Self::Normal => "normal",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// How important the requests of a route are.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct RouteImportance {
+    /// For callers without a plan, or with one that is not in `plans`.
+    pub default: Importance,
+    pub plans: BTreeMap<Arc<str>, Importance>,
+}
+
+impl RouteImportance {
+    pub fn of_plan(&self, plan: Option<&str>) -> Importance {
+        plan.and_then(|plan| self.plans.get(plan)).copied().unwrap_or(self.default)
+    }
+}

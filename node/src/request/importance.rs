@@ -1,0 +1,15 @@
+//! How important a request is, for when not all can be served.
+
+use super::KeyInputs;
+use config::Importance;
+use http::HeaderName;
+
+const X_IMPORTANCE: HeaderName = HeaderName::from_static("x-importance");
+
+/// What the route gives the caller's plan, or less if the caller asks for that.
+pub(super) fn of(request: &KeyInputs<'_>) -> Importance {
+    let given = request.route.importance.of_plan(request.plan().as_deref());
+    let named = |value: &[u8]| Importance::ALL.into_iter().find(|known| value.trim_ascii().eq_ignore_ascii_case(known.as_str().as_bytes()));
+    let asked = request.headers.get_all(X_IMPORTANCE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    asked.filter_map(named).fold(given, Importance::min)
+}

@@ -252,8 +252,9 @@ impl PathSegment {
 
 /// Splits a path without its leading slash into the first segment and the rest.
 fn split(path: &str) -> (&str, Option<&str>) {
-    match path.split_once('/') {
-        Some((head, tail)) => (head, Some(tail)),
+    // Segments are short, so a plain loop is faster than `split_once`.
+    match path.bytes().position(|byte| byte == b'/') {
+        Some(slash) => (&path[..slash], Some(&path[slash + 1..])),
         None => (path, None),
     }
 }

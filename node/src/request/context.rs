@@ -55,19 +55,23 @@ impl RequestContext {
         connection.timer.request_started();
         connection.listener.metrics.active_requests.add(1);
         let snapshot = connection.environment.snapshot.load_full();
-        Box::new(Self {
-            report: RequestReport::new(connection, &snapshot, request),
-            attempts: Attempts::default(),
-            interims,
-            is_grpc: is_grpc(request.version, &request.method, &request.headers),
-            page_origin: None,
-            accepted_by: None,
-            service_edits: Vec::new(),
-            has_unread_body: false,
-            is_guessing: false,
-            snapshot,
-            connection: connection.clone(),
-        })
+        // With the memory at hand, the fields are written into it and not copied there.
+        Box::write(
+            Box::new_uninit(),
+            Self {
+                report: RequestReport::new(connection, &snapshot, request),
+                attempts: Attempts::default(),
+                interims,
+                is_grpc: is_grpc(request.version, &request.method, &request.headers),
+                page_origin: None,
+                accepted_by: None,
+                service_edits: Vec::new(),
+                has_unread_body: false,
+                is_guessing: false,
+                snapshot,
+                connection: connection.clone(),
+            },
+        )
     }
 
     fn environment(&self) -> &RequestEnvironment {

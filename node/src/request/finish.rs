@@ -11,7 +11,7 @@ use crate::{
 use http::{Response, request::Parts};
 
 /// Adds what the route's limits say, and makes the route's changes.
-#[inline]
+#[inline(always)]
 pub(super) fn edit_response(response: &mut Response<ResponseBody>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
     let AdmittedRequest { checked, live_route: live, identity, limit_result, .. } = admitted;
     let template = TemplateContext { route: &live.route, checked, identity: identity.as_deref(), request_id: context.request_id() };
@@ -32,7 +32,7 @@ pub(super) fn rejection_response(rejection: Rejection, parts: &Parts, context: &
 }
 
 /// Adds what every response of the route has, also a rejection: what an external service has asked for, CORS, and the state of its version.
-#[inline]
+#[inline(always)]
 pub(super) fn complete_head(response: &mut Response<ResponseBody>, context: &mut RequestContext) {
     if !context.service_edits.is_empty() {
         auth::edit_headers(response.headers_mut(), std::mem::take(&mut context.service_edits));

@@ -82,7 +82,7 @@ impl CheckedRequest<'_> {
 }
 
 /// Also removes the headers that only shoal or a trusted proxy may set.
-#[inline]
+#[inline(always)]
 pub(super) fn check<'a>(parts: &mut Parts, arrival: &Arrival<'a>, hooks: &mut impl AdmitHooks) -> Result<CheckedRequest<'a>, Rejection> {
     let Arrival { uri, connection, snapshot, .. } = arrival;
     let underscores = connection.listener.underscores_in_headers;

@@ -128,7 +128,7 @@ impl<'a> Inquiry<'a> {
 }
 
 /// Once the caller is known, `parts` has what the providers tell the endpoint.
-#[inline]
+#[inline(always)]
 pub(super) fn from_memory(
     live: &LiveRoute,
     parts: &mut Parts,

@@ -37,6 +37,7 @@ const SHOWN_MAX: usize = 80;
 const VALUES_MAX: usize = 8;
 
 /// `deny` takes precedence; an empty `allow` allows all addresses.
+#[inline(always)]
 pub(crate) fn check_network(networks: &NetworkRules, client: IpAddr) -> Result<(), Rejection> {
     let denied = networks.deny.iter().any(|network| network.contains(&client));
     let allowed = networks.allow.is_empty() || networks.allow.iter().any(|network| network.contains(&client));
@@ -53,6 +54,12 @@ pub(crate) struct KeyInputs<'a> {
     pub(crate) route: &'a Route,
     /// `None` where the caller has proven nothing.
     pub(crate) identity: Option<&'a Identity>,
+}
+
+impl<'a> LimitResult<'a> {
+    fn none(live: &'a LiveRoute) -> Self {
+        Self { live, decision: None, checked_limits: None, undecided_keys: Vec::new() }
+    }
 }
 
 impl KeyInputs<'_> {
@@ -234,7 +241,7 @@ pub(crate) struct LimitResult<'a> {
 
 /// Takes the request from the limits of its route, unless another node or a store decides one of them. A request without a valid
 /// credential uses up the limits that do not count by client or key, so guessing keys is limited, too.
-#[inline]
+#[inline(always)]
 pub(super) fn take<'a>(
     live: &'a LiveRoute,
     checked: &CheckedRequest<'_>,
@@ -242,6 +249,9 @@ pub(super) fn take<'a>(
     parts: &Parts,
     hooks: &mut impl AdmitHooks,
 ) -> Result<LimitResult<'a>, Rejection> {
+    if live.limits.is_empty() {
+        return Ok(LimitResult::none(live));
+    }
     let keys = checked.key_inputs(&parts.headers, &live.route, caller.identity());
     check_limits(live, &keys, !caller.is_refused(), |checks| hooks.take_from_limits(checks))
         .inspect_err(|why| hooks.limit_refused(why, &keys))
@@ -274,10 +284,7 @@ pub(crate) fn check_limits<'a>(
     identified: bool,
     take: impl FnOnce(&[LimitCheck<'_>]) -> Option<Decision>,
 ) -> Result<LimitResult<'a>, Rejection> {
-    let mut result = LimitResult { live, decision: None, checked_limits: None, undecided_keys: Vec::new() };
-    if live.limits.is_empty() {
-        return Ok(result);
-    }
+    let mut result = LimitResult::none(live);
     let mut checks = SmallVec::<[LimitCheck<'_>; 4]>::new();
     for (index, limited) in live.limits.iter().enumerate() {
         let mut hasher = limited.policy.key_hasher();

@@ -18,7 +18,7 @@ use http::request::Parts;
 use std::sync::Arc;
 
 /// Ends the request early if it is a preflight of CORS, or has to come by https.
-#[inline]
+#[inline(always)]
 pub(super) fn find_route<'a>(
     checked: &mut CheckedRequest<'a>,
     parts: &mut Parts,
@@ -54,7 +54,7 @@ pub(super) fn find_route<'a>(
 }
 
 /// The route as it is for the version of its API that the request asks for; the route itself if it has no versions.
-#[inline]
+#[inline(always)]
 pub(super) fn choose_version<'a>(
     live: &'a Arc<LiveRoute>,
     checked: &CheckedRequest<'_>,
@@ -72,7 +72,7 @@ pub(super) fn choose_version<'a>(
 }
 
 /// Refuses a request that goes in a loop, spells its path in a way that the route does not allow, or comes from the wrong network.
-#[inline]
+#[inline(always)]
 pub(super) fn check_route<'a>(
     live: &LiveRoute,
     checked: &mut CheckedRequest<'a>,

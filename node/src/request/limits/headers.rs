@@ -54,8 +54,11 @@ impl RateLimitFields {
 
 impl LimitResult<'_> {
     /// Adds the rate limit headers that the route asks for. `began` is when the request came.
+    #[inline]
     pub(crate) fn add_headers(&self, headers: &mut HeaderMap, began: SystemTime) {
-        if let Some(fields) = self.fields() {
+        if self.decision.is_some()
+            && let Some(fields) = self.fields()
+        {
             fields.write_to(headers, began);
         }
     }

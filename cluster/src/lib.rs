@@ -26,4 +26,6 @@ pub mod visibility;
 mod world;
 
 pub use planted::planted;
+pub use proto::load;
+pub use stable_hash::stable_hash;
 pub use world::*;

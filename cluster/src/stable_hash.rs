@@ -5,7 +5,7 @@ use fnv::FnvHasher;
 use std::hash::Hasher;
 
 /// FNV-1a with 64 bits over all parts, and a final mix, because its upper bits are poor for short texts.
-pub(crate) fn stable_hash(parts: &[&[u8]]) -> u64 {
+pub fn stable_hash(parts: &[&[u8]]) -> u64 {
     let mut hash = FnvHasher::default();
     parts.iter().for_each(|part| hash.write(part));
     let mut mixed = hash.finish();

@@ -68,6 +68,8 @@ pub enum Frame {
         root: u128,
         batch: Bytes,
     },
+    /// Reports or decisions about the load of services. [`crate::load`] decodes them.
+    Load(Bytes),
     /// A frame of a kind that this build does not know, with the length of its body.
     Unknown {
         kind: u16,
@@ -109,6 +111,7 @@ pub enum FrameKind {
     Leave,
     Limits,
     Records,
+    Load,
     Unknown,
 }
 
@@ -164,6 +167,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
             let Some((root, batch)) = body.split_first_chunk::<ROOT>() else { return Err(FrameError::TooShort { length: body.len() }) };
             Ok(Frame::Records { root: u128::from_le_bytes(*root), batch: Bytes::copy_from_slice(batch) })
         }
+        FrameKind::Load => Ok(Frame::Load(Bytes::copy_from_slice(body))),
         FrameKind::Unknown => Ok(Frame::Unknown { kind: number, size: body.len() }),
     }
 }
@@ -194,6 +198,7 @@ impl Frame {
                 into.put_u128_le(*root);
                 into.put_slice(batch);
             }
+            Self::Load(bytes) => into.put_slice(bytes),
             // Only tests send this kind, to check that it is skipped.
             Self::Unknown { size, .. } => into.put_bytes(0, *size),
         }
@@ -212,6 +217,7 @@ impl Frame {
                 Self::Leave => 0,
                 Self::Limits(message) => message.size(),
                 Self::Records { batch, .. } => ROOT + batch.len(),
+                Self::Load(bytes) => bytes.len(),
                 Self::Unknown { size, .. } => *size,
             }
     }
@@ -225,6 +231,7 @@ impl Frame {
             Self::Leave => FrameKind::Leave,
             Self::Limits(_) => FrameKind::Limits,
             Self::Records { .. } => FrameKind::Records,
+            Self::Load(_) => FrameKind::Load,
             Self::Unknown { .. } => FrameKind::Unknown,
         }
     }
@@ -238,14 +245,15 @@ impl Frame {
             Self::Leave => 5,
             Self::Limits(_) => 6,
             Self::Records { .. } => 7,
+            Self::Load(_) => 8,
             Self::Unknown { kind, .. } => *kind,
         }
     }
 }
 
 impl FrameKind {
-    pub const ALL: [Self; 8] =
-        [Self::Hello, Self::Refusal, Self::Gossip, Self::Beat, Self::Leave, Self::Limits, Self::Records, Self::Unknown];
+    pub const ALL: [Self; 9] =
+        [Self::Hello, Self::Refusal, Self::Gossip, Self::Beat, Self::Leave, Self::Limits, Self::Records, Self::Load, Self::Unknown];
 
     fn of(number: u16) -> Option<Self> {
         Some(match number {
@@ -256,6 +264,7 @@ impl FrameKind {
             5 => Self::Leave,
             6 => Self::Limits,
             7 => Self::Records,
+            8 => Self::Load,
             _ => return None,
         })
     }
@@ -268,6 +277,7 @@ impl FrameKind {
             Self::Leave => 256,
             Self::Limits => limits::BYTES_MAX,
             Self::Records => RECORDS_MAX,
+            Self::Load => crate::load::BYTES_MAX,
             Self::Gossip | Self::Unknown => BYTES_MAX - ENVELOPE,
         }
     }
@@ -287,6 +297,7 @@ impl fmt::Display for FrameKind {
             Self::Leave => "leave",
             Self::Limits => "limits",
             Self::Records => "records",
+            Self::Load => "load",
             Self::Unknown => "unknown",
         })
     }

@@ -8,6 +8,7 @@ pub mod codec;
 pub mod external_auth;
 pub mod frame;
 pub mod limits;
+pub mod load;
 pub mod otlp;
 pub mod records;
 pub mod rpc_status;

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// The maximum number of control frames, which are rare and must not be dropped.
 pub(super) const CONTROL_MAX: usize = 64;
 
-/// The maximum number and length of queued gossip frames for each ring, and of queued records. Older ones are dropped:
+/// The maximum number and length of queued gossip frames for each ring, and of queued records and load. Older ones are dropped:
 /// their content is outdated or will be requested again.
 pub(super) const GOSSIP_MAX: usize = 16;
 pub(super) const GOSSIP_BYTES_MAX: usize = 512 << 10;
@@ -20,6 +20,7 @@ pub(super) struct Outbox {
     control: VecDeque<Frame>,
     beat: bool,
     limit_messages: LimitMessageQueue,
+    load: FrameQueue,
     records: FrameQueue,
     gossip: [FrameQueue; Ring::ALL.len()],
     /// The ring that sends next.
@@ -60,6 +61,7 @@ impl Outbox {
         }
         match frame {
             Frame::Gossip { ring, .. } => self.gossip[ring as usize].put(frame),
+            Frame::Load(_) => self.load.put(frame),
             Frame::Records { .. } => self.records.put(frame),
             Frame::Limits(message) => match self.limit_messages.put(message) {
                 0 => PutResult::Kept,
@@ -79,12 +81,13 @@ impl Outbox {
         self.beat = !self.ending;
     }
 
-    /// Only sends the queued control frames and records from now on, and then ends. Gossip and limit messages are
+    /// Only sends the queued control frames and records from now on, and then ends. Gossip, load and limit messages are
     /// dropped, because they would be outdated.
     pub(super) fn end(&mut self) {
         self.ending = true;
         self.beat = false;
         self.limit_messages = LimitMessageQueue::default();
+        self.load = FrameQueue::default();
         self.gossip = Default::default();
     }
 
@@ -95,7 +98,7 @@ impl Outbox {
         if std::mem::take(&mut self.beat) {
             return NextFrame::Beat;
         }
-        if let Some(frame) = self.limit_messages.take().or_else(|| self.records.take()) {
+        if let Some(frame) = self.limit_messages.take().or_else(|| self.load.take()).or_else(|| self.records.take()) {
             return NextFrame::Frame(frame);
         }
         for _ in Ring::ALL {
@@ -112,6 +115,7 @@ impl Outbox {
         self.beat
             || !self.control.is_empty()
             || self.limit_messages.waits()
+            || !self.load.waiting.is_empty()
             || !self.records.waiting.is_empty()
             || self.gossip.iter().any(|gossip| !gossip.waiting.is_empty())
     }

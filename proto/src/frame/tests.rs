@@ -30,7 +30,7 @@ fn heap_size(frame: &Frame) -> usize {
             [&hello.cluster, &hello.node, &hello.region, &hello.zone, &hello.address, &hello.build].map(|text| text.capacity()).iter().sum()
         }
         Frame::Refusal(refusal) => refusal.message.capacity(),
-        Frame::Gossip { bytes, .. } | Frame::Records { batch: bytes, .. } => bytes.len(),
+        Frame::Gossip { bytes, .. } | Frame::Records { batch: bytes, .. } | Frame::Load(bytes) => bytes.len(),
         Frame::Limits(message) => {
             message.from.capacity() + message.to.capacity() + message.items.capacity() * size_of::<limits::LimitItem>()
         }
@@ -48,6 +48,7 @@ fn frames_have_these_bytes_in_every_release() {
                 [..],
         ),
         (Frame::Leave, &[1, 0, 5, 0]),
+        (Frame::Load(Bytes::from_static(b"ab")), &[1, 0, 8, 0, b'a', b'b']),
         (
             Frame::Limits(LimitMessage { hops_left: 1, to: "b".into(), incarnation: 2, ..LimitMessage::default() }),
             &[1, 0, 6, 0, 1, 0, 1, b'b', 2, 0, 0, 0, 0, 0, 0, 0],
@@ -98,7 +99,7 @@ fn malformed_frames_are_refused_with_a_reason() {
 
 #[test]
 fn unknown_kinds_are_no_error() {
-    for kind in [0, 8, 9, 255, 256, u16::MAX] {
+    for kind in [0, 99, 255, 256, u16::MAX] {
         let frame = Frame::Unknown { kind, size: 12 };
         let bytes = frame.encode().expect("twelve bytes fit");
         assert_eq!(decode(&bytes), Ok(frame));
@@ -146,7 +147,7 @@ fn frames() -> impl Strategy<Value = Frame> {
         Just(Frame::Leave),
         limits::tests::messages().prop_map(Frame::Limits),
         (any::<u128>(), vec(any::<u8>(), 0..600)).prop_map(|(root, batch)| Frame::Records { root, batch: batch.into() }),
-        (8..=u16::MAX, 0..600_usize).prop_map(|(kind, size)| Frame::Unknown { kind, size }),
+        (100..=u16::MAX, 0..600_usize).prop_map(|(kind, size)| Frame::Unknown { kind, size }),
     ]
 }
 

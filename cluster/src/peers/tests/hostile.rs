@@ -165,7 +165,7 @@ async fn kinds_of_a_later_release_are_skipped_and_counted() {
     let net = Net::default();
     let (host, a) = (net.host(6), Node::start(&net.host(1), "a").await);
     let hostile = Hostile::establish(&host, "h", &a).await;
-    for kind in [8, 700, u16::MAX] {
+    for kind in [99, 700, u16::MAX] {
         hostile.frame(&Frame::Unknown { kind, size: 40 }).await;
     }
     hostile.frame(&gossip("after")).await;

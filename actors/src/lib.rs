@@ -17,6 +17,7 @@
 //!   ├ limits
 //!   │ ├ shard:00            frees idle cells of one shard, and counts with other nodes
 //!   │ └ … shard:63
+//!   ├ overload              reports the load of services, and decides or follows
 //!   ├ quotas                opens the windows of quotas, and saves what was used
 //!   └ services              its children follow the configuration
 //!     ├ shop                one supervisor for each service
@@ -34,11 +35,12 @@
 //! restarted (`runtime/inspect.rs`). Messages are sent to slots, supervisors list slots, and operators inspect slots.
 //! Only `runtime` uses ractor.
 //!
-//! Each folder imports only those before it: `runtime`, `limiter`, `service`, `pool_controller`. `credentials` has no
-//! actor and imports none of them.
+//! Each folder imports only those before it: `runtime`, `limiter`, `service`, `pool_controller`. `credentials` and
+//! `overload` have no actor of their own and import none of them.
 
 pub mod credentials;
 pub mod limiter;
+pub mod overload;
 pub mod pool_controller;
 pub mod runtime;
 pub mod service;

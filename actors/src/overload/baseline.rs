@@ -1,0 +1,119 @@
+//! What each route of a service takes in calm times. Latency is compared by route, so that more requests for a slow route are not taken
+//! for overload.
+
+use super::window::{Measurement, Window, approach};
+use std::{collections::BTreeMap, time::Duration};
+
+/// Routes that are remembered. Beyond it, those that were used longest ago are forgotten.
+const ROUTES_MAX: usize = 16_384;
+
+/// The seconds over which a base follows higher latencies, and lower ones. It rises slowly, so that a queue that builds up is seen.
+const RISE: f64 = 60.0;
+const FALL: f64 = 15.0;
+
+/// However few requests a route has, one of them moves its base by no less than one in this many.
+const SAMPLES_MAX: f64 = 10_000.0;
+
+/// What a base counts as after all were scaled.
+const SAMPLES_SCALED: f64 = 50.0;
+
+/// Less waiting than this is no overload, however fast the service is otherwise.
+const WAIT_MIN: f64 = 0.020;
+
+/// A route that takes this many seconds, and this many times as long as is typical of its service, is taken for long polls.
+pub(super) const LONG_POLL: Duration = Duration::from_secs(5);
+const LONG_POLL_FACTOR: f64 = 20.0;
+
+#[derive(Debug, Default)]
+pub(super) struct Baseline {
+    routes: BTreeMap<u64, RouteBase>,
+    /// Counts windows.
+    round: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RouteBase {
+    seconds: f64,
+    /// How many samples it rests on.
+    samples: f64,
+    used: u64,
+}
+
+impl Baseline {
+    /// Compares a window with the bases. `latency` is that of the configuration. `None` if it has no sample of a known route.
+    pub(super) fn measure(&self, window: &Window, latency: Option<f64>) -> Option<Measurement> {
+        let known = || window.routes.iter().filter_map(|(route, (count, sum))| Some((*count, *sum, self.routes.get(route)?.seconds)));
+        // The harmonic mean, which a few slow routes do not move.
+        let typical = known().map(|(count, ..)| count).sum::<f64>() / known().map(|(count, _, base)| count / base).sum::<f64>();
+        let counted = known().filter(|(.., base)| *base < LONG_POLL.as_secs_f64().max(LONG_POLL_FACTOR * typical));
+        let (samples, sum, bases) =
+            counted.fold((0.0, 0.0, 0.0), |all, (count, sum, base)| (all.0 + count, all.1 + sum, all.2 + count * base));
+        (samples > 0.0).then(|| {
+            let base = bases / samples;
+            let threshold = (2.0 * base).max(base + WAIT_MIN).max(latency.unwrap_or_default());
+            Measurement {
+                seconds: window.seconds,
+                samples,
+                started: window.started,
+                ended: window.ended,
+                in_flight: window.occupied / window.seconds,
+                latency: sum / samples,
+                base,
+                threshold,
+                target: (base + threshold) / 2.0,
+            }
+        })
+    }
+
+    /// Gives routes that have none a first base: their latency in this window, divided by how much slower than usual the service is.
+    pub(super) fn add_new_routes(&mut self, window: &Window, slowdown: f64) {
+        self.round += 1;
+        for (route, (count, sum)) in &window.routes {
+            let first = RouteBase { seconds: (sum / count / slowdown).max(1e-6), samples: 0.0, used: 0 };
+            self.routes.entry(*route).or_insert(first).used = self.round;
+        }
+        self.forget_unused();
+    }
+
+    /// Learns from a window in which nothing was refused and the service was not slow.
+    pub(super) fn learn(&mut self, window: &Window) {
+        for (route, (count, sum)) in &window.routes {
+            let Some(base) = self.routes.get_mut(route) else { continue };
+            let latency = (sum / count).max(1e-6);
+            base.samples = (base.samples + count).min(SAMPLES_MAX);
+            // The first samples are averaged, and later ones count by their time.
+            let by_count = if base.samples < SAMPLES_MAX { count / base.samples } else { 0.0 };
+            let by_time = window.seconds / if latency < base.seconds { FALL } else { RISE };
+            approach(&mut base.seconds, latency, by_count.max(by_time));
+        }
+    }
+
+    /// The service as a whole takes `factor` times as long as was thought. Which of its routes do is learned afterwards.
+    pub(super) fn scale(&mut self, factor: f64) {
+        for base in self.routes.values_mut() {
+            (base.seconds, base.samples) = ((base.seconds * factor).max(1e-6), base.samples.min(SAMPLES_SCALED));
+        }
+    }
+
+    /// Takes over what another node has learned.
+    pub(super) fn adopt(&mut self, bases: &[(u64, u32)]) {
+        self.round += 1;
+        for (route, micros) in bases {
+            self.routes.insert(*route, RouteBase { seconds: f64::from((*micros).max(1)) / 1e6, samples: SAMPLES_MAX, used: self.round });
+        }
+        self.forget_unused();
+    }
+
+    /// In microseconds.
+    pub(super) fn of_route(&self, route: u64) -> Option<u32> {
+        self.routes.get(&route).map(|base| (base.seconds * 1e6) as u32)
+    }
+
+    fn forget_unused(&mut self) {
+        if self.routes.len() > ROUTES_MAX {
+            let mut oldest: Vec<_> = self.routes.iter().map(|(route, base)| (base.used, *route)).collect();
+            oldest.sort_unstable();
+            oldest.iter().take(oldest.len() - ROUTES_MAX / 2).for_each(|(_, route)| _ = self.routes.remove(route));
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Decides from the reports of a region whether a service is overloaded.
+//!
+//! High latency alone is no overload: the service may have become slower, and then it answers all that it gets, only later. It is
+//! overloaded if it is slow, has more requests in flight than its usual latency explains, and
+//!
+//! - gets far more requests than usual, or
+//! - answers fewer than it gets, and no more than before, while its latency keeps rising, or
+//! - has stayed above the `latency` of its configuration, and was not seen in calm times.
+
+use super::{
+    baseline::Baseline,
+    limiting::Limiting,
+    shedding::Arrivals,
+    window::{Measurement, Window, approach, per_second},
+};
+use cluster::load::{COHORTS, LoadDecision, LoadLimit, LoadReport, ROUTES_MAX};
+use config::{LimitMode, OverloadPolicy};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// The seconds over which the usual rate and the standing requests are averaged.
+const USUAL_SECONDS: f64 = 5.0;
+
+/// So many times the usual rate is a spike.
+const SPIKE_FACTOR: f64 = 1.5;
+
+/// In a slow time, the rate is that of up to so many windows.
+const SPIKE_WINDOWS: usize = 4;
+
+/// A service has been seen in calm times after this many seconds of them.
+const CALM_KNOWN: f64 = 2.0;
+
+/// A service that is slow for this many seconds, and for ten times its latency, without being overloaded has become slower.
+const SLOWER_AFTER: f64 = 10.0;
+
+/// Windows that are kept of a slow time.
+const SLOW_WINDOWS_MAX: usize = 1_000;
+
+/// Overload is over after this many seconds without a queue or a refusal.
+const OVER_AFTER: f64 = 2.0;
+
+/// Where nothing is refused, nothing shows whether the service has merely become slower. It is assumed after this many seconds.
+const UNENFORCED_MAX: f64 = 300.0;
+
+/// How long the same callers are refused first, and by how many cohorts their place moves then: a little over half of them.
+const TURN: Duration = Duration::from_secs(60);
+const TURN_COHORTS: u64 = 79;
+
+/// The controller of one service.
+#[derive(Debug, Default)]
+pub(super) struct Controller {
+    nodes: u32,
+    baseline: Baseline,
+    arrivals: Arrivals,
+    window: Window,
+    /// The last complete window.
+    seen: Measurement,
+    /// Requests per second that are sent to the service in calm times, and the seconds of those times.
+    usual_rate: f64,
+    calm_seconds: f64,
+    /// Requests in flight that are no samples.
+    standing: f64,
+    /// Per second: requests that have passed by their class and cohort, and those of them that limits and the nodes have let through.
+    passed: f64,
+    started: f64,
+    /// The windows since the service became slow, while it is not taken for overloaded.
+    slow: Vec<Measurement>,
+    limiting: Option<Limiting>,
+}
+
+/// The latest report of each node, and the time since the last tick.
+pub(super) struct Tick<'a> {
+    pub(super) reports: &'a [&'a LoadReport],
+    pub(super) seconds: f64,
+    pub(super) wall: SystemTime,
+    /// The number of nodes that the decision is for, also those without a report.
+    pub(super) nodes: u32,
+    pub(super) policy: Option<OverloadPolicy>,
+}
+
+impl Controller {
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.limiting.is_some()
+    }
+
+    pub(super) fn decide(&mut self, service: u64, tick: &Tick<'_>) -> LoadDecision {
+        let Tick { reports, seconds, .. } = *tick;
+        self.set_nodes(tick.nodes);
+        let rate = |count: fn(&LoadReport) -> u32| reports.iter().map(|report| f64::from(count(report)) * per_second(report)).sum::<f64>();
+        approach(&mut self.passed, rate(|report| report.passed), seconds);
+        let started = rate(|report| report.started);
+        approach(&mut self.started, started, seconds);
+        self.arrivals.update(reports, seconds);
+        let in_flight: f64 = reports.iter().map(|report| f64::from(report.in_flight)).sum();
+        self.window.seconds += seconds;
+        reports.iter().for_each(|report| self.window.add(report, seconds));
+        if self.window.is_complete() {
+            let window = std::mem::take(&mut self.window);
+            self.judge(&window, in_flight, tick.policy);
+        }
+        let routes: BTreeSet<u64> = reports.iter().flat_map(|report| &report.routes).map(|times| times.route).collect();
+        LoadDecision {
+            service,
+            nodes: self.nodes,
+            limit: self.limit(in_flight, tick),
+            rate: self.arrivals.total().max(started) as f32,
+            usual_rate: self.usual_rate as f32,
+            in_flight: in_flight as f32,
+            standing: self.standing as f32,
+            latency: self.seen.latency as f32,
+            usual_latency: self.seen.base as f32,
+            bases: routes.into_iter().filter_map(|route| Some((route, self.baseline.of_route(route)?))).take(ROUTES_MAX).collect(),
+        }
+    }
+
+    /// Takes over the state of the node that has decided, to go on from there if that node falls silent.
+    pub(super) fn follow(&mut self, decision: &LoadDecision) {
+        self.baseline.adopt(&decision.bases);
+        let standing = f64::from(decision.standing);
+        *self = Self {
+            nodes: decision.nodes,
+            baseline: std::mem::take(&mut self.baseline),
+            usual_rate: decision.usual_rate.into(),
+            calm_seconds: if decision.usual_rate > 0.0 { USUAL_SECONDS } else { 0.0 },
+            standing,
+            limiting: decision.limit.as_ref().map(|limit| Limiting::resume(limit, standing)),
+            ..Self::default()
+        };
+    }
+
+    /// Each node is taken to have had the same share.
+    fn set_nodes(&mut self, nodes: u32) {
+        let before = std::mem::replace(&mut self.nodes, nodes);
+        if before != 0 && before != nodes {
+            let factor = f64::from(nodes) / f64::from(before);
+            self.usual_rate *= factor;
+            self.standing *= factor;
+            self.limiting.iter_mut().for_each(|limiting| limiting.scale(factor));
+        }
+    }
+
+    fn judge(&mut self, window: &Window, in_flight: f64, policy: Option<OverloadPolicy>) {
+        let written = policy.and_then(|policy| policy.latency).map(|latency| latency.as_secs_f64());
+        let slowdown = match self.baseline.measure(window, written) {
+            Some(seen) if seen.is_slow() || self.is_overloaded() => seen.latency / seen.base,
+            Some(_) => 1.0,
+            // The first window may be one of overload. Then the configuration knows better.
+            None => written.map_or(1.0, |written| 2.0 * mean_latency(window) / written),
+        };
+        self.baseline.add_new_routes(window, slowdown.max(1.0));
+        let Some(seen) = self.baseline.measure(window, written) else { return };
+        self.seen = seen;
+        let slowdown = match &mut self.limiting {
+            Some(limiting) if is_enforced(policy) => {
+                let (slowdown, is_settled) = (limiting.update(&seen), limiting.age > OVER_AFTER.max(2.0 * seen.latency));
+                if is_settled && (seen.started - seen.ended).abs() < 0.5 * seen.ended {
+                    self.learn_standing(&seen, USUAL_SECONDS / 3.0);
+                }
+                slowdown
+            }
+            Some(_) => self.limiting.take_if(|limiting| limiting.age > UNENFORCED_MAX).map(|_| seen.latency / seen.base),
+            None if seen.is_slow() => self.judge_slow(seen, in_flight, written.is_some()),
+            None => return self.learn(window, &seen),
+        };
+        if let Some(factor) = slowdown {
+            self.baseline.scale(factor);
+            self.slow.clear();
+        }
+    }
+
+    fn learn(&mut self, window: &Window, seen: &Measurement) {
+        self.slow.clear();
+        // The beginning of a spike is not slow yet.
+        let is_growing = seen.started > 1.1 * seen.ended + 2.0 * seen.in_flight.sqrt();
+        if is_growing && (self.calm_seconds < CALM_KNOWN || self.is_spike(seen)) {
+            return;
+        }
+        self.baseline.learn(window);
+        self.calm_seconds += seen.seconds;
+        let over = USUAL_SECONDS.max(10.0 * seen.seconds);
+        approach(&mut self.usual_rate, seen.started / seen.seconds, seen.seconds / self.calm_seconds.min(over));
+        self.learn_standing(seen, over);
+    }
+
+    fn learn_standing(&mut self, seen: &Measurement, over: f64) {
+        approach(&mut self.standing, seen.in_flight - seen.explained(), seen.seconds / over.max(2.0 * seen.latency));
+        self.standing = self.standing.max(0.0);
+    }
+
+    /// Returns by which factor the service has merely become slower, if it has.
+    fn judge_slow(&mut self, seen: Measurement, in_flight: f64, has_latency: bool) -> Option<f64> {
+        self.slow.push(seen);
+        let is_base_known = self.calm_seconds >= CALM_KNOWN;
+        let lately = sum(&self.slow[self.slow.len().saturating_sub(SPIKE_WINDOWS)..]);
+        if self.has_queue(in_flight) && (if is_base_known { self.is_spike(&lately) } else { has_latency } || is_falling_behind(&self.slow))
+        {
+            self.slow.clear();
+            self.limiting = Some(Limiting::begin(&seen, self.usual_rate, is_base_known));
+            return None;
+        }
+        let (first, second) = halves(&self.slow);
+        let is_lasting = first.seconds + second.seconds >= SLOWER_AFTER.max(10.0 * second.latency) || self.slow.len() >= SLOW_WINDOWS_MAX;
+        is_lasting.then_some(second.latency / second.base)
+    }
+
+    fn is_spike(&self, seen: &Measurement) -> bool {
+        let usual = self.usual_rate * seen.seconds;
+        seen.started > (SPIKE_FACTOR * usual).max(usual + 4.0 * usual.sqrt())
+    }
+
+    /// Whether more requests are in flight than a service that is not slow would have, also by chance.
+    fn has_queue(&self, in_flight: f64) -> bool {
+        let seen = &self.seen;
+        let throughput = if seen.samples > 0.0 { seen.throughput() } else { 0.0 };
+        let most = throughput.max(self.usual_rate.min(2.0 * throughput)) * seen.threshold;
+        in_flight - self.standing > most + 2.0 * (1.0 + self.standing).sqrt()
+    }
+
+    fn limit(&mut self, in_flight: f64, tick: &Tick<'_>) -> Option<LoadLimit> {
+        let has_queue = self.has_queue(in_flight);
+        let limiting = self.limiting.as_mut()?;
+        let allowed = if is_enforced(tick.policy) {
+            // Critical requests do not wait for the queue to shrink, unless they are too many by themselves.
+            let least = (1.5 * self.arrivals.critical()).min(0.8 * limiting.capacity()).max(1.0);
+            // Limits refuse some of those that pass here.
+            let sent = if self.passed > 0.0 { (self.started / self.passed).clamp(0.02, 1.0) } else { 1.0 };
+            limiting.allowed(in_flight - self.standing).max(least) / sent
+        } else if has_queue {
+            self.seen.ended / self.seen.seconds.max(1e-3)
+        } else {
+            f64::INFINITY
+        };
+        let refused = (1.0 - allowed / self.arrivals.total()).max(0.0);
+        limiting.age += tick.seconds;
+        limiting.calm_for = if has_queue || refused > 0.0 { 0.0 } else { limiting.calm_for + tick.seconds };
+        if limiting.calm_for >= OVER_AFTER {
+            self.limiting = None;
+            return None;
+        }
+        let turn = tick.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / TURN.as_secs();
+        let (class, passing) = self.arrivals.divide(allowed, (turn * TURN_COHORTS) as usize % COHORTS);
+        Some(LoadLimit {
+            capacity: limiting.capacity() as f32,
+            in_flight: (limiting.in_flight() + self.standing) as f32,
+            refused: refused as f32,
+            class,
+            passing,
+        })
+    }
+}
+
+fn is_enforced(policy: Option<OverloadPolicy>) -> bool {
+    policy.is_some_and(|policy| policy.mode == LimitMode::Enforce)
+}
+
+fn mean_latency(window: &Window) -> f64 {
+    let (count, sum) = window.routes.values().fold((0.0, 0.0), |all, (count, sum)| (all.0 + count, all.1 + sum));
+    sum / count.max(f64::MIN_POSITIVE)
+}
+
+fn sum(windows: &[Measurement]) -> Measurement {
+    let mut sum = Measurement::default();
+    windows.iter().for_each(|window| sum.add(window));
+    sum
+}
+
+fn halves(windows: &[Measurement]) -> (Measurement, Measurement) {
+    let (first, second) = windows.split_at(windows.len() / 2);
+    (sum(first), sum(second))
+}
+
+/// Compares the halves of a slow time. A service that has become slower answers few requests at first, and then more and more.
+fn is_falling_behind(slow: &[Measurement]) -> bool {
+    let (first, second) = halves(slow);
+    first.seconds + second.seconds >= 0.75
+        && first.samples >= 40.0
+        && second.throughput() <= 1.1 * first.throughput()
+        && second.latency / second.base >= 1.2 * first.latency / first.base
+        && second.started - second.ended > 4.5 * second.in_flight.sqrt()
+}

@@ -1,0 +1,177 @@
+//! Finds how much an overloaded service can take, and keeps it there.
+//!
+//! While a service has a queue, what it answers is its capacity. Capacity times the target latency is what it should have in flight.
+//! As many requests pass as it answers, and more or fewer to bring the requests in flight to that number.
+
+use super::window::{Measurement, approach};
+use cluster::load::LoadLimit;
+
+/// The seconds in which the requests in flight are brought to their limit.
+const CORRECTION: f64 = 0.4;
+
+/// Capacity is averaged over about this many requests.
+const CAPACITY_SAMPLES: f64 = 80.0;
+
+/// What capacity grows by in a window in which the service has answered all that passed without a queue.
+const GROWTH: f64 = 1.1;
+
+/// The seconds over which it is forgotten that the service has answered more.
+const FORGET: f64 = 20.0;
+
+/// The seconds between two tries whether the service would be faster with half the requests in flight.
+const TRY_INTERVAL: f64 = 30.0;
+
+/// The seconds until the next try if the base may have been learned during overload.
+const TRY_SOON: f64 = 1.5;
+
+/// A base is changed only by at least this many samples.
+const EVIDENCE_SAMPLES: f64 = 40.0;
+
+#[derive(Debug)]
+pub(super) struct Limiting {
+    /// Requests per second.
+    capacity: f64,
+    /// What each of them should add to the requests in flight, in seconds.
+    target: f64,
+    /// The most requests per second that it has answered lately.
+    answered_max: f64,
+    /// Seconds until the next try. During one, it counts on below zero.
+    until_try: f64,
+    /// The windows of a try, or those since the latency has been above its target.
+    evidence: Measurement,
+    /// Seconds since the beginning.
+    pub(super) age: f64,
+    /// Seconds for which there was no queue and nothing was refused.
+    pub(super) calm_for: f64,
+}
+
+impl Limiting {
+    /// `is_base_known` if the service was seen in calm times.
+    pub(super) fn begin(seen: &Measurement, usual_rate: f64, is_base_known: bool) -> Self {
+        let capacity = seen.ended / seen.seconds;
+        let until_try = if is_base_known { TRY_INTERVAL } else { TRY_SOON };
+        Self {
+            answered_max: if is_base_known { capacity.max(usual_rate) } else { capacity },
+            until_try,
+            ..Self::new(capacity, target(seen))
+        }
+    }
+
+    /// Goes on from the decision of another node.
+    pub(super) fn resume(limit: &LoadLimit, standing: f64) -> Self {
+        let capacity = f64::from(limit.capacity).max(0.1);
+        Self::new(capacity, (f64::from(limit.in_flight) - standing).max(0.0) / capacity)
+    }
+
+    fn new(capacity: f64, target: f64) -> Self {
+        Self {
+            capacity,
+            target,
+            evidence: Measurement::default(),
+            answered_max: capacity,
+            until_try: TRY_INTERVAL,
+            age: 0.0,
+            calm_for: 0.0,
+        }
+    }
+
+    /// The decision is for more or fewer nodes than before.
+    pub(super) fn scale(&mut self, factor: f64) {
+        self.capacity *= factor;
+        self.answered_max *= factor;
+        self.evidence = Measurement::default();
+    }
+
+    pub(super) fn capacity(&self) -> f64 {
+        self.capacity
+    }
+
+    /// Requests that the service should have in flight, beside those that stand.
+    pub(super) fn in_flight(&self) -> f64 {
+        (self.capacity * self.target * if self.is_trying() { 0.5 } else { 1.0 }).max(1.0)
+    }
+
+    /// Requests per second that should be sent to the service, which has `in_flight`.
+    pub(super) fn allowed(&self, in_flight: f64) -> f64 {
+        self.capacity + (self.in_flight() - in_flight) / CORRECTION.max(self.target)
+    }
+
+    /// Learns from a window in which requests were refused as decided. Returns a factor if the service's own latency, without a queue,
+    /// has turned out to be so many times the base.
+    pub(super) fn update(&mut self, seen: &Measurement) -> Option<f64> {
+        let was_trying = self.is_trying();
+        self.until_try -= seen.seconds;
+        let factor = if was_trying {
+            self.try_half(seen)
+        } else {
+            self.update_capacity(seen);
+            self.find_slower(seen)
+        }?;
+        self.target *= factor;
+        Some(factor)
+    }
+
+    fn update_capacity(&mut self, seen: &Measurement) {
+        let answered = seen.ended / seen.seconds;
+        self.target = target(seen);
+        if seen.latency > seen.base + 0.3 * (seen.target - seen.base) {
+            approach(&mut self.capacity, answered, seen.ended / (seen.ended + CAPACITY_SAMPLES) + seen.seconds / 10.0);
+        } else if answered > 0.8 * self.capacity {
+            self.capacity = self.capacity.max(answered) * GROWTH;
+        }
+        approach(&mut self.answered_max, answered, seen.seconds / FORGET);
+        self.answered_max = self.answered_max.max(self.capacity.min(answered));
+    }
+
+    /// A service with a queue answers as much as before when it gets less, until the queue is gone. One that answers only what it gets,
+    /// far less than it did, and is still above its target, has become slower. Refusing more would not help.
+    fn find_slower(&mut self, seen: &Measurement) -> Option<f64> {
+        let is_level = |seen: &Measurement, by: f64| {
+            (seen.ended - seen.started).abs() <= by * seen.ended + 2.0 * seen.in_flight.min(seen.ended).sqrt()
+        };
+        if seen.latency < 0.9 * seen.target || !is_level(seen, 0.3) || self.is_trying() {
+            self.evidence = Measurement::default();
+            return None;
+        }
+        // The last requests of a queue that is gone say nothing about now.
+        if seen.explained() <= 1.5 * seen.in_flight + 2.0 {
+            self.evidence.add(seen);
+        }
+        let all = self.evidence;
+        if all.seconds < (2.0 * all.latency).max(1.0) || all.samples < EVIDENCE_SAMPLES && all.seconds < (4.0 * all.latency).max(2.0) {
+            return None;
+        }
+        self.evidence = Measurement::default();
+        let share = all.ended / all.seconds / self.answered_max;
+        if !is_level(&all, 0.05) || all.latency <= all.target || share > if all.is_slow() { 0.6 } else { 0.3 } {
+            return None;
+        }
+        self.capacity = std::mem::replace(&mut self.answered_max, all.ended / all.seconds);
+        self.until_try = TRY_INTERVAL / 3.0;
+        Some(all.latency / all.base)
+    }
+
+    fn is_trying(&self) -> bool {
+        self.until_try <= 0.0
+    }
+
+    /// Half the requests in flight leave no queue if the base is right. If they take less than the base, it had one.
+    fn try_half(&mut self, seen: &Measurement) -> Option<f64> {
+        let has_settled = -self.until_try > seen.seconds + 2.0 * CORRECTION.max(seen.target);
+        if has_settled {
+            self.evidence.add(seen);
+        }
+        if self.evidence.samples < EVIDENCE_SAMPLES && self.evidence.seconds < (2.0 * seen.target).max(2.0) {
+            return None;
+        }
+        let all = std::mem::take(&mut self.evidence);
+        let is_faster = all.latency < 0.9 * all.base;
+        self.until_try = if is_faster { 0.0 } else { TRY_INTERVAL.max(50.0 * seen.target) };
+        is_faster.then_some((all.latency / all.base).max(0.5))
+    }
+}
+
+/// Fast errors and others that are no samples add nothing to the requests in flight.
+fn target(seen: &Measurement) -> f64 {
+    seen.target * (seen.samples / seen.ended.max(seen.samples))
+}

@@ -1,0 +1,288 @@
+//! What requests count about their service, and the decision that they read. It belongs to the node and is kept across reloads.
+
+use super::baseline::LONG_POLL;
+use arc_swap::ArcSwapOption;
+use cluster::{
+    load::{CLASSES, COHORTS, LoadDecision, LoadReport, ROUTES_MAX, RouteTimes},
+    per_worker::PerWorker,
+    stable_hash,
+};
+use config::Importance;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+/// A request that takes [`LONG_POLL`], and this many times as long as its route usually does or the service does now, is no sample.
+const OUTLIER_FACTOR: u32 = 10;
+
+/// The low bits of a route's counter are the sum of its samples in microseconds, and the high ones their number.
+const SUM_BITS: u32 = 44;
+
+/// A longer sample counts as this long, so that the sum does not run into the number.
+const SAMPLE_MAX: u64 = 600_000_000;
+
+#[derive(Debug)]
+pub struct ServiceLoad {
+    id: u64,
+    counts: PerWorker<WorkerCounts>,
+    routes: Mutex<BTreeMap<u64, Arc<RouteLoad>>>,
+    /// Spares requests the look at `applied` in calm times.
+    is_limiting: AtomicBool,
+    applied: ArcSwapOption<AppliedDecision>,
+    history: Mutex<History>,
+}
+
+/// These only grow, and wrap around.
+#[derive(Debug, Default)]
+struct WorkerCounts {
+    started: AtomicU32,
+    ended: AtomicU32,
+    passed: AtomicU32,
+    /// Since the last report. Only services with `overload` have them.
+    arrivals: OnceLock<Box<[AtomicU32]>>,
+}
+
+/// The latency of one route at one service.
+#[derive(Debug)]
+pub struct RouteLoad {
+    /// In microseconds; 0 while it is not known.
+    base: AtomicU32,
+    /// From how many microseconds on a request is no sample; 0 while that is not known.
+    longest: AtomicU32,
+    /// Since the last report. Made at the first request, because there may be very many routes.
+    samples: OnceLock<Box<PerWorker<AtomicU64>>>,
+}
+
+#[derive(Debug)]
+struct AppliedDecision {
+    decision: LoadDecision,
+    /// The most requests that this node may have in flight, for the class that passes in part.
+    in_flight_max: u32,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    /// The totals of the last report: started, ended, passed.
+    reported: [u32; 3],
+    /// Requests per second on this node.
+    rate: f64,
+    /// When the service was last found overloaded, since when it had been so then, and what was decided.
+    overloaded: Option<(Instant, Instant, Arc<AppliedDecision>)>,
+    episodes: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Pass,
+    /// Its class or its cohort is refused.
+    Shed,
+    /// This node has as many requests in flight as it may have.
+    Full,
+}
+
+/// A service's load as operators are shown it. Amounts are those of all nodes that decide together.
+#[derive(Clone, Debug, Default)]
+pub struct LoadStatus {
+    /// The latest decision. `None` before the first request.
+    pub decision: Option<LoadDecision>,
+    /// How often the service has become overloaded.
+    pub episodes: u64,
+    /// The latest of those times: when it began, when it was last seen, and the decision at its highest latency.
+    pub overloaded: Option<(Instant, Instant, LoadDecision)>,
+}
+
+impl ServiceLoad {
+    pub fn new(name: &str) -> Arc<Self> {
+        Arc::new(Self {
+            id: stable_hash(&[name.as_bytes()]),
+            counts: PerWorker::default(),
+            routes: Mutex::default(),
+            is_limiting: AtomicBool::new(false),
+            applied: ArcSwapOption::empty(),
+            history: Mutex::default(),
+        })
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// The same for every revision that has a route of this id.
+    pub fn route(&self, id: &str) -> Arc<RouteLoad> {
+        let fresh = || Arc::new(RouteLoad { base: AtomicU32::new(0), longest: AtomicU32::new(0), samples: OnceLock::new() });
+        lock(&self.routes).entry(stable_hash(&[id.as_bytes()])).or_insert_with(fresh).clone()
+    }
+
+    /// Forgets the routes that no revision has any more.
+    pub fn forget_unused_routes(&self) {
+        lock(&self.routes).retain(|_, route| Arc::strong_count(route) > 1);
+    }
+
+    /// Counts a request that wants to go to the service, and decides it. `caller` is a hash of its name or address.
+    #[inline]
+    pub fn admit(&self, importance: Importance, caller: u64, random: impl FnOnce() -> u64) -> Verdict {
+        let counts = self.counts.own();
+        let arrivals = counts.arrivals.get_or_init(|| (0..CLASSES * COHORTS).map(|_| AtomicU32::new(0)).collect());
+        arrivals[importance as usize * COHORTS + cohort(caller)].fetch_add(1, Relaxed);
+        let verdict = self.peek(importance, caller, random);
+        if verdict != Verdict::Shed {
+            counts.passed.fetch_add(1, Relaxed);
+        }
+        verdict
+    }
+
+    /// The same without counting.
+    #[inline]
+    pub fn peek(&self, importance: Importance, caller: u64, random: impl FnOnce() -> u64) -> Verdict {
+        if self.is_limiting.load(Relaxed) { self.decide(importance, cohort(caller), random()) } else { Verdict::Pass }
+    }
+
+    fn decide(&self, importance: Importance, cohort: usize, random: u64) -> Verdict {
+        let applied = self.applied.load();
+        let Some((limit, most)) = applied.as_ref().and_then(|applied| Some((applied.decision.limit.as_ref()?, applied.in_flight_max)))
+        else {
+            return Verdict::Pass;
+        };
+        let class = importance as u8;
+        if class < limit.class || class == limit.class && u64::from(limit.passing[cohort]) <= random % u64::from(u16::MAX) {
+            return Verdict::Shed;
+        }
+        // More important requests find room when the others do not, and so do those of callers beside one that floods.
+        let is_spared = class > limit.class || limit.passing[cohort] == u16::MAX && !limit.passing.contains(&0);
+        let has_reserve = importance == Importance::Critical || is_spared && limit.refused > 0.0;
+        if self.in_flight() < if has_reserve { most.saturating_add(most / 2 + 2) } else { most } { Verdict::Pass } else { Verdict::Full }
+    }
+
+    /// A request is sent to the service. [`ServiceLoad::end`] has to follow.
+    #[inline]
+    pub fn begin(&self) {
+        self.counts.own().started.fetch_add(1, Relaxed);
+    }
+
+    /// The head of its response has come, or none will.
+    #[inline]
+    pub fn end(&self) {
+        self.counts.own().ended.fetch_add(1, Relaxed);
+    }
+
+    /// Requests of this node that wait for the head of a response.
+    pub fn in_flight(&self) -> u32 {
+        let ended = self.total(|counts| &counts.ended);
+        // A request that begins and ends between the two sums must not make the number negative.
+        self.total(|counts| &counts.started).wrapping_sub(ended).cast_signed().max(0).cast_unsigned()
+    }
+
+    fn total(&self, of: fn(&WorkerCounts) -> &AtomicU32) -> u32 {
+        self.counts.all().fold(0, |sum, counts| sum.wrapping_add(of(counts).load(Relaxed)))
+    }
+
+    /// What was counted since the last call, `span` ago. `None` if there was no request, and none is in flight.
+    pub(super) fn take_report(&self, span: Duration) -> Option<LoadReport> {
+        let mut history = lock(&self.history);
+        let totals = [self.total(|counts| &counts.started), self.total(|counts| &counts.ended), self.total(|counts| &counts.passed)];
+        let before = std::mem::replace(&mut history.reported, totals);
+        let [started, ended, passed] = std::array::from_fn(|at| totals[at].wrapping_sub(before[at]));
+        let (in_flight, is_limiting) = (self.in_flight(), self.is_limiting.load(Relaxed));
+        let arrivals = if passed > 0 || is_limiting { self.take_arrivals() } else { Vec::new() };
+        let rate = arrivals.iter().map(|(_, count)| f64::from(*count)).sum::<f64>() / span.as_secs_f64().max(0.01);
+        history.rate += (rate - history.rate) / 2.0;
+        if started == 0 && ended == 0 && in_flight == 0 && arrivals.is_empty() {
+            return None;
+        }
+        let span = u32::try_from(span.as_micros()).unwrap_or(u32::MAX);
+        Some(LoadReport { service: self.id, span, in_flight, passed, started, ended, arrivals, routes: self.take_samples() })
+    }
+
+    fn take_arrivals(&self) -> Vec<(u16, u32)> {
+        let mut cells = BTreeMap::<u16, u32>::new();
+        for arrivals in self.counts.all().filter_map(|counts| counts.arrivals.get()) {
+            for (cell, count) in (0..).zip(arrivals).filter(|(_, count)| count.load(Relaxed) > 0) {
+                *cells.entry(cell).or_default() += count.swap(0, Relaxed);
+            }
+        }
+        cells.into_iter().collect()
+    }
+
+    /// The busiest routes, if there are more than a report may have.
+    fn take_samples(&self) -> Vec<RouteTimes> {
+        let mut all = Vec::new();
+        for (route, load) in lock(&self.routes).iter() {
+            let written = load.samples.get().into_iter().flat_map(|samples| samples.all()).filter(|packed| packed.load(Relaxed) > 0);
+            let (count, micros) = written
+                .map(|packed| packed.swap(0, Relaxed))
+                .fold((0, 0), |(count, micros), packed| (count + (packed >> SUM_BITS) as u32, micros + (packed & ((1 << SUM_BITS) - 1))));
+            all.extend((count > 0).then_some(RouteTimes { route: *route, count, micros }));
+        }
+        all.sort_by_key(|times| std::cmp::Reverse(times.count));
+        all.truncate(ROUTES_MAX);
+        all
+    }
+
+    /// Has requests follow a decision. Only where `is_enforced` do the requests in flight come down, so that their bound means anything.
+    pub(super) fn apply(&self, decision: LoadDecision, is_enforced: bool, now: Instant) {
+        let routes = lock(&self.routes);
+        for (load, base) in decision.bases.iter().filter_map(|(route, base)| Some((routes.get(route)?, *base))) {
+            let longest = base.max((decision.latency * 1e6) as u32).saturating_mul(OUTLIER_FACTOR).max(LONG_POLL.as_micros() as u32);
+            load.base.store(base, Relaxed);
+            load.longest.store(longest, Relaxed);
+        }
+        drop(routes);
+        let mut history = lock(&self.history);
+        let in_flight_max = decision.limit.as_ref().filter(|_| is_enforced).map_or(u32::MAX, |limit| {
+            let share = (history.rate / f64::from(decision.rate).max(1e-3)).clamp(1.0 / f64::from(decision.nodes), 1.0);
+            let part = share * f64::from(limit.in_flight);
+            // Requests come in bursts, so a node needs more room than its mean.
+            (part + 2.0 * part.sqrt()).ceil() as u32
+        });
+        let applied = Arc::new(AppliedDecision { decision, in_flight_max });
+        let is_limiting = applied.decision.limit.is_some();
+        self.applied.store(Some(applied.clone()));
+        let was_limiting = self.is_limiting.swap(is_limiting, Relaxed);
+        match &mut history.overloaded {
+            _ if !is_limiting => {}
+            Some((_, last, worst)) if was_limiting => {
+                *last = now;
+                if applied.decision.latency > worst.decision.latency {
+                    *worst = applied;
+                }
+            }
+            _ => (history.overloaded, history.episodes) = (Some((now, now, applied)), history.episodes + 1),
+        }
+    }
+
+    pub fn status(&self) -> LoadStatus {
+        let history = lock(&self.history);
+        LoadStatus {
+            decision: self.applied.load().as_ref().map(|applied| applied.decision.clone()),
+            episodes: history.episodes,
+            overloaded: history.overloaded.as_ref().map(|(since, last, worst)| (*since, *last, worst.decision.clone())),
+        }
+    }
+}
+
+impl RouteLoad {
+    /// Counts the time that the service has taken for the head of a response, or until the request failed or was given up. An error that
+    /// comes sooner than a response usually does says nothing about a queue.
+    #[inline]
+    pub fn record(&self, latency: Duration, is_error: bool) {
+        let (micros, base) = ((latency.as_micros() as u64).min(SAMPLE_MAX), u64::from(self.base.load(Relaxed)));
+        let is_fast_error = is_error && (micros < base || base == 0);
+        let is_long_poll = base > 0 && micros > self.longest.load(Relaxed).into();
+        if !is_fast_error && !is_long_poll {
+            self.samples.get_or_init(Box::default).own().fetch_add(1 << SUM_BITS | micros, Relaxed);
+        }
+    }
+}
+
+fn cohort(caller: u64) -> usize {
+    (caller >> (u64::BITS - COHORTS.ilog2())) as usize
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

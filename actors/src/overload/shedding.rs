@@ -1,0 +1,104 @@
+//! Decides who is refused if only so many requests may pass.
+//!
+//! Lower classes of importance go first. Within the class that passes in part, callers that send far more than the others are cut
+//! first. Then whole cohorts of callers are refused, so that the others can finish what they have begun. One cohort passes in part, by
+//! chance: that is all there is to choose by if all requests come from one caller.
+
+use super::window::{approach, per_second};
+use cluster::load::{CLASSES, COHORTS, LoadReport};
+
+/// The seconds over which the rates of classes are averaged, and the rates of cohorts, which have fewer requests each.
+const CLASS_SECONDS: f64 = 0.4;
+const COHORT_SECONDS: f64 = 1.5;
+
+/// A cohort floods if it sends this many times as much as the median one.
+const FLOOD_FACTOR: f64 = 3.0;
+
+/// A cohort with fewer requests per second than this has stopped sending.
+const RATE_MIN: f64 = 0.05;
+
+/// Requests per second, by class and cohort.
+#[derive(Debug, Default)]
+pub(super) struct Arrivals {
+    classes: [f64; CLASSES],
+    /// Empty until there is a request.
+    cohorts: Vec<f64>,
+}
+
+impl Arrivals {
+    pub(super) fn update(&mut self, reports: &[&LoadReport], seconds: f64) {
+        let is_first = self.cohorts.is_empty();
+        if is_first && reports.iter().all(|report| report.arrivals.is_empty()) {
+            return;
+        }
+        let mut rates = vec![0.0; CLASSES * COHORTS];
+        for report in reports {
+            report.arrivals.iter().for_each(|(cell, count)| rates[usize::from(*cell)] += f64::from(*count) * per_second(report));
+        }
+        let weight = |over: f64| if is_first { 1.0 } else { seconds / over };
+        for (average, class) in self.classes.iter_mut().zip(rates.chunks(COHORTS)) {
+            let rate: f64 = class.iter().sum();
+            // A spike counts at once.
+            let is_spike = rate > 1.5 * *average + 4.0 * (*average / seconds).sqrt();
+            approach(average, rate, if is_spike { 1.0 } else { weight(CLASS_SECONDS) });
+        }
+        self.cohorts.resize(rates.len(), 0.0);
+        self.cohorts.iter_mut().zip(rates).for_each(|(average, rate)| approach(average, rate, weight(COHORT_SECONDS)));
+    }
+
+    pub(super) fn total(&self) -> f64 {
+        self.classes.iter().sum()
+    }
+
+    pub(super) fn critical(&self) -> f64 {
+        self.classes[CLASSES - 1]
+    }
+
+    /// Lets `allowed` requests per second pass. Returns the class that passes in part, and the share that passes of each of its cohorts.
+    /// `first` is the cohort that is refused first.
+    pub(super) fn divide(&self, mut allowed: f64, first: usize) -> (u8, Vec<u16>) {
+        for class in (0..CLASSES).rev() {
+            if self.classes[class] > allowed {
+                let rates = &self.cohorts[class * COHORTS..][..COHORTS];
+                let passing = divide_class(rates, allowed / self.classes[class], first);
+                return (class as u8, passing.map(|share| (share * f64::from(u16::MAX)) as u16).to_vec());
+            }
+            allowed -= self.classes[class];
+        }
+        (0, vec![u16::MAX; COHORTS])
+    }
+}
+
+/// The share that passes of each cohort, such that `share` of all requests does.
+fn divide_class(rates: &[f64], share: f64, first: usize) -> [f64; COHORTS] {
+    let allowed = rates.iter().sum::<f64>() * share;
+    let mut active: Vec<f64> = rates.iter().copied().filter(|rate| *rate >= RATE_MIN).collect();
+    active.sort_by(f64::total_cmp);
+    let Some(median) = active.get(active.len().saturating_sub(1) / 2) else { return [share; COHORTS] };
+    let cap = (FLOOD_FACTOR * median).max(level(&active, allowed));
+    let mut excess = rates.iter().map(|rate| rate.min(cap)).sum::<f64>() - allowed;
+    let mut passing = [1.0; COHORTS];
+    for cohort in (0..COHORTS).map(|step| (first + step) % COHORTS) {
+        let capped = rates[cohort].min(cap);
+        let refused = capped.min(excess.max(0.0));
+        passing[cohort] = match rates[cohort] {
+            rate if rate >= RATE_MIN => (capped - refused) / rate,
+            _ if excess > RATE_MIN => 0.0,
+            _ => 1.0,
+        };
+        excess -= refused;
+    }
+    passing
+}
+
+/// The rate to which the highest of these ascending rates have to be cut, so that all of them add up to `allowed`.
+fn level(ascending: &[f64], mut allowed: f64) -> f64 {
+    for (at, rate) in ascending.iter().enumerate() {
+        let even = allowed / (ascending.len() - at) as f64;
+        if *rate > even {
+            return even;
+        }
+        allowed -= rate;
+    }
+    f64::INFINITY
+}

@@ -1,0 +1,171 @@
+mod model;
+
+use config::{Importance, LimitMode, OverloadPolicy};
+use model::{Model, Request, Run};
+use std::{collections::BTreeMap, time::Duration};
+
+/// Of the default model: requests per second, and the seconds within which one is in time.
+const CAPACITY: f64 = 400.0;
+const IN_TIME: f64 = 0.2;
+
+fn is_critical(request: &Request) -> bool {
+    request.importance == Importance::Critical
+}
+
+/// Plays a model with 1, 10 and 100 nodes. `holds` gets what a failure is told by.
+fn for_each_size(model: impl Fn() -> Model, holds: impl Fn(&Run, &str)) {
+    for (nodes, seed) in [(1, 1), (10, 2), (100, 4)] {
+        holds(&Model { nodes, seed, ..model() }.run(), &format!("{nodes} nodes"));
+    }
+}
+
+#[track_caller]
+fn at_least(value: f64, bound: f64, about: &str) {
+    assert!(value >= bound, "{about}: {value:.4} is less than {bound}");
+}
+
+#[test]
+fn in_a_spike_the_service_answers_its_capacity_in_time_and_recovers_at_once() {
+    for_each_size(Model::default, |run, about| {
+        at_least(run.goodput(14.0..24.0, IN_TIME) / CAPACITY, 0.9, about);
+        at_least(run.share_good(14.0..24.0, IN_TIME, is_critical), 0.99, about);
+        at_least(run.share_good(0.0..12.0, IN_TIME, |_| true), 1.0, about);
+        at_least(run.share_good(26.0..30.0, IN_TIME, |_| true), 0.99, about);
+        assert_eq!(run.status.episodes, 1, "{about}");
+    });
+}
+
+#[test]
+fn a_cut_or_the_loss_of_the_deciding_node_does_not_end_the_protection() {
+    let sides: [fn(usize, f64) -> Option<usize>; 3] = [
+        |node, at| Some(if at > 15.0 { node % 2 } else { 0 }),
+        |node, at| Some(usize::from(at > 15.0 && node == 3)),
+        |node, at| (node > 0 || at < 15.0).then_some(0),
+    ];
+    for (side, nodes) in sides.into_iter().flat_map(|side| [(side, 10), (side, 100)]) {
+        let run = Model { nodes, side, seconds: 24.0, ..Model::default() }.run();
+        at_least(run.goodput(20.0..24.0, IN_TIME) / CAPACITY, 0.7, &format!("{nodes} nodes"));
+    }
+}
+
+#[test]
+fn nodes_that_start_in_a_spike_go_by_the_written_latency() {
+    let policy = Some(OverloadPolicy { mode: LimitMode::Enforce, latency: Some(Duration::from_millis(150)) });
+    for_each_size(
+        || Model { policy, seconds: 10.0, rate: |_| 1_200.0, ..Model::default() },
+        |run, about| at_least(run.goodput(5.0..10.0, IN_TIME) / CAPACITY, 0.7, about),
+    );
+}
+
+#[test]
+fn without_it_they_find_the_latency_by_trying() {
+    let run = Model { rate: |_| 1_200.0, ..Model::default() }.run();
+    at_least(run.goodput(15.0..30.0, IN_TIME) / CAPACITY, 0.9, "one node");
+}
+
+#[test]
+fn a_healthy_service_loses_nothing() {
+    let long_tail = || Model { request: |_, random| Request::usual(random.long_tailed(0.03), random), ..Model::default() };
+    let doubling: fn(f64) -> f64 = |at| if at < 12.0 { 160.0 } else { 320.0 };
+    let nothing_is_lost = |run: &Run, about: &str| assert!(run.share_refused() <= 0.001, "{about}: {}", run.share_refused());
+    for_each_size(|| Model { rate: |_| 200.0, ..long_tail() }, nothing_is_lost);
+    for_each_size(|| Model { rate: doubling, ..long_tail() }, nothing_is_lost);
+    for_each_size(|| Model { rate: doubling, ..Model::default() }, nothing_is_lost);
+}
+
+#[test]
+fn a_service_that_has_become_slower_is_not_overloaded() {
+    let request = |at: f64, random: &mut _| Request::usual(if at < 12.0 { 0.05 } else { 0.5 }, random);
+    for_each_size(
+        || Model { places: 2_000, rate: |_| 200.0, request, ..Model::default() },
+        |run, about| assert_eq!((run.status.episodes, run.share_refused()), (0, 0.0), "{about}"),
+    );
+}
+
+#[test]
+fn refusals_end_where_they_do_not_make_a_service_faster() {
+    let request = |at: f64, random: &mut _| Request::usual(if at < 12.0 { 0.05 } else { 0.2 }, random);
+    let run = Model { places: 2_000, rate: |at| if at < 12.0 { 200.0 } else { 600.0 }, request, ..Model::default() }.run();
+    at_least(run.share_good(20.0..30.0, 1.0, |_| true), 0.999, "one node");
+}
+
+#[test]
+fn more_requests_for_a_route_that_takes_a_hundred_times_as_long_are_no_overload() {
+    let request = |at: f64, random: &mut model::Random| {
+        let is_slow = random.share() < if at < 12.0 { 0.02 } else { 0.6 };
+        Request { route: is_slow.into(), ..Request::usual(if is_slow { 0.5 } else { 0.005 }, random) }
+    };
+    for_each_size(|| Model { places: 2_000, request, ..Model::default() }, |run, about| assert_eq!(run.status.episodes, 0, "{about}"));
+}
+
+#[test]
+fn a_service_that_loses_capacity_is_protected_without_a_spike() {
+    let request = |at: f64, random: &mut _| Request::usual(if at < 12.0 { 0.05 } else { 0.15 }, random);
+    let run = Model { rate: |_| 300.0, request, ..Model::default() }.run();
+    at_least(run.goodput(20.0..30.0, 0.6) / (CAPACITY / 3.0), 0.9, "one node");
+}
+
+#[test]
+fn long_polls_and_fast_errors_do_not_hide_a_queue() {
+    let request = |at: f64, random: &mut model::Random| match random.share() * if at < 30.0 { 1.0 } else { 5.0 } {
+        ..0.05 => Request { is_queued: false, ..Request::usual(10.0, random) },
+        ..0.25 => Request { is_queued: false, is_error: true, ..Request::usual(0.001, random) },
+        _ => Request::usual(0.05, random),
+    };
+    let run = Model { seconds: 45.0, rate: |at| if at < 30.0 { 260.0 } else { 1_300.0 }, request, ..Model::default() }.run();
+    at_least(run.share_good(0.0..30.0, 11.0, |_| true), 1.0, "before");
+    let good = run.during(35.0..45.0).filter(|it| it.request.is_queued && it.latency.is_some_and(|latency| latency < IN_TIME));
+    at_least(good.count() as f64 / 10.0 / CAPACITY, 0.85, "in the spike");
+}
+
+#[test]
+fn the_least_important_are_refused_first() {
+    let request = |_: f64, random: &mut model::Random| Request {
+        importance: Importance::ALL[[0, 0, 0, 0, 1, 1, 1, 1, 2, 3][random.below(10) as usize]],
+        ..Request::usual(0.05, random)
+    };
+    let run = Model { request, ..Model::default() }.run();
+    let served = Importance::ALL.map(|importance| run.share_good(14.0..24.0, IN_TIME, |request| request.importance == importance));
+    assert!(served[0] < 0.01 && (0.2..0.5).contains(&served[1]) && served[2] > 0.99 && served[3] > 0.99, "{served:?}");
+}
+
+#[test]
+fn the_same_callers_are_refused_for_a_while_so_that_the_others_finish() {
+    let run = Model { nodes: 10, ..Model::default() }.run();
+    let mut callers = BTreeMap::<u64, (u32, u32)>::new();
+    for outcome in run.during(15.0..24.0).filter(|outcome| !is_critical(&outcome.request)) {
+        let (served, all) = callers.entry(outcome.request.caller).or_default();
+        (*served, *all) = (*served + u32::from(outcome.latency.is_some()), *all + 1);
+    }
+    let share = |which: fn(&(u32, u32)) -> bool| callers.values().copied().filter(which).count() as f64 / callers.len() as f64;
+    // A quarter of the requests pass. By chance, next to no caller would have all of its ten served.
+    at_least(share(|(served, all)| served == all), 0.12, "served in full");
+    at_least(share(|(served, _)| *served == 0), 0.55, "refused in full");
+}
+
+#[test]
+fn a_single_caller_gets_the_capacity() {
+    let run = Model { request: |_, random| Request { caller: 1, ..Request::usual(0.05, random) }, ..Model::default() }.run();
+    at_least(run.goodput(14.0..24.0, IN_TIME) / CAPACITY, 0.9, "one node");
+}
+
+#[test]
+fn a_caller_that_floods_does_not_take_the_places_of_others() {
+    let request = |at: f64, random: &mut model::Random| Request {
+        caller: if (12.0..24.0).contains(&at) && random.below(6) > 0 { 5_000 } else { random.below(50) },
+        ..Request::usual(0.05, random)
+    };
+    for_each_size(
+        || Model { request, ..Model::default() },
+        |run, about| at_least(run.share_good(14.0..24.0, IN_TIME, |request| request.caller != 5_000), 0.95, about),
+    );
+}
+
+#[test]
+fn without_the_line_overload_is_noticed_and_nothing_is_refused() {
+    for policy in [None, Some(OverloadPolicy { mode: LimitMode::Shadow, latency: None })] {
+        let run = Model { policy, seconds: 80.0, ..Model::default() }.run();
+        assert_eq!((run.share_refused(), run.status.episodes), (0.0, 1), "{policy:?}");
+        assert!(run.status.decision.is_some_and(|decision| decision.limit.is_none()), "{policy:?}: it is over");
+    }
+}

@@ -1,0 +1,202 @@
+//! A region of nodes in front of a service with a fixed number of places and a queue, in steps of a millisecond.
+
+use crate::overload::*;
+use cluster::{load::LoadMessage, stable_hash};
+use config::{Importance, LimitMode, OverloadPolicy};
+use std::{
+    cmp::Reverse,
+    collections::{BinaryHeap, VecDeque},
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+pub const ENFORCE: Option<OverloadPolicy> = Some(OverloadPolicy { mode: LimitMode::Enforce, latency: None });
+
+pub struct Random(u64);
+
+impl Random {
+    fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ mixed >> 31
+    }
+
+    pub fn share(&mut self) -> f64 {
+        ((self.next() >> 11) as f64 + 0.5) / (1u64 << 53) as f64
+    }
+
+    pub fn below(&mut self, count: u64) -> u64 {
+        self.next() % count
+    }
+
+    /// A time whose 99th percentile is ten times its median.
+    pub fn long_tailed(&mut self, median: f64) -> f64 {
+        let normal = (-2.0 * self.share().ln()).sqrt() * (std::f64::consts::TAU * self.share()).cos();
+        median * (normal * 10f64.ln() / 2.326).exp()
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct Request {
+    pub importance: Importance,
+    pub caller: u64,
+    pub route: usize,
+    /// Seconds at the service.
+    pub work: f64,
+    /// Whether it takes one of the service's places. A long poll and a fast error do not.
+    pub is_queued: bool,
+    pub is_error: bool,
+}
+
+impl Request {
+    /// From one of a thousand callers. A tenth are critical.
+    pub fn usual(work: f64, random: &mut Random) -> Self {
+        let importance = if random.below(10) == 0 { Importance::Critical } else { Importance::Normal };
+        Self { importance, caller: random.below(1_000), route: 0, work, is_queued: true, is_error: false }
+    }
+}
+
+pub struct Outcome {
+    pub at: f64,
+    pub request: Request,
+    /// `None` if it was refused.
+    pub latency: Option<f64>,
+}
+
+pub struct Model {
+    pub seed: u64,
+    pub nodes: usize,
+    pub places: usize,
+    pub policy: Option<OverloadPolicy>,
+    pub seconds: f64,
+    /// Requests per second at a time.
+    pub rate: fn(f64) -> f64,
+    pub request: fn(f64, &mut Random) -> Request,
+    /// The side of a cut that a node is on at a time; `None` while it is down.
+    pub side: fn(usize, f64) -> Option<usize>,
+}
+
+impl Default for Model {
+    /// 400 requests a second are the capacity. Half of that comes, and three times as much from second 12 to 24.
+    fn default() -> Self {
+        Self {
+            seed: 1,
+            nodes: 1,
+            places: 20,
+            policy: ENFORCE,
+            seconds: 30.0,
+            rate: |at| if (12.0..24.0).contains(&at) { 1_200.0 } else { 200.0 },
+            request: |_, random| Request::usual(0.05, random),
+            side: |_, _| Some(0),
+        }
+    }
+}
+
+pub struct Run {
+    pub outcomes: Vec<Outcome>,
+    /// Of the last node.
+    pub status: LoadStatus,
+}
+
+struct ModelNode {
+    name: Arc<str>,
+    load: Arc<ServiceLoad>,
+    routes: [Arc<RouteLoad>; 2],
+    region: RegionLoad,
+    phase: u64,
+}
+
+impl Model {
+    #[expect(clippy::disallowed_methods, reason = "an instant to count from")]
+    pub fn run(&self) -> Run {
+        let (start, mut random) = (Instant::now(), Random(self.seed));
+        let mut nodes: Vec<_> = (0..self.nodes).map(|number| self.node(number, &mut random)).collect();
+        let mut free_at: BinaryHeap<_> = (0..self.places).map(|_| Reverse(0u64)).collect();
+        let (mut answers, mut messages) =
+            (BinaryHeap::<Reverse<(u64, usize, usize)>>::new(), VecDeque::<(usize, usize, LoadMessage)>::new());
+        let (mut outcomes, mut next_arrival) = (Vec::<Outcome>::new(), 0.0);
+        for milli in 0..(self.seconds * 1e3) as u64 {
+            let (at, now) = (milli as f64 / 1e3, start + Duration::from_millis(milli));
+            while let Some(Reverse((_, node, outcome))) = answers.peek().copied().filter(|Reverse((due, ..))| *due <= milli * 1_000) {
+                answers.pop();
+                let (Outcome { request, latency, .. }, ModelNode { load, routes, .. }) = (&outcomes[outcome], &nodes[node]);
+                load.end();
+                routes[request.route].record(Duration::from_secs_f64(latency.unwrap_or_default()), request.is_error);
+            }
+            while next_arrival <= at {
+                next_arrival -= random.share().ln() / (self.rate)(at);
+                let request = (self.request)(at, &mut random);
+                let chosen = random.below(self.nodes as u64) as usize;
+                let node = (chosen..).map(|node| node % self.nodes).find(|node| (self.side)(*node, at).is_some()).expect("a node is up");
+                let (load, caller) = (&nodes[node].load, stable_hash(&[&request.caller.to_le_bytes()]));
+                let verdict = self.policy.map_or(Verdict::Pass, |_| load.admit(request.importance, caller, || random.next()));
+                let is_refused = verdict != Verdict::Pass && self.policy.is_some_and(|policy| policy.mode == LimitMode::Enforce);
+                let latency = (!is_refused).then(|| {
+                    let begins = if request.is_queued { free_at.pop().expect("a place").0.max(milli * 1_000) } else { milli * 1_000 };
+                    let ends = begins + (request.work * 1e6) as u64;
+                    free_at.extend(request.is_queued.then_some(Reverse(ends)));
+                    answers.push(Reverse((ends, node, outcomes.len())));
+                    load.begin();
+                    ends as f64 / 1e6 - at
+                });
+                outcomes.push(Outcome { at, request, latency });
+            }
+            for (from, to, message) in std::mem::take(&mut messages) {
+                if (self.side)(from, at) == (self.side)(to, at) {
+                    let from = nodes[from].name.clone();
+                    nodes[to].region.receive(&from, message, now);
+                }
+            }
+            for node in 0..self.nodes {
+                if milli % TICK.as_millis() as u64 == nodes[node].phase && (self.side)(node, at).is_some() {
+                    // Links notice a change after a second.
+                    let heard: Vec<_> =
+                        (0..self.nodes).filter(|other| (self.side)(*other, at - 1.0) == (self.side)(node, at - 1.0)).collect();
+                    let members =
+                        RegionMembers { decider: (heard[0] != node).then(|| nodes[heard[0]].name.clone()), count: heard.len() as u32 };
+                    match nodes[node].region.tick(&members, now, UNIX_EPOCH + Duration::from_millis(milli)) {
+                        Outgoing::ToDecider(_, message) => messages.push_back((node, heard[0], message)),
+                        Outgoing::ToRegion(message) => messages.extend(heard[1..].iter().map(|to| (node, *to, message.clone()))),
+                    }
+                }
+            }
+        }
+        Run { outcomes, status: nodes[self.nodes - 1].load.status() }
+    }
+
+    fn node(&self, number: usize, random: &mut Random) -> ModelNode {
+        let (load, mut region) = (ServiceLoad::new("shop"), RegionLoad::default());
+        let routes = ["first", "second"].map(|route| load.route(route));
+        region.set_services([(load.clone(), self.policy)].into_iter());
+        ModelNode { name: number.to_string().into(), load, routes, region, phase: random.below(TICK.as_millis() as u64) }
+    }
+}
+
+impl Run {
+    pub fn during(&self, seconds: Range<f64>) -> impl Iterator<Item = &Outcome> {
+        self.outcomes.iter().filter(move |outcome| seconds.contains(&outcome.at))
+    }
+
+    /// Requests per second that were answered within `in_time`.
+    pub fn goodput(&self, seconds: Range<f64>, in_time: f64) -> f64 {
+        self.during(seconds.clone()).filter(|outcome| outcome.is_good(in_time)).count() as f64 / (seconds.end - seconds.start)
+    }
+
+    /// The share of these requests that was answered within `in_time`.
+    pub fn share_good(&self, seconds: Range<f64>, in_time: f64, which: impl Fn(&Request) -> bool) -> f64 {
+        let chosen: Vec<_> = self.during(seconds).filter(|outcome| which(&outcome.request)).collect();
+        chosen.iter().filter(|outcome| outcome.is_good(in_time)).count() as f64 / chosen.len() as f64
+    }
+
+    pub fn share_refused(&self) -> f64 {
+        1.0 - self.share_good(0.0..f64::MAX, f64::MAX, |_| true)
+    }
+}
+
+impl Outcome {
+    fn is_good(&self, in_time: f64) -> bool {
+        self.latency.is_some_and(|latency| latency <= in_time)
+    }
+}

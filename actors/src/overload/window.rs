@@ -1,0 +1,95 @@
+//! Adds up reports until there are enough requests to say something about their latency.
+
+use cluster::load::LoadReport;
+use std::collections::BTreeMap;
+
+/// A window ends when it has this many samples, or after [`SECONDS_MAX`] if it has any.
+const SAMPLES_MIN: f64 = 20.0;
+const SECONDS_MAX: f64 = 2.0;
+
+/// The requests of all nodes over some time. Counts are fractions, because reports cover other times than ticks do.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Window {
+    pub(super) seconds: f64,
+    pub(super) started: f64,
+    pub(super) ended: f64,
+    /// Requests in flight times seconds.
+    pub(super) occupied: f64,
+    /// By route, the number of samples and their sum in seconds.
+    pub(super) routes: BTreeMap<u64, (f64, f64)>,
+}
+
+impl Window {
+    /// Counts a report as if its node had gone on like that for `seconds`.
+    pub(super) fn add(&mut self, report: &LoadReport, seconds: f64) {
+        let scale = seconds * per_second(report);
+        self.started += f64::from(report.started) * scale;
+        self.ended += f64::from(report.ended) * scale;
+        self.occupied += f64::from(report.in_flight) * seconds;
+        for times in report.routes.iter().filter(|times| times.count > 0) {
+            let (count, sum) = self.routes.entry(times.route).or_default();
+            *count += f64::from(times.count) * scale;
+            *sum += times.micros as f64 / 1e6 * scale;
+        }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.seconds >= SECONDS_MAX || self.routes.values().map(|(count, _)| count).sum::<f64>() >= SAMPLES_MIN
+    }
+}
+
+/// What turns the counts of a report into rates.
+pub(super) fn per_second(report: &LoadReport) -> f64 {
+    1e6 / f64::from(report.span.max(10_000))
+}
+
+/// A complete window beside what its requests take in calm times. All times are means, in seconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Measurement {
+    pub(super) seconds: f64,
+    pub(super) samples: f64,
+    pub(super) started: f64,
+    pub(super) ended: f64,
+    pub(super) in_flight: f64,
+    pub(super) latency: f64,
+    pub(super) base: f64,
+    /// Above this latency the service may be overloaded.
+    pub(super) threshold: f64,
+    /// The latency at which an overloaded service is kept: it is busy, and its queue is short.
+    pub(super) target: f64,
+}
+
+impl Measurement {
+    /// Adds a later window.
+    pub(super) fn add(&mut self, later: &Self) {
+        self.seconds += later.seconds;
+        self.samples += later.samples;
+        self.started += later.started;
+        self.ended += later.ended;
+        approach(&mut self.in_flight, later.in_flight, later.seconds / self.seconds);
+        let weight = later.samples / self.samples;
+        approach(&mut self.latency, later.latency, weight);
+        approach(&mut self.base, later.base, weight);
+        approach(&mut self.threshold, later.threshold, weight);
+        approach(&mut self.target, later.target, weight);
+    }
+
+    /// Samples per second.
+    pub(super) fn throughput(&self) -> f64 {
+        self.samples / self.seconds
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.latency > self.threshold
+    }
+
+    /// The requests in flight that the samples account for, by Little's law.
+    pub(super) fn explained(&self) -> f64 {
+        self.throughput() * self.latency
+    }
+}
+
+/// Moves an average towards a value.
+pub(super) fn approach(average: &mut f64, value: f64, weight: f64) {
+    *average += (value - *average) * weight.min(1.0);
+}

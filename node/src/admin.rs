@@ -27,6 +27,7 @@ pub(crate) mod node_metrics;
 mod openapi;
 mod operator_throttle;
 mod operator_tokens;
+mod overload;
 mod page_match;
 mod page_table;
 mod pages;

@@ -6,6 +6,7 @@ pub(crate) mod cluster_node;
 pub mod enrolment;
 pub mod join_method;
 pub mod limit_usage;
+pub(crate) mod load_task;
 pub mod member_pages;
 pub(crate) mod quotas;
 pub mod region_secret;

@@ -25,6 +25,7 @@ mod importance;
 pub(crate) mod limits;
 mod listener_pages;
 pub(crate) mod open_streams;
+mod overload;
 mod prepare;
 mod redirect;
 mod rejection;
@@ -84,10 +85,12 @@ pub(crate) async fn admit<'a>(parts: &mut Parts, arrival: &Arrival<'a>, hooks: &
     let mut caller = identify::from_memory(live, parts, &checked, hooks);
     identify::remove_from_query(live, &mut checked, hooks);
     when(caller.is_pending(), || identify::by_waiting(&mut caller, live, &checked, parts, hooks)).await?;
+    let chosen = action::choose_service(live, &checked, &caller, parts, hooks);
+    overload::check(chosen, live, &checked, &caller, parts, hooks)?;
     let mut taken = limits::take(live, &checked, &caller, parts, hooks)?;
     when(taken.is_undecided() && caller.is_refused(), || limits::take_remotely(&mut taken, &checked, None, parts, hooks)).await?;
     let identity = caller.into_result()?;
-    let action = action::resolve(live, &checked, identity.as_deref(), parts, arrival, hooks)?;
+    let action = action::resolve(live, chosen, &checked, identity.as_deref(), parts, arrival, hooks)?;
     when(taken.is_undecided(), || limits::take_remotely(&mut taken, &checked, identity.as_deref(), parts, hooks)).await?;
     Ok(AdmittedRequest { checked, live_route: live, identity, limit_result: taken, action })
 }
@@ -110,8 +113,8 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
         PreparedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
         PreparedAction::Redirect(status, location) => redirect::response(*status, location.clone()),
         PreparedAction::Forward(prepared) => {
-            let context = context.for_forwarding(prepared, &admitted.checked);
-            forward::forward(prepared.to, &mut prepared.request, context).await.inspect_err(|_| prepared.return_headers(parts))?
+            let context = &mut context.for_forwarding(prepared, &admitted.checked);
+            forward::forward(&prepared.to, &mut prepared.request, context).await.inspect_err(|_| prepared.return_headers(parts))?
         }
     };
 

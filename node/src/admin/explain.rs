@@ -17,7 +17,7 @@ pub use request::{ExplainRequest, HeaderValues};
 use crate::{
     live::{
         listeners::ListenerSettings,
-        snapshot::{LiveAction, LiveRoute, Snapshot},
+        snapshot::{LiveAction, LiveRoute, RouteService, Snapshot},
     },
     node::Node,
     protocol::field_values::seconds_rounded_up,
@@ -152,12 +152,12 @@ impl ExplainContext<'_> {
     }
 
     fn chosen_service(&self, live: &LiveRoute, target: &ForwardTarget<'_>, parts: &Parts, trace: &DecisionTrace) -> ChosenService {
-        let service = &target.service.service;
+        let service = &target.to.service.service;
         let mut before = 0;
         let mut split = Vec::new();
         let mut by = ServiceChoiceReason::Only;
         if let LiveAction::Forward(to) = &live.action {
-            for (upto, service) in &to.split {
+            for RouteService { upto, service, .. } in &to.split {
                 split.push((service.service.name.to_string(), upto - before));
                 before = *upto;
             }
@@ -167,9 +167,9 @@ impl ExplainContext<'_> {
             }
         }
         let now = self.world.now();
-        let endpoints = target.service.endpoints.load();
+        let endpoints = target.to.service.endpoints.load();
         let picked = endpoints.balancer.peek(self.world.random_u64(), now, target.affinity, TriedEndpoints::default());
-        let reports = target.service.state.report(now).endpoints.into_iter();
+        let reports = target.to.service.state.report(now).endpoints.into_iter();
         ChosenService {
             name: service.name.to_string(),
             by,
@@ -180,7 +180,8 @@ impl ExplainContext<'_> {
             left_out: reports.filter_map(ExcludedEndpoint::of).take(OTHERS_MAX).collect(),
             panic: endpoints.balancer.shares().any_panicking(),
             path: target.path.to_string(),
-            calls: target.service.methods.as_ref().and_then(|methods| methods.explain_call(&parts.method, &parts.headers, &target.path)),
+            importance: trace.importance.map(|importance| importance.as_str().to_string()),
+            calls: target.to.service.methods.as_ref().and_then(|methods| methods.explain_call(&parts.method, &parts.headers, &target.path)),
         }
     }
 

@@ -4,8 +4,8 @@ use crate::{
     live::snapshot::LiveService,
     node::Node,
     telemetry::metrics::{
-        API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, ConfigObject, LimitMetrics, RATELIMIT_DECISIONS, RATELIMIT_STORE, RECORDS_FILL,
-        RECORDS_TROUBLE,
+        API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, ConfigObject, LimitMetrics, OVERLOADED, RATELIMIT_DECISIONS, RATELIMIT_STORE,
+        RECORDS_FILL, RECORDS_TROUBLE,
     },
 };
 use actors::{
@@ -61,6 +61,11 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
     let endpoints = live.endpoints.load();
     let open: usize = endpoints.upstreams.iter().map(|upstream| upstream.open_connections()).sum();
     live.metrics.open_connections.set(open as f64);
+    let limit = live.load.status().decision.and_then(|decision| decision.limit);
+    node.telemetry.metrics.gauge(&OVERLOADED, &[live.service.name.as_str()]).set(f64::from(u8::from(limit.is_some())));
+    if let Some(metrics) = &live.overload_metrics {
+        metrics.limit.set(limit.map_or(0.0, |limit| limit.in_flight.round().into()));
+    }
     let verdicts = live.state.report(node.world.now());
     let mut counts = BTreeMap::new();
     for located in endpoints.located.iter() {

@@ -1,10 +1,9 @@
 //! Pages for services and their endpoints: health, load, and draining of one endpoint.
 
-use super::{AdminError, AdminRequest, AdminResult, pages::json_response_of};
+use super::{AdminError, AdminRequest, AdminResult, overload::overload_json, pages::json_response_of};
 use crate::{live::snapshot::LiveService, records::audit::AuditChanges};
 use actors::service::{DrainCommand, DrainError, DrainResult, endpoint_list::LocatedEndpoint};
 use config::NodeConfig;
-
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -117,6 +116,7 @@ pub(super) fn service_json(live: &LiveService, node: &NodeConfig, now: Instant) 
         "waiting_requests_bounded": breaker.waiting(),
         "probes": live.service.health.as_ref().map(|_| json!({ "passed": counted.probes_passed, "failed": counted.probes_failed })),
         "credentials": live.credentials.as_ref().map(|credentials| credentials.describe(now)),
+        "overload": overload_json(live, now),
         "levels": levels,
         "names": live.state.resolved().states.iter().map(|(name, state)| state.to_json(name, now)).collect::<Vec<_>>(),
         "endpoints": endpoints.located.iter().enumerate().map(|(at, located)| describe(at, located)).collect::<Vec<_>>(),

@@ -7,6 +7,7 @@ pub(crate) mod pause_watch;
 pub(crate) mod refusal_watch;
 pub(crate) mod view_watch;
 
+use super::overload;
 use crate::{
     live::{current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, supervision::Supervision},
     membership::cluster_node::ClusterNode,
@@ -17,10 +18,12 @@ use actor_watch::ActorWatch;
 use actors::service::{EndpointReport, EndpointVerdict};
 use certificate_watch::{CertificateChange, CertificateWatch};
 use cluster::{World, offload};
+use config::ServiceName;
 use endpoint_watch::{EndpointChange, EndpointWatch};
 use pause_watch::{Pause, PauseWatch};
 use refusal_watch::{RefusalBurst, RefusalChange, RefusalWatch};
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -47,6 +50,8 @@ pub(crate) struct WatchedParts {
 #[derive(Default)]
 struct NodeWatch {
     endpoints: EndpointWatch,
+    /// By service: how often it has become overloaded, and whether it was so at the last look.
+    overloads: BTreeMap<ServiceName, (u64, bool)>,
     refusals: RefusalWatch,
     actors: ActorWatch,
     certificates: CertificateWatch,
@@ -114,6 +119,7 @@ impl NodeWatch {
         let moment = Moment { now: parts.world.now(), wall: parts.world.wall_time() };
         let snapshot = parts.snapshot.load_full();
         self.look_at_endpoints(parts, &snapshot, moment);
+        self.look_at_overloads(parts, &snapshot, moment);
         self.look_at_limits(parts, &snapshot, moment);
         self.look_at_actors(parts, moment);
         if self.round.is_multiple_of(SLOW_ROUNDS) {
@@ -143,6 +149,26 @@ impl NodeWatch {
             }
         }
         self.endpoints.end_round();
+    }
+
+    fn look_at_overloads(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
+        let mut before = std::mem::take(&mut self.overloads);
+        for live in &snapshot.services {
+            let (name, status) = (&live.service.name, live.load.status());
+            let Some((since, last, _)) = &status.overloaded else { continue };
+            let is_overloaded = status.decision.as_ref().is_some_and(|decision| decision.limit.is_some());
+            let (episodes, was_overloaded) = before.remove(name).unwrap_or_default();
+            let log = |what, text, at| {
+                parts.events.log("upstreams", Event::new(EventKind::Endpoint, what, name.as_str(), text, moment.wall_at(at)))
+            };
+            if status.episodes != episodes {
+                let mode = live.service.overload.map(|policy| policy.mode);
+                log("overloaded", overload::sentence(name.as_str(), mode, &status, moment.now).unwrap_or_default(), *since);
+            } else if was_overloaded && !is_overloaded {
+                log("overload_over", format!("{name} is not overloaded any more, after {}", rounded(*last - *since)), *last);
+            }
+            self.overloads.insert(name.clone(), (status.episodes, is_overloaded));
+        }
     }
 
     fn look_at_limits(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
@@ -228,7 +254,7 @@ fn out_text(about: &str, verdict: EndpointVerdict, report: Option<&EndpointRepor
     if why.is_empty() { format!("{about} {state}") } else { format!("{about} {state}: {}", why.join(", ")) }
 }
 
-fn rounded(span: Duration) -> String {
+pub(super) fn rounded(span: Duration) -> String {
     match span.as_secs_f64().round() as u64 {
         0 => "less than 1 s".to_string(),
         seconds @ ..120 => format!("{seconds} s"),

@@ -168,6 +168,9 @@ fn table(services: &[&Value]) -> String {
                 .map_or("there is none".to_string(), |left| format!("the last one ends in {}", format_duration(left)));
             notes += &format!("{name}: no new token from {}: {why}; {left}\n", word(&credentials["token_server"]));
         }
+        if let Some(text) = service["overload"]["text"].as_str() {
+            notes += &format!("{text}\n");
+        }
         for level in list(&service["levels"]).iter().filter(|level| level["panic"] == true) {
             notes += &format!("{name}: too few endpoints of level {} are healthy, so health is ignored there\n", level["level"]);
         }

@@ -6,13 +6,16 @@ use crate::{
         watch::{self, WatchedParts},
     },
     live::{auth::IssuerKeysTask, otlp_exporter::OtlpExporter, supervision::log_unsupervised},
-    membership::cluster_node::MemberEnvironment,
+    membership::{cluster_node::MemberEnvironment, load_task::LoadTask},
     node::Node,
     records::RecordWriter,
     telemetry::{log, otlp::Signal},
 };
-use actors::runtime::root_watchdog::RootWatchdog;
-use std::{io, sync::Arc};
+use actors::{overload::RegionLoad, runtime::root_watchdog::RootWatchdog};
+use std::{
+    io,
+    sync::{Arc, Mutex},
+};
 use tokio::task::JoinHandle;
 
 pub(crate) struct NodeTasks {
@@ -65,6 +68,10 @@ pub(super) fn start_actors(backend: &Arc<NodeBackend>) -> RootWatchdog {
     log_unsupervised(&supervision.add_task("quotas", backend.node.quotas.clone()));
     log_unsupervised(&supervision.add_task("issuers", Arc::new(issuers)));
     log_unsupervised(&supervision.add_task("archive", Arc::new(RecordWriter(records.clone()))));
+    let load = Arc::<Mutex<RegionLoad>>::default();
+    let task =
+        LoadTask { world: outbound.world.clone(), snapshot: snapshot.clone(), region: load.clone(), cluster_node: cluster_node.clone() };
+    log_unsupervised(&supervision.add_task("overload", Arc::new(task)));
     if let Some(cluster_node) = cluster_node {
         let environment = MemberEnvironment {
             snapshot: snapshot.clone(),
@@ -73,6 +80,7 @@ pub(super) fn start_actors(backend: &Arc<NodeBackend>) -> RootWatchdog {
             records: records.clone(),
             outbound: outbound.clone(),
             events: backend.node.telemetry.events.clone(),
+            load,
             supervision: Arc::downgrade(supervision),
             admin_pages: Arc::<NodeBackend>::downgrade(backend),
         };

@@ -87,7 +87,7 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
 
     let (chosen, path) = match &decision {
         Some(Ok(AdmittedRequest { action: ResolvedAction::Forward(target), .. })) => {
-            (Some(target.service.service.name.to_string()), Some(target.path.to_string()))
+            (Some(target.to.service.service.name.to_string()), Some(target.path.to_string()))
         }
         _ => (None, None),
     };

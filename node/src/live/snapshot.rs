@@ -24,13 +24,14 @@ use crate::{
     },
     telemetry::{
         access_log,
-        metrics::{Metrics, ProviderMetrics, RouteMetrics, ServiceMetrics},
+        metrics::{Metrics, OverloadMetrics, ProviderMetrics, RouteMetrics, ServiceMetrics},
         otlp::OtlpSettings,
     },
 };
 use actors::{
     credentials::api_keys::ApiKeyRegistry,
     limiter::{LimitPolicy, Limiter},
+    overload::{RouteLoad, ServiceLoad},
     service::{
         Balancer, BalancerTarget, Breaker, EndpointRank, EndpointSet, RetryBudget, ServiceEndpoint, ServiceState,
         endpoint_list::{EndpointList, LocatedEndpoint},
@@ -117,9 +118,17 @@ pub(crate) enum LiveAction {
 }
 
 pub(crate) struct LiveForward {
-    /// With the running total of weights, so that a number below the last total picks one.
-    pub(crate) split: Vec<(u64, Arc<LiveService>)>,
+    pub(crate) split: Vec<RouteService>,
     pub(crate) sticky: Option<KeyPart>,
+}
+
+/// One of the services of a route.
+pub(crate) struct RouteService {
+    /// The running total of weights, so that a number below the last total picks one.
+    pub(crate) upto: u64,
+    pub(crate) service: Arc<LiveService>,
+    /// What the route's requests take there.
+    pub(crate) load: Arc<RouteLoad>,
 }
 
 pub(crate) struct LiveService {
@@ -134,7 +143,11 @@ pub(crate) struct LiveService {
     /// The health of the endpoints. It is the same in all revisions that have the service.
     pub(crate) state: Arc<ServiceState>,
     pub(crate) budget: Arc<RetryBudget>,
+    /// Whether it is overloaded. This, too, is the same in all revisions.
+    pub(crate) load: Arc<ServiceLoad>,
     pub(crate) metrics: ServiceMetrics,
+    /// `None` without `overload`.
+    pub(crate) overload_metrics: Option<OverloadMetrics>,
 }
 
 /// The endpoints of a service at one time.
@@ -332,6 +345,8 @@ impl LiveService {
             methods,
             state,
             budget,
+            load: before.map_or_else(|| ServiceLoad::new(service.name.as_str()), |before| before.load.clone()),
+            overload_metrics: service.overload.map(|policy| OverloadMetrics::new(shared.metrics, service.name.as_str(), policy.mode)),
             metrics: ServiceMetrics::new(shared.metrics, service.name.as_str()),
         })
     }
@@ -436,7 +451,8 @@ impl LiveRoute {
                 let mut split = Vec::with_capacity(forward.split.len());
                 for (service, weight) in &forward.split {
                     total += u64::from(*weight);
-                    split.push((total, services[&service.name].clone()));
+                    let service = services[&service.name].clone();
+                    split.push(RouteService { upto: total, load: service.load.route(route.id.as_str()), service });
                 }
                 LiveAction::Forward(LiveForward { split, sticky: forward.sticky.clone() })
             }
@@ -545,15 +561,15 @@ impl LiveProvider {
 
 impl LiveForward {
     /// Chooses a service by weight. `number` is random, or a hash of the caller's sticky key.
-    pub(crate) fn choose_service(&self, number: u64) -> &Arc<LiveService> {
+    pub(crate) fn choose_service(&self, number: u64) -> &RouteService {
         match self.split.as_slice() {
-            [(_, only)] => only,
+            [only] => only,
             split => {
-                let total = split.last().map_or(1, |(total, _)| *total);
+                let total = split.last().map_or(1, |last| last.upto);
                 // Multiply and shift distribute as evenly as a remainder, and need no division.
                 let point = ((u128::from(number) * u128::from(total)) >> 64) as u64;
-                let index = split.partition_point(|(upto, _)| *upto <= point);
-                &split[index.min(split.len() - 1)].1
+                let index = split.partition_point(|one| one.upto <= point);
+                &split[index.min(split.len() - 1)]
             }
         }
     }

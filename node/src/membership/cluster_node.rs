@@ -24,6 +24,7 @@ mod gossip_run;
 mod issuer_keys;
 mod known_peers;
 mod limit_messages;
+mod load_messages;
 mod log_throttle;
 mod member_log;
 mod metrics;
@@ -55,6 +56,7 @@ use crate::{
 use actors::{
     credentials::api_keys::ApiKeyRegistry,
     limiter::{Limiter, RemoteDecisions},
+    overload::RegionLoad,
     runtime::{
         background_task,
         supervisor::{AddChildError, SupervisorHandle},
@@ -114,6 +116,7 @@ pub(crate) struct MemberEnvironment {
     pub(crate) records: Arc<ReplicatedRecords>,
     pub(crate) outbound: Arc<Outbound>,
     pub(crate) events: Arc<EventLog>,
+    pub(crate) load: Arc<Mutex<RegionLoad>>,
     /// This and the pages are weak, because they hold the [`ClusterNode`].
     pub(crate) supervision: Weak<Supervision>,
     pub(crate) admin_pages: Weak<dyn AdminPages>,

@@ -1,11 +1,11 @@
 //! The codes of the errors that a request may end with, and what they mean.
 
 /// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 50] = [
+pub(crate) const REJECTION_CODES: [&str; 51] = [
     "E4000", "E4001", "E4002", "E4010", "E4011", "E4012", "E4013", "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037",
     "E4040", "E4041", "E4042", "E4050", "E4051", "E4080", "E4081", "E4100", "E4130", "E4140", "E4150", "E4210", "E4290", "E4291", "E4292",
     "E4310", "E4990", "E5010", "E5020", "E5021", "E5022", "E5023", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035", "E5036", "E5037",
-    "E5038", "E5040", "E5041", "E5042", "E5080",
+    "E5038", "E5039", "E5040", "E5041", "E5042", "E5080",
 ];
 
 pub(crate) fn meaning(code: &str) -> Option<&'static str> {
@@ -210,6 +210,12 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
         "E5038",
         "The service describes its methods of gRPC itself (`reflection = true`), and has not done so yet. The log says why, and `shoal actors` \
          shows the last error of `methods`. Once it has, the methods are kept in `state_dir` for the next start.",
+    ),
+    (
+        "E5039",
+        "The service was overloaded, so this request was refused at once to keep others in time. Less important requests are refused \
+         first, and within one importance the same callers for a minute. No limit or quota was used. The caller should wait for \
+         `Retry-After`; `shoal upstreams` shows the load, and `importance` of a route changes the order.",
     ),
     ("E5040", "The endpoint got the request but did not begin its response within `deadlines.first_byte`."),
     ("E5041", "The request took longer than `deadlines.total`. If the response had begun, it was cut off."),

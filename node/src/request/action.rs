@@ -1,12 +1,13 @@
 //! Resolves the action of a route for one request: which service gets it, under which path, or where it is redirected to.
 
 use crate::{
-    live::snapshot::{LiveAction, LiveRoute, LiveService},
+    live::snapshot::{LiveAction, LiveRoute, RouteService},
     protocol::request_target,
     request::{
         grpc_call,
         head::{Arrival, CheckedRequest},
         hooks::AdmitHooks,
+        identify::Identification,
         redirect,
         rejection::Rejection,
         template_context::TemplateContext,
@@ -16,7 +17,6 @@ use crate::{
 use actors::credentials::identity::Identity;
 use config::{DirectResponse, RedirectAction};
 use http::{HeaderValue, request::Parts, uri::PathAndQuery};
-use std::sync::Arc;
 
 /// The action of the route, with what it needs resolved.
 pub(crate) enum ResolvedAction<'a> {
@@ -26,7 +26,7 @@ pub(crate) enum ResolvedAction<'a> {
 }
 
 pub(crate) struct ForwardTarget<'a> {
-    pub(crate) service: &'a Arc<LiveService>,
+    pub(crate) to: &'a RouteService,
     /// The hash by which a hashing balancer chooses an endpoint.
     pub(crate) affinity: Option<u64>,
     /// The path and query that the endpoint receives.
@@ -44,9 +44,28 @@ impl ResolvedAction<'_> {
     }
 }
 
-#[inline]
+/// The service of the route, or one of its split. `None` if the route does not forward.
+#[inline(always)]
+pub(super) fn choose_service<'a>(
+    live: &'a LiveRoute,
+    checked: &CheckedRequest<'_>,
+    caller: &Identification,
+    parts: &Parts,
+    hooks: &mut impl AdmitHooks,
+) -> Option<&'a RouteService> {
+    let LiveAction::Forward(to) = &live.action else { return None };
+    Some(match &to.split[..] {
+        [only] => only,
+        _ => to.choose_service(
+            checked.key_inputs(&parts.headers, &live.route, caller.identity()).split_number(to.sticky.as_ref(), || hooks.random_u64()),
+        ),
+    })
+}
+
+#[inline(always)]
 pub(super) fn resolve<'a>(
     live: &'a LiveRoute,
+    chosen: Option<&'a RouteService>,
     checked: &CheckedRequest<'_>,
     identity: Option<&Identity>,
     parts: &Parts,
@@ -57,9 +76,10 @@ pub(super) fn resolve<'a>(
     Ok(match &live.action {
         LiveAction::Respond(respond) => ResolvedAction::Respond(respond),
         LiveAction::Redirect(redirect) => ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?),
-        LiveAction::Forward(to) => {
+        LiveAction::Forward(_) => {
             let keys = checked.key_inputs(&parts.headers, route, identity);
-            let service = to.choose_service(keys.split_number(to.sticky.as_ref(), || hooks.random_u64()));
+            let to = chosen.expect("a route that forwards has a service");
+            let service = &to.service;
             let affinity = keys.affinity(&service.service.balance);
             transform::check_upgrade(checked, &parts.method, route)?;
             let template = TemplateContext { route, checked, identity, request_id: hooks.request_id() };
@@ -74,7 +94,7 @@ pub(super) fn resolve<'a>(
             {
                 return Err(too_large);
             }
-            ResolvedAction::Forward(ForwardTarget { service, affinity, path })
+            ResolvedAction::Forward(ForwardTarget { to, affinity, path })
         }
     })
 }

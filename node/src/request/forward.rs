@@ -11,6 +11,7 @@ mod call_body;
 mod call_verdict;
 mod deadlines;
 mod grpc_timeout;
+mod load_sample;
 mod resend;
 #[cfg(test)]
 mod tests;
@@ -30,12 +31,16 @@ use crate::{
     request::{ResponseBody, connection::ConnectionContext, context::is_grpc, rejection::Rejection},
     telemetry::{access_log::AttemptOutcome, metrics::RetryResult, traces::Trace},
 };
-use actors::service::{EndpointFailure, TriedEndpoints};
+use actors::{
+    overload::RouteLoad,
+    service::{EndpointFailure, TriedEndpoints},
+};
 use attempt::{Attempt, Resend};
 use cluster::{World, backoff::backoff};
 use config::RetryPolicy;
 use deadlines::AttemptDeadlines;
 use http::{Method, Response, Version};
+use load_sample::LoadSample;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -47,6 +52,8 @@ pub(crate) struct Destination<'a> {
     /// Has the deadlines and the retry policy, where they differ from those of the service.
     pub(crate) route: &'a LiveRoute,
     pub(crate) service: &'a Arc<LiveService>,
+    /// Counts the time that the route's requests take at the service.
+    pub(crate) load: &'a RouteLoad,
     /// What a hashing balancer goes by.
     pub(crate) affinity: Option<u64>,
 }
@@ -95,12 +102,11 @@ pub(crate) fn is_call(service: &LiveService, request: &UpstreamRequest, is_from_
 
 /// Returns the head of the endpoint's response; its body is still to come.
 pub(crate) async fn forward(
-    to: Destination<'_>,
+    to: &Destination<'_>,
     request: &mut UpstreamRequest,
-    mut context: ForwardContext<'_>,
+    context: &mut ForwardContext<'_>,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let Destination { route: live, service, affinity } = to;
-    let context = &mut context;
+    let Destination { route: live, service, affinity, .. } = *to;
     let h1_timer = context.caller.filter(|caller| caller.version != Version::HTTP_2).map(|caller| &*caller.connection.timer);
     let mut deadlines =
         AttemptDeadlines::new(live.route.deadlines.unwrap_or(service.service.deadlines), context.started, h1_timer, context.world);
@@ -120,6 +126,7 @@ pub(crate) async fn forward(
         return Err(Rejection::NoCredentials);
     }
 
+    let mut sample = LoadSample::begin(to, context);
     let policy = live.route.retry.as_ref().unwrap_or(&service.service.retry);
     let mut retries = Retries { policy, service, tried: TriedEndpoints::default() };
     // Whether a closed connection to this endpoint was replaced already, and whether the next attempt has to open a new one.
@@ -132,7 +139,10 @@ pub(crate) async fn forward(
         let mut failure = match attempt.run(std::mem::take(&mut needs_new), context).await {
             Ok(response) => {
                 retries.tried = retries.tried.with(attempt.endpoint);
-                if policy.statuses.contains(&attempt.failure_status.unwrap_or(response.status().as_u16()))
+                let status = attempt.failure_status.unwrap_or(response.status().as_u16());
+                // Only errors can be in the list, and most responses are spared the search.
+                if status >= 400
+                    && policy.statuses.contains(&status)
                     && attempt.is_repeatable()
                     && let Some(delay) = retries.next_delay(&attempt, false, &deadlines, context)
                 {
@@ -144,6 +154,7 @@ pub(crate) async fn forward(
                 if let Some(tokens) = tokens {
                     tokens.response_received(response.status(), &request.headers, &**context.world);
                 }
+                sample.answered(&response, status, context.attempts);
                 request.finish();
                 return Ok(response);
             }

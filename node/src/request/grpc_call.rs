@@ -256,7 +256,7 @@ pub(super) fn connect_form(parts: &Parts, live: Option<&LiveRoute>) -> Option<Co
     let looks_like_call = || {
         let is_method = parts.uri.path().rsplit('/').next().is_some_and(|name| name.starts_with(|first: char| first.is_ascii_uppercase()));
         let Some(LiveAction::Forward(to)) = live.map(|live| &live.action) else { return false };
-        is_method && to.split.iter().any(|(_, service)| service.methods.is_some())
+        is_method && to.split.iter().any(|one| one.service.methods.is_some())
     };
     let shown = || ConnectForm::of(&parts.method, &parts.headers, parts.uri.query().unwrap_or_default());
     parts.extensions.get().copied().or_else(|| shown().filter(|form| form.is_declared || looks_like_call()))

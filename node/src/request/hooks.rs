@@ -3,7 +3,7 @@
 use crate::{
     live::{
         auth::LoginAttempt,
-        snapshot::{LiveProvider, LiveRoute},
+        snapshot::{LiveProvider, LiveRoute, LiveService},
     },
     request::{
         head::CheckedRequest,
@@ -20,8 +20,9 @@ use actors::{
         token_verifier::TokenRefusal,
     },
     limiter::{Decision, LimitCheck},
+    overload::Verdict,
 };
-use config::{Route, RoutingRequest, RoutingTable};
+use config::{Importance, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, request::Parts};
 use std::{
     sync::Arc,
@@ -72,6 +73,12 @@ pub(crate) trait AdmitHooks {
         request: &MatchedRequest<'_>,
         parts: &mut Parts,
     ) -> Result<Option<Arc<Identity>>, Rejection>;
+
+    /// Whether a service with `overload` has room for the request. `caller` is a hash.
+    fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict;
+
+    /// It has none. The request goes on unless `is_enforced`.
+    fn overload_refused(&mut self, _service: &Arc<LiveService>, _importance: Importance, _is_enforced: bool) {}
 
     /// Takes a request from its limits. `None` where another node or a store has to decide.
     fn take_from_limits(&mut self, takes: &[LimitCheck<'_>]) -> Option<Decision>;

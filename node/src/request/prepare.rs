@@ -49,7 +49,7 @@ impl PreparedForward<'_> {
 }
 
 /// A request that is forwarded takes the headers out of `parts`.
-#[inline]
+#[inline(always)]
 pub(super) fn action<'a>(
     admitted: &mut AdmittedRequest<'a>,
     parts: &mut Parts,
@@ -62,7 +62,7 @@ pub(super) fn action<'a>(
         ResolvedAction::Respond(respond) => PreparedAction::Respond(respond),
         ResolvedAction::Redirect(redirect, location) => PreparedAction::Redirect(redirect.status, location.clone()),
         ResolvedAction::Forward(target) => PreparedAction::Forward(PreparedForward {
-            to: Destination { route: live, service: target.service, affinity: target.affinity },
+            to: Destination { route: live, service: &target.to.service, load: &target.to.load, affinity: target.affinity },
             request: upstream_request(parts, body, target, checked, live, identity.as_ref(), context),
             call: None,
         }),
@@ -92,14 +92,14 @@ fn upstream_request(
     if let Some(identity) = identity.filter(|_| !edits.is_empty()) {
         identity.header_fields().for_each(|(name, value)| _ = headers.append(name, value.clone()));
     }
-    if let Some(credentials) = &target.service.credentials {
+    if let Some(credentials) = &target.to.service.credentials {
         credentials.replace(headers);
     }
     if names_added_header {
         context.added_headers(checked).insert_into(headers);
     }
     context.report.trace_upstream_request(headers, &target.path);
-    if target.service.service.via {
+    if target.to.service.service.via {
         headers.append(header::VIA, HeaderValue::from_static(if context.is_h1() { "1.1 shoal" } else { "2.0 shoal" }));
     }
     // After everything that shoal writes, so that the route's edits win.
@@ -113,7 +113,7 @@ fn upstream_request(
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     }
     // A raw query need not be a valid URI, so it is carried beside the path.
-    let raw_target = parts.extensions.get::<RawTarget>().filter(|_| wants_raw_query(target.service, &live.route, checked));
+    let raw_target = parts.extensions.get::<RawTarget>().filter(|_| wants_raw_query(&target.to.service, &live.route, checked));
     let query = raw_target.and_then(RawTarget::query);
     let body = upload(body, &parts.method, live, context);
     let identity = identity.filter(|_| edits.is_empty()).cloned();

@@ -18,6 +18,7 @@ use actors::{
     service::BreakerRefusal,
 };
 use bytes::Bytes;
+use config::Importance;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use std::{borrow::Cow, time::Duration};
 
@@ -72,6 +73,11 @@ pub(crate) enum Rejection {
     ConnectionsBusy,
     /// The service has its maximum of requests in flight.
     ServiceFull,
+    /// The service is asked for more than it can answer in time, and others are more important or have their turn.
+    Overloaded {
+        importance: Importance,
+        retry_after: Duration,
+    },
     /// The maximum of requests waits for a connection to the service.
     WaitingFull,
     /// The breakers of all endpoints that are left are open.
@@ -219,6 +225,7 @@ impl Rejection {
             Self::BadGateway => shape(StatusCode::BAD_GATEWAY, "E5021", "endpoint gave no valid answer", 14),
             Self::ConnectionsBusy => shape(StatusCode::SERVICE_UNAVAILABLE, "E5030", "all connections to the service are busy", 14),
             Self::ServiceFull => shape(StatusCode::SERVICE_UNAVAILABLE, "E5031", "service has as many requests as it may have", 14),
+            Self::Overloaded { .. } => shape(StatusCode::SERVICE_UNAVAILABLE, "E5039", "service is overloaded", 14),
             Self::WaitingFull => shape(StatusCode::SERVICE_UNAVAILABLE, "E5032", "too many requests wait for the service", 14),
             Self::BreakersOpen => shape(StatusCode::SERVICE_UNAVAILABLE, "E5033", "service fails and is given time to recover", 14),
             Self::NoEndpoint => shape(StatusCode::SERVICE_UNAVAILABLE, "E5034", "service has no endpoint", 14),
@@ -266,6 +273,9 @@ impl Rejection {
             Self::Misdirected => "open a new connection for this host",
             Self::NoRoute => "nothing is served at this address",
             Self::Version(why) => return why.detail(),
+            Self::Overloaded { importance, .. } => {
+                return format!("not all requests of importance `{}` can be served now; try again later", importance.as_str()).into();
+            }
             Self::VersionEnded => "this version of the API is not served any more",
             Self::NetworkDenied => "requests from your network address are not allowed",
             Self::Unidentified(AuthenticationRejection { why, .. }) => match why {
@@ -312,7 +322,7 @@ impl Rejection {
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Limited(limited) => Some(limited.retry_after),
-            Self::LoginThrottled(wait) => Some(*wait),
+            Self::LoginThrottled(wait) | Self::Overloaded { retry_after: wait, .. } => Some(*wait),
             _ => None,
         }
     }

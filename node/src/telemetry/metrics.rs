@@ -11,12 +11,14 @@ mod exposition;
 mod families;
 mod family_series;
 mod handles;
+mod overload;
 mod process;
 
 pub use cells::{Counter, Gauge, GaugeGuard};
 pub use exposition::CONTENT_TYPE;
 pub use families::*;
 pub use handles::*;
+pub use overload::OverloadMetrics;
 pub use process::*;
 
 use self::{cells::MetricCell, family_series::FamilySeries};

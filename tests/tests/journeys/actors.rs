@@ -153,8 +153,8 @@ async fn killing_every_actor_costs_no_request() {
     settled(&gateway, &expected).await;
     assert_eq!(
         expected.len(),
-        64 + 10,
-        "root, limits, its shards, quotas, records, issuers, services, up, its actor, two pools: {expected:?}"
+        64 + 11,
+        "root, limits, its shards, quotas, records, issuers, overload, services, up, its actor, two pools: {expected:?}"
     );
 
     let trickle = Trickle::start(&gateway);

@@ -153,6 +153,9 @@ pub struct ChosenService {
     pub panic: bool,
     /// Path and query as the endpoint gets them.
     pub path: String,
+    /// That of the request, if the service has `overload`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub importance: Option<String>,
     /// The method of gRPC that a request with JSON calls, or why it calls none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls: Option<String>,

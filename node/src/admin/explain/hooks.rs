@@ -4,7 +4,7 @@ use super::{AuthAttempt, ExplainContext, NormalizedRequest, OTHERS_MAX, OtherRou
 use crate::{
     live::{
         auth::LoginAttempt,
-        snapshot::{LiveProvider, LiveRoute},
+        snapshot::{LiveProvider, LiveRoute, LiveService},
     },
     request::{AdmitHooks, CheckedRequest, CredentialRefusal, KeyInputs, LimitResult, MatchedRequest, PendingIdentity, Rejection},
     telemetry::request_id::RequestId,
@@ -16,8 +16,9 @@ use actors::{
         token_verifier::TokenRefusal,
     },
     limiter::{Decision, LimitCheck, LimitVerdict},
+    overload::Verdict,
 };
-use config::{LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable};
+use config::{Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable};
 use http::{HeaderMap, request::Parts};
 use std::{
     sync::Arc,
@@ -41,6 +42,7 @@ pub(super) struct DecisionTrace {
     pub(super) left_out: usize,
     pub(super) route: Option<Arc<LiveRoute>>,
     identity: Option<Arc<Identity>>,
+    pub(super) importance: Option<Importance>,
     pub(super) proofs: Vec<AuthAttempt>,
     pub(super) verdicts: Vec<(LimitName, LimitVerdict)>,
 }
@@ -155,6 +157,11 @@ impl AdmitHooks for ExplainHooks<'_> {
 
     async fn take_remotely(&mut self, _: &mut LimitResult<'_>) -> Result<(), Rejection> {
         unreachable!("this node's counts decide every limit of an explanation")
+    }
+
+    fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {
+        self.trace.importance = Some(importance);
+        service.load.peek(importance, caller, || self.context.world.random_u64())
     }
 
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {

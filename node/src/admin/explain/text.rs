@@ -110,6 +110,9 @@ impl ChosenService {
         if self.panic {
             table.row(["  panic", "too few endpoints are well, so that health is ignored", "", "", ""]);
         }
+        if let Some(importance) = &self.importance {
+            table.row(["importance", importance, "", "", ""]);
+        }
         table.row(["sends", &self.path, "", "", ""]);
         if let Some(calls) = &self.calls {
             table.row(["calls", calls, "", "", ""]);
@@ -210,6 +213,7 @@ mod tests {
             }],
             service: Some(ChosenService {
                 calls: None,
+                importance: None,
                 name: "inventory".into(),
                 by: ServiceChoiceReason::Sticky,
                 split: vec![("inventory".into(), 90), ("inventory-next".into(), 10)],

@@ -3,7 +3,7 @@
 use crate::{
     live::{
         auth::LoginAttempt,
-        snapshot::{LiveProvider, LiveRoute},
+        snapshot::{LiveProvider, LiveRoute, LiveService},
     },
     request::{
         MatchedRequest,
@@ -22,8 +22,9 @@ use actors::{
         identity::Identity,
     },
     limiter::{Decision, LimitCheck},
+    overload::Verdict,
 };
-use config::{Route, RoutingRequest, RoutingTable};
+use config::{Importance, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, header, request::Parts};
 use std::{
     sync::Arc,
@@ -100,6 +101,18 @@ impl AdmitHooks for RequestContext {
 
     async fn take_remotely(&mut self, limits: &mut LimitResult<'_>) -> Result<(), Rejection> {
         limits.decide_remotely(&LimitDeciders::of(self.environment())).await
+    }
+
+    fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {
+        service.load.admit(importance, caller, || self.world().random_u64())
+    }
+
+    fn overload_refused(&mut self, service: &Arc<LiveService>, importance: Importance, is_enforced: bool) {
+        service.overload_metrics.iter().for_each(|metrics| metrics.count_refusal(importance));
+        if is_enforced {
+            // The log and the service's metrics name it, although no endpoint is asked.
+            self.attempts.service = Some(service.clone());
+        }
     }
 
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {

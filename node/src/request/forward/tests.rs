@@ -54,7 +54,8 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
     let snapshot =
         Snapshot::prepare(Arc::new(gateway), &shared, &|path| world.disk().read(path), world.wall_time()).ok().expect("no files");
 
-    let to = Destination { route: &snapshot.routes[0], service: &snapshot.services[0], affinity: None };
+    let service = &snapshot.services[0];
+    let to = Destination { route: &snapshot.routes[0], service, load: &service.load.route("a"), affinity: None };
     let mut request = UpstreamRequest {
         method: Method::GET,
         is_idempotent: false,
@@ -66,8 +67,9 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         upgrade: None,
     };
     let mut attempts = Attempts::default();
-    let context = ForwardContext { world: &world, started: world.now(), added: None, trace: None, caller: None, attempts: &mut attempts };
-    let response = forward(to, &mut request, context).await.expect("a response");
+    let context =
+        &mut ForwardContext { world: &world, started: world.now(), added: None, trace: None, caller: None, attempts: &mut attempts };
+    let response = forward(&to, &mut request, context).await.expect("a response");
     assert_eq!((response.status().as_u16(), attempts.retries), (200, 1));
     let seen = response.into_body().collect().await.expect("a whole body").to_bytes();
     assert!(seen.starts_with(b"GET /stock HTTP/1.1\r\n"), "{seen:?}");

@@ -141,6 +141,12 @@ families! {
     SERVICE_RESPONSES: Counter, Count, "shoal_service_responses_total" { service: Named(Service), class: Fixed };
     /// Retries: `success` and `failure` were made, `over_budget` was not allowed.
     RETRIES: Counter, Count, "shoal_retries_total" { service: Named(Service), result: Fixed };
+    /// 1 while the service is overloaded, also without `overload`.
+    OVERLOADED: Gauge, Count, "shoal_service_overloaded" { service: Named(Service) };
+    /// Requests that a service with `overload` should have in flight from this region; 0 unless it is overloaded.
+    OVERLOAD_LIMIT: Gauge, Count, "shoal_overload_limit" { service: Named(Service) };
+    /// Requests that were refused because the service was overloaded; in mode `shadow`, that would have been.
+    OVERLOAD_REFUSALS: Counter, Count, "shoal_overload_refusals_total" { service: Named(Service), importance: Fixed, mode: Fixed };
     /// Endpoints by region and health, with or without probes.
     UPSTREAM_ENDPOINTS: Gauge, Count, "shoal_upstream_endpoints" { service: Named(Service), region: Fixed, state: Fixed };
     /// Levels of endpoints in which health is ignored, because too few endpoints are healthy and no other level can take over.

@@ -1,0 +1,77 @@
+//! Says whether a service is or was overloaded, and what is done about it.
+
+use super::watch::rounded;
+use crate::live::snapshot::LiveService;
+use actors::overload::LoadStatus;
+use cluster::load::LoadLimit;
+use config::{Importance, LimitMode};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// For how long after its end an overload is still told in words.
+const TOLD_FOR: Duration = Duration::from_secs(3_600);
+
+pub(super) fn overload_json(live: &LiveService, now: Instant) -> Value {
+    let status = live.load.status();
+    let mode = live.service.overload.map(|policy| policy.mode);
+    let limit = status.decision.as_ref().and_then(|decision| Some((decision.limit.as_ref()?, decision.nodes)));
+    let last = status.overloaded.as_ref().map(|(since, last, worst)| {
+        json!({
+            "ago_ms": if limit.is_some() { 0 } else { now.saturating_duration_since(*last).as_millis() as u64 },
+            "for_ms": last.saturating_duration_since(*since).as_millis() as u64,
+            "latency_ms": millis(worst.latency),
+            "usual_latency_ms": millis(worst.usual_latency),
+            "rate": worst.rate.round() as u64,
+            "usual_rate": worst.usual_rate.round() as u64,
+        })
+    });
+    json!({
+        "mode": mode.map_or_else(|| json!("off"), |mode| json!(mode)),
+        "overloaded": limit.is_some(),
+        "times": status.episodes,
+        "last": last,
+        "limit": limit.filter(|_| mode.is_some()).map(|(limit, nodes)| json!({
+            "in_flight": limit.in_flight.round() as u64,
+            "capacity": limit.capacity.round() as u64,
+            "refused": (f64::from(limit.refused) * 1e3).round() / 1e3,
+            "importance": class(limit),
+            "nodes": nodes,
+        })),
+        "text": sentence(live.service.name.as_str(), mode, &status, now),
+    })
+}
+
+/// `None` if the service has not been overloaded lately.
+pub(super) fn sentence(service: &str, mode: Option<LimitMode>, status: &LoadStatus, now: Instant) -> Option<String> {
+    let (since, last, worst) = status.overloaded.as_ref()?;
+    let limit = status.decision.as_ref().and_then(|decision| decision.limit.as_ref());
+    let ago = now.saturating_duration_since(*last);
+    let state = match limit {
+        Some(_) => "is overloaded".to_string(),
+        None if ago > TOLD_FOR => return None,
+        None => format!("was overloaded for {}, until {} ago", rounded(last.saturating_duration_since(*since)), rounded(ago)),
+    };
+    let (latency, usual) = (millis(worst.latency), millis(worst.usual_latency));
+    let seen = format!("{service} {state}: responses took up to {latency} ms instead of {usual} ms");
+    let refused =
+        |limit: &LoadLimit| format!("{:.0} % of requests, none more important than {}", 100.0 * limit.refused, class(limit).as_str());
+    Some(match (mode, limit.filter(|limit| limit.refused > 0.0)) {
+        (None, _) => format!("{seen}; `overload = true` in [service.{service}] refuses what it cannot answer in time"),
+        (Some(LimitMode::Shadow), Some(limit)) => format!("{seen}; `mode = \"enforce\"` would refuse {}", refused(limit)),
+        (Some(LimitMode::Shadow), None) => format!("{seen}; `mode = \"enforce\"` refuses what it cannot answer in time"),
+        (Some(LimitMode::Enforce), Some(limit)) => {
+            format!("{seen}; it answers about {:.0} a second, and shoal refuses {}", limit.capacity, refused(limit))
+        }
+        (Some(LimitMode::Enforce), None) => seen,
+    })
+}
+
+fn class(limit: &LoadLimit) -> Importance {
+    Importance::ALL[usize::from(limit.class)]
+}
+
+/// To a tenth below ten, and whole otherwise.
+fn millis(seconds: f32) -> f64 {
+    let millis = f64::from(seconds) * 1e3;
+    if millis < 10.0 { (millis * 10.0).round() / 10.0 } else { millis.round() }
+}

@@ -1,0 +1,37 @@
+//! Sends and receives messages about the load of services. They stay within a region, where every member has a link to every other.
+
+use super::ClusterNode;
+use cluster::{
+    gossip::Membership as _,
+    load::LoadMessage,
+    member::Member,
+    peers::{Frame, PeerInfo},
+};
+use std::sync::{Arc, PoisonError};
+
+impl ClusterNode {
+    /// This node and the members of its region whose links are not silent, the oldest first. That one decides: it has followed the others
+    /// for longest, so a node that starts never decides without knowing the services.
+    pub(crate) fn heard_in_region(&self) -> Vec<Arc<str>> {
+        let view = self.gossip.view();
+        let is_heard = |member: &&Member| member.name == view.me || member.is_alive() && self.peers.is_peer_alive(&member.name);
+        let mut heard: Vec<_> = view.of_region(&view.region).filter(is_heard).collect();
+        heard.sort_by_key(|member| (member.generation, &member.name));
+        heard.into_iter().map(|member| member.name.clone()).collect()
+    }
+
+    pub(crate) fn send_load(&self, to: &[Arc<str>], message: LoadMessage) {
+        for bytes in message.encode() {
+            // Without a link the message is lost, and the next one replaces it.
+            to.iter().for_each(|member| _ = self.peers.send_to_node(member, Frame::Load(bytes.clone())));
+        }
+    }
+
+    pub(super) fn receive_load(&self, from: &PeerInfo, bytes: &[u8]) {
+        let Some(environment) = self.environment().filter(|_| from.region == self.node_config.region) else { return };
+        match LoadMessage::decode(bytes) {
+            Some(message) => environment.load.lock().unwrap_or_else(PoisonError::into_inner).receive(&from.node, message, self.world.now()),
+            None => self.log(&format!("load of {}", from.node), &format!("{} sent an invalid message about load", from.node)),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Reports the load of services to the member that decides for the region, or decides and tells the others.
+
+use super::cluster_node::ClusterNode;
+use crate::live::current_snapshot::CurrentSnapshot;
+use actors::{
+    overload::{Outgoing, RegionLoad, RegionMembers, TICK},
+    runtime::background_task::BackgroundTask,
+};
+use cluster::{BoxFuture, World};
+use serde_json::{Value, json};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Instant,
+};
+
+pub(crate) struct LoadTask {
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    /// Messages of peers are given to it as they come.
+    pub(crate) region: Arc<Mutex<RegionLoad>>,
+    pub(crate) cluster_node: Option<Arc<ClusterNode>>,
+}
+
+impl BackgroundTask for LoadTask {
+    fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
+        Box::pin(async move {
+            let mut revisions = self.snapshot.changes();
+            let mut is_shared = self.set_services();
+            loop {
+                tokio::time::sleep(TICK).await;
+                if revisions.has_changed().unwrap_or_default() {
+                    revisions.mark_unchanged();
+                    is_shared = self.set_services();
+                }
+                self.tick(self.cluster_node.as_deref().filter(|_| is_shared));
+            }
+        })
+    }
+
+    fn inspect(&self, _now: Instant) -> Value {
+        let members = self.cluster_node.as_deref().map(ClusterNode::heard_in_region).unwrap_or_default();
+        json!({ "decided_by": members.first(), "nodes": members.len().max(1) })
+    }
+}
+
+impl LoadTask {
+    /// Returns whether any service has `overload`. Only those concern other nodes.
+    fn set_services(&self) -> bool {
+        let snapshot = self.snapshot.load_full();
+        let services = snapshot.services.iter().map(|live| (live.load.clone(), live.service.overload));
+        self.region.lock().unwrap_or_else(PoisonError::into_inner).set_services(services);
+        snapshot.services.iter().any(|live| live.service.overload.is_some())
+    }
+
+    fn tick(&self, cluster_node: Option<&ClusterNode>) {
+        let heard = cluster_node.map(ClusterNode::heard_in_region).unwrap_or_default();
+        let is_other = |name: &&Arc<str>| cluster_node.is_some_and(|own| *name != own.node_name());
+        let members = RegionMembers { decider: heard.first().filter(is_other).cloned(), count: heard.len().max(1) as u32 };
+        let (now, wall) = (self.world.now(), self.world.wall_time());
+        let outgoing = self.region.lock().unwrap_or_else(PoisonError::into_inner).tick(&members, now, wall);
+        match (cluster_node, outgoing) {
+            (Some(own), Outgoing::ToDecider(decider, message)) => own.send_load(&[decider], message),
+            (Some(own), Outgoing::ToRegion(message)) => own.send_load(heard.get(1..).unwrap_or_default(), message),
+            (None, _) => {}
+        }
+    }
+}

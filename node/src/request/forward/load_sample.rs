@@ -1,0 +1,56 @@
+//! Counts a request as load of its service until the head of its response, and how long the service has taken for that.
+
+use super::{Attempts, Destination, ForwardContext};
+use crate::request::ResponseBody;
+use cluster::World;
+use http::{HeaderValue, Response, header};
+use http_body::Body as _;
+use std::time::Instant;
+
+/// A request that is dropped before [`LoadSample::answered`] has failed, or its caller has gone.
+pub(super) struct LoadSample<'a> {
+    to: &'a Destination<'a>,
+    world: &'a dyn World,
+    /// `None` once the time has been counted, or if it says nothing about the service.
+    began: Option<Instant>,
+}
+
+impl<'a> LoadSample<'a> {
+    #[inline]
+    pub(super) fn begin(to: &'a Destination<'a>, context: &ForwardContext<'a>) -> Self {
+        to.service.load.begin();
+        // Whether a failure comes of the service or of a slow upload cannot be told here.
+        Self { to, world: &**context.world, began: context.attempts.upload.is_none().then_some(context.started) }
+    }
+
+    /// `status` is what the response counts as.
+    #[inline]
+    pub(super) fn answered(&mut self, response: &Response<ResponseBody>, status: u16, attempts: &Attempts) {
+        self.began = None;
+        let Some((started, mut latency)) = attempts.last.as_ref().and_then(|last| Some((last.started, last.time_to_head?))) else { return };
+        if let Some(upload) = &attempts.upload {
+            // The service cannot answer before it has the body. One that does streams in both directions.
+            let Some(completed) = upload.completed_at() else { return };
+            latency = latency.saturating_sub(completed.saturating_duration_since(started));
+        }
+        if status >= 200 && !is_event_stream(response) {
+            self.to.load.record(latency, status >= 400);
+        }
+    }
+}
+
+impl Drop for LoadSample<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.to.service.load.end();
+        if let Some(began) = self.began {
+            self.to.load.record(self.world.now().saturating_duration_since(began), true);
+        }
+    }
+}
+
+/// Its head may wait for the first event.
+fn is_event_stream(response: &Response<ResponseBody>) -> bool {
+    let is_events = |kind: &HeaderValue| kind.as_bytes().get(..17).is_some_and(|kind| kind.eq_ignore_ascii_case(b"text/event-stream"));
+    response.body().size_hint().exact().is_none() && response.headers().get(header::CONTENT_TYPE).is_some_and(is_events)
+}

@@ -1,0 +1,55 @@
+//! Refuses a request for which its service has no room. It comes before the limits, so that a refusal uses up none of them.
+
+use super::{AdmitHooks, CheckedRequest, KeyInputs, Rejection, identify::Identification, importance};
+use crate::{
+    live::snapshot::{LiveRoute, LiveService, RouteService},
+    protocol::caller_address::address_key,
+};
+use actors::{credentials::identity::Credential, overload::Verdict};
+use cluster::stable_hash;
+use config::LimitMode;
+use http::request::Parts;
+use std::{sync::Arc, time::Duration};
+
+/// Callers are told to come back after between one and this many seconds, so that they do not all come at once.
+const RETRY_AFTER_MAX: u64 = 4;
+
+#[inline(always)]
+pub(super) fn check(
+    chosen: Option<&RouteService>,
+    live: &LiveRoute,
+    checked: &CheckedRequest<'_>,
+    caller: &Identification,
+    parts: &Parts,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
+    match chosen {
+        Some(chosen) if chosen.service.service.overload.is_some() && !caller.is_refused() => {
+            decide(&chosen.service, &checked.key_inputs(&parts.headers, &live.route, caller.identity()), hooks)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn decide(service: &Arc<LiveService>, request: &KeyInputs<'_>, hooks: &mut impl AdmitHooks) -> Result<(), Rejection> {
+    let importance = importance::of(request);
+    if hooks.ask_service_load(service, importance, caller_hash(request)) == Verdict::Pass {
+        return Ok(());
+    }
+    let is_enforced = service.service.overload.is_some_and(|policy| policy.mode == LimitMode::Enforce);
+    hooks.overload_refused(service, importance, is_enforced);
+    if is_enforced { Err(Rejection::Overloaded { importance, retry_after: retry_after(hooks.random_u64()) }) } else { Ok(()) }
+}
+
+pub(super) fn retry_after(random: u64) -> Duration {
+    Duration::from_secs(1 + random % RETRY_AFTER_MAX)
+}
+
+/// The same on every node. The users of one application are callers of their own, and the keys of one client are not.
+fn caller_hash(request: &KeyInputs<'_>) -> u64 {
+    match request.identity {
+        Some(identity) if matches!(identity.credential, Credential::ApiKey(_)) => stable_hash(&[identity.client.name.as_bytes()]),
+        Some(identity) => stable_hash(&[identity.credential.id().as_bytes()]),
+        None => stable_hash(&[&address_key(request.client_ip)]),
+    }
+}

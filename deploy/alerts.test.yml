@@ -18,6 +18,18 @@ tests:
         eval_time: 2h
         exp_samples: [{labels: '{service="stock"}', value: 1}]
 
+  - name: a short spike is no alert, and lasting overload is
+    interval: 1m
+    input_series:
+      - series: 'shoal_service_overloaded{job="shoal",instance="a",service="stock"}'
+        values: 0 0 1 1 1 1
+      - series: 'shoal_service_overloaded{job="shoal",instance="a",service="shop"}'
+        values: 0 0 0 0 0 1
+    promql_expr_test:
+      - expr: count by (alertname, service) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="ShoalServiceOverloaded",service="stock"}', value: 1}]
+
   - name: a small service that fails every request is named under the Prometheus operator
     interval: 1m
     input_series:

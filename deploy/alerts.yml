@@ -55,6 +55,16 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.service }} have failed in the last six hours."
           runbook: "As for ShoalRequestsFail; less urgent, but more than the objective allows."
 
+      - alert: ShoalServiceOverloaded
+        expr: >-
+          max by (job, service) (label_replace(shoal_service_overloaded, "service", "$1", "exported_service", "(.+)")) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Service {{ $labels.service }} is asked for more than it can answer in time."
+          runbook: "`shoal upstreams` says how much it answers and what is refused. Add endpoints; without `overload = true` on the service, all of its callers wait."
+
       - alert: ShoalRequestsSlow
         expr: >-
           1 - sum by (job, shoal_route) (rate(http_server_request_duration_seconds_bucket{le="0.2",shoal_route!="_none"}[1h]))

@@ -59,6 +59,7 @@ mod journeys {
     mod oauth_clients;
     mod operators;
     mod otlp;
+    mod overload;
     mod owners;
     mod panics;
     mod paths;

@@ -1,7 +1,7 @@
-mod model;
+mod region_model;
 
 use config::{Importance, LimitMode, OverloadPolicy};
-use model::{Model, Request, Run};
+use region_model::{Model, Request, Run};
 use std::{collections::BTreeMap, time::Duration};
 
 /// Of the default model: requests per second, and the seconds within which one is in time.
@@ -91,7 +91,7 @@ fn refusals_end_where_they_do_not_make_a_service_faster() {
 
 #[test]
 fn more_requests_for_a_route_that_takes_a_hundred_times_as_long_are_no_overload() {
-    let request = |at: f64, random: &mut model::Random| {
+    let request = |at: f64, random: &mut region_model::Random| {
         let is_slow = random.share() < if at < 12.0 { 0.02 } else { 0.6 };
         Request { route: is_slow.into(), ..Request::usual(if is_slow { 0.5 } else { 0.005 }, random) }
     };
@@ -107,7 +107,7 @@ fn a_service_that_loses_capacity_is_protected_without_a_spike() {
 
 #[test]
 fn long_polls_and_fast_errors_do_not_hide_a_queue() {
-    let request = |at: f64, random: &mut model::Random| match random.share() * if at < 30.0 { 1.0 } else { 5.0 } {
+    let request = |at: f64, random: &mut region_model::Random| match random.share() * if at < 30.0 { 1.0 } else { 5.0 } {
         ..0.05 => Request { is_queued: false, ..Request::usual(10.0, random) },
         ..0.25 => Request { is_queued: false, is_error: true, ..Request::usual(0.001, random) },
         _ => Request::usual(0.05, random),
@@ -120,7 +120,7 @@ fn long_polls_and_fast_errors_do_not_hide_a_queue() {
 
 #[test]
 fn the_least_important_are_refused_first() {
-    let request = |_: f64, random: &mut model::Random| Request {
+    let request = |_: f64, random: &mut region_model::Random| Request {
         importance: Importance::ALL[[0, 0, 0, 0, 1, 1, 1, 1, 2, 3][random.below(10) as usize]],
         ..Request::usual(0.05, random)
     };
@@ -151,7 +151,7 @@ fn a_single_caller_gets_the_capacity() {
 
 #[test]
 fn a_caller_that_floods_does_not_take_the_places_of_others() {
-    let request = |at: f64, random: &mut model::Random| Request {
+    let request = |at: f64, random: &mut region_model::Random| Request {
         caller: if (12.0..24.0).contains(&at) && random.below(6) > 0 { 5_000 } else { random.below(50) },
         ..Request::usual(0.05, random)
     };

@@ -11,9 +11,9 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-pub const ENFORCE: Option<OverloadPolicy> = Some(OverloadPolicy { mode: LimitMode::Enforce, latency: None });
+pub(super) const ENFORCE: Option<OverloadPolicy> = Some(OverloadPolicy { mode: LimitMode::Enforce, latency: None });
 
-pub struct Random(u64);
+pub(super) struct Random(u64);
 
 impl Random {
     fn next(&mut self) -> u64 {
@@ -23,59 +23,59 @@ impl Random {
         mixed ^ mixed >> 31
     }
 
-    pub fn share(&mut self) -> f64 {
+    pub(super) fn share(&mut self) -> f64 {
         ((self.next() >> 11) as f64 + 0.5) / (1u64 << 53) as f64
     }
 
-    pub fn below(&mut self, count: u64) -> u64 {
+    pub(super) fn below(&mut self, count: u64) -> u64 {
         self.next() % count
     }
 
     /// A time whose 99th percentile is ten times its median.
-    pub fn long_tailed(&mut self, median: f64) -> f64 {
+    pub(super) fn long_tailed(&mut self, median: f64) -> f64 {
         let normal = (-2.0 * self.share().ln()).sqrt() * (std::f64::consts::TAU * self.share()).cos();
         median * (normal * 10f64.ln() / 2.326).exp()
     }
 }
 
 #[derive(Clone, Copy)]
-pub struct Request {
-    pub importance: Importance,
-    pub caller: u64,
-    pub route: usize,
+pub(super) struct Request {
+    pub(super) importance: Importance,
+    pub(super) caller: u64,
+    pub(super) route: usize,
     /// Seconds at the service.
-    pub work: f64,
+    pub(super) work: f64,
     /// Whether it takes one of the service's places. A long poll and a fast error do not.
-    pub is_queued: bool,
-    pub is_error: bool,
+    pub(super) is_queued: bool,
+    pub(super) is_error: bool,
 }
 
 impl Request {
     /// From one of a thousand callers. A tenth are critical.
-    pub fn usual(work: f64, random: &mut Random) -> Self {
+    pub(super) fn usual(work: f64, random: &mut Random) -> Self {
         let importance = if random.below(10) == 0 { Importance::Critical } else { Importance::Normal };
         Self { importance, caller: random.below(1_000), route: 0, work, is_queued: true, is_error: false }
     }
 }
 
-pub struct Outcome {
-    pub at: f64,
-    pub request: Request,
+pub(super) struct Outcome {
+    pub(super) at: f64,
+    pub(super) request: Request,
     /// `None` if it was refused.
-    pub latency: Option<f64>,
+    pub(super) latency: Option<f64>,
 }
 
-pub struct Model {
-    pub seed: u64,
-    pub nodes: usize,
-    pub places: usize,
-    pub policy: Option<OverloadPolicy>,
-    pub seconds: f64,
+pub(super) struct Model {
+    pub(super) seed: u64,
+    pub(super) nodes: usize,
+    pub(super) places: usize,
+    pub(super) policy: Option<OverloadPolicy>,
+    pub(super) seconds: f64,
     /// Requests per second at a time.
-    pub rate: fn(f64) -> f64,
-    pub request: fn(f64, &mut Random) -> Request,
+    pub(super) rate: fn(f64) -> f64,
+    pub(super) request: fn(f64, &mut Random) -> Request,
     /// The side of a cut that a node is on at a time; `None` while it is down.
-    pub side: fn(usize, f64) -> Option<usize>,
+    pub(super) side: fn(usize, f64) -> Option<usize>,
 }
 
 impl Default for Model {
@@ -94,10 +94,10 @@ impl Default for Model {
     }
 }
 
-pub struct Run {
-    pub outcomes: Vec<Outcome>,
+pub(super) struct Run {
+    pub(super) outcomes: Vec<Outcome>,
     /// Of the last node.
-    pub status: LoadStatus,
+    pub(super) status: LoadStatus,
 }
 
 struct ModelNode {
@@ -110,7 +110,7 @@ struct ModelNode {
 
 impl Model {
     #[expect(clippy::disallowed_methods, reason = "an instant to count from")]
-    pub fn run(&self) -> Run {
+    pub(super) fn run(&self) -> Run {
         let (start, mut random) = (Instant::now(), Random(self.seed));
         let mut nodes: Vec<_> = (0..self.nodes).map(|number| self.node(number, &mut random)).collect();
         let mut free_at: BinaryHeap<_> = (0..self.places).map(|_| Reverse(0u64)).collect();
@@ -175,22 +175,22 @@ impl Model {
 }
 
 impl Run {
-    pub fn during(&self, seconds: Range<f64>) -> impl Iterator<Item = &Outcome> {
+    pub(super) fn during(&self, seconds: Range<f64>) -> impl Iterator<Item = &Outcome> {
         self.outcomes.iter().filter(move |outcome| seconds.contains(&outcome.at))
     }
 
     /// Requests per second that were answered within `in_time`.
-    pub fn goodput(&self, seconds: Range<f64>, in_time: f64) -> f64 {
+    pub(super) fn goodput(&self, seconds: Range<f64>, in_time: f64) -> f64 {
         self.during(seconds.clone()).filter(|outcome| outcome.is_good(in_time)).count() as f64 / (seconds.end - seconds.start)
     }
 
     /// The share of these requests that was answered within `in_time`.
-    pub fn share_good(&self, seconds: Range<f64>, in_time: f64, which: impl Fn(&Request) -> bool) -> f64 {
+    pub(super) fn share_good(&self, seconds: Range<f64>, in_time: f64, which: impl Fn(&Request) -> bool) -> f64 {
         let chosen: Vec<_> = self.during(seconds).filter(|outcome| which(&outcome.request)).collect();
         chosen.iter().filter(|outcome| outcome.is_good(in_time)).count() as f64 / chosen.len() as f64
     }
 
-    pub fn share_refused(&self) -> f64 {
+    pub(super) fn share_refused(&self) -> f64 {
         1.0 - self.share_good(0.0..f64::MAX, f64::MAX, |_| true)
     }
 }

@@ -1,0 +1,140 @@
+//! An overloaded service: what its callers get, and what operators see. How well it is protected is for the simulator to show.
+
+use http::Method;
+use serde_json::{Value, json};
+use shoal_tests::{
+    Origin,
+    caller::{Answer, Caller, ask, request},
+    cluster::{Cluster, Node, together},
+    http2::{self, H2Caller},
+    peers,
+    wait::within,
+};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+use tokio::{sync::Semaphore, task::JoinSet};
+
+/// An endpoint that works on one request at a time, for 20 ms.
+async fn narrow_endpoint() -> Origin {
+    let place = Arc::new(Semaphore::new(1));
+    Origin::start(move |exchange| {
+        let place = place.clone();
+        Box::pin(async move {
+            let _place = place.acquire().await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            exchange.answer("200 OK", "", "").await
+        })
+    })
+    .await
+}
+
+fn shop(origin: &Origin, overload: &str) -> String {
+    format!(
+        r#"[service.shop]
+        endpoints = ["{}"]
+        {overload}
+        [[route]]
+        match = "/**"
+        service = "shop"
+        [[route]]
+        match = "/checkout"
+        service = "shop"
+        importance = "critical"
+        limit = ["1000/h per client_ip"]
+        "#,
+        origin.url()
+    )
+}
+
+/// Callers that each send a request every 50 ms at most, until the set is dropped.
+fn crowd(address: SocketAddr, callers: usize) -> JoinSet<()> {
+    let call = move |_| async move {
+        let (mut caller, mut pace) = (Caller::connect(address).await, tokio::time::interval(Duration::from_millis(50)));
+        pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        for _ in 0..2_000 {
+            pace.tick().await;
+            caller.get("/browse").await;
+        }
+    };
+    (0..callers).map(call).collect()
+}
+
+async fn until_overload(node: &Node, will_do: impl Fn(&Value) -> bool) -> Value {
+    node.until_page("/v1/upstreams", |page| will_do(&page[0]["overload"])).await[0]["overload"].take()
+}
+
+async fn checkout(node: &Node, importance: &str) -> Answer {
+    ask(node.main(), request("GET /checkout", &[&format!("X-Importance: {importance}")], "")).await
+}
+
+async fn command(node: &Node, arguments: &[&str]) -> Option<String> {
+    let running = node.running();
+    let (address, token) = (running.admin_address().expect("it has one").to_string(), running.admin_token().reveal().to_string());
+    let output = peers::shoal(arguments, &[("SHOAL_ADMIN", &*address), ("SHOAL_TOKEN", &*token)], "").await?;
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[tokio::test]
+async fn a_node_refuses_the_least_important_for_load_that_came_through_another() {
+    let origin = narrow_endpoint().await;
+    let (rest, cluster) = (shop(&origin, "overload = { latency = \"100ms\" }"), Cluster::new());
+    let (_seats, [a, b]) = together([cluster.founder("a", "eu").with(&rest), cluster.enrolled("b", "eu").with(&rest)]).await;
+    let crowd = crowd(a.main(), 40);
+    let shown = until_overload(&b, |overload| overload["limit"]["nodes"] == 2 && overload["limit"]["importance"] == "normal").await;
+    assert_eq!((&shown["mode"], &shown["overloaded"]), (&json!("enforce"), &json!(true)), "{shown:#}");
+
+    let mut served = 0;
+    let refused = within("a refusal", async {
+        loop {
+            match checkout(&b, "Background").await {
+                answer if answer.status == 200 => served += 1,
+                answer => break answer,
+            }
+        }
+    })
+    .await;
+    refused.refuses(503, "E5039");
+    assert!(["1", "2", "3", "4"].contains(&refused.fields.get("retry-after").expect("a time")), "{refused:?}");
+    assert!(refused.text().contains("`background`"), "{}", refused.text());
+    let answer = checkout(&b, "critical").await;
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    let left = format!(";r={};", 999 - served);
+    assert!(answer.fields.get("ratelimit").is_some_and(|field| field.contains(&left)), "a refusal uses up nothing: {answer:?}");
+    b.until_metric(r#"shoal_overload_refusals_total{service="shop",importance="background",mode="enforce"}"#, |count| count == 1.0).await;
+
+    let mut connection = H2Caller::connect(b.main()).await;
+    let call = || http2::request(Method::POST, "/browse").header("content-type", "application/grpc").header("x-importance", "low");
+    within("a refused call", async {
+        while connection.send(call().body(http2::nothing()).expect("a request")).await.header("grpc-status") != Some("14") {}
+    })
+    .await;
+
+    if let Some(told) = command(&a, &["requests", refused.json()["request_id"].as_str().expect("an id")]).await {
+        assert!(told.contains("to service shop") && told.contains("The service was overloaded"), "{told}");
+    }
+    drop(crowd);
+    let shown = until_overload(&b, |overload| overload["overloaded"] == false).await;
+    assert!(shown["text"].as_str().is_some_and(|text| text.starts_with("shop was overloaded for")), "{shown:#}");
+    assert_eq!(checkout(&b, "background").await.status, 200);
+}
+
+#[tokio::test]
+async fn without_the_line_operators_are_told_which_one_would_help() {
+    let origin = narrow_endpoint().await;
+    let seat = Cluster::new().founder("a", "eu").with(&shop(&origin, ""));
+    let node = seat.start().await;
+    // Calm times: one caller, for three seconds.
+    let calm = crowd(node.main(), 1);
+    node.until_metric(r#"shoal_service_responses_total{service="shop",class="2xx"}"#, |count| count >= 70.0).await;
+    drop(calm);
+    let _crowd = crowd(node.main(), 60);
+
+    let line = "`overload = true` in [service.shop]";
+    let shown = until_overload(&node, |overload| overload["overloaded"] == true).await;
+    assert!(shown["text"].as_str().is_some_and(|text| text.contains(line)) && shown["limit"].is_null(), "{shown:#}");
+    node.until_page("/v1/events", |page| page.to_string().contains(line)).await;
+    assert_eq!(node.metric(r#"shoal_service_overloaded{service="shop"}"#).await, 1.0);
+    assert_eq!(checkout(&node, "background").await.status, 200);
+    if let Some(listed) = command(&node, &["upstreams"]).await {
+        assert!(listed.contains("shop is overloaded") && listed.contains(line), "{listed}");
+    }
+}

@@ -1,6 +1,6 @@
 //! Keeps a service from being asked for more than it can answer in time.
 //!
-//! Requests count themselves in the [`ServiceLoad`] of their service. Five times a second each node makes a report of that. One node of the
+//! Requests count themselves in the [`ServiceLoad`] of their service. Ten times a second each node makes a report of that. One node of the
 //! region gives all reports to its `controller`, which finds out whether the service is overloaded and how much it can take, and `shedding`
 //! turns that into who is refused. The decision goes back to all nodes, and requests read it. A node that hears no decision makes its
 //! own, from where the last one left off (`region`).

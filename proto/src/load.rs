@@ -37,12 +37,14 @@ pub struct LoadReport {
     pub span: u32,
     /// Requests that wait for the head of a response now.
     pub in_flight: u32,
-    /// Requests that were not refused by their class and cohort. Limits may have refused them afterwards.
+    /// Requests that were not refused by their class and cohort or for a long queue. Limits may have refused them afterwards.
     pub passed: u32,
     /// Requests that were sent to the service.
     pub started: u32,
     /// Requests that it has answered, or that have failed.
     pub ended: u32,
+    /// Those of them that were not answered in time, or whose callers have gone. The service may still work on them.
+    pub given_up: u32,
     /// All requests, by `class * COHORTS + cohort`.
     pub arrivals: Vec<(u16, u32)>,
     pub routes: Vec<RouteTimes>,

@@ -56,6 +56,7 @@ impl Baseline {
                 samples,
                 started: window.started,
                 ended: window.ended,
+                given_up: window.given_up,
                 in_flight: window.occupied / window.seconds,
                 latency: sum / samples,
                 base,

@@ -3,9 +3,8 @@
 //! High latency alone is no overload: the service may have become slower, and then it answers all that it gets, only later. It is
 //! overloaded if it is slow, has more requests in flight than its usual latency explains, and
 //!
-//! - gets far more requests than usual, or
 //! - answers fewer than it gets, and no more than before, while its latency keeps rising, or
-//! - has stayed above the `latency` of its configuration, and was not seen in calm times.
+//! - gets far more requests than usual, was overloaded a moment ago, or is above the `latency` of its configuration.
 
 use super::{
     baseline::Baseline,
@@ -27,7 +26,7 @@ const USUAL_SECONDS: f64 = 5.0;
 const SPIKE_FACTOR: f64 = 1.5;
 
 /// In a slow time, the rate is that of up to so many windows.
-const SPIKE_WINDOWS: usize = 4;
+const SPIKE_WINDOWS: usize = 8;
 
 /// A service has been seen in calm times after this many seconds of them.
 const CALM_KNOWN: f64 = 2.0;
@@ -40,6 +39,17 @@ const SLOW_WINDOWS_MAX: usize = 1_000;
 
 /// Overload is over after this many seconds without a queue or a refusal.
 const OVER_AFTER: f64 = 2.0;
+
+/// With few requests it lasts as long as this many take, within these seconds.
+const OVER_SAMPLES: f64 = 100.0;
+const OVER_AFTER_MAX: f64 = 10.0;
+
+/// For this many seconds after overload, a queue needs no further sign.
+const WARY_FOR: f64 = 60.0;
+
+/// A service that would have less than this in flight at its usual latency is idle most of the time, so no queue of the usual requests
+/// explains that it is slow: it gets other ones.
+const BUSY_MIN: f64 = 0.3;
 
 /// Where nothing is refused, nothing shows whether the service has merely become slower. It is assumed after this many seconds.
 const UNENFORCED_MAX: f64 = 300.0;
@@ -60,9 +70,12 @@ pub(super) struct Controller {
     /// Requests per second that are sent to the service in calm times, and the seconds of those times.
     usual_rate: f64,
     calm_seconds: f64,
+    usual_given_up: f64,
+    /// Seconds that are left of [`WARY_FOR`].
+    wary_for: f64,
     /// Requests in flight that are no samples.
     standing: f64,
-    /// Per second: requests that have passed by their class and cohort, and those of them that limits and the nodes have let through.
+    /// Per second: requests that were not refused for overload, and those of them that limits have let through.
     passed: f64,
     started: f64,
     /// The windows since the service became slow, while it is not taken for overloaded.
@@ -94,6 +107,7 @@ impl Controller {
         approach(&mut self.started, started, seconds);
         self.arrivals.update(reports, seconds);
         let in_flight: f64 = reports.iter().map(|report| f64::from(report.in_flight)).sum();
+        self.wary_for -= seconds;
         self.window.seconds += seconds;
         reports.iter().for_each(|report| self.window.add(report, seconds));
         if self.window.is_complete() {
@@ -155,12 +169,17 @@ impl Controller {
         let slowdown = match &mut self.limiting {
             Some(limiting) if is_enforced(policy) => {
                 let (slowdown, is_settled) = (limiting.update(&seen), limiting.age > OVER_AFTER.max(2.0 * seen.latency));
-                if is_settled && (seen.started - seen.ended).abs() < 0.5 * seen.ended {
+                // A queue that has not been answered yet does not stand.
+                let is_queue = seen.is_slow() && seen.in_flight - seen.explained() > self.standing;
+                if is_settled && !is_queue && (seen.started - seen.ended).abs() < 0.5 * seen.ended {
                     self.learn_standing(&seen, USUAL_SECONDS / 3.0);
                 }
                 slowdown
             }
-            Some(_) => self.limiting.take_if(|limiting| limiting.age > UNENFORCED_MAX).map(|_| seen.latency / seen.base),
+            Some(limiting) => {
+                limiting.observe(&seen);
+                self.limiting.take_if(|limiting| limiting.age > UNENFORCED_MAX).map(|_| seen.latency / seen.base)
+            }
             None if seen.is_slow() => self.judge_slow(seen, in_flight, written.is_some()),
             None => return self.learn(window, &seen),
         };
@@ -181,6 +200,7 @@ impl Controller {
         self.calm_seconds += seen.seconds;
         let over = USUAL_SECONDS.max(10.0 * seen.seconds);
         approach(&mut self.usual_rate, seen.started / seen.seconds, seen.seconds / self.calm_seconds.min(over));
+        approach(&mut self.usual_given_up, seen.share_given_up(), seen.seconds / over);
         self.learn_standing(seen, over);
     }
 
@@ -194,10 +214,11 @@ impl Controller {
         self.slow.push(seen);
         let is_base_known = self.calm_seconds >= CALM_KNOWN;
         let lately = sum(&self.slow[self.slow.len().saturating_sub(SPIKE_WINDOWS)..]);
-        if self.has_queue(in_flight) && (if is_base_known { self.is_spike(&lately) } else { has_latency } || is_falling_behind(&self.slow))
-        {
+        let is_expected = has_latency || self.wary_for > 0.0 || is_base_known && self.is_spike(&lately);
+        let is_busy = seen.samples / seen.seconds * seen.base >= BUSY_MIN;
+        if self.has_queue(in_flight) && (is_expected && is_busy || is_falling_behind(&self.slow)) {
             self.slow.clear();
-            self.limiting = Some(Limiting::begin(&seen, self.usual_rate, is_base_known));
+            self.limiting = Some(Limiting::begin(&seen, self.usual_rate, self.usual_given_up, is_base_known));
             return None;
         }
         let (first, second) = halves(&self.slow);
@@ -219,24 +240,27 @@ impl Controller {
     }
 
     fn limit(&mut self, in_flight: f64, tick: &Tick<'_>) -> Option<LoadLimit> {
-        let has_queue = self.has_queue(in_flight);
+        let has_queue = self.has_queue(in_flight) || self.limiting.as_ref().is_some_and(Limiting::has_unseen_queue);
         let limiting = self.limiting.as_mut()?;
         let allowed = if is_enforced(tick.policy) {
             // Critical requests do not wait for the queue to shrink, unless they are too many by themselves.
-            let least = (1.5 * self.arrivals.critical()).min(0.8 * limiting.capacity()).max(1.0);
+            let (critical, lasting) = self.arrivals.critical();
+            let least = if lasting <= limiting.answered_max() { 1.01 * critical } else { 0.5 * limiting.capacity() }.max(1.0);
             // Limits refuse some of those that pass here.
             let sent = if self.passed > 0.0 { (self.started / self.passed).clamp(0.02, 1.0) } else { 1.0 };
             limiting.allowed(in_flight - self.standing).max(least) / sent
         } else if has_queue {
-            self.seen.ended / self.seen.seconds.max(1e-3)
+            limiting.capacity().max(1.0)
         } else {
             f64::INFINITY
         };
-        let refused = (1.0 - allowed / self.arrivals.total()).max(0.0);
+        // The nodes refuse further ones when they are full.
+        let served = if is_enforced(tick.policy) { allowed.min(limiting.capacity().max(self.started)) } else { allowed };
+        let refused = (1.0 - served / self.arrivals.total()).max(0.0);
         limiting.age += tick.seconds;
         limiting.calm_for = if has_queue || refused > 0.0 { 0.0 } else { limiting.calm_for + tick.seconds };
-        if limiting.calm_for >= OVER_AFTER {
-            self.limiting = None;
+        if limiting.calm_for >= (OVER_SAMPLES / limiting.capacity()).clamp(OVER_AFTER, OVER_AFTER_MAX) {
+            (self.limiting, self.wary_for) = (None, WARY_FOR);
             return None;
         }
         let turn = tick.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / TURN.as_secs();
@@ -275,8 +299,8 @@ fn halves(windows: &[Measurement]) -> (Measurement, Measurement) {
 fn is_falling_behind(slow: &[Measurement]) -> bool {
     let (first, second) = halves(slow);
     first.seconds + second.seconds >= 0.75
-        && first.samples >= 40.0
+        && first.samples >= 12.0
         && second.throughput() <= 1.1 * first.throughput()
-        && second.latency / second.base >= 1.2 * first.latency / first.base
-        && second.started - second.ended > 4.5 * second.in_flight.sqrt()
+        && (second.latency / second.base >= 1.3 * first.latency / first.base || second.share_given_up() > 0.8)
+        && second.started - second.ended + second.given_up > 2.0 * second.in_flight.sqrt()
 }

@@ -9,6 +9,15 @@ use cluster::load::LoadLimit;
 /// The seconds in which the requests in flight are brought to their limit.
 const CORRECTION: f64 = 0.4;
 
+/// A service with few requests is corrected over this many, or every one of them would change who is refused.
+const CORRECTION_SAMPLES: f64 = 20.0;
+
+/// If a greater share of requests than usual is given up, by this much, the service has a queue of them.
+const GIVEN_UP_MAX: f64 = 0.15;
+
+/// The share of its capacity that such a service is taken to lose in a second.
+const UNSEEN_QUEUE_LOSS: f64 = 0.1;
+
 /// Capacity is averaged over about this many requests.
 const CAPACITY_SAMPLES: f64 = 80.0;
 
@@ -39,6 +48,9 @@ pub(super) struct Limiting {
     until_try: f64,
     /// The windows of a try, or those since the latency has been above its target.
     evidence: Measurement,
+    /// The share of requests that was given up in the last window, and that is when there is no queue.
+    given_up: f64,
+    usual_given_up: f64,
     /// Seconds since the beginning.
     pub(super) age: f64,
     /// Seconds for which there was no queue and nothing was refused.
@@ -47,12 +59,15 @@ pub(super) struct Limiting {
 
 impl Limiting {
     /// `is_base_known` if the service was seen in calm times.
-    pub(super) fn begin(seen: &Measurement, usual_rate: f64, is_base_known: bool) -> Self {
-        let capacity = seen.ended / seen.seconds;
+    pub(super) fn begin(seen: &Measurement, usual_rate: f64, usual_given_up: f64, is_base_known: bool) -> Self {
+        // While requests are given up, the service does more than it answers.
+        let capacity = seen.answered().max(if seen.share_given_up() > usual_given_up + GIVEN_UP_MAX { usual_rate } else { 0.0 });
         let until_try = if is_base_known { TRY_INTERVAL } else { TRY_SOON };
         Self {
             answered_max: if is_base_known { capacity.max(usual_rate) } else { capacity },
             until_try,
+            given_up: seen.share_given_up(),
+            usual_given_up,
             ..Self::new(capacity, target(seen))
         }
     }
@@ -70,6 +85,8 @@ impl Limiting {
             evidence: Measurement::default(),
             answered_max: capacity,
             until_try: TRY_INTERVAL,
+            given_up: 0.0,
+            usual_given_up: 0.0,
             age: 0.0,
             calm_for: 0.0,
         }
@@ -93,7 +110,18 @@ impl Limiting {
 
     /// Requests per second that should be sent to the service, which has `in_flight`.
     pub(super) fn allowed(&self, in_flight: f64) -> f64 {
-        self.capacity + (self.in_flight() - in_flight) / CORRECTION.max(self.target)
+        let within = CORRECTION.max(self.target).max(CORRECTION_SAMPLES / self.capacity.max(1.0)).min(CORRECTION.max(4.0 * self.target));
+        let allowed = self.capacity + (self.in_flight() - in_flight) / within;
+        if self.has_unseen_queue() { allowed.min(self.capacity * (1.0 - (self.given_up - self.usual_given_up))) } else { allowed }
+    }
+
+    /// Whether the service works on requests that are not in flight any more, because they were given up.
+    pub(super) fn has_unseen_queue(&self) -> bool {
+        self.given_up > self.usual_given_up + GIVEN_UP_MAX
+    }
+
+    pub(super) fn answered_max(&self) -> f64 {
+        self.answered_max.max(self.capacity)
     }
 
     /// Learns from a window in which requests were refused as decided. Returns a factor if the service's own latency, without a queue,
@@ -102,19 +130,25 @@ impl Limiting {
         let was_trying = self.is_trying();
         self.until_try -= seen.seconds;
         let factor = if was_trying {
+            self.given_up = seen.share_given_up();
             self.try_half(seen)
         } else {
-            self.update_capacity(seen);
+            self.observe(seen);
             self.find_slower(seen)
         }?;
         self.target *= factor;
         Some(factor)
     }
 
-    fn update_capacity(&mut self, seen: &Measurement) {
-        let answered = seen.ended / seen.seconds;
+    /// Learns the capacity from a window.
+    pub(super) fn observe(&mut self, seen: &Measurement) {
+        self.given_up = seen.share_given_up();
+        let answered = seen.answered();
         self.target = target(seen);
-        if seen.latency > seen.base + 0.3 * (seen.target - seen.base) {
+        if self.has_unseen_queue() {
+            // What it answers now is less than what it can. The queue may have come from too high a capacity, though.
+            self.capacity *= 1.0 - UNSEEN_QUEUE_LOSS * seen.seconds;
+        } else if seen.latency > seen.base + 0.3 * (seen.target - seen.base) {
             approach(&mut self.capacity, answered, seen.ended / (seen.ended + CAPACITY_SAMPLES) + seen.seconds / 10.0);
         } else if answered > 0.8 * self.capacity {
             self.capacity = self.capacity.max(answered) * GROWTH;
@@ -142,12 +176,14 @@ impl Limiting {
             return None;
         }
         self.evidence = Measurement::default();
-        let share = all.ended / all.seconds / self.answered_max;
-        if !is_level(&all, 0.05) || all.latency <= all.target || share > if all.is_slow() { 0.6 } else { 0.3 } {
+        let share = all.answered() / self.answered_max;
+        // Nothing is known of a service that answers next to nothing.
+        if all.share_given_up() > 0.8 || !is_level(&all, 0.05) || all.latency <= all.target || share > if all.is_slow() { 0.6 } else { 0.3 }
+        {
             return None;
         }
-        self.capacity = std::mem::replace(&mut self.answered_max, all.ended / all.seconds);
-        self.until_try = TRY_INTERVAL / 3.0;
+        self.capacity = std::mem::replace(&mut self.answered_max, all.answered());
+        (self.until_try, self.usual_given_up) = (TRY_INTERVAL / 3.0, all.share_given_up());
         Some(all.latency / all.base)
     }
 

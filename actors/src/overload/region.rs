@@ -16,10 +16,10 @@ use std::{
 };
 
 /// The interval of reports and decisions.
-pub const TICK: Duration = Duration::from_millis(200);
+pub const TICK: Duration = Duration::from_millis(100);
 
 /// A report stands for its node until the next one comes, and for no longer than this.
-const REPORT_LASTS: Duration = Duration::from_millis(700);
+const REPORT_LASTS: Duration = Duration::from_millis(500);
 
 /// A node decides for itself when it has had no decision for this long. Links notice a dead member sooner, so another one has taken over
 /// by then.

@@ -43,6 +43,7 @@ struct WorkerCounts {
     started: AtomicU32,
     ended: AtomicU32,
     passed: AtomicU32,
+    given_up: AtomicU32,
     /// Since the last report. Only services with `overload` have them.
     arrivals: OnceLock<Box<[AtomicU32]>>,
 }
@@ -67,8 +68,8 @@ struct AppliedDecision {
 
 #[derive(Debug, Default)]
 struct History {
-    /// The totals of the last report: started, ended, passed.
-    reported: [u32; 3],
+    /// The totals of the last report: started, ended, passed, given up.
+    reported: [u32; 4],
     /// Requests per second on this node.
     rate: f64,
     /// When the service was last found overloaded, since when it had been so then, and what was decided.
@@ -130,7 +131,8 @@ impl ServiceLoad {
         let arrivals = counts.arrivals.get_or_init(|| (0..CLASSES * COHORTS).map(|_| AtomicU32::new(0)).collect());
         arrivals[importance as usize * COHORTS + cohort(caller)].fetch_add(1, Relaxed);
         let verdict = self.peek(importance, caller, random);
-        if verdict != Verdict::Shed {
+        // The share that passes makes up for bursts that find the node full, and not for a queue that keeps it so.
+        if verdict == Verdict::Pass || verdict == Verdict::Full && !self.has_long_queue() {
             counts.passed.fetch_add(1, Relaxed);
         }
         verdict
@@ -152,10 +154,17 @@ impl ServiceLoad {
         if class < limit.class || class == limit.class && u64::from(limit.passing[cohort]) <= random % u64::from(u16::MAX) {
             return Verdict::Shed;
         }
+        if importance == Importance::Critical && class > limit.class {
+            return Verdict::Pass;
+        }
         // More important requests find room when the others do not, and so do those of callers beside one that floods.
         let is_spared = class > limit.class || limit.passing[cohort] == u16::MAX && !limit.passing.contains(&0);
-        let has_reserve = importance == Importance::Critical || is_spared && limit.refused > 0.0;
+        let has_reserve = is_spared && limit.refused > 0.0;
         if self.in_flight() < if has_reserve { most.saturating_add(most / 2 + 2) } else { most } { Verdict::Pass } else { Verdict::Full }
+    }
+
+    fn has_long_queue(&self) -> bool {
+        self.applied.load().as_ref().is_some_and(|applied| self.in_flight() > applied.in_flight_max.saturating_add(1))
     }
 
     /// A request is sent to the service. [`ServiceLoad::end`] has to follow.
@@ -168,6 +177,15 @@ impl ServiceLoad {
     #[inline]
     pub fn end(&self) {
         self.counts.own().ended.fetch_add(1, Relaxed);
+    }
+
+    /// A request of this route has ended without a response after `waited`. If a response usually comes sooner, the service has probably
+    /// not got to it yet, and it counts as twice as slow.
+    pub fn fail(&self, route: &RouteLoad, waited: Duration) {
+        if route.is_sample(waited, true) {
+            self.counts.own().given_up.fetch_add(1, Relaxed);
+            route.add(2 * waited);
+        }
     }
 
     /// Requests of this node that wait for the head of a response.
@@ -184,9 +202,10 @@ impl ServiceLoad {
     /// What was counted since the last call, `span` ago. `None` if there was no request, and none is in flight.
     pub(super) fn take_report(&self, span: Duration) -> Option<LoadReport> {
         let mut history = lock(&self.history);
-        let totals = [self.total(|counts| &counts.started), self.total(|counts| &counts.ended), self.total(|counts| &counts.passed)];
+        let counters: [fn(&WorkerCounts) -> &AtomicU32; 4] = [|it| &it.started, |it| &it.ended, |it| &it.passed, |it| &it.given_up];
+        let totals = counters.map(|counter| self.total(counter));
         let before = std::mem::replace(&mut history.reported, totals);
-        let [started, ended, passed] = std::array::from_fn(|at| totals[at].wrapping_sub(before[at]));
+        let [started, ended, passed, given_up] = std::array::from_fn(|at| totals[at].wrapping_sub(before[at]));
         let (in_flight, is_limiting) = (self.in_flight(), self.is_limiting.load(Relaxed));
         let arrivals = if passed > 0 || is_limiting { self.take_arrivals() } else { Vec::new() };
         let rate = arrivals.iter().map(|(_, count)| f64::from(*count)).sum::<f64>() / span.as_secs_f64().max(0.01);
@@ -195,7 +214,7 @@ impl ServiceLoad {
             return None;
         }
         let span = u32::try_from(span.as_micros()).unwrap_or(u32::MAX);
-        Some(LoadReport { service: self.id, span, in_flight, passed, started, ended, arrivals, routes: self.take_samples() })
+        Some(LoadReport { service: self.id, span, in_flight, passed, started, ended, given_up, arrivals, routes: self.take_samples() })
     }
 
     fn take_arrivals(&self) -> Vec<(u16, u32)> {
@@ -266,16 +285,27 @@ impl ServiceLoad {
 }
 
 impl RouteLoad {
-    /// Counts the time that the service has taken for the head of a response, or until the request failed or was given up. An error that
-    /// comes sooner than a response usually does says nothing about a queue.
+    /// Counts the time that the service has taken for the head of a response.
     #[inline]
     pub fn record(&self, latency: Duration, is_error: bool) {
-        let (micros, base) = ((latency.as_micros() as u64).min(SAMPLE_MAX), u64::from(self.base.load(Relaxed)));
-        let is_fast_error = is_error && (micros < base || base == 0);
-        let is_long_poll = base > 0 && micros > self.longest.load(Relaxed).into();
-        if !is_fast_error && !is_long_poll {
-            self.samples.get_or_init(Box::default).own().fetch_add(1 << SUM_BITS | micros, Relaxed);
+        if self.is_sample(latency, is_error) {
+            self.add(latency);
         }
+    }
+
+    /// An error that comes sooner than a response usually does says nothing about a queue, and neither does a long poll.
+    #[inline]
+    fn is_sample(&self, latency: Duration, is_error: bool) -> bool {
+        let micros = latency.as_micros() as u64;
+        match self.base.load(Relaxed) {
+            0 => !is_error,
+            base => micros <= self.longest.load(Relaxed).into() && !(is_error && micros < base.into()),
+        }
+    }
+
+    #[inline]
+    fn add(&self, latency: Duration) {
+        self.samples.get_or_init(Box::default).own().fetch_add(1 << SUM_BITS | (latency.as_micros() as u64).min(SAMPLE_MAX), Relaxed);
     }
 }
 

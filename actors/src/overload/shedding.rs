@@ -50,8 +50,9 @@ impl Arrivals {
         self.classes.iter().sum()
     }
 
-    pub(super) fn critical(&self) -> f64 {
-        self.classes[CLASSES - 1]
+    /// The rate of critical requests: now, and over a longer time.
+    pub(super) fn critical(&self) -> (f64, f64) {
+        (self.classes[CLASSES - 1], self.cohorts.iter().skip((CLASSES - 1) * COHORTS).sum())
     }
 
     /// Lets `allowed` requests per second pass. Returns the class that passes in part, and the share that passes of each of its cohorts.

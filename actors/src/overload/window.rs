@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// A window ends when it has this many samples, or after [`SECONDS_MAX`] if it has any.
 const SAMPLES_MIN: f64 = 20.0;
-const SECONDS_MAX: f64 = 2.0;
+const SECONDS_MAX: f64 = 1.0;
 
 /// The requests of all nodes over some time. Counts are fractions, because reports cover other times than ticks do.
 #[derive(Clone, Debug, Default)]
@@ -13,6 +13,7 @@ pub(super) struct Window {
     pub(super) seconds: f64,
     pub(super) started: f64,
     pub(super) ended: f64,
+    pub(super) given_up: f64,
     /// Requests in flight times seconds.
     pub(super) occupied: f64,
     /// By route, the number of samples and their sum in seconds.
@@ -25,6 +26,7 @@ impl Window {
         let scale = seconds * per_second(report);
         self.started += f64::from(report.started) * scale;
         self.ended += f64::from(report.ended) * scale;
+        self.given_up += f64::from(report.given_up) * scale;
         self.occupied += f64::from(report.in_flight) * seconds;
         for times in report.routes.iter().filter(|times| times.count > 0) {
             let (count, sum) = self.routes.entry(times.route).or_default();
@@ -50,6 +52,7 @@ pub(super) struct Measurement {
     pub(super) samples: f64,
     pub(super) started: f64,
     pub(super) ended: f64,
+    pub(super) given_up: f64,
     pub(super) in_flight: f64,
     pub(super) latency: f64,
     pub(super) base: f64,
@@ -66,6 +69,7 @@ impl Measurement {
         self.samples += later.samples;
         self.started += later.started;
         self.ended += later.ended;
+        self.given_up += later.given_up;
         approach(&mut self.in_flight, later.in_flight, later.seconds / self.seconds);
         let weight = later.samples / self.samples;
         approach(&mut self.latency, later.latency, weight);
@@ -74,9 +78,18 @@ impl Measurement {
         approach(&mut self.target, later.target, weight);
     }
 
-    /// Samples per second.
+    /// Samples per second that the service has answered.
     pub(super) fn throughput(&self) -> f64 {
-        self.samples / self.seconds
+        (self.samples - self.given_up).max(0.0) / self.seconds
+    }
+
+    /// All responses per second, also those that are no samples.
+    pub(super) fn answered(&self) -> f64 {
+        (self.ended - self.given_up).max(0.0) / self.seconds
+    }
+
+    pub(super) fn share_given_up(&self) -> f64 {
+        self.given_up / self.ended.max(1.0)
     }
 
     pub(super) fn is_slow(&self) -> bool {
@@ -85,7 +98,7 @@ impl Measurement {
 
     /// The requests in flight that the samples account for, by Little's law.
     pub(super) fn explained(&self) -> f64 {
-        self.throughput() * self.latency
+        self.samples / self.seconds * self.latency
     }
 }
 

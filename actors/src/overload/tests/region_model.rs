@@ -71,6 +71,8 @@ pub(super) struct Model {
     pub(super) places: usize,
     pub(super) policy: Option<OverloadPolicy>,
     pub(super) seconds: f64,
+    /// A request is given up after this many seconds. The service works on it all the same.
+    pub(super) deadline: f64,
     /// Requests per second at a time.
     pub(super) rate: fn(f64) -> f64,
     pub(super) request: fn(f64, &mut Random) -> Request,
@@ -87,6 +89,7 @@ impl Default for Model {
             places: 20,
             policy: ENFORCE,
             seconds: 30.0,
+            deadline: 60.0,
             rate: |at| if (12.0..24.0).contains(&at) { 1_200.0 } else { 200.0 },
             request: |_, random| Request::usual(0.05, random),
             side: |_, _| Some(0),
@@ -123,7 +126,10 @@ impl Model {
                 answers.pop();
                 let (Outcome { request, latency, .. }, ModelNode { load, routes, .. }) = (&outcomes[outcome], &nodes[node]);
                 load.end();
-                routes[request.route].record(Duration::from_secs_f64(latency.unwrap_or_default()), request.is_error);
+                match latency.unwrap_or_default() {
+                    latency if latency > self.deadline => load.fail(&routes[request.route], Duration::from_secs_f64(self.deadline)),
+                    latency => routes[request.route].record(Duration::from_secs_f64(latency), request.is_error),
+                }
             }
             while next_arrival <= at {
                 next_arrival -= random.share().ln() / (self.rate)(at);
@@ -137,7 +143,7 @@ impl Model {
                     let begins = if request.is_queued { free_at.pop().expect("a place").0.max(milli * 1_000) } else { milli * 1_000 };
                     let ends = begins + (request.work * 1e6) as u64;
                     free_at.extend(request.is_queued.then_some(Reverse(ends)));
-                    answers.push(Reverse((ends, node, outcomes.len())));
+                    answers.push(Reverse((ends.min(((at + self.deadline) * 1e6) as u64), node, outcomes.len())));
                     load.begin();
                     ends as f64 / 1e6 - at
                 });

@@ -44,7 +44,7 @@ impl Drop for LoadSample<'_> {
     fn drop(&mut self) {
         self.to.service.load.end();
         if let Some(began) = self.began {
-            self.to.load.record(self.world.now().saturating_duration_since(began), true);
+            self.to.service.load.fail(self.to.load, self.world.now().saturating_duration_since(began));
         }
     }
 }

@@ -27,6 +27,8 @@ pub(super) fn node(node: Spanned<NodeTable>) -> NodeConfig {
         workers: node.workers.map(|workers| workers.get()),
         max_connections: node.max_connections.get(),
         max_connections_per_address: node.max_connections_per_address.get(),
+        memory: node.memory.map(|memory| memory.value.0),
+        overload: node.overload.value,
         trusted_proxies: node.trusted_proxies.iter().map(|network| network.value).collect(),
         dns: node.dns.iter().map(|server| server.value.0).collect(),
         drain_wait: node.drain.wait.0,

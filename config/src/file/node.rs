@@ -32,6 +32,11 @@ section! {
         max_connections: BoundedInt<1, COUNT_MAX> = 50000,
         /// Connections per client address (IPv6: per /64), except loopback and trusted proxies. Too low affects offices behind one address.
         max_connections_per_address: BoundedInt<1, COUNT_MAX> = 256,
+        /// Resident memory that the node stays below: near it, the least important requests are refused first, then new connections.
+        /// Default: what the limit of its cgroup leaves, if there is one. Too low refuses requests that the machine has room for.
+        memory: BoundedSize<{ 64 << 20 }, { 1 << 44 }>,
+        /// Whether the node also refuses the least important requests while its workers are behind, so that the others stay fast.
+        overload: bool = false,
         /// Proxies whose `X-Forwarded-*` and `Forwarded` headers are trusted. Those of other callers are replaced.
         trusted_proxies: SpannedList<IpNet> = [],
         /// DNS servers for the names of endpoints, such as `"10.0.0.10:53"`, asked in this order. If empty, those of `/etc/resolv.conf`.

@@ -1,5 +1,6 @@
 //! The settings of the node itself.
 
+use crate::ByteSize;
 use ipnet::IpNet;
 use serde::Serialize;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -16,6 +17,10 @@ pub struct NodeConfig {
     pub max_connections: usize,
     /// Per client address, except loopback and trusted proxies.
     pub max_connections_per_address: usize,
+    /// Resident memory that the node stays below; `None` means what its cgroup allows.
+    pub memory: Option<ByteSize>,
+    /// Whether requests are refused while the workers are behind.
+    pub overload: bool,
     /// Networks whose `X-Forwarded-*`, `Forwarded` and PROXY headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
     /// DNS servers, asked in this order. If empty, those of the system.

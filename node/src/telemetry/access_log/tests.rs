@@ -117,6 +117,8 @@ fn policy() -> AccessLogPolicy {
         workers: None,
         max_connections: 1,
         max_connections_per_address: 1,
+        memory: None,
+        overload: false,
         trusted_proxies: Vec::new(),
         dns: Vec::new(),
         drain_wait: Duration::ZERO,

@@ -191,7 +191,7 @@ impl SimConfig {
     fn text(&self, number: usize, name: &str, region: usize, cluster: &str) -> Result<String, String> {
         let mut main = self.main.clone();
         if let Some(Value::Table(node)) = main.get_mut("node") {
-            for key in ["workers", "dns", "max_connections_per_address"] {
+            for key in ["workers", "dns", "max_connections_per_address", "memory", "overload"] {
                 node.remove(key);
             }
             let drain = Table::from_iter([("wait", DRAIN.0), ("bound", DRAIN.1)].map(|(key, value)| (key.to_owned(), value.into())));

@@ -89,6 +89,8 @@ fn policy(headers: &[&str], redact: &[&str]) -> AccessLogPolicy {
         workers: None,
         max_connections: 1,
         max_connections_per_address: 1,
+        memory: None,
+        overload: false,
         trusted_proxies: Vec::new(),
         dns: Vec::new(),
         drain_wait: Duration::ZERO,

@@ -79,6 +79,10 @@ pub trait World: Send + Sync + 'static {
         self.offload(work)
     }
 
+    /// Calls `look` on a thread of its own, and again after the time that it returns, until that is `None`. It is for watching the memory of
+    /// the process, and may use the disk. A world whose node has no process of its own, such as a simulated one, never calls it.
+    fn repeat_on_thread(&self, _look: Box<dyn FnMut() -> Option<Duration> + Send>) {}
+
     /// Must only be used inside [`World::offload`] once the node serves requests.
     fn disk(&self) -> Arc<dyn Disk>;
 }

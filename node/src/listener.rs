@@ -1,6 +1,6 @@
 //! Accepts connections and serves each until it ends.
 //!
-//! A connection is first counted against the connection limits. Then its PROXY header is read, if the listener expects one, and the TLS
+//! A connection is first counted against the connection limits, unless the node is too overloaded for new ones. Then its PROXY header is read, if the listener expects one, and the TLS
 //! handshake is done. After that it speaks HTTP/1.1 or HTTP/2, and each request is handled by `request.rs`. This module keeps the timeouts
 //! of connections and tells them when the node is draining.
 
@@ -14,7 +14,7 @@ pub mod proxy_protocol;
 mod request_line;
 
 use crate::{
-    live::{drain::DrainStage, listeners::LiveListener},
+    live::{drain::DrainStage, listeners::LiveListener, pressure::PressureStep},
     request::environment::RequestEnvironment,
     telemetry::metrics::ConnectionRefusal,
 };
@@ -33,6 +33,10 @@ use tokio::sync::watch;
 
 /// The pause after a failed accept, so that a node without free file descriptors does not loop.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
+
+/// Connections that are accepted before other tasks run. The rest waits in the kernel's backlog: thousands of new connections at once would
+/// take their memory before any is refused, and heartbeats to peers would wait behind all of them.
+const ACCEPT_BATCH: usize = 16;
 
 /// How long a closed listener waits for connections whose TCP handshake has begun: a few round trips for most callers.
 const LAST_HANDSHAKE: Duration = Duration::from_millis(100);
@@ -56,6 +60,7 @@ pub(crate) async fn accept(
     mut socket: Box<dyn cluster::Listener>,
 ) {
     let mut may_be_renamed = true;
+    let mut batch = 0;
     loop {
         let live = serves.borrow_and_update().clone();
         let mut closed = pin!(live.drain.wait_for(DrainStage::Closed));
@@ -65,6 +70,7 @@ pub(crate) async fn accept(
                 if let Poll::Ready(accepted) = socket.poll_accept(cx) {
                     return Poll::Ready(AcceptEvent::Accepted(accepted));
                 }
+                batch = 0;
                 // Checked only when the backlog is empty: for callers in the backlog, the connection is already established.
                 if closed.as_mut().poll(cx).is_ready() {
                     return Poll::Ready(AcceptEvent::Closed);
@@ -94,7 +100,13 @@ pub(crate) async fn accept(
                     return;
                 }
                 AcceptEvent::Renamed => break,
-                AcceptEvent::Accepted(accepted) => handle_accepted(&environment, &live, accepted).await,
+                AcceptEvent::Accepted(accepted) => {
+                    handle_accepted(&environment, &live, accepted).await;
+                    batch = (batch + 1) % ACCEPT_BATCH;
+                    if batch == 0 {
+                        tokio::task::yield_now().await;
+                    }
+                }
             }
         }
     }
@@ -113,10 +125,19 @@ async fn handle_accepted(environment: &Arc<RequestEnvironment>, live: &Arc<LiveL
 
 fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListener>, stream: BoxStream, peer: SocketAddr) {
     let settings = live.settings.load_full();
+    let is_overloaded = environment.pressure.load().step() >= PressureStep::CONNECTIONS;
+    // Only its request tells whether a connection is for a health page, without which the node would be taken for dead.
+    if is_overloaded && !settings.listener.serve_health && !settings.listener.serve_metrics {
+        return live.metrics.count_refusal(ConnectionRefusal::Overloaded);
+    }
     match environment.connections.admit(live, settings.listener.max_connections, &environment.connection_limits()) {
         Ok(counted) => {
             let connection = AcceptedConnection { environment: environment.clone(), listener: live.clone(), settings, peer, counted };
-            tokio::spawn(connection.serve(stream));
+            if is_overloaded {
+                tokio::spawn(connection.serve_once(stream, environment.pressure.take_spare_place()));
+            } else {
+                tokio::spawn(connection.serve(stream));
+            }
         }
         Err(refused) => live.metrics.count_refusal(refused),
     }

@@ -10,6 +10,7 @@ pub(crate) mod grpc_reflection;
 pub(crate) mod listeners;
 pub(crate) mod loop_marks;
 pub(crate) mod otlp_exporter;
+pub(crate) mod pressure;
 pub mod reload_request;
 pub(crate) mod snapshot;
 pub(crate) mod start_error;

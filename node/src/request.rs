@@ -27,6 +27,7 @@ mod listener_pages;
 pub(crate) mod open_streams;
 mod overload;
 mod prepare;
+mod pressure;
 mod redirect;
 mod rejection;
 mod response_body;
@@ -84,6 +85,7 @@ pub(crate) async fn admit<'a>(parts: &mut Parts, arrival: &Arrival<'a>, hooks: &
     routing::check_route(live, &mut checked, parts, arrival, hooks)?;
     let mut caller = identify::from_memory(live, parts, &checked, hooks);
     identify::remove_from_query(live, &mut checked, hooks);
+    pressure::check(live, &checked, &caller, parts, hooks)?;
     when(caller.is_pending(), || identify::by_waiting(&mut caller, live, &checked, parts, hooks)).await?;
     let chosen = action::choose_service(live, &checked, &caller, parts, hooks);
     overload::check(chosen, live, &checked, &caller, parts, hooks)?;

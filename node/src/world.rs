@@ -132,6 +132,16 @@ impl World for RealWorld {
         })
     }
 
+    fn repeat_on_thread(&self, mut look: Box<dyn FnMut() -> Option<Duration> + Send>) {
+        let repeat = move || {
+            while let Some(pause) = look() {
+                thread::sleep(pause);
+            }
+        };
+        // A node that cannot start another thread still serves, and its metrics show no bound.
+        let _ = thread::Builder::new().name("memory".into()).spawn(repeat);
+    }
+
     fn disk(&self) -> Arc<dyn Disk> {
         self.disk.clone()
     }

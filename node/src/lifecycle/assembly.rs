@@ -60,6 +60,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             status: status.clone(),
             telemetry: telemetry.clone(),
             connections: listeners.connections.clone(),
+            pressure: Arc::default(),
             windows: outbound.upstreams.windows.clone(),
             compression_memory: Default::default(),
             keys: records.keys.clone(),

@@ -5,7 +5,7 @@ use crate::{
         NodeBackend,
         watch::{self, WatchedParts},
     },
-    live::{auth::IssuerKeysTask, otlp_exporter::OtlpExporter, supervision::log_unsupervised},
+    live::{auth::IssuerKeysTask, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
     membership::{cluster_node::MemberEnvironment, load_task::LoadTask},
     node::Node,
     records::RecordWriter,
@@ -44,6 +44,15 @@ impl NodeTasks {
             cluster_node: node.cluster_node.clone(),
             events: node.telemetry.events.clone(),
         })));
+        let pressure = PressureWatch {
+            world: node.world.clone(),
+            snapshot: node.snapshot.clone(),
+            listeners: node.listeners.clone(),
+            windows: node.requests.windows.clone(),
+            telemetry: node.telemetry.clone(),
+            pressure: node.requests.pressure.clone(),
+        };
+        tasks.add(pressure.run());
         tasks
     }
 

@@ -24,16 +24,17 @@ use crate::{
     },
 };
 use cluster::BoxStream;
+use futures_util::FutureExt as _;
 use std::{
     io,
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicU32, AtomicU64},
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
-use tokio::io::AsyncReadExt as _;
+use tokio::{io::AsyncReadExt as _, sync::oneshot};
 use tokio_rustls::TlsAcceptor;
 
 /// The maximum time for receiving a PROXY header.
@@ -65,14 +66,34 @@ impl AcceptedConnection {
             Ok(None) => {}
             Ok(Some((io, caller, h2))) => {
                 let ended = if h2 { Box::pin(h2::serve(io, caller.clone())).await } else { h1::serve(io, caller.clone()).await };
-                if let Err(ended) = ended {
-                    live.metrics.count_end(ended);
-                    if let Some(cause) = Some(ended).filter(|_| h2).and_then(|ended| unreadable_cause(ended, &caller.timer)) {
-                        caller.environment.log_unread(caller.address.ip(), cause, None);
-                    }
-                }
+                count_end(ended, &caller, h2);
             }
         }
+    }
+
+    /// Serves one request on a spare place of an overloaded node. Ends when the place is `lost`, unless the request is in progress.
+    pub(super) async fn serve_once(self, stream: BoxStream, mut lost: oneshot::Receiver<()>) {
+        let live = self.listener.clone();
+        let prepared = tokio::select! {
+            biased;
+            prepared = Box::pin(self.prepare(stream)) => prepared,
+            _ = &mut lost => Err(ConnectionRefusal::Overloaded),
+            () = live.drain.wait_for(DrainStage::Aborted) => Err(ConnectionRefusal::Draining),
+        };
+        let Ok(Some((io, caller, h2))) = prepared.map_err(|refused| live.metrics.count_refusal(refused)) else { return };
+        caller.requests.store(caller.settings.listener.bounds.requests_per_connection, Relaxed);
+        let mut serving = if h2 { h2::serve(io, caller.clone()).boxed() } else { h1::serve(io, caller.clone()).boxed() };
+        let ended = tokio::select! {
+            biased;
+            ended = &mut serving => ended,
+            _ = lost => {
+                if !caller.timer.has_active_request() {
+                    return live.metrics.count_refusal(ConnectionRefusal::Overloaded);
+                }
+                serving.await
+            }
+        };
+        count_end(ended, &caller, h2);
     }
 
     /// Does everything before the first request. Returns `None` if the caller closed the connection without sending a request.
@@ -115,6 +136,7 @@ impl AcceptedConnection {
         let listener = &settings.listener;
         let timer = Arc::new(ConnectionTimer::new(self.environment.world.clone()));
         let mut io = GuardedStream::new(stream, head, timer.clone());
+        io.guard_memory(self.environment.pressure.clone());
         let h2 = match (alpn_h2, listener.http1, listener.http2) {
             // Over TLS the protocol was negotiated by ALPN, and no other one is accepted.
             (Some(true), _, true) => true,
@@ -159,6 +181,14 @@ impl AcceptedConnection {
             _counted: self.counted,
         });
         Ok(Some((io, caller, h2)))
+    }
+}
+
+fn count_end(ended: Result<(), ConnectionEnd>, caller: &ConnectionContext, h2: bool) {
+    let Err(ended) = ended else { return };
+    caller.listener.metrics.count_end(ended);
+    if let Some(cause) = unreadable_cause(ended, &caller.timer).filter(|_| h2) {
+        caller.environment.log_unread(caller.address.ip(), cause, None);
     }
 }
 

@@ -1,11 +1,12 @@
-//! Polls a connection until it ends, applies its timeouts, and tells it when the node is draining.
+//! Polls a connection until it ends, applies its timeouts, tells it when the node is draining, and ends it if it holds memory that the
+//! node needs.
 
 use super::FIRST_BYTE_WAIT;
 use crate::{
-    live::drain::DrainStage,
+    live::{drain::DrainStage, pressure::PressureStep},
     request::{
         connection::ConnectionContext,
-        connection_timer::{ConnectionTimeout, ResponseStall, TimerCheck, has_fired},
+        connection_timer::{CallerWait, ConnectionTimeout, ResponseStall, TimerCheck, has_fired},
     },
     telemetry::metrics::ConnectionEnd,
 };
@@ -20,6 +21,12 @@ use tokio::time::{Instant, Sleep};
 /// How long an idle connection may take to close.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a connection may wait for its caller while the node refuses normal requests for memory.
+const WAIT_UNDER_PRESSURE: Duration = Duration::from_secs(2);
+
+/// How long one response of HTTP/2 may wait for its caller while the node is out of memory.
+const WAIT_WITHOUT_MEMORY: Duration = Duration::from_millis(400);
+
 /// A connection of either HTTP version, as the driver uses it.
 pub(super) trait DrivenConnection: Unpin {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionEnd>>;
@@ -32,6 +39,9 @@ pub(super) trait DrivenConnection: Unpin {
 
     /// Whether a shutdown can be announced without closing an idle connection.
     const ANNOUNCES_SHUTDOWN: bool;
+
+    /// Whether requests have tasks of their own. Then a head that is complete looks incomplete until its task has run.
+    const IS_MULTIPLEXED: bool;
 }
 
 impl<C: DrivenConnection> DrivenConnection for &mut C {
@@ -48,6 +58,7 @@ impl<C: DrivenConnection> DrivenConnection for &mut C {
     }
 
     const ANNOUNCES_SHUTDOWN: bool = C::ANNOUNCES_SHUTDOWN;
+    const IS_MULTIPLEXED: bool = C::IS_MULTIPLEXED;
 }
 
 /// Polls a connection until it ends, with one timer for all of its timeouts.
@@ -66,12 +77,16 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
     let mut stall = ResponseStall::default();
     let mut changed = pin!(drain.changed());
     let mut timer = pin!(tokio::time::sleep(bounds.head_timeout.min(bounds.keep_alive)));
+    let node_pressure = &*caller.environment.pressure;
+    let mut swept = pin!(node_pressure.swept());
+    let mut sweep = node_pressure.load().sweep;
     let mut registered = false;
     let mut awaited = None;
     poll_fn(|cx| {
         if !registered {
             registered = true;
             let _ = changed.as_mut().poll(cx);
+            let _ = swept.as_mut().poll(cx);
         }
         loop {
             // `changed` is registered again only after a change, which suffices because a task keeps its waker. It is registered before the
@@ -96,8 +111,28 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
             if let Poll::Ready(ended) = connection.poll(cx) {
                 return Poll::Ready(match ended {
                     Ok(()) if idle => Err(ConnectionEnd::Idle),
+                    _ if activity.is_cut_off() => Err(ConnectionEnd::Memory),
                     ended => ended,
                 });
+            }
+            let pressure = node_pressure.load();
+            let is_buffering = || activity.is_cut_off() || activity.is_write_blocked() || (!C::IS_MULTIPLEXED && activity.is_in_head());
+            if pressure.is_out_of_memory() && is_buffering() {
+                return Poll::Ready(Err(ConnectionEnd::Memory));
+            }
+            if std::mem::replace(&mut sweep, pressure.sweep) != pressure.sweep {
+                swept.set(node_pressure.swept());
+                let _ = swept.as_mut().poll(cx);
+                if pressure.is_out_of_memory() && activity.has_unread_response(WAIT_WITHOUT_MEMORY) {
+                    return Poll::Ready(Err(ConnectionEnd::Memory));
+                }
+                match activity.waits_for_caller(WAIT_UNDER_PRESSURE).filter(|_| pressure.memory >= PressureStep::NORMAL) {
+                    Some(CallerWait::Idle) if !shutting_down => activity.request_shutdown(),
+                    Some(_) => return Poll::Ready(Err(ConnectionEnd::Memory)),
+                    None => {}
+                }
+                // A sweep since `pressure` was read has woken nothing.
+                cx.waker().wake_by_ref();
             }
             let mut poll_again = !shutting_down && activity.is_shutdown_requested();
             if poll_again {

@@ -6,7 +6,7 @@ mod http1;
 
 use self::http1::Http1Guard;
 use super::frames::{self, FrameVerdict, InboundFrames, OutboundFrames};
-use crate::request::connection_timer::ConnectionTimer;
+use crate::{live::pressure::NodePressure, request::connection_timer::ConnectionTimer};
 use cluster::BoxStream;
 use std::{
     future::Future,
@@ -28,6 +28,10 @@ const DISCARD_BUFFER: usize = 2048;
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_MAX: usize = 4 * 1024 * 1024;
 
+/// While the node is out of memory, a connection is cut off after reading so many bytes without completing a request. Smaller requests are
+/// answered.
+const READ_WITHOUT_MEMORY_MAX: usize = 8 * 1024;
+
 pub(super) struct GuardedStream {
     io: BoxStream,
     /// Bytes that were read from the socket, but not yet by the codec.
@@ -38,6 +42,14 @@ pub(super) struct GuardedStream {
     frames: Option<Box<FrameGuard>>,
     /// Set once our sending side is closed while the caller may still be sending.
     linger: Option<Linger>,
+    memory: Option<MemoryGuard>,
+}
+
+struct MemoryGuard {
+    pressure: Arc<NodePressure>,
+    /// The bytes read since the last check, and the number of completed requests then.
+    read: usize,
+    completed: u64,
 }
 
 struct Linger {
@@ -61,7 +73,28 @@ impl FrameGuard {
 
 impl GuardedStream {
     pub(super) fn new(io: BoxStream, ahead: Vec<u8>, timer: Arc<ConnectionTimer>) -> Self {
-        Self { io, ahead, ahead_read: 0, timer, http1: Http1Guard::default(), frames: None, linger: None }
+        Self { io, ahead, ahead_read: 0, timer, http1: Http1Guard::default(), frames: None, linger: None, memory: None }
+    }
+
+    pub(super) fn guard_memory(&mut self, pressure: Arc<NodePressure>) {
+        self.memory = Some(MemoryGuard { pressure, read: 0, completed: 0 });
+    }
+
+    /// Fails for a large head or an upload while the node is out of memory. Refusing new requests does not stop those.
+    fn count_read(&mut self, count: usize) -> io::Result<()> {
+        let Some(guard) = &mut self.memory else { return Ok(()) };
+        guard.read += count;
+        if guard.read <= READ_WITHOUT_MEMORY_MAX {
+            return Ok(());
+        }
+        guard.read = 0;
+        let completed = self.timer.completed_requests();
+        let has_completed = std::mem::replace(&mut guard.completed, completed) != completed;
+        if has_completed || !guard.pressure.load().is_out_of_memory() {
+            return Ok(());
+        }
+        self.timer.set_cut_off();
+        Err(io::ErrorKind::OutOfMemory.into())
     }
 
     pub(super) fn guard_frames(&mut self, control_frames: u32) {
@@ -175,15 +208,19 @@ impl AsyncRead for GuardedStream {
         if this.timer.is_expired() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        if this.frames.is_none() {
-            return this.poll_message(cx, buf);
-        }
         let before = buf.filled().len();
+        if this.frames.is_none() {
+            ready!(this.poll_message(cx, buf))?;
+            // A tunnel has buffers of a fixed size.
+            let count = if this.is_tunnel() { 0 } else { buf.filled().len() - before };
+            return Poll::Ready(this.count_read(count).inspect_err(|_| buf.set_filled(before)));
+        }
         if this.ahead.is_empty() {
             ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
         } else {
             this.read_ahead(buf, this.ahead_len(buf));
         }
+        this.count_read(buf.filled().len() - before).inspect_err(|_| buf.set_filled(before))?;
         let inspected = this.inspect(cx, &buf.filled()[before..]);
         Poll::Ready(inspected)
     }

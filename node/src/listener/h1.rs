@@ -173,6 +173,7 @@ where
     http1::UpgradeableConnection<TokioIo<GuardedStream>, S>: Future<Output = hyper::Result<()>> + Unpin,
 {
     const ANNOUNCES_SHUTDOWN: bool = false;
+    const IS_MULTIPLEXED: bool = false;
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionEnd>> {
         Pin::new(&mut self.connection).poll(cx).map_err(|error| {

@@ -89,6 +89,7 @@ enum DownstreamH2State {
 
 impl DrivenConnection for DownstreamH2 {
     const ANNOUNCES_SHUTDOWN: bool = true;
+    const IS_MULTIPLEXED: bool = true;
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionEnd>> {
         let ended = self.poll_streams(cx);
@@ -214,7 +215,8 @@ async fn answer(
             head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
         }
         let Ok(stream) = respond.send_response(Response::from_parts(head, ()), false) else { return };
-        if BodySender::new(body, stream).await.is_err() {
+        let mut sender = BodySender::new(body, stream);
+        if poll_fn(|cx| sender.poll_send(cx, || caller.environment.pressure.load().is_out_of_memory())).await.is_err() {
             return;
         }
     }

@@ -1,6 +1,10 @@
 //! Records what a connection is doing and since when. The code that serves the connection writes it; the driver reads it when its timer
 //! fires and decides whether a timeout has expired.
 
+mod waiting;
+
+pub(crate) use waiting::CallerWait;
+
 use super::open_streams::OpenStreams;
 use crate::{
     protocol::{incoming_body::TrailerCheck, message_splitter::BodyLength},
@@ -83,6 +87,10 @@ pub(crate) struct ConnectionTimer {
     /// Whether everything is sent and only the caller's remaining bytes are read, which has a time limit of its own.
     ending: AtomicBool,
     flooded: AtomicBool,
+    /// When bytes of an incomplete body of HTTP/1 were last read, in nanoseconds since `began`; 0 if there is no such body.
+    upload_read: AtomicU64,
+    /// Whether reading has ended because the node is out of memory.
+    cut_off: AtomicBool,
     expired: AtomicU8,
 }
 
@@ -151,6 +159,8 @@ impl ConnectionTimer {
             closes_after_response: AtomicBool::new(false),
             ending: AtomicBool::new(false),
             flooded: AtomicBool::new(false),
+            upload_read: AtomicU64::new(0),
+            cut_off: AtomicBool::new(false),
             expired: AtomicU8::new(0),
         }
     }

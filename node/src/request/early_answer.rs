@@ -9,12 +9,12 @@ use crate::{
         finish::with_request_id,
         head::CheckedRequest,
         listener_pages::{self, ListenerPage},
-        redirect,
+        pressure, redirect,
         rejection::Rejection,
         response_body::ResponseBody,
     },
 };
-use config::CorsPolicy;
+use config::{CorsPolicy, Importance};
 use http::{HeaderValue, Method, Response, request::Parts};
 
 pub(crate) enum EarlyAnswer<'a> {
@@ -59,6 +59,10 @@ pub(super) async fn respond(
     match answer {
         EarlyAnswer::Rejected(why) => Err(why),
         EarlyAnswer::Page(page, mut checked) => {
+            // Issuing a token may take the hash of a password. Other pages cost little, and are needed most under overload.
+            if page.needs_body() {
+                pressure::admit(context, || Importance::Normal).inspect_err(|_| context.has_unread_body = true)?;
+            }
             // A limit may count by a forwarded header.
             checked.write_origin(&mut parts.headers);
             listener_pages::serve_page(page, &checked, parts, body, context).await

@@ -4,6 +4,7 @@ use crate::{
     live::{
         connection_counts::{ConnectionCountLimits, ConnectionCounts},
         current_snapshot::CurrentSnapshot,
+        pressure::NodePressure,
         status::NodeStatus,
     },
     membership::cluster_node::ClusterNode,
@@ -25,6 +26,7 @@ pub(crate) struct RequestEnvironment {
     pub(crate) status: Arc<NodeStatus>,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) connections: Arc<ConnectionCounts>,
+    pub(crate) pressure: Arc<NodePressure>,
     /// The memory for receive windows of HTTP/2, which connections to endpoints use as well.
     pub(crate) windows: Arc<WindowBudget>,
     pub(crate) compression_memory: CompressionMemory,

@@ -66,6 +66,11 @@ pub(crate) trait AdmitHooks {
     /// A provider cannot decide from memory. `why` is the reason why a token is not accepted with the keys at hand.
     fn provider_waits(&mut self, _provider: &LiveProvider, _why: Option<&TokenRefusal>) {}
 
+    /// Refuses the request if the node itself is too overloaded for one of this importance.
+    fn check_pressure(&self, _importance: impl FnOnce() -> Importance) -> Result<(), Rejection> {
+        Ok(())
+    }
+
     /// Asks the providers that cannot decide from memory.
     async fn ask_providers(
         &mut self,

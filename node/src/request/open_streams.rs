@@ -48,6 +48,10 @@ impl OpenStreams {
         self.stream_ended(number);
     }
 
+    pub fn count(&self) -> usize {
+        self.open.len()
+    }
+
     pub fn take_refused(&mut self) -> usize {
         std::mem::take(&mut self.refused)
     }

@@ -67,6 +67,8 @@ pub(crate) enum Rejection {
     LimitKey,
     /// There were too many wrong passwords for the name. The next one is looked at after this time.
     LoginThrottled(Duration),
+    /// The node is near its memory bound, or its workers are behind. The caller may try again after this time.
+    NodeOverloaded(Duration),
     /// No endpoint could be reached.
     Unreachable,
     /// All connections to the chosen endpoint are busy.
@@ -221,6 +223,7 @@ impl Rejection {
             Self::Limited(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4290", "limit exceeded", 8),
             Self::LimitKey => shape(StatusCode::TOO_MANY_REQUESTS, "E4291", "request has no value for the key of its limit", 8),
             Self::LoginThrottled(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4292", "too many wrong passwords", 8),
+            Self::NodeOverloaded(_) => shape(StatusCode::SERVICE_UNAVAILABLE, "E5300", "gateway is overloaded", 14),
             Self::Unreachable => shape(StatusCode::BAD_GATEWAY, "E5020", "no endpoint reachable", 14),
             Self::BadGateway => shape(StatusCode::BAD_GATEWAY, "E5021", "endpoint gave no valid answer", 14),
             Self::ConnectionsBusy => shape(StatusCode::SERVICE_UNAVAILABLE, "E5030", "all connections to the service are busy", 14),
@@ -298,7 +301,7 @@ impl Rejection {
             Self::BodyTooLarge => "the body is larger than this address accepts (`max_body`)",
             Self::BodyTooSlow => "the body paused for too long, or came slower than this address accepts",
             Self::CallerGone => "the body ended before it was complete",
-            Self::Limited(_) => "wait as long as Retry-After says",
+            Self::Limited(_) | Self::NodeOverloaded(_) => "wait as long as Retry-After says",
             Self::LimitKey => "send the value that the limit counts by",
             Self::LoginThrottled(_) => "no password for this name is looked at before Retry-After has passed, not even the right one",
             Self::Unreachable => "try again later",
@@ -322,7 +325,7 @@ impl Rejection {
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Limited(limited) => Some(limited.retry_after),
-            Self::LoginThrottled(wait) | Self::Overloaded { retry_after: wait, .. } => Some(*wait),
+            Self::LoginThrottled(wait) | Self::NodeOverloaded(wait) | Self::Overloaded { retry_after: wait, .. } => Some(*wait),
             _ => None,
         }
     }
@@ -412,7 +415,9 @@ impl Rejection {
                     ("retry_after_s", ProblemValue::Number(seconds_rounded_up(limited.retry_after))),
                 ]
             }
-            Self::LoginThrottled(wait) => &[("retry_after_s", ProblemValue::Number(seconds_rounded_up(*wait)))],
+            Self::LoginThrottled(wait) | Self::NodeOverloaded(wait) => {
+                &[("retry_after_s", ProblemValue::Number(seconds_rounded_up(*wait)))]
+            }
             _ => &[],
         };
         let body = ProblemDocument {

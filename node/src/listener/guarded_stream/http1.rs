@@ -30,6 +30,8 @@ pub(super) struct Http1Guard {
     lines: RequestLineEscaper,
     /// Whether hyper has written something since its last flush.
     writing: bool,
+    /// Whether a body was incomplete after the last read.
+    is_uploading: bool,
     /// Whether the caller has closed its sending side.
     half_closed: bool,
     /// Why a message was not passed on to hyper.
@@ -56,6 +58,10 @@ impl GuardedStream {
     /// Reads no further than the end of the current message. Other bytes that have arrived wait until hyper reads again.
     pub(super) fn poll_message(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let polled = self.poll_bytes(cx, buf);
+        let is_uploading = matches!(self.http1.messages, MessageSplitter::Body(_) | MessageSplitter::Chunks(_));
+        if std::mem::replace(&mut self.http1.is_uploading, is_uploading) != is_uploading || (is_uploading && polled.is_ready()) {
+            self.timer.set_uploading(is_uploading);
+        }
         if let Poll::Ready(Err(error)) = &polled
             && let Some(why @ (MalformedMessage::Head | MalformedMessage::Fragment)) = MalformedMessage::of(error)
         {
@@ -104,6 +110,10 @@ impl GuardedStream {
         let taken = self.http1.messages.take_message_bytes(&self.ahead[self.ahead_read..][..available])?;
         self.read_ahead(buf, taken);
         Ok(())
+    }
+
+    pub(super) fn is_tunnel(&self) -> bool {
+        matches!(self.http1.messages, MessageSplitter::Tunnel)
     }
 
     /// Applies the body length of the request that hyper has read.

@@ -7,7 +7,9 @@ use super::{
 };
 use crate::{
     outbound::request_body::UploadBody,
-    protocol::http2::{self, BodyReceiver, BodySender, FlowControlWindows, ReceivedBody, SendError, WindowBudget, declared_length},
+    protocol::http2::{
+        self, BodyReceiver, BodySender, FlowControlWindows, ReadBrake, ReceivedBody, SendError, WindowBudget, declared_length,
+    },
 };
 use bytes::Bytes;
 use cluster::{BoxStream, World};
@@ -109,7 +111,7 @@ impl UpstreamH2 {
             .max_header_list_size(64 * 1024)
             .max_send_buffer_size(1024 * 1024)
             .enable_push(false);
-        let io = ReadCountingStream { io: stream, state: state.clone() };
+        let io = ReadCountingStream { io: stream, state: state.clone(), brake: ReadBrake::new(budget.clone()) };
         let handshake = builder.handshake::<_, Bytes>(io).await;
         let (sender, connection) = handshake.map_err(|error| ConnectError::Refused(io::Error::other(error)))?;
         let windows = FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, budget.clone());
@@ -277,11 +279,15 @@ fn exchange_error(error: h2::Error) -> ExchangeError {
 struct ReadCountingStream {
     io: BoxStream,
     state: Arc<UpstreamH2State>,
+    brake: ReadBrake,
 }
 
 impl AsyncRead for ReadCountingStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.brake.poll_ready(cx));
+        let before = buf.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
+        self.brake.count_read(buf.filled().len() - before);
         self.state.reads.fetch_add(1, Relaxed);
         Poll::Ready(Ok(()))
     }

@@ -10,6 +10,9 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+/// Pieces up to this size, in bytes, are sent even by a node that is out of memory: its errors, and the events of a stream.
+const SMALL_PIECE: usize = 8 * 1024;
+
 /// Sends a body as fast as the other side's windows allow. The next piece is read from the body only after the last one is sent.
 pub(crate) struct BodySender<B> {
     body: B,
@@ -93,30 +96,38 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
         }
         Poll::Ready(Ok(()))
     }
+
+    /// Sends the body, or resets the stream at a large piece if `is_out_of_memory`: the codec would keep it until the other side reads.
+    pub(crate) fn poll_send(&mut self, cx: &mut Context<'_>, is_out_of_memory: impl Fn() -> bool) -> Poll<Result<(), SendError>> {
+        loop {
+            // Polled every time, so that a reset wakes this task whatever it waits for.
+            if let Poll::Ready(reason) = self.stream.poll_reset(cx)? {
+                return Poll::Ready(Err(SendError::Stream(reason.into())));
+            }
+            if let Some((data, _)) = &self.piece {
+                if data.len() > SMALL_PIECE && is_out_of_memory() {
+                    self.stream.send_reset(Reason::INTERNAL_ERROR);
+                    return Poll::Ready(Err(SendError::Body));
+                }
+                ready!(self.poll_room(cx))?;
+            }
+            if let Some((data, last)) = self.piece.take() {
+                self.stream.send_data(data, last)?;
+                if last {
+                    return Poll::Ready(Ok(()));
+                }
+            }
+            if !ready!(self.poll_body(cx))? {
+                return Poll::Ready(Ok(()));
+            }
+        }
+    }
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Future for BodySender<B> {
     type Output = Result<(), SendError>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = self.get_mut();
-        loop {
-            // Polled every time, so that a reset wakes this task whatever it waits for.
-            if let Poll::Ready(reason) = this.stream.poll_reset(cx)? {
-                return Poll::Ready(Err(SendError::Stream(reason.into())));
-            }
-            if this.piece.is_some() {
-                ready!(this.poll_room(cx))?;
-            }
-            if let Some((data, last)) = this.piece.take() {
-                this.stream.send_data(data, last)?;
-                if last {
-                    return Poll::Ready(Ok(()));
-                }
-            }
-            if !ready!(this.poll_body(cx))? {
-                return Poll::Ready(Ok(()));
-            }
-        }
+        self.get_mut().poll_send(cx, || false)
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
 };
 
 /// The maximum window of a stream, in bytes. 4 MiB allow 80 MB/s at a round trip of 50 ms.
@@ -16,7 +16,27 @@ const STREAM_MAX: u32 = 4 * 1024 * 1024;
 const GROWN_MAX: usize = 256 * 1024 * 1024;
 
 #[derive(Default)]
-pub(crate) struct WindowBudget(AtomicUsize);
+pub(crate) struct WindowBudget {
+    taken: AtomicUsize,
+    is_frozen: AtomicBool,
+    is_out_of_memory: AtomicBool,
+}
+
+impl WindowBudget {
+    /// No window grows while the budget is frozen. That is for a node that is short of memory.
+    pub(crate) fn set_frozen(&self, is_frozen: bool) {
+        self.is_frozen.store(is_frozen, Relaxed);
+    }
+
+    /// Then even windows that were granted are filled only slowly; see [`ReadBrake`](super::ReadBrake).
+    pub(crate) fn set_out_of_memory(&self, is_out_of_memory: bool) {
+        self.is_out_of_memory.store(is_out_of_memory, Relaxed);
+    }
+
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        self.is_out_of_memory.load(Relaxed)
+    }
+}
 
 /// The windows of one connection. Dropping them returns their share of the budget.
 pub(crate) struct FlowControlWindows {
@@ -38,7 +58,7 @@ impl FlowControlWindows {
         let connection = self.connection.max(stream.saturating_mul(streams.max(1)));
         let more = (stream - self.stream) as usize + (connection - self.connection) as usize;
         let room = |taken: usize| taken.checked_add(more).filter(|taken| *taken <= GROWN_MAX);
-        if stream > STREAM_MAX || self.budget.0.fetch_update(Relaxed, Relaxed, room).is_err() {
+        if stream > STREAM_MAX || self.budget.is_frozen.load(Relaxed) || self.budget.taken.fetch_update(Relaxed, Relaxed, room).is_err() {
             return false;
         }
         self.grown += more;
@@ -49,7 +69,7 @@ impl FlowControlWindows {
 
 impl Drop for FlowControlWindows {
     fn drop(&mut self) {
-        self.budget.0.fetch_sub(self.grown, Relaxed);
+        self.budget.taken.fetch_sub(self.grown, Relaxed);
     }
 }
 
@@ -75,10 +95,10 @@ mod tests {
             windows
         };
         let mut all: Vec<FlowControlWindows> = (0..100).map(|_| grown()).collect();
-        assert!(budget.0.load(Relaxed) <= GROWN_MAX);
+        assert!(budget.taken.load(Relaxed) <= GROWN_MAX);
         assert!(all.last().is_some_and(|last| last.stream < STREAM_MAX));
         all.clear();
-        assert_eq!(budget.0.load(Relaxed), 0);
+        assert_eq!(budget.taken.load(Relaxed), 0);
         assert_eq!(grown().stream, STREAM_MAX);
     }
 }

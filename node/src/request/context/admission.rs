@@ -12,6 +12,7 @@ use crate::{
         hooks::AdmitHooks,
         identify::{self, PendingIdentity},
         limits::{KeyInputs, LimitDeciders, LimitResult},
+        pressure,
         rejection::{CredentialRefusal, Rejection},
     },
     telemetry::request_id::RequestId,
@@ -88,6 +89,10 @@ impl AdmitHooks for RequestContext {
     fn provider_accepted(&mut self, provider: &LiveProvider) {
         self.accepted_by = Some(provider.index);
         provider.metrics.count_result(identify::GRANTED);
+    }
+
+    fn check_pressure(&self, importance: impl FnOnce() -> Importance) -> Result<(), Rejection> {
+        pressure::admit(self, importance)
     }
 
     async fn ask_providers(

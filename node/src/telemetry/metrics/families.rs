@@ -250,6 +250,14 @@ families! {
     /// Series beyond `max_series`, which are counted under `_other`.
     METRICS_SERIES_DROPPED: Counter, Count, "shoal_metrics_series_dropped_total" {};
 
+    /// How much the node refuses for its own sake, by cause (`memory`, `workers`): 0 nothing, 1 background requests, 2 also low ones, 3 to 12 also one to ten tenths of normal ones, 13 also new connections, 14 also critical requests.
+    NODE_OVERLOAD_STEP: Gauge, Count, "shoal_node_overload_step" { cause: Fixed };
+    /// Memory that counts towards the node's bound; 0 without a bound.
+    NODE_MEMORY_USED: Gauge, Bytes, "shoal_node_memory_used_bytes" {};
+    /// `[node] memory`, or else what the limits of its cgroup leave for the node; 0 without a bound.
+    NODE_MEMORY_BOUND: Gauge, Bytes, "shoal_node_memory_bound_bytes" {};
+    /// How long a ready task last waited for a worker; 0 without `[node] overload`.
+    NODE_WORKER_DELAY: Gauge, Seconds, "shoal_node_worker_delay_seconds" {};
     /// Resident memory.
     PROCESS_RESIDENT_MEMORY: Gauge, Bytes, "process_resident_memory_bytes" {};
     /// Open file descriptors, including sockets.

@@ -306,11 +306,13 @@ pub enum ConnectionEnd {
     Flood,
     /// The caller disconnected during a request, or the network failed.
     Broken,
+    /// The node was short of memory, and the connection held some for its caller.
+    Memory,
 }
 
 impl ConnectionEnd {
-    const ALL: [Self; 7] =
-        [Self::Idle, Self::HeadTimeout, Self::WriteStall, Self::HeadTooLarge, Self::Malformed, Self::Flood, Self::Broken];
+    const ALL: [Self; 8] =
+        [Self::Idle, Self::HeadTimeout, Self::WriteStall, Self::HeadTooLarge, Self::Malformed, Self::Flood, Self::Broken, Self::Memory];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -321,6 +323,7 @@ impl ConnectionEnd {
             Self::Malformed => "malformed",
             Self::Flood => "h2_flood",
             Self::Broken => "broken",
+            Self::Memory => "memory",
         }
     }
 }
@@ -343,10 +346,12 @@ pub enum ConnectionRefusal {
     Draining,
     /// The kernel had no file descriptor or memory for the connection.
     Resources,
+    /// The node is near its memory bound, or its workers are behind.
+    Overloaded,
 }
 
 impl ConnectionRefusal {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::NodeFull,
         Self::ListenerFull,
         Self::AddressFull,
@@ -355,6 +360,7 @@ impl ConnectionRefusal {
         Self::Slow,
         Self::Draining,
         Self::Resources,
+        Self::Overloaded,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -367,6 +373,7 @@ impl ConnectionRefusal {
             Self::Slow => "slow",
             Self::Draining => "draining",
             Self::Resources => "resources",
+            Self::Overloaded => "overloaded",
         }
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! Read from `/proc` at each scrape. Without `/proc`, as in a simulation, the values stay 0.
 
-use super::{Metrics, PROCESS_CPU, PROCESS_OPEN_FDS, PROCESS_RESIDENT_MEMORY, PROCESS_START_TIME};
+use super::{
+    Metrics, NODE_MEMORY_BOUND, NODE_MEMORY_USED, NODE_OVERLOAD_STEP, NODE_WORKER_DELAY, PROCESS_CPU, PROCESS_OPEN_FDS,
+    PROCESS_RESIDENT_MEMORY, PROCESS_START_TIME,
+};
 use cluster::Disk;
 use metrics::{Counter, Gauge};
 use std::{
@@ -39,6 +42,28 @@ impl ProcessMetrics {
         if let Ok(fds) = disk.list(Path::new("/proc/self/fd")) {
             // One of the descriptors was opened to list the others.
             self.open_fds.set(fds.len().saturating_sub(1) as f64);
+        }
+    }
+}
+
+/// What a node goes by when it refuses requests for its own sake, and how much it refuses.
+#[derive(Clone, Debug)]
+pub struct PressureMetrics {
+    pub memory_used: Gauge,
+    pub memory_bound: Gauge,
+    pub memory_step: Gauge,
+    pub worker_delay: Gauge,
+    pub workers_step: Gauge,
+}
+
+impl PressureMetrics {
+    pub fn new(metrics: &Metrics) -> Self {
+        Self {
+            memory_used: metrics.gauge(&NODE_MEMORY_USED, &[]).into_handle(),
+            memory_bound: metrics.gauge(&NODE_MEMORY_BOUND, &[]).into_handle(),
+            memory_step: metrics.gauge(&NODE_OVERLOAD_STEP, &["memory"]).into_handle(),
+            worker_delay: metrics.gauge(&NODE_WORKER_DELAY, &[]).into_handle(),
+            workers_step: metrics.gauge(&NODE_OVERLOAD_STEP, &["workers"]).into_handle(),
         }
     }
 }

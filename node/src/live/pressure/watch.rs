@@ -1,0 +1,204 @@
+//! Looks at memory and workers, publishes what the node refuses, and reports it in events and metrics.
+//!
+//! Memory is watched on a thread of its own: a task would wait behind the very requests that fill it.
+
+use super::{
+    NodePressure, Pressure, PressureStep,
+    episode::{EpisodeChange, Episodes},
+    memory_files::MemoryFiles,
+    memory_steps::{LOOK_INTERVAL_MAX, MemoryReading, MemorySteps},
+    worker_delay::{self, WorkerDelay},
+};
+use crate::{
+    live::{current_snapshot::CurrentSnapshot, listeners::Listeners},
+    protocol::http2::WindowBudget,
+    telemetry::{
+        Telemetry,
+        events::{Event, EventKind},
+        log,
+        metrics::PressureMetrics,
+    },
+};
+use cluster::World;
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+use tokio::sync::watch;
+
+/// The time between two sweeps, while normal requests are refused for memory.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time between two calls of [`release_freed_memory`], and between two checks whether an episode is over.
+const RECOVERY_INTERVAL: Duration = Duration::from_millis(100);
+
+const MIB: u64 = 1024 * 1024;
+
+pub(crate) struct PressureWatch {
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    pub(crate) listeners: Arc<Listeners>,
+    pub(crate) windows: Arc<WindowBudget>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) pressure: Arc<NodePressure>,
+}
+
+impl PressureWatch {
+    /// Runs until the future is dropped.
+    pub(crate) async fn run(self) {
+        let this = Arc::new(self);
+        let metrics = PressureMetrics::new(&this.telemetry.metrics);
+        let (cause, causes) = watch::channel(None);
+        let memory = MemoryWatch {
+            parts: this.clone(),
+            metrics: metrics.clone(),
+            files: MemoryFiles::default(),
+            reading: None,
+            steps: MemorySteps::default(),
+            cause,
+            swept_at: None,
+            released_at: None,
+            is_unreadable_logged: false,
+        };
+        let memory = OwnedMemoryWatch(Arc::new(Mutex::new(Some(memory))));
+        let watched = memory.0.clone();
+        this.world
+            .repeat_on_thread(Box::new(move || watched.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(MemoryWatch::look)));
+        this.watch_workers_and_report(&metrics, causes).await;
+    }
+
+    async fn watch_workers_and_report(&self, metrics: &PressureMetrics, mut memory_cause: watch::Receiver<Option<MemoryReading>>) {
+        let (mut workers, mut episodes, mut revisions) = (WorkerDelay::default(), Episodes::default(), self.snapshot.changes());
+        loop {
+            let (step, delay) = if self.snapshot.load().gateway.node.overload {
+                let due = self.world.now() + worker_delay::INTERVAL;
+                tokio::time::sleep(worker_delay::INTERVAL).await;
+                let now = self.world.now();
+                let delay = now.saturating_duration_since(due);
+                (workers.update(delay, now), delay)
+            } else {
+                workers = WorkerDelay::default();
+                tokio::select! {
+                    biased;
+                    Ok(()) = memory_cause.changed() => {}
+                    Ok(()) = revisions.changed() => {}
+                    () = tokio::time::sleep(RECOVERY_INTERVAL), if episodes.is_open() => {}
+                    else => return,
+                }
+                (PressureStep::NONE, Duration::ZERO)
+            };
+            self.pressure.update(|pressure| Pressure { workers: step, ..pressure });
+            metrics.workers_step.set(step.0);
+            metrics.worker_delay.set(delay.as_secs_f64());
+            let refused = self.pressure.refused_requests.swap(0, Relaxed);
+            if let Some(change) = episodes.update(self.pressure.load().is_calm(), refused, self.world.now()) {
+                let memory = memory_cause.borrow().filter(|_| step == PressureStep::NONE);
+                self.report(change, memory, delay);
+            }
+        }
+    }
+
+    fn report(&self, change: EpisodeChange, memory: Option<MemoryReading>, delay: Duration) {
+        let name = self.snapshot.load().gateway.node.name.clone();
+        let event = |what, text: String| Event::new(EventKind::Node, what, &*name, text, self.world.wall_time());
+        let event = match change {
+            EpisodeChange::Began => {
+                let cause = match memory {
+                    Some(MemoryReading { used, bound }) => format!("it uses {} of {} MiB of memory", used / MIB, bound / MIB),
+                    None => format!("its workers are {} ms behind", delay.as_millis()),
+                };
+                event("overloaded", format!("{name} is overloaded and refuses the least important requests: {cause}"))
+            }
+            EpisodeChange::Ended { lasted, refused } => {
+                let text = format!("{name} is overloaded no more, after {} s", lasted.as_secs().max(1));
+                Event { refused: Some(refused), ..event("overloaded_no_more", text) }
+            }
+        };
+        self.telemetry.events.log("node", event);
+    }
+
+    fn requests_in_progress(&self) -> usize {
+        // A listener has one gauge for all of its addresses.
+        let listeners = self.listeners.lock();
+        let by_name: BTreeMap<_, _> =
+            listeners.iter().map(|((name, _), live)| (name, live.borrow().metrics.active_requests.get())).collect();
+        by_name.values().sum::<f64>() as usize
+    }
+}
+
+/// Takes the watch from its thread when dropped, so that the thread ends and keeps no part of a stopped node.
+struct OwnedMemoryWatch(Arc<Mutex<Option<MemoryWatch>>>);
+
+impl Drop for OwnedMemoryWatch {
+    fn drop(&mut self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+}
+
+struct MemoryWatch {
+    parts: Arc<PressureWatch>,
+    metrics: PressureMetrics,
+    files: MemoryFiles,
+    reading: Option<MemoryReading>,
+    steps: MemorySteps,
+    /// The reading at which refusals for memory last began. A task writes the event, because writing to the log may block.
+    cause: watch::Sender<Option<MemoryReading>>,
+    swept_at: Option<Instant>,
+    released_at: Option<Instant>,
+    is_unreadable_logged: bool,
+}
+
+impl MemoryWatch {
+    /// Returns the time until the next look.
+    fn look(&mut self) -> Duration {
+        let parts = &self.parts;
+        let (now, before) = (parts.world.now(), parts.pressure.load().memory);
+        let written = parts.snapshot.load().gateway.node.memory.map(|memory| memory.0);
+        match self.files.read(written, &*parts.world.disk(), now) {
+            Ok(reading) => self.reading = reading,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && written.is_some() && !self.is_unreadable_logged => {
+                self.is_unreadable_logged = true;
+                log::write_line("node: `[node] memory` has no effect, because this system has no /proc/self/status");
+            }
+            // The node may be out of file descriptors, which is no reason to refuse less.
+            Err(_) => {}
+        }
+        let reading = self.reading;
+        let requests = if before > PressureStep::NONE { parts.requests_in_progress() } else { 0 };
+        let step = reading.map_or(PressureStep::NONE, |reading| self.steps.update(reading, requests, now));
+        if before == PressureStep::NONE && step > before {
+            self.cause.send_replace(reading);
+        }
+        parts.pressure.update(|pressure| Pressure { memory: step, ..pressure });
+        // The task is woken once the step is published, and finds the cause whenever it finds the step.
+        self.cause.send_if_modified(|_| step != before);
+        parts.windows.set_frozen(step > PressureStep::NONE);
+        parts.windows.set_out_of_memory(step == PressureStep::EVERYTHING);
+        if step >= PressureStep::NORMAL && is_due(&mut self.swept_at, SWEEP_INTERVAL, now) {
+            parts.pressure.sweep();
+        }
+        if step > PressureStep::NONE && is_due(&mut self.released_at, RECOVERY_INTERVAL, now) {
+            release_freed_memory();
+        }
+        self.metrics.memory_step.set(step.0);
+        self.metrics.memory_used.set(reading.map_or(0, |reading| reading.used) as f64);
+        self.metrics.memory_bound.set(reading.map_or(0, |reading| reading.bound) as f64);
+        reading.map_or(LOOK_INTERVAL_MAX, |reading| self.steps.next_look_in(reading))
+    }
+}
+
+fn is_due(last: &mut Option<Instant>, interval: Duration, now: Instant) -> bool {
+    let is_due = last.is_none_or(|last| now.saturating_duration_since(last) >= interval);
+    if is_due {
+        *last = Some(now);
+    }
+    is_due
+}
+
+/// mimalloc returns memory to the system a second after it was freed, but checks that only when it frees another of its pages, which an
+/// idle node does not. A block of this size has a page of its own. It is never written, and so takes no memory.
+fn release_freed_memory() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(MIB as usize)));
+}

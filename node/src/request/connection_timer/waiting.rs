@@ -1,0 +1,57 @@
+//! Tells whether a connection holds memory for a caller that does nothing. A node that is short of memory does not wait for the timeouts
+//! of such a connection.
+
+use super::ConnectionTimer;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CallerWait {
+    /// A head is incomplete, an upload does not move, or no response is being read.
+    Stalled,
+    Idle,
+}
+
+impl ConnectionTimer {
+    /// What the connection has waited for during at least `most`. `None` if it makes progress, or if a request may wait for an endpoint.
+    pub(crate) fn waits_for_caller(&self, most: Duration) -> Option<CallerWait> {
+        let now = self.world.now();
+        let is_old = |nanos| now.saturating_duration_since(self.at(nanos)) >= most;
+        let (blocked, active) = (self.write_blocked_since.load(Relaxed), self.active.load(Relaxed));
+        if blocked != 0 {
+            return is_old(blocked).then_some(CallerWait::Stalled);
+        }
+        let upload_read = self.upload_read.load(Relaxed);
+        if upload_read != 0 && is_old(upload_read) {
+            return Some(CallerWait::Stalled);
+        }
+        let mut streams = self.streams();
+        if streams.count() > 0 {
+            let is_stalled = streams.count_stalled(now, most) == streams.count() && self.held_responses.load(Relaxed) >= active;
+            return is_stalled.then_some(CallerWait::Stalled);
+        }
+        (active == 0 && is_old(self.since.load(Relaxed))).then(|| if self.is_in_head() { CallerWait::Stalled } else { CallerWait::Idle })
+    }
+
+    /// Whether at least one HTTP/2 response has waited for the caller during `most`: more streams have stalled than can wait for endpoints.
+    pub(crate) fn has_unread_response(&self, most: Duration) -> bool {
+        let at_endpoints = self.active.load(Relaxed).saturating_sub(self.held_responses.load(Relaxed));
+        self.streams().count_stalled(self.world.now(), most) > at_endpoints
+    }
+
+    /// Called when an upload has begun or moved, and with `false` when it is complete.
+    pub(crate) fn set_uploading(&self, is_uploading: bool) {
+        self.upload_read.store(if is_uploading { self.nanos(self.world.now()).max(1) } else { 0 }, Relaxed);
+    }
+
+    pub(crate) fn set_cut_off(&self) {
+        self.cut_off.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.cut_off.load(Relaxed)
+    }
+
+    pub(crate) fn is_write_blocked(&self) -> bool {
+        self.write_blocked_since.load(Relaxed) != 0
+    }
+}

@@ -1,0 +1,45 @@
+//! Refuses a request for the sake of the node itself. `live/pressure.rs` decides how much is refused.
+
+use super::{AdmitHooks, CheckedRequest, Rejection, RequestContext, identify::Identification, importance};
+use crate::live::{
+    pressure::{Pressure, PressureStep},
+    snapshot::LiveRoute,
+};
+use config::Importance;
+use http::request::Parts;
+use std::time::Duration;
+
+/// `Retry-After` is between one and so many seconds, so that refused callers do not all return at once.
+const RETRY_AFTER_MAX: u64 = 4;
+
+/// Comes after the caller is known from memory, because its plan may decide, and before anything waits or takes from a limit.
+#[inline]
+pub(super) fn check(
+    live: &LiveRoute,
+    checked: &CheckedRequest<'_>,
+    caller: &Identification,
+    parts: &Parts,
+    hooks: &impl AdmitHooks,
+) -> Result<(), Rejection> {
+    hooks.check_pressure(|| importance::of(&checked.key_inputs(&parts.headers, &live.route, caller.identity())))
+}
+
+#[inline]
+pub(super) fn admit(context: &RequestContext, importance: impl FnOnce() -> Importance) -> Result<(), Rejection> {
+    let pressure = context.connection.environment.pressure.load();
+    if pressure.is_calm() { Ok(()) } else { admit_under(pressure, context, importance()) }
+}
+
+#[cold]
+fn admit_under(pressure: Pressure, context: &RequestContext, importance: Importance) -> Result<(), Rejection> {
+    let (connection, world) = (&context.connection, context.world());
+    if !pressure.step().refuses(importance, world.random_u64()) {
+        return Ok(());
+    }
+    connection.environment.pressure.count_refused_request();
+    // Connections may be what fills the memory, and callers that try again would keep them open for ever.
+    if pressure.memory >= PressureStep::NORMAL && importance >= Importance::Normal {
+        if context.is_h1() { connection.timer.close_after_response() } else { connection.timer.request_shutdown() }
+    }
+    Err(Rejection::NodeOverloaded(Duration::from_secs(1 + world.random_u64() % RETRY_AFTER_MAX)))
+}

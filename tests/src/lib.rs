@@ -20,6 +20,7 @@ pub mod http2;
 pub mod issuer;
 pub mod kubelet;
 pub mod kubernetes;
+pub mod machine;
 pub mod manual;
 pub mod oauth2_proxy;
 pub mod oauth_clients;

@@ -56,6 +56,7 @@ mod journeys {
     mod logins;
     mod loops;
     mod names;
+    mod node_overload;
     mod oauth_clients;
     mod operators;
     mod otlp;

@@ -1,0 +1,136 @@
+//! A machine whose kernel says what a test writes, and whose node looks at its memory only when the test says so.
+
+use crate::{Gateway, gateway::read, wait::until};
+use cluster::{
+    BoxFuture, BoxStream, Disk, DiskFile, FileStamp, Listener, World,
+    dns::{DnsQuery, DnsResponse},
+};
+use node::world::RealWorld;
+use std::{
+    collections::HashMap,
+    io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard},
+    time::{Duration, Instant, SystemTime},
+};
+
+type Look = Box<dyn FnMut() -> Option<Duration> + Send>;
+
+pub struct Machine {
+    real: RealWorld,
+    files: Arc<KernelFiles>,
+    look: Mutex<Option<Look>>,
+    /// How far the clock is ahead of the real one.
+    skipped: Mutex<Duration>,
+}
+
+/// Only files that the test has written exist.
+#[derive(Default)]
+struct KernelFiles(Mutex<HashMap<PathBuf, String>>);
+
+impl Machine {
+    /// Starts a node from a text, as [`Gateway::start`] does.
+    pub async fn start(text: &str) -> (Arc<Self>, Gateway) {
+        let machine = Arc::new(Self { real: RealWorld::new(), files: Arc::default(), look: Mutex::default(), skipped: Mutex::default() });
+        let gateway = read(text).unwrap_or_else(|problems| panic!("{problems}"));
+        let running = node::start(machine.clone(), gateway).await.unwrap_or_else(|error| panic!("{error}"));
+        until("the node watches its memory", || lock(&machine.look).is_some()).await;
+        (machine, Gateway::of(running))
+    }
+
+    pub fn write(&self, path: &str, text: &str) {
+        lock(&self.files.0).insert(path.into(), text.into());
+    }
+
+    pub fn remove_files(&self) {
+        lock(&self.files.0).clear();
+    }
+
+    pub fn skip(&self, span: Duration) {
+        *lock(&self.skipped) += span;
+    }
+
+    /// Has the node look, and find so many MiB resident. Returns false if it has stopped looking.
+    pub fn uses(&self, mebibytes: u64) -> bool {
+        let kibibytes = mebibytes * 1024;
+        self.write("/proc/self/status", &format!("Name:\tshoal\nVmRSS:\t {kibibytes} kB\nRssAnon:\t {kibibytes} kB\n"));
+        self.look()
+    }
+
+    pub fn look(&self) -> bool {
+        lock(&self.look).as_mut().and_then(|look| look()).is_some()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no test panics while it holds this")
+}
+
+impl World for Machine {
+    fn now(&self) -> Instant {
+        self.real.now() + *lock(&self.skipped)
+    }
+
+    fn wall_time(&self) -> SystemTime {
+        self.real.wall_time()
+    }
+
+    fn random_u64(&self) -> u64 {
+        self.real.random_u64()
+    }
+
+    fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
+        self.real.listen(address)
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
+        self.real.connect(address)
+    }
+
+    fn lookup<'a>(&'a self, servers: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
+        self.real.lookup(servers, question)
+    }
+
+    fn offload(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
+        self.real.offload(work)
+    }
+
+    fn repeat_on_thread(&self, look: Look) {
+        *lock(&self.look) = Some(look);
+    }
+
+    fn disk(&self) -> Arc<dyn Disk> {
+        self.files.clone()
+    }
+}
+
+impl Disk for KernelFiles {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        lock(&self.0).get(path).map(|text| text.clone().into_bytes()).ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    fn replace(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn replace_secret(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn append(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn open(&self, _: &Path) -> io::Result<Box<dyn DiskFile>> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
+    fn stamp(&self, _: &Path) -> io::Result<FileStamp> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+}

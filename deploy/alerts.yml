@@ -153,6 +153,15 @@ groups:
           summary: "{{ $labels.instance }} has no memory for new keys of the limit {{ $labels.policy }}: they share buckets, and may be refused early."
           runbook: "More than a million keys are in use, often because one caller invents them. `shoal limits top LIMIT` shows which keys are refused; `missing = \"refuse\"`, or a key that callers cannot choose, prevents it."
 
+      - alert: ShoalNodeOverloaded
+        expr: max by (job, instance, cause) (avg_over_time(shoal_node_overload_step[2m])) >= 0.5
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests to protect itself, because of its {{ $labels.cause }}."
+          runbook: "`shoal events --kind node` says since when. Add nodes, or give this one more memory or cores; `shoal traffic` shows which routes have the load."
+
       - alert: ShoalStoreSilent
         expr: min by (job) (shoal_ratelimit_store_answers) == 0
         for: 1m

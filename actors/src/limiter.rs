@@ -8,6 +8,7 @@
 //!
 //! This file has the limiter's state and what it tells about itself. `admission.rs` decides about requests,
 //! `revisions.rs` follows the configuration, and `shared_keys.rs` does the part for keys that nodes count together.
+//! Limits on requests at once have no buckets: `places.rs` counts them, and `place_sync.rs` shares them with other nodes.
 
 mod actor;
 mod admission;
@@ -17,6 +18,8 @@ mod decision;
 mod inline_list;
 mod key;
 mod lease;
+mod place_sync;
+mod places;
 mod policy;
 mod quota;
 mod quota_rows;
@@ -38,6 +41,8 @@ pub use self::{
     admission::TokenReservation,
     decision::{Decision, LimitVerdict, RemoteVerdict},
     key::{KeyHash, KeyHasher},
+    place_sync::{PLACE_ROUND_INTERVAL, PlaceSync},
+    places::{Place, PlaceUsage},
     policy::{LimitCounts, LimitPolicy},
     quota::NotAQuota,
     remote_decisions::{DecidedBy, RemoteDecisions},
@@ -46,6 +51,7 @@ pub use self::{
 };
 
 use self::{
+    places::PlaceTable,
     quota::QuotaCounters,
     recent_resets::RecentResets,
     registry::LimitRegistry,
@@ -80,6 +86,7 @@ pub struct LimiterOptions {
 pub struct Limiter {
     table: CellTable,
     quotas: QuotaCounters,
+    places: PlaceTable,
     clock: TickClock,
     seed: [u8; 16],
     registry: Mutex<LimitRegistry>,
@@ -115,6 +122,7 @@ impl Limiter {
         Self {
             table: CellTable::new(options.capacity, idle),
             quotas: QuotaCounters::new(options.capacity, idle),
+            places: PlaceTable::new(),
             clock,
             seed: options.seed,
             registry: Mutex::default(),

@@ -15,6 +15,7 @@
 //! all regions admitted. Regions correct an excess or a shortfall by admitting slightly less or more than the rate.
 //!
 //! Quotas need no division, only the sum of what all nodes have admitted: `quota_ledger` keeps it.
+//! Limits on requests at once have accounts of their own: `place_account`.
 //!
 //! [`KeyOwners`] determines the owners of keys, and [`AccountLedger`] holds the accounts of one node.
 //!
@@ -24,6 +25,7 @@ pub mod account;
 pub mod account_ledger;
 pub mod fair_share;
 pub mod key_owners;
+pub mod place_account;
 pub mod placement;
 pub mod quota_ledger;
 mod small_map;

@@ -26,6 +26,7 @@ pub(crate) mod limits;
 mod listener_pages;
 pub(crate) mod open_streams;
 mod overload;
+mod places;
 mod prepare;
 mod pressure;
 mod redirect;
@@ -48,6 +49,7 @@ pub(crate) use hooks::AdmitHooks;
 pub(crate) use identify::{MatchedRequest, PendingIdentity};
 pub(crate) use limits::{KeyInputs, LimitResult};
 pub(crate) use listener_pages::{ListenerPage, ListenerPages};
+pub(crate) use places::{HeldPlaces, PLACE_RETRY_AFTER, PlaceVerdict};
 pub(crate) use rejection::{CredentialRefusal, Rejection};
 pub(crate) use response_body::ResponseBody;
 pub(crate) use unparsed_head::reject_unread;
@@ -68,6 +70,7 @@ pub(crate) struct AdmittedRequest<'a> {
     pub(crate) live_route: &'a LiveRoute,
     /// `None` where the route asks for no credential, or only observes them.
     pub(crate) identity: Option<Arc<Identity>>,
+    pub(crate) places: HeldPlaces,
     pub(crate) limit_result: LimitResult<'a>,
     pub(crate) action: ResolvedAction<'a>,
 }
@@ -89,12 +92,13 @@ pub(crate) async fn admit<'a>(parts: &mut Parts, arrival: &Arrival<'a>, hooks: &
     when(caller.is_pending(), || identify::by_waiting(&mut caller, live, &checked, parts, hooks)).await?;
     let chosen = action::choose_service(live, &checked, &caller, parts, hooks);
     overload::check(chosen, live, &checked, &caller, parts, hooks)?;
+    let places = places::take(live, &checked, &caller, parts, hooks)?;
     let mut taken = limits::take(live, &checked, &caller, parts, hooks)?;
     when(taken.is_undecided() && caller.is_refused(), || limits::take_remotely(&mut taken, &checked, None, parts, hooks)).await?;
     let identity = caller.into_result()?;
     let action = action::resolve(live, chosen, &checked, identity.as_deref(), parts, arrival, hooks)?;
     when(taken.is_undecided(), || limits::take_remotely(&mut taken, &checked, identity.as_deref(), parts, hooks)).await?;
-    Ok(AdmittedRequest { checked, live_route: live, identity, limit_result: taken, action })
+    Ok(AdmittedRequest { checked, live_route: live, identity, places, limit_result: taken, action })
 }
 
 async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut RequestContext, connection: &ConnectionContext) -> Answer {

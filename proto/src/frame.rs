@@ -16,6 +16,7 @@
 use crate::{
     Hello, Refusal,
     limits::{self, LimitMessage},
+    places::{self, PlaceItem},
 };
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -70,6 +71,8 @@ pub enum Frame {
     },
     /// Reports or decisions about the load of services. [`crate::load`] decodes them.
     Load(Bytes),
+    /// Reports and shares of limits on requests at once.
+    Places(Vec<PlaceItem>),
     /// A frame of a kind that this build does not know, with the length of its body.
     Unknown {
         kind: u16,
@@ -112,6 +115,7 @@ pub enum FrameKind {
     Limits,
     Records,
     Load,
+    Places,
     Unknown,
 }
 
@@ -168,6 +172,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
             Ok(Frame::Records { root: u128::from_le_bytes(*root), batch: Bytes::copy_from_slice(batch) })
         }
         FrameKind::Load => Ok(Frame::Load(Bytes::copy_from_slice(body))),
+        FrameKind::Places => PlaceItem::read_all(body).map(Frame::Places).ok_or(FrameError::TooShort { length: body.len() }),
         FrameKind::Unknown => Ok(Frame::Unknown { kind: number, size: body.len() }),
     }
 }
@@ -199,6 +204,7 @@ impl Frame {
                 into.put_slice(batch);
             }
             Self::Load(bytes) => into.put_slice(bytes),
+            Self::Places(items) => items.iter().for_each(|item| item.write(&mut into)),
             // Only tests send this kind, to check that it is skipped.
             Self::Unknown { size, .. } => into.put_bytes(0, *size),
         }
@@ -218,6 +224,7 @@ impl Frame {
                 Self::Limits(message) => message.size(),
                 Self::Records { batch, .. } => ROOT + batch.len(),
                 Self::Load(bytes) => bytes.len(),
+                Self::Places(items) => items.len() * places::ITEM_BYTES,
                 Self::Unknown { size, .. } => *size,
             }
     }
@@ -232,6 +239,7 @@ impl Frame {
             Self::Limits(_) => FrameKind::Limits,
             Self::Records { .. } => FrameKind::Records,
             Self::Load(_) => FrameKind::Load,
+            Self::Places(_) => FrameKind::Places,
             Self::Unknown { .. } => FrameKind::Unknown,
         }
     }
@@ -246,14 +254,25 @@ impl Frame {
             Self::Limits(_) => 6,
             Self::Records { .. } => 7,
             Self::Load(_) => 8,
+            Self::Places(_) => 9,
             Self::Unknown { kind, .. } => *kind,
         }
     }
 }
 
 impl FrameKind {
-    pub const ALL: [Self; 9] =
-        [Self::Hello, Self::Refusal, Self::Gossip, Self::Beat, Self::Leave, Self::Limits, Self::Records, Self::Load, Self::Unknown];
+    pub const ALL: [Self; 10] = [
+        Self::Hello,
+        Self::Refusal,
+        Self::Gossip,
+        Self::Beat,
+        Self::Leave,
+        Self::Limits,
+        Self::Records,
+        Self::Load,
+        Self::Places,
+        Self::Unknown,
+    ];
 
     fn of(number: u16) -> Option<Self> {
         Some(match number {
@@ -265,6 +284,7 @@ impl FrameKind {
             6 => Self::Limits,
             7 => Self::Records,
             8 => Self::Load,
+            9 => Self::Places,
             _ => return None,
         })
     }
@@ -278,6 +298,7 @@ impl FrameKind {
             Self::Limits => limits::BYTES_MAX,
             Self::Records => RECORDS_MAX,
             Self::Load => crate::load::BYTES_MAX,
+            Self::Places => places::ITEMS_MAX * places::ITEM_BYTES,
             Self::Gossip | Self::Unknown => BYTES_MAX - ENVELOPE,
         }
     }
@@ -298,6 +319,7 @@ impl fmt::Display for FrameKind {
             Self::Limits => "limits",
             Self::Records => "records",
             Self::Load => "load",
+            Self::Places => "places",
             Self::Unknown => "unknown",
         })
     }

@@ -1,7 +1,7 @@
 //! The protocol between peers: messages, frames, and the size limits that are checked before decoding.
 //!
 //! `proto/shoal/peer/v1/peer.proto` defines the calls and the messages that evolve. [`frame`] encodes and decodes what
-//! a link carries, [`limits`] its messages about limits, and [`records`] its batches of records. [`codec`] connects
+//! a link carries, [`limits`] and [`places`] its messages about limits, and [`records`] its batches of records. [`codec`] connects
 //! both to tonic, with a size limit for each type of message.
 
 pub mod codec;
@@ -10,6 +10,7 @@ pub mod frame;
 pub mod limits;
 pub mod load;
 pub mod otlp;
+pub mod places;
 pub mod records;
 pub mod rpc_status;
 

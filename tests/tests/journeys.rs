@@ -21,6 +21,7 @@ mod journeys {
     mod cluster_trust;
     mod command_lists;
     mod compression;
+    mod concurrent_limits;
     mod connections;
     mod console;
     mod cut_regions;

@@ -55,7 +55,11 @@ impl LimitPolicy {
     pub(crate) fn new(limit: &Limit, seed: &[u8; 16], state: Arc<LimitState>) -> Self {
         let (cluster_wide, store_backed, is_quota) =
             (limit.scope == LimitScope::Cluster, limit.backend == LimitBackend::Redis, limit.quota.is_some());
-        let rule = if is_quota { BucketRule::for_quota(limit.burst) } else { BucketRule::new(limit.rate, limit.burst) };
+        let rule = if is_quota || limit.concurrent.is_some() {
+            BucketRule::for_quota(limit.burst)
+        } else {
+            BucketRule::new(limit.rate, limit.burst)
+        };
         let prefix_version = state.prefix_version.load(Acquire);
         Self {
             name: limit.name.clone(),
@@ -145,8 +149,8 @@ impl LimitPolicy {
         self.partitioned
     }
 
-    /// Counts a request that a store or another node has decided.
-    pub fn count_remote_decision(&self, key: KeyHash, granted: bool) {
+    /// Counts a request that no bucket of this node has decided.
+    pub fn count_decision(&self, key: KeyHash, granted: bool) {
         let stripe = self.state.stripe(key);
         let counter = match (granted, self.is_shadow()) {
             (true, _) => &stripe.granted,

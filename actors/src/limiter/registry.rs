@@ -98,7 +98,7 @@ impl LimitRegistry {
         }
         let before = self.limits.insert(number, RegisteredLimit { limit: Arc::new(limit.clone()), rule, id });
         // The debt of a quota is the number of tokens used, so it stays right when the quota changes.
-        if let Some(before) = before.map(|registered| registered.rule).filter(|before| limit.quota.is_none() && *before != rule) {
+        if let Some(before) = before.map(|registered| registered.rule).filter(|before| limit.is_rate() && *before != rule) {
             let changed = || RuleChange { state: Arc::clone(policy.state()), before, rule };
             self.changed_rules.entry(number).and_modify(|changed| changed.rule = rule).or_insert_with(changed);
         }

@@ -214,7 +214,7 @@ impl LinkSession {
                 }
                 None
             }
-            Frame::Gossip { .. } | Frame::Leave | Frame::Limits(_) | Frame::Records { .. } | Frame::Load(_) => {
+            Frame::Gossip { .. } | Frame::Leave | Frame::Limits(_) | Frame::Records { .. } | Frame::Load(_) | Frame::Places(_) => {
                 self.inner.handler.on_frame(peer, frame);
                 None
             }
@@ -236,7 +236,10 @@ impl LinkSession {
         self.state.end(None);
         let listening = async {
             while let Ok(frame) = self.receiver.next_frame(&self.inner, &self.state).await {
-                if matches!(frame, Frame::Gossip { .. } | Frame::Leave | Frame::Limits(_) | Frame::Records { .. } | Frame::Load(_)) {
+                if matches!(
+                    frame,
+                    Frame::Gossip { .. } | Frame::Leave | Frame::Limits(_) | Frame::Records { .. } | Frame::Load(_) | Frame::Places(_)
+                ) {
                     self.inner.handler.on_frame(&link.peer, frame);
                 }
             }

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// The maximum number of control frames, which are rare and must not be dropped.
 pub(super) const CONTROL_MAX: usize = 64;
 
-/// The maximum number and length of queued gossip frames for each ring, and of queued records and load. Older ones are dropped:
+/// The maximum number and length of queued gossip frames for each ring, and of queued records, load and places. Older ones are dropped:
 /// their content is outdated or will be requested again.
 pub(super) const GOSSIP_MAX: usize = 16;
 pub(super) const GOSSIP_BYTES_MAX: usize = 512 << 10;
@@ -21,6 +21,7 @@ pub(super) struct Outbox {
     beat: bool,
     limit_messages: LimitMessageQueue,
     load: FrameQueue,
+    places: FrameQueue,
     records: FrameQueue,
     gossip: [FrameQueue; Ring::ALL.len()],
     /// The ring that sends next.
@@ -63,6 +64,7 @@ impl Outbox {
             Frame::Gossip { ring, .. } => self.gossip[ring as usize].put(frame),
             Frame::Load(_) => self.load.put(frame),
             Frame::Records { .. } => self.records.put(frame),
+            Frame::Places(_) => self.places.put(frame),
             Frame::Limits(message) => match self.limit_messages.put(message) {
                 0 => PutResult::Kept,
                 dropped => PutResult::Displaced(dropped),
@@ -88,6 +90,7 @@ impl Outbox {
         self.beat = false;
         self.limit_messages = LimitMessageQueue::default();
         self.load = FrameQueue::default();
+        self.places = FrameQueue::default();
         self.gossip = Default::default();
     }
 
@@ -98,7 +101,9 @@ impl Outbox {
         if std::mem::take(&mut self.beat) {
             return NextFrame::Beat;
         }
-        if let Some(frame) = self.limit_messages.take().or_else(|| self.load.take()).or_else(|| self.records.take()) {
+        if let Some(frame) =
+            self.limit_messages.take().or_else(|| self.load.take()).or_else(|| self.places.take()).or_else(|| self.records.take())
+        {
             return NextFrame::Frame(frame);
         }
         for _ in Ring::ALL {
@@ -116,6 +121,7 @@ impl Outbox {
             || !self.control.is_empty()
             || self.limit_messages.waits()
             || !self.load.waiting.is_empty()
+            || !self.places.waiting.is_empty()
             || !self.records.waiting.is_empty()
             || self.gossip.iter().any(|gossip| !gossip.waiting.is_empty())
     }

@@ -36,7 +36,14 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
         }
     }
     let quota = table.quota.as_ref().map(|quota| quota.value);
+    let concurrent = table.concurrent.as_ref().map(|places| places.get());
+    if let Some(places) = &table.concurrent
+        && !check_concurrent_conflicts(places.at, &table, r)
+    {
+        return None;
+    }
     let rate = match (table.rate, &table.quota) {
+        (None, None) if concurrent.is_some() => Rate { count: concurrent.unwrap_or(1), per: Duration::from_secs(1) },
         (Some(rate), None) => rate.value,
         (None, Some(quota)) => Rate { count: quota.value.count, per: quota.value.window.max_duration() },
         (Some(rate), Some(quota)) => {
@@ -45,9 +52,9 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
             return None;
         }
         (None, None) => {
-            if table.meta.has_valid(&["rate", "quota"]) {
-                let problem = r.problems.error(codes::MISSING_KEY, at, "a limit needs a `rate` or a `quota`");
-                problem.help("write rate = \"100/s\", or quota = \"100000/month\"");
+            if table.meta.has_valid(&["rate", "quota", "concurrent"]) {
+                let problem = r.problems.error(codes::MISSING_KEY, at, "a limit needs a `rate`, a `quota` or `concurrent`");
+                problem.help("write rate = \"100/s\", quota = \"100000/month\", or concurrent = 10");
             }
             return None;
         }
@@ -70,6 +77,7 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
         rate,
         burst: quota.map(|quota| quota.count).or(table.burst.map(|burst| burst.get())).unwrap_or_else(|| burst(rate)),
         quota,
+        concurrent,
         time_zone: table.time_zone.map_or(TimeZone::UTC, |zone| zone.value),
         key: table.key.value.0.into_iter().map(|part| part.value).collect(),
         plan: table.plan.map(|plan| plan.value),
@@ -82,6 +90,33 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
         place: place(at, r),
     };
     (r.problems.errors() == errors).then_some(limit)
+}
+
+/// Reports keys that cannot be combined with `concurrent`. Returns whether there are none.
+fn check_concurrent_conflicts(concurrent: Span, table: &LimitTable, r: &mut ConfigReader<'_>) -> bool {
+    const TWO_LIMITS: &str = "make two limits, and have routes name both";
+    const NO_WAITING: &str = "no request waits for a place: each node decides at once";
+    let is_redis = table.backend.value == file::value::LimitBackendKeyword::Redis;
+    let conflicts = [
+        (table.rate.as_ref().map(|it| it.at), "a limit has a `rate` or `concurrent`", TWO_LIMITS),
+        (table.quota.as_ref().map(|it| it.at), "a limit has a `quota` or `concurrent`", TWO_LIMITS),
+        (table.burst.as_ref().map(|it| it.at), "`concurrent` has no burst: all places may be taken at once", "take `burst` away"),
+        (table.time_zone.as_ref().map(|it| it.at), "`concurrent` has no days: it counts requests in flight", "take `time_zone` away"),
+        (table.strict.as_ref().map(|it| it.at), NO_WAITING, "take `strict` away; `shoal check` prints how exact the limit is"),
+        (table.wait.as_ref().map(|it| it.at), NO_WAITING, "take `wait` away; a refused caller gets `Retry-After`"),
+        (is_redis.then_some(table.backend.at), "requests at once are counted by the nodes and not in Redis", "take `backend` away"),
+        (
+            (table.partitioned.value != PartitionPolicy::Share).then_some(table.partitioned.at),
+            "`partitioned` does not apply to `concurrent`: nodes that are cut off count their own requests",
+            "take `partitioned` away",
+        ),
+    ];
+    for (at, message, help) in conflicts {
+        if let Some(at) = at {
+            r.problems.error(codes::EXCLUSIVE_KEYS, at, message).help(help).also(concurrent);
+        }
+    }
+    conflicts.iter().all(|(at, ..)| at.is_none())
 }
 
 /// Reports keys that cannot be combined with a quota.
@@ -251,7 +286,11 @@ pub(super) fn check_cost(cost: u64, at: Span, limits: &[Arc<Limit>], unlimited: 
     if unlimited && cost > 1 {
         r.problems.warning(codes::NO_EFFECT, at, "`cost` has no effect where there is no limit").help("add a `limit`, or take this away");
     }
-    for limit in limits.iter().filter(|limit| limit.burst < cost) {
+    if cost > 1 && !limits.is_empty() && limits.iter().all(|limit| limit.concurrent.is_some()) {
+        let problem = r.problems.warning(codes::NO_EFFECT, at, "`cost` has no effect on `concurrent`: each request takes one place");
+        problem.help("add a limit with a `rate` or a `quota`, or take this away");
+    }
+    for limit in limits.iter().filter(|limit| limit.concurrent.is_none() && limit.burst < cost) {
         let message =
             format!("no request could ever pass: it takes {cost} tokens, and limit `{}` never has more than {}", limit.name, limit.burst);
         let wanted = if limit.quota.is_some() { "quota" } else { "burst" };

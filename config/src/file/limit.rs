@@ -14,15 +14,18 @@ use std::time::Duration;
 pub(crate) type Burst = BoundedInt<1, { crate::pattern::BURST_MAX as i64 }>;
 
 section! {
-    /// A rate limit or quota that several routes can share.
+    /// A rate limit, a quota or a limit on requests at once that several routes can share.
     LimitTable {
-        /// Average rate of requests. A limit has either `rate` or `quota`.
+        /// Average rate of requests. A limit has one of `rate`, `quota` and `concurrent`.
         rate: Rate,
         /// Requests allowed at once. Default: the whole count for rates per minute and longer (100 for `100/min`), otherwise one second of
         /// the rate, at least 1.
         burst: Burst,
         /// Requests per calendar `day`, `week` or `month`. Needs a `state_dir` to survive restarts.
         quota: Quota,
+        /// Requests that may be in flight at once, each until its response or WebSocket has ended. Too low refuses browsers, which send
+        /// several at once; too high lets one caller occupy the service.
+        concurrent: BoundedInt<1, 1_000_000>,
         /// Time zone in which the days of a `quota` begin, such as `Europe/Berlin`. Default: `UTC`.
         time_zone: TimeZone,
         /// Key whose values are limited separately, or a list that combines several.

@@ -1,4 +1,4 @@
-//! Rate limits and quotas, and the keys by which they count.
+//! Rate limits, quotas and limits on requests at once, and the keys by which they count.
 
 use crate::{LimitName, Quota, Rate, SourceLocation, TimeZone};
 use http::HeaderName;
@@ -14,6 +14,9 @@ pub struct Limit {
     pub burst: u64,
     /// If set, requests are counted per calendar window. `rate` and `burst` then describe the longest such window.
     pub quota: Option<Quota>,
+    /// If set, requests in flight are counted. `burst` then has the same number, and `rate` has no meaning.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub concurrent: Option<u64>,
     /// Time zone in which the windows of the quota begin.
     pub time_zone: TimeZone,
     pub key: Vec<KeyPart>,
@@ -37,6 +40,7 @@ impl Limit {
             rate,
             burst,
             quota: None,
+            concurrent: None,
             time_zone: TimeZone::UTC,
             key: Vec::new(),
             plan: None,
@@ -50,11 +54,17 @@ impl Limit {
         }
     }
 
-    /// Returns what the limit allows, as in a file: `100/s burst 20` or `100000/month`.
+    /// Whether the limit is neither a quota nor one on requests at once.
+    pub fn is_rate(&self) -> bool {
+        self.quota.is_none() && self.concurrent.is_none()
+    }
+
+    /// Returns what the limit allows: `100/s burst 20`, `100000/month` or `10 at once`.
     pub fn rate_text(&self) -> String {
-        match self.quota {
-            Some(quota) => quota.to_string(),
-            None => format!("{} burst {}", self.rate, self.burst),
+        match (self.quota, self.concurrent) {
+            (Some(quota), _) => quota.to_string(),
+            (None, Some(places)) => format!("{places} at once"),
+            (None, None) => format!("{} burst {}", self.rate, self.burst),
         }
     }
 }

@@ -172,6 +172,24 @@ fn wrong_types_are_reported() {
 }
 
 #[test]
+fn keys_that_make_no_sense_with_concurrent_are_reported() {
+    let limit = |keys: &str| format!("[limit.x]\nconcurrent = 2\n{keys}\n[[route]]\nmatch = \"/x\"\nservice = \"hello\"\nlimit = \"x\"\n");
+    check(&limit("key = \"host\"\nmode = \"shadow\"\nmissing = \"skip\"\nscope = \"node\""), &[]);
+    for key in [
+        "rate = \"1/s\"",
+        "quota = \"1/day\"",
+        "burst = 2",
+        "time_zone = \"UTC\"",
+        "strict = \"region\"",
+        "wait = \"1s\"",
+        "backend = \"redis\"",
+        "partitioned = \"keep\"",
+    ] {
+        check(&limit(key), &[&format!("3:{} E1118", key.find('=').unwrap_or_default() + 3)]);
+    }
+}
+
+#[test]
 fn invalid_quantities_are_reported() {
     check("[limit.x]\nrate = \"100 per second\"\n[[route]]\nmatch = \"/x\"\nservice = \"hello\"\nlimit = [\"x\"]\n", &["2:8 E1104"]);
     check(&route("match = \"/x\"\nservice = \"hello\"\nmax_body = \"1 Meg\"\n"), &["4:12 E1104"]);

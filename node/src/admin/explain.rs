@@ -22,7 +22,7 @@ use crate::{
     node::Node,
     protocol::field_values::seconds_rounded_up,
     request::{
-        Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, Rejection, ResolvedAction, admit,
+        Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, PLACE_RETRY_AFTER, Rejection, ResolvedAction, admit,
         connection::ConnectionInfo,
         limits::key_text::{key_part_name, key_part_value},
     },
@@ -192,8 +192,9 @@ impl ExplainContext<'_> {
             let key: Vec<_> = limit.key.iter().map(|part| (key_part_name(part), key_part_value(&keys, part, redact))).collect();
             let complete = key.iter().all(|(_, value)| value.is_some());
             let verdict = trace.verdicts.iter().find(|(name, _)| *name == limit.name).map(|(_, verdict)| verdict);
-            let answer = match verdict {
-                Some(verdict) if verdict.granted() => ExplainedLimitResult::Grant,
+            let free = trace.places.iter().filter(|(name, _)| *name == limit.name).map(|(_, usage)| u64::from(usage.free())).min();
+            let answer = match verdict.map(LimitVerdict::granted).or(free.map(|free| free > 0)) {
+                Some(true) => ExplainedLimitResult::Grant,
                 Some(_) if limit.mode == LimitMode::Shadow => ExplainedLimitResult::ShadowRefusal,
                 Some(_) => ExplainedLimitResult::Refusal,
                 None if limit.plan.is_some() && keys.plan() != limit.plan => ExplainedLimitResult::Others,
@@ -205,11 +206,14 @@ impl ExplainContext<'_> {
             ExplainedLimit {
                 name: limit.name.to_string(),
                 answer,
-                rate: limit.quota.map_or_else(|| limit.rate.to_string(), |quota| quota.to_string()),
+                rate: if limit.is_rate() { limit.rate.to_string() } else { limit.rate_text() },
                 burst: limit.burst,
                 key,
-                remaining: verdict.map(LimitVerdict::remaining),
-                retry_after_s: refusal.and_then(LimitVerdict::retry_after).map(seconds_rounded_up),
+                remaining: verdict.map(LimitVerdict::remaining).or(free),
+                retry_after_s: refusal
+                    .and_then(LimitVerdict::retry_after)
+                    .or((free == Some(0)).then_some(PLACE_RETRY_AFTER))
+                    .map(seconds_rounded_up),
                 basis: match (limit.backend, limit.strict) {
                     (LimitBackend::Redis, _) => "node, while Redis decides",
                     (_, Some(_)) => "node, while the owner of the key decides",

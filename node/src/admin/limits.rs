@@ -146,6 +146,11 @@ pub(super) fn reset(node: &Node, limit: &str, values: &[String], now: Instant) -
     let snapshot = node.snapshot.load();
     let live = snapshot.limits().find(|live| live.limit.name.as_str() == limit).ok_or(KeyLookupError::UnknownLimit)?;
     let key = key(live, values).map_err(KeyLookupError::InvalidKey)?;
+    if live.limit.concurrent.is_some() {
+        return Err(KeyLookupError::InvalidKey(format!(
+            "`{limit}` counts requests in flight, so there is nothing to reset: each gives its place back when it ends"
+        )));
+    }
     let before = usage(node, limit, values, now).map(|usage| usage.local["remaining"].clone()).unwrap_or_default();
     let opening = node.limiter.reset_key(&live.policy, key, node.world.wall_time(), now);
     let shared = node.cluster_node.is_some() && live.limit.scope == LimitScope::Cluster;
@@ -167,7 +172,7 @@ fn redacted_key(parts: &[KeyPart], values: &[String]) -> Vec<String> {
 fn limit_json(live: &LiveLimit, size: ClusterSize) -> Value {
     let mut shown = json!(live.limit);
     let counts = live.policy.counts();
-    shown["rate"] = json!(live.limit.rate.to_string());
+    shown["rate"] = json!(live.limit.concurrent.is_none().then(|| live.limit.rate.to_string()));
     shown["requests"] = json!({
         "granted": counts.granted,
         "refused": counts.refused,
@@ -182,6 +187,23 @@ pub(super) fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -
     let snapshot = node.snapshot.load();
     let live = snapshot.limits().find(|live| live.limit.name.as_str() == limit).ok_or(KeyLookupError::UnknownLimit)?;
     let key = key(live, values).map_err(KeyLookupError::InvalidKey)?;
+    let owned = if live.limit.scope == LimitScope::Cluster { node.limit_usage.key_owner(live, key, now) } else { None };
+    let site = &snapshot.gateway.node;
+    if let Some(places) = live.limit.concurrent {
+        let here = node.limiter.place_usage(&live.policy, key);
+        let shown = json!({
+            "limit": live.limit.name,
+            "key": values,
+            "concurrent": places,
+            "burst": places,
+            "mode": live.limit.mode,
+            "scope": live.limit.scope,
+            "remaining": places.saturating_sub(here.held.into()),
+            "here": { "node": site.name, "region": site.region, "in_flight": here.held, "share": here.allowed },
+            "cluster": null,
+        });
+        return Ok(KeyUsageReport { local: shown, owner: owned });
+    }
     let decision = node.limiter.peek(&[LimitCheck { policy: &live.policy, key, cost: 1 }], now);
     let verdict = decision.verdicts().next().ok_or(KeyLookupError::UnknownLimit)?;
     let here = node.limiter.usage(&live.policy, key);
@@ -189,7 +211,6 @@ pub(super) fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -
         true => json!({ "portion": lease.portion }),
         false => json!({ "rate": lease.rate }),
     });
-    let site = &snapshot.gateway.node;
     let shown = json!({
         "limit": live.limit.name,
         "key": values,
@@ -212,7 +233,6 @@ pub(super) fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -
         },
         "cluster": null,
     });
-    let owned = if live.limit.scope == LimitScope::Cluster { node.limit_usage.key_owner(live, key, now) } else { None };
     Ok(KeyUsageReport { local: shown, owner: owned })
 }
 

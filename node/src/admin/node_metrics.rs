@@ -4,8 +4,8 @@ use crate::{
     live::snapshot::LiveService,
     node::Node,
     telemetry::metrics::{
-        API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, ConfigObject, LimitMetrics, OVERLOADED, RATELIMIT_DECISIONS, RATELIMIT_STORE,
-        RECORDS_FILL, RECORDS_TROUBLE,
+        API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, ConfigObject, LimitMetrics, OVERLOADED, RATELIMIT_DECISIONS, RATELIMIT_IN_FLIGHT,
+        RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE,
     },
 };
 use actors::{
@@ -46,7 +46,11 @@ pub(crate) fn update_metrics(node: &Node) {
     } else {
         node.telemetry.metrics.remove_series(&RATELIMIT_STORE, |_| true);
     }
+    let places_held = node.limiter.places_held();
     for limited in snapshot.limits() {
+        if limited.limit.concurrent.is_some() {
+            node.telemetry.metrics.gauge(&RATELIMIT_IN_FLIGHT, &[limited.limit.name.as_str()]).set(places_held(&limited.policy) as f64);
+        }
         let counts = limited.policy.counts();
         let metrics = LimitMetrics::new(&node.telemetry.metrics, limited.limit.name.as_str(), basis(&limited.limit));
         metrics.allow.raise_to(counts.granted);
@@ -126,6 +130,9 @@ pub(crate) fn remove_stale_series(node: &Node) {
         ConfigObject::Provider => !gateway.providers.iter().any(|provider| provider.name.as_str() == name),
         ConfigObject::Certificate => !certificates.contains(name),
     });
+    let concurrent: HashSet<&str> =
+        snapshot.limits().filter(|live| live.limit.concurrent.is_some()).map(|live| live.limit.name.as_str()).collect();
+    node.telemetry.metrics.remove_series(&RATELIMIT_IN_FLIGHT, |labels| labels.iter().any(|limit| !concurrent.contains(&**limit)));
     // A limit whose decisions have another basis than before must not be in two series.
     node.telemetry.metrics.remove_series(&RATELIMIT_DECISIONS, |labels| match labels {
         [limit, _, before] => limits.get(&**limit).is_some_and(|basis| *basis != &**before),

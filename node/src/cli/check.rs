@@ -174,6 +174,12 @@ fn worst_case(limit: &Limit) -> String {
         (_, LimitScope::Node) => "on this node",
     };
     let (burst, predict) = (limit.burst, "`shoal limits predict` shows the limits during a partition");
+    if let Some(places) = limit.concurrent {
+        let apart = format!(
+            ", and one more for each further node; a caller that asks all nodes at once may at first get {places} of each; {predict}"
+        );
+        return format!("{rule}: at most {places} in flight {place}{}", if limit.scope == LimitScope::Cluster { &apart } else { "" });
+    }
     if let Some(quota) = limit.quota {
         let apart = if limit.scope == LimitScope::Cluster { format!("; {predict}") } else { String::new() };
         return format!("{rule}: at most {} in each {}, {place}{apart}", quota.count, quota.window);

@@ -71,6 +71,7 @@ pub(super) fn limits(args: &Args, context: &CliContext, terminal: &mut Terminal<
             let status = admin.get(&format!("/ratelimit/status?limit={}{keys}", percent_encoded(limit)), context)?;
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{status:#}")?,
+                OutputFormat::Text if status["concurrent"].is_u64() => write!(terminal.out, "{}", places_text(&status))?,
                 OutputFormat::Text => write!(terminal.out, "{}", usage_text(&status))?,
             }
             return Ok(Exit::Ok);
@@ -173,16 +174,12 @@ fn done(limits: &[Value]) -> String {
             (_, Some("cluster"), _) => "the cluster",
             _ => "each node",
         };
-        let quota = limit["quota"].as_str();
-        [
-            word(&limit["name"]),
-            quota.map_or_else(|| word(&limit["rate"]), str::to_string),
-            quota.map_or_else(|| limit["burst"].to_string(), |_| "-".into()),
-            by.to_string(),
-            word(&limit["mode"]),
-            requests["granted"].to_string(),
-            refused.to_string(),
-        ]
+        let (allows, burst) = match (limit["quota"].as_str(), limit["concurrent"].as_u64()) {
+            (Some(quota), _) => (quota.to_string(), "-".into()),
+            (None, Some(places)) => (format!("{places} at once"), "-".into()),
+            (None, None) => (word(&limit["rate"]), limit["burst"].to_string()),
+        };
+        [word(&limit["name"]), allows, burst, by.to_string(), word(&limit["mode"]), requests["granted"].to_string(), refused.to_string()]
     };
     table(heads, limits.iter().map(row))
 }
@@ -270,6 +267,29 @@ fn usage_text(status: &Value) -> String {
         line("", format!("{}: admitted {}, heard {age} ago", word(&region["region"]), region["admitted"]));
     }
     out
+}
+
+/// The usage of a key of a limit on requests at once.
+fn places_text(status: &Value) -> String {
+    let key: Vec<String> = status["key"].as_array().into_iter().flatten().map(word).collect();
+    let (here, cluster) = (&status["here"], &status["cluster"]);
+    let owner = word(&cluster["owner"]);
+    let of_all = match cluster["unknown"].as_str() {
+        _ if cluster.is_null() => "each node counts for itself".to_string(),
+        Some(why) => format!("unknown: {owner} owns the key, and {why}"),
+        None => {
+            let nodes = if cluster["nodes"] == 1 { "1 node".to_string() } else { format!("{} nodes", cluster["nodes"]) };
+            let divided = if cluster["divided"] == true { ", which divides the places among the nodes" } else { "" };
+            format!("{} in flight at {nodes}; owned by {owner}{divided}", cluster["in_flight"])
+        }
+    };
+    let limit = format!("{}  {} at once  {}", word(&status["limit"]), status["concurrent"], key.join(" "));
+    format!(
+        "limit    {limit}\nhere     {}: {} in flight, may have {}\ncluster  {of_all}\n",
+        word(&here["node"]),
+        here["in_flight"],
+        here["share"]
+    )
 }
 
 fn word(value: &Value) -> String {

@@ -84,6 +84,8 @@ pub(crate) struct LiveRoute {
     /// Headers that only an external service may set.
     pub(crate) service_headers: Vec<http::HeaderName>,
     pub(crate) limits: Vec<LiveLimit>,
+    /// The limits on requests at once, which `limits` does not have.
+    pub(crate) concurrent_limits: Vec<LiveLimit>,
     /// The value of `RateLimit-Policy`. `None` if no limit is enforced.
     pub(crate) limit_policies: Option<HeaderValue>,
     pub(crate) metrics: RouteMetrics,
@@ -236,7 +238,12 @@ impl Snapshot {
             if let Some(versions) = &route.versions {
                 let routes = versions.routes.iter().zip(&versions.api.versions).map(|(route, version)| {
                     let version = Some((versions.api.name.clone(), version.name.clone()));
-                    Arc::new(LiveRoute { version, limits: live.limits.clone(), ..prepare(route) })
+                    Arc::new(LiveRoute {
+                        version,
+                        limits: live.limits.clone(),
+                        concurrent_limits: live.concurrent_limits.clone(),
+                        ..prepare(route)
+                    })
                 });
                 live.versions = routes.collect();
             }
@@ -278,7 +285,7 @@ impl Snapshot {
     /// Each limit once, named or inline.
     pub(crate) fn limits(&self) -> impl Iterator<Item = &LiveLimit> {
         let mut seen = HashSet::new();
-        self.routes.iter().flat_map(|live| &live.limits).filter(move |limited| seen.insert(limited.limit.name.clone()))
+        self.routes.iter().flat_map(|live| live.all_limits()).filter(move |limited| seen.insert(limited.limit.name.clone()))
     }
 
     pub(crate) fn service(&self, name: &ServiceName) -> Option<&Arc<LiveService>> {
@@ -436,6 +443,10 @@ impl Endpoints {
 }
 
 impl LiveRoute {
+    pub(crate) fn all_limits(&self) -> impl Iterator<Item = &LiveLimit> {
+        self.limits.iter().chain(&self.concurrent_limits)
+    }
+
     fn prepare(
         route: &Arc<Route>,
         services: &HashMap<ServiceName, Arc<LiveService>>,
@@ -457,7 +468,7 @@ impl LiveRoute {
                 LiveAction::Forward(LiveForward { split, sticky: forward.sticky.clone() })
             }
         };
-        let limits: Vec<_> = route
+        let (concurrent_limits, limits): (Vec<_>, Vec<_>) = route
             .limits
             .iter()
             .map(|limit| LiveLimit {
@@ -465,7 +476,7 @@ impl LiveRoute {
                 policy: shared.limiter.prepare_policy(limit),
                 quoted_name: quoted_string(limit.name.as_str()),
             })
-            .collect();
+            .partition(|live| live.limit.concurrent.is_some());
         let limit_policies = limit_policies(limits.iter());
         let named = |live: &&Arc<LiveProvider>| route.providers.iter().any(|provider| provider.name == live.provider.name);
         let enforces = |live: &&Arc<LiveProvider>| live.provider.mode == LimitMode::Enforce;
@@ -505,6 +516,7 @@ impl LiveRoute {
                 .flatten()
                 .collect(),
             limits,
+            concurrent_limits,
             limit_policies,
             metrics: RouteMetrics::new(shared.metrics, route.id.as_str(), path_template(route)),
             loop_marks,

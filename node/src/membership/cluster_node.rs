@@ -15,6 +15,7 @@
 //! | `course`      | applies changes of the membership: which peers to link, which regions are healthy       |
 //! | `memory`      | stores the known peers, and reloads a keyring that an operator has changed              |
 //! | `news`        | publishes changes of this node by gossip                                                |
+//! | `places`      | counts requests at once together with other nodes                                       |
 
 mod admin_backend;
 mod background_tasks;
@@ -32,6 +33,7 @@ mod missing_peers;
 mod mutual_view;
 mod own_info;
 mod peer_handler;
+mod place_messages;
 mod quota_fetch;
 mod record_sync;
 mod seeds;
@@ -55,7 +57,7 @@ use crate::{
 };
 use actors::{
     credentials::api_keys::ApiKeyRegistry,
-    limiter::{Limiter, RemoteDecisions},
+    limiter::{Limiter, PlaceSync, RemoteDecisions},
     overload::RegionLoad,
     runtime::{
         background_task,
@@ -150,6 +152,7 @@ pub(crate) struct ClusterNode {
     /// Gets the peppers of the keyring.
     keys: Arc<ApiKeyRegistry>,
     remote_decisions: RemoteDecisions,
+    place_sync: Mutex<PlaceSync>,
     /// How many other nodes this one knew when it was stopped, and when it was started.
     known_at_start: (usize, Instant),
     remembered: Mutex<RememberedPeers>,
@@ -276,6 +279,7 @@ impl ClusterNode {
             received_batches: ReceivedBatches::default(),
             keys: keys.clone(),
             remote_decisions: RemoteDecisions::new(node_config.name.clone(), node_config.region.clone()),
+            place_sync: Mutex::new(PlaceSync::new(limiter, &node_config.name, stored_peers.len(), world.now())),
             known_at_start: (stored_peers.len(), world.now()),
             remembered: Mutex::new(RememberedPeers::new(stored_peers, world.now())),
             is_linked: AtomicBool::new(false),

@@ -8,7 +8,7 @@ use crate::{
     },
 };
 use actors::limiter::{KeyHash, Limiter};
-use cluster::limits::{AccountStatus, KeyOwners, LimitKey, QuotaAccount};
+use cluster::limits::{AccountStatus, KeyOwners, LimitKey, QuotaAccount, place_account::PlaceAccount};
 use serde_json::{Value, json};
 use std::{
     sync::Arc,
@@ -34,6 +34,9 @@ impl LimitUsage {
     pub(crate) fn key_owner(&self, live: &LiveLimit, key: KeyHash, now: Instant) -> Option<(LimitKey, Arc<str>)> {
         let part = self.cluster_node.as_ref()?;
         let subject = self.limiter.limit_key(&live.policy, key);
+        if live.limit.concurrent.is_some() {
+            return Some((subject, part.place_sync().other_owner(key).unwrap_or(part.node_name()).clone()));
+        }
         let mut owners = KeyOwners::new(part.node_name().clone(), part.region().clone());
         owners.apply_view(&part.membership().view(), now);
         Some((subject, owners.owner_in_region(subject.key)))
@@ -63,6 +66,9 @@ impl LimitUsage {
         // This node may not know what the others have admitted if it had no request with this key lately.
         let left = match (shown["quota"].is_null(), account["admitted"].as_u64()) {
             (false, Some(used)) => shown["burst"].as_u64().map(|quota| quota.saturating_sub(used)),
+            _ if account["in_flight"].is_u64() => {
+                shown["burst"].as_u64().zip(account["in_flight"].as_u64()).map(|(places, held)| places.saturating_sub(held))
+            }
             _ => account["level"].as_f64().map(|level| level.max(0.0) as u64),
         };
         if let Some(left) = left.filter(|left| Some(*left) < shown["remaining"].as_u64()) {
@@ -74,6 +80,9 @@ impl LimitUsage {
 
     /// What this node, as its owner, has counted for a key.
     pub(crate) async fn account_json(&self, subject: LimitKey) -> Value {
+        if let Some(part) = self.cluster_node.as_ref().filter(|_| self.limiter.is_concurrent(&subject)) {
+            return places_json(part.place_sync().account(subject));
+        }
         if let Ok(account) = self.limiter.quota_account(&subject) {
             let account = account.as_ref();
             return json!({ "admitted": account.map_or(0, QuotaAccount::total), "nodes": account.map_or(0, QuotaAccount::member_count) });
@@ -108,6 +117,15 @@ impl LimitUsage {
             "since_s": seconds(age),
         })
     }
+}
+
+/// The account of a limit on requests at once; `None` for an idle key.
+fn places_json(account: Option<&PlaceAccount>) -> Value {
+    json!({
+        "in_flight": account.map_or(0, PlaceAccount::held),
+        "nodes": account.map_or(0, PlaceAccount::holders),
+        "divided": account.is_some_and(PlaceAccount::is_divided),
+    })
 }
 
 /// The key as a segment of a path; [`parse_limit_key`] reads it.

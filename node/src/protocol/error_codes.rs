@@ -1,11 +1,11 @@
 //! The codes of the errors that a request may end with, and what they mean.
 
 /// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 52] = [
+pub(crate) const REJECTION_CODES: [&str; 53] = [
     "E4000", "E4001", "E4002", "E4010", "E4011", "E4012", "E4013", "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037",
     "E4040", "E4041", "E4042", "E4050", "E4051", "E4080", "E4081", "E4100", "E4130", "E4140", "E4150", "E4210", "E4290", "E4291", "E4292",
-    "E4310", "E4990", "E5010", "E5020", "E5021", "E5022", "E5023", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035", "E5036", "E5037",
-    "E5038", "E5039", "E5040", "E5041", "E5042", "E5080", "E5300",
+    "E4293", "E4310", "E4990", "E5010", "E5020", "E5021", "E5022", "E5023", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035", "E5036",
+    "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5080", "E5300",
 ];
 
 pub(crate) fn meaning(code: &str) -> Option<&'static str> {
@@ -137,6 +137,12 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
          one: 10 seconds at first, up to 15 minutes after further wrong ones, until none was wrong for an hour. If callers are affected \
          that share only a proxy, add the proxy to `trusted_proxies`. After twenty wrong passwords from many addresses, those where the \
          name has not signed in lately take turns of five minutes.",
+    ),
+    (
+        "E4293",
+        "The caller has as many requests in flight as a limit with `concurrent` allows, or as this node's share of it. Downloads, streams \
+         and WebSockets count until they end. The response names the limit; `shoal limits status LIMIT VALUE` shows how many places are \
+         taken. The request took nothing of the route's other limits.",
     ),
     (
         "E4310",

@@ -9,6 +9,7 @@ use crate::{
         head::CheckedRequest,
         identify::{self, MatchedRequest, PendingIdentity},
         limits::{KeyInputs, LimitResult},
+        places::PlaceVerdict,
         rejection::{CredentialRefusal, Rejection},
     },
     telemetry::request_id::RequestId,
@@ -84,6 +85,9 @@ pub(crate) trait AdmitHooks {
 
     /// It has none. The request goes on unless `is_enforced`.
     fn overload_refused(&mut self, _service: &Arc<LiveService>, _importance: Importance, _is_enforced: bool) {}
+
+    /// Takes a place of a limit on requests at once.
+    fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict;
 
     /// Takes a request from its limits. `None` where another node or a store has to decide.
     fn take_from_limits(&mut self, takes: &[LimitCheck<'_>]) -> Option<Decision>;

@@ -180,6 +180,19 @@ impl KeyInputs<'_> {
         Some(several)
     }
 
+    /// The keys under which a limit counts the request of a caller that is not refused: none if the limit does not apply.
+    pub(super) fn counted_keys(&self, limited: &LiveLimit) -> Result<SmallVec<[KeyHash; 1]>, Rejection> {
+        if !self.is_subject_to(&limited.limit, true) {
+            return Ok(SmallVec::new());
+        }
+        let mut hasher = limited.policy.key_hasher();
+        match (self.hash(&limited.limit.key, &mut hasher), limited.limit.missing) {
+            (false, MissingKeyPolicy::Skip) => self.keys_of_repeated_values(limited).map(SmallVec::from_vec).ok_or(Rejection::LimitKey),
+            (false, MissingKeyPolicy::Refuse) => Err(Rejection::LimitKey),
+            _ => Ok(SmallVec::from_buf([hasher.finish()])),
+        }
+    }
+
     /// The key that a limit counts the request by; `None` where a part of it is missing.
     pub(super) fn limit_key(&self, limited: &LiveLimit) -> Option<KeyHash> {
         let mut hasher = limited.policy.key_hasher();
@@ -340,6 +353,11 @@ impl<'a> LimitResult<'a> {
         let decision = self.decision.as_ref().expect("what has been refused has been decided");
         let tightest = decision.tightest().expect("only a limit that is enforced refuses");
         let retry_after = decision.retry_after().unwrap_or(Duration::from_secs(u32::MAX.into()));
-        LimitRejection { policy: self.limit(tightest).limit.name.clone(), retry_after, fields: self.fields().map(Box::new) }
+        LimitRejection {
+            policy: self.limit(tightest).limit.name.clone(),
+            retry_after,
+            fields: self.fields().map(Box::new),
+            is_concurrent: false,
+        }
     }
 }

@@ -252,7 +252,7 @@ async fn limits(
     let mut seen = HashSet::new();
     let mut found = Vec::new();
     for live in snapshot.routes.iter().filter(|live| !live.providers.is_empty()) {
-        for limited in live.limits.iter().filter(|limited| seen.insert(limited.limit.name.clone())) {
+        for limited in live.all_limits().filter(|limited| seen.insert(limited.limit.name.clone())) {
             found.extend(usage(environment, live, limited, checked, parts, &identity, now));
         }
     }
@@ -290,9 +290,15 @@ fn usage(
         return None;
     }
     let counted = keys.limit_key(limited)?;
-    let decision = environment.limiter.peek(&[LimitCheck { policy: &limited.policy, key: counted, cost: 1 }], now);
-    let verdict = decision.verdicts().next()?;
-    let shown: Value = json!({ "quota": limit.quota, "burst": verdict.burst(), "remaining": verdict.remaining(), "reset_s": seconds_rounded_up(verdict.reset()) });
+    let (remaining, reset) = if limit.concurrent.is_some() {
+        (limit.burst.saturating_sub(environment.limiter.place_usage(&limited.policy, counted).held.into()), Duration::ZERO)
+    } else {
+        let decision = environment.limiter.peek(&[LimitCheck { policy: &limited.policy, key: counted, cost: 1 }], now);
+        let verdict = decision.verdicts().next()?;
+        (verdict.remaining(), verdict.reset())
+    };
+    let burst = limited.policy.burst();
+    let shown: Value = json!({ "quota": limit.quota, "burst": burst, "remaining": remaining, "reset_s": seconds_rounded_up(reset) });
     let owned = if limit.scope == LimitScope::Cluster { environment.pages.limit_usage.key_owner(limited, counted, now) } else { None };
-    Some(((limit.name.to_string(), limit.rate_text(), verdict.burst(), KeyUsageReport { local: shown, owner: owned }), counted))
+    Some(((limit.name.to_string(), limit.rate_text(), burst, KeyUsageReport { local: shown, owner: owned }), counted))
 }

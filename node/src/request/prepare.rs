@@ -56,7 +56,8 @@ pub(super) fn action<'a>(
     body: IncomingBody,
     context: &mut RequestContext,
 ) -> PreparedAction<'a> {
-    let AdmittedRequest { checked, live_route: live, identity, limit_result, action } = admitted;
+    let AdmittedRequest { checked, live_route: live, identity, places, limit_result, action } = admitted;
+    context.attempts.places = places.confirm(live);
     context.report.remaining = limit_result.remaining();
     match action {
         ResolvedAction::Respond(respond) => PreparedAction::Respond(respond),

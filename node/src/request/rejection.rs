@@ -109,6 +109,8 @@ pub(crate) struct LimitRejection {
     pub(crate) policy: config::LimitName,
     pub(crate) retry_after: Duration,
     pub(crate) fields: Option<Box<RateLimitFields>>,
+    /// Whether the limit counts requests at once.
+    pub(crate) is_concurrent: bool,
 }
 
 /// What an unidentified caller is told.
@@ -220,6 +222,9 @@ impl Rejection {
             Self::BodyTooLarge => shape(StatusCode::PAYLOAD_TOO_LARGE, "E4130", "request body too large", 8),
             Self::BodyTooSlow => shape(StatusCode::REQUEST_TIMEOUT, "E4080", "request body too slow", 4),
             Self::CallerGone => shape(StatusCode::BAD_REQUEST, "E4990", "request body ended early", 1),
+            Self::Limited(limited) if limited.is_concurrent => {
+                shape(StatusCode::TOO_MANY_REQUESTS, "E4293", "too many requests at once", 8)
+            }
             Self::Limited(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4290", "limit exceeded", 8),
             Self::LimitKey => shape(StatusCode::TOO_MANY_REQUESTS, "E4291", "request has no value for the key of its limit", 8),
             Self::LoginThrottled(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4292", "too many wrong passwords", 8),
@@ -301,6 +306,7 @@ impl Rejection {
             Self::BodyTooLarge => "the body is larger than this address accepts (`max_body`)",
             Self::BodyTooSlow => "the body paused for too long, or came slower than this address accepts",
             Self::CallerGone => "the body ended before it was complete",
+            Self::Limited(limited) if limited.is_concurrent => "try again when one of your other requests has ended",
             Self::Limited(_) | Self::NodeOverloaded(_) => "wait as long as Retry-After says",
             Self::LimitKey => "send the value that the limit counts by",
             Self::LoginThrottled(_) => "no password for this name is looked at before Retry-After has passed, not even the right one",

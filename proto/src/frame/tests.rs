@@ -34,6 +34,7 @@ fn heap_size(frame: &Frame) -> usize {
         Frame::Limits(message) => {
             message.from.capacity() + message.to.capacity() + message.items.capacity() * size_of::<limits::LimitItem>()
         }
+        Frame::Places(items) => items.capacity() * size_of::<PlaceItem>(),
         Frame::Beat(_) | Frame::Leave | Frame::Unknown { .. } => 0,
     }
 }
@@ -49,6 +50,7 @@ fn frames_have_these_bytes_in_every_release() {
         ),
         (Frame::Leave, &[1, 0, 5, 0]),
         (Frame::Load(Bytes::from_static(b"ab")), &[1, 0, 8, 0, b'a', b'b']),
+        (Frame::Places(Vec::new()), &[1, 0, 9, 0]),
         (
             Frame::Limits(LimitMessage { hops_left: 1, to: "b".into(), incarnation: 2, ..LimitMessage::default() }),
             &[1, 0, 6, 0, 1, 0, 1, b'b', 2, 0, 0, 0, 0, 0, 0, 0],
@@ -99,7 +101,7 @@ fn malformed_frames_are_refused_with_a_reason() {
 
 #[test]
 fn unknown_kinds_are_no_error() {
-    for kind in [0, 99, 255, 256, u16::MAX] {
+    for kind in [0, 100, 255, 256, u16::MAX] {
         let frame = Frame::Unknown { kind, size: 12 };
         let bytes = frame.encode().expect("twelve bytes fit");
         assert_eq!(decode(&bytes), Ok(frame));

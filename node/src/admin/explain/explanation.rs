@@ -111,7 +111,7 @@ pub struct ExplainedLimit {
     pub burst: u64,
     /// The parts of the key that requests are counted by; `None` for a part that the request does not have.
     pub key: Vec<(String, Option<String>)>,
-    /// Whole tokens that are left; `None` if the limit was not checked.
+    /// Whole tokens or places that are left; `None` if the limit was not checked.
     pub remaining: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,

@@ -6,7 +6,9 @@ use crate::{
         auth::LoginAttempt,
         snapshot::{LiveProvider, LiveRoute, LiveService},
     },
-    request::{AdmitHooks, CheckedRequest, CredentialRefusal, KeyInputs, LimitResult, MatchedRequest, PendingIdentity, Rejection},
+    request::{
+        AdmitHooks, CheckedRequest, CredentialRefusal, KeyInputs, LimitResult, MatchedRequest, PendingIdentity, PlaceVerdict, Rejection,
+    },
     telemetry::request_id::RequestId,
 };
 use actors::{
@@ -15,7 +17,7 @@ use actors::{
         identity::Identity,
         token_verifier::TokenRefusal,
     },
-    limiter::{Decision, LimitCheck, LimitVerdict},
+    limiter::{Decision, LimitCheck, LimitVerdict, PlaceUsage},
     overload::Verdict,
 };
 use config::{Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable};
@@ -45,6 +47,7 @@ pub(super) struct DecisionTrace {
     pub(super) importance: Option<Importance>,
     pub(super) proofs: Vec<AuthAttempt>,
     pub(super) verdicts: Vec<(LimitName, LimitVerdict)>,
+    pub(super) places: Vec<(LimitName, PlaceUsage)>,
 }
 
 impl DecisionTrace {
@@ -162,6 +165,12 @@ impl AdmitHooks for ExplainHooks<'_> {
     fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {
         self.trace.importance = Some(importance);
         service.load.peek(importance, caller, || self.context.world.random_u64())
+    }
+
+    fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict {
+        let usage = self.context.limiter.place_usage(check.policy, check.key);
+        self.trace.places.push((check.policy.name().clone(), usage));
+        if usage.free() > 0 { PlaceVerdict::Free } else { PlaceVerdict::Full }
     }
 
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {

@@ -24,6 +24,9 @@ impl ClusterSize {
 
     pub(super) fn worst_case(self, limit: &Limit) -> Value {
         let Self { nodes, regions } = self;
+        if let Some(places) = limit.concurrent {
+            return self.worst_case_at_once(places, limit.scope);
+        }
         let (once, each, each_region) = ((1, 1), (nodes, 1), (regions, 1));
         let shared = (2 * regions - 1, regions);
         let (connected, regions_apart, regions_lost) = match (limit.scope, limit.partitioned) {
@@ -54,6 +57,24 @@ impl ClusterSize {
             "burst": limit.burst.saturating_mul(at_once),
         })
     }
+
+    /// Each group of nodes that reach each other admits the limit, and one more for each node but one.
+    fn worst_case_at_once(self, places: u64, scope: LimitScope) -> Value {
+        let Self { nodes, regions } = self;
+        let in_groups = |groups: u64| {
+            let groups = if scope == LimitScope::Node { nodes } else { groups };
+            format!("{} at once", groups * places + nodes - groups)
+        };
+        json!({
+            "nodes": nodes,
+            "regions": regions,
+            "connected": in_groups(1),
+            "regions_apart": in_groups(regions),
+            "regions_lost": in_groups(regions),
+            "nodes_apart": in_groups(nodes),
+            "burst": places * nodes,
+        })
+    }
 }
 
 fn times(count: u64, (times, of): (u64, u64)) -> u64 {
@@ -77,6 +98,18 @@ mod tests {
         check(3, 2, LimitScope::Cluster, ["30/min", "45/min", "60/min", "90/min"]);
         check(7, 3, LimitScope::Cluster, ["30/min", "50/min", "90/min", "210/min"]);
         check(7, 3, LimitScope::Node, ["210/min", "210/min", "210/min", "210/min"]);
+    }
+
+    #[test]
+    fn each_group_of_nodes_admits_the_places_and_one_more_for_each_further_node() {
+        let limit = Limit {
+            scope: LimitScope::Cluster,
+            concurrent: Some(10),
+            ..Limit::new("a".into(), Rate { count: 10, per: Duration::from_secs(1) }, 10)
+        };
+        let worst = ClusterSize { nodes: 5, regions: 2 }.worst_case(&limit);
+        let found = ["connected", "regions_apart", "nodes_apart"].map(|name| worst[name].as_str().unwrap_or_default());
+        assert_eq!(found, ["14 at once", "23 at once", "50 at once"]);
     }
 
     #[test]

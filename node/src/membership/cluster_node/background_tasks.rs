@@ -31,11 +31,22 @@ pub(super) enum ClusterTask {
     Course,
     Memory,
     News,
+    Places,
 }
 
 impl ClusterTask {
-    pub(super) const ALL: [Self; 9] =
-        [Self::Certificate, Self::Door, Self::Links, Self::Seeds, Self::Membership, Self::Records, Self::Course, Self::Memory, Self::News];
+    pub(super) const ALL: [Self; 10] = [
+        Self::Certificate,
+        Self::Door,
+        Self::Links,
+        Self::Seeds,
+        Self::Membership,
+        Self::Records,
+        Self::Course,
+        Self::Memory,
+        Self::News,
+        Self::Places,
+    ];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -48,6 +59,7 @@ impl ClusterTask {
             Self::Course => "course",
             Self::Memory => "memory",
             Self::News => "news",
+            Self::Places => "places",
         }
     }
 }
@@ -78,6 +90,7 @@ impl BackgroundTask for ClusterBackgroundTask {
                 ClusterTask::Course => cluster_node.apply_membership().await,
                 ClusterTask::Memory => cluster_node.update_store().await,
                 ClusterTask::News => cluster_node.publish_own_info().await,
+                ClusterTask::Places => cluster_node.sync_places().await,
             }
         })
     }
@@ -99,6 +112,7 @@ impl BackgroundTask for ClusterBackgroundTask {
                 json!({ "peers": cluster_node.store.peers().len(), "trouble": trouble })
             }
             ClusterTask::News => json!({ "state": cluster_node.state().name() }),
+            ClusterTask::Places => json!({ "nodes": cluster_node.place_sync().member_count() }),
         }
     }
 }

@@ -186,7 +186,7 @@ impl ClusterNode {
         routes.iter().find(|next| from != Some(&***next)).is_some_and(|next| self.peers.send_to_node(next, Frame::Limits(message)))
     }
 
-    fn cached_next_hops(&self, to: &Arc<str>) -> Vec<Arc<str>> {
+    pub(super) fn cached_next_hops(&self, to: &Arc<str>) -> Vec<Arc<str>> {
         let (view, now) = (self.gossip.view(), self.world.now());
         if !view.members.contains_key(to) {
             return Vec::new();

@@ -50,6 +50,7 @@ impl PeerHandler for ClusterPeerHandler {
             Frame::Leave => cluster_node.gossip.peer_left(&from.node, from.generation),
             Frame::Limits(message) => cluster_node.receive_limit_message(from, message),
             Frame::Load(bytes) => cluster_node.receive_load(from, &bytes),
+            Frame::Places(items) => cluster_node.receive_places(from, items),
             Frame::Records { root, batch } => cluster_node.receive_batch(from, root, batch),
             // The link handles the other kinds of frames, and counts unknown ones.
             _ => {}

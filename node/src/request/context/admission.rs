@@ -12,6 +12,7 @@ use crate::{
         hooks::AdmitHooks,
         identify::{self, PendingIdentity},
         limits::{KeyInputs, LimitDeciders, LimitResult},
+        places::PlaceVerdict,
         pressure,
         rejection::{CredentialRefusal, Rejection},
     },
@@ -120,6 +121,14 @@ impl AdmitHooks for RequestContext {
         }
     }
 
+    fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict {
+        let Some(place) = self.environment().limiter.take_place(check) else {
+            check.policy.count_decision(check.key, false);
+            return PlaceVerdict::Full;
+        };
+        PlaceVerdict::Taken(place)
+    }
+
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
         let is_remote = checks.iter().any(|check| check.policy.is_decided_remotely());
         (!is_remote).then(|| self.environment().limiter.admit(checks, self.report.started))
@@ -132,7 +141,7 @@ impl AdmitHooks for RequestContext {
 
     fn limit_refused(&mut self, why: &Rejection, keys: &KeyInputs<'_>) {
         let Rejection::Limited(limited) = why else { return };
-        let Some(live) = self.report.route.as_ref().and_then(|route| route.limits.iter().find(|live| live.limit.name == limited.policy))
+        let Some(live) = self.report.route.as_ref().and_then(|route| route.all_limits().find(|live| live.limit.name == limited.policy))
         else {
             return;
         };

@@ -3,7 +3,7 @@
 use crate::{
     live::snapshot::LiveService,
     outbound::{request_body::UploadStatus, upstream::Upstream},
-    request::response_body::ResponseError,
+    request::{HeldPlaces, response_body::ResponseError},
     telemetry::{
         access_log::{AttemptOutcome, AttemptRecord},
         metrics::RetryResult,
@@ -24,6 +24,8 @@ pub(crate) struct Attempts {
     pub(crate) retries: u32,
     /// Counts the request against the service's `max_requests`.
     pub(super) permit: Option<Permit>,
+    /// Count the request against its limits on requests at once, also on a route that does not forward.
+    pub(crate) places: HeldPlaces,
     /// Also set if no endpoint was available.
     pub(crate) service: Option<Arc<LiveService>>,
     pub(crate) last: Option<EndpointAttempt>,
@@ -54,9 +56,10 @@ pub(crate) struct EndpointAttempt {
     is_retry: bool,
 }
 
-/// Counts a request as in flight at its service and endpoint until it is dropped.
+/// Counts a request as in flight at its limits, its service and its endpoint until it is dropped.
 pub(crate) struct InFlightGuard {
     _permit: Option<Permit>,
+    _places: HeldPlaces,
     in_flight: Option<InFlightRequest>,
 }
 
@@ -147,7 +150,11 @@ impl Attempts {
 
     /// Hands over the request's in-flight counts, to be released before or after the request ends.
     pub(crate) fn take_in_flight(&mut self) -> InFlightGuard {
-        InFlightGuard { _permit: self.permit.take(), in_flight: self.last.as_mut().and_then(|attempt| attempt.in_flight.take()) }
+        InFlightGuard {
+            _permit: self.permit.take(),
+            _places: std::mem::take(&mut self.places),
+            in_flight: self.last.as_mut().and_then(|attempt| attempt.in_flight.take()),
+        }
     }
 
     /// Takes back counts that were not released in the meantime.

@@ -92,7 +92,7 @@ async fn decide_by_owner(deciders: &LimitDeciders<'_>, check: &LimitCheck<'_>, s
     match reply {
         RemoteDecisionResult::Decided(answer) => apply_remote_decision(deciders.limiter, &[*check], &[answer], asked),
         RemoteDecisionResult::NoReply if check.policy.partitioned() == PartitionPolicy::Deny => {
-            check.policy.count_remote_decision(check.key, false);
+            check.policy.count_decision(check.key, false);
             let nothing = RemoteVerdict { granted: false, time_to_full: check.policy.refill() };
             Decision::from_verdicts(std::iter::once(LimitVerdict::from_remote(check.policy, check.cost, nothing)))
         }
@@ -107,7 +107,7 @@ fn apply_remote_decision(limiter: &Limiter, checks: &[LimitCheck<'_>], answers: 
     for (check, answer) in answered() {
         limiter.apply_remote_verdict(check, RemoteVerdict { granted: answer.granted && decision.is_granted(), ..*answer }, asked);
         if !answer.granted || decision.is_granted() {
-            check.policy.count_remote_decision(check.key, answer.granted);
+            check.policy.count_decision(check.key, answer.granted);
         }
     }
     decision

@@ -178,6 +178,8 @@ families! {
 
     /// Requests counted in a bucket that several keys share because the table of keys is full. They may have been refused early.
     RATELIMIT_OVERFLOWED: Counter, Count, "shoal_ratelimit_overflowed_total" { policy: Named(Limit) };
+    /// Requests in flight on this node under a limit with `concurrent`, over all its keys.
+    RATELIMIT_IN_FLIGHT: Gauge, Count, "shoal_ratelimit_in_flight" { policy: Named(Limit) };
     /// Tokens returned because another limit refused the same request.
     RATELIMIT_RETURNED: Counter, Count, "shoal_ratelimit_returned_total" { policy: Named(Limit) };
 

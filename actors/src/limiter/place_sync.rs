@@ -1,0 +1,268 @@
+//! Counts requests at once together with other nodes: reports this node's keys to their owners, applies their grants, and keeps the accounts
+//! of the keys that this node owns. `cluster::limits::place_account` decides the shares.
+//!
+//! One member of the whole cluster owns a key. Only members that announce their presence may own one, so that a node of an earlier release,
+//! or one without such a limit, is never asked. Counters are read in rounds and not when they change: a request that begins and ends between
+//! two rounds costs no message.
+
+mod reported_key;
+#[cfg(test)]
+mod tests;
+
+use super::{HOPS_MAX, Limiter, key::KeyHash};
+use cluster::{
+    limits::{
+        LimitKey,
+        place_account::{ITEMS_MAX, PlaceAccount, PlaceBody, PlaceItem, REPEAT_INTERVAL, SILENCE_MAX},
+        placement::member_id,
+    },
+    member::{ClusterView, MemberLiveness},
+};
+use reported_key::ReportedKey;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The time between two calls of [`PlaceSync::round`].
+pub const PLACE_ROUND_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The most keys that this node shares with others. It counts further ones alone.
+const KEYS_MAX: usize = 65_536;
+
+/// The most claims, of one node on one key each, in the accounts of this node. Further nodes count these keys alone.
+const CLAIMS_MAX: usize = 131_072;
+
+/// The most items that wait for one peer. Further ones are dropped, and repeated later.
+const QUEUED_MAX: usize = 16 * ITEMS_MAX;
+
+/// A restarted node takes only its part of a limit until it has had this much time to get its shares from the first peer, or has waited for
+/// [`PEERS_HEARD_WITHIN`] in vain.
+const SHARES_KNOWN_WITHIN: Duration = Duration::from_secs(1);
+const PEERS_HEARD_WITHIN: Duration = Duration::from_secs(5);
+
+pub struct PlaceSync {
+    own_id: u64,
+    view_version: Option<u64>,
+    /// The other members that have not left, by their ids.
+    names: BTreeMap<u64, Arc<str>>,
+    heard_at: BTreeMap<u64, Instant>,
+    /// The nodes that count together, this one included.
+    members: BTreeSet<u64>,
+    keys: BTreeMap<KeyHash, ReportedKey>,
+    accounts: BTreeMap<KeyHash, PlaceAccount>,
+    /// The keys and accounts that the next round looks at. It looks at all of them at `repeats_at`.
+    changing_keys: BTreeSet<KeyHash>,
+    changing_accounts: BTreeSet<KeyHash>,
+    repeats_at: Instant,
+    claims_room: usize,
+    /// Items that are not routed yet, with the peer that has passed them on.
+    outgoing: Vec<(PlaceItem, Option<Arc<str>>)>,
+    queues: BTreeMap<Arc<str>, VecDeque<PlaceItem>>,
+    /// How many nodes there were before a restart, and until when this node expects to hear of them.
+    expected: (u32, Instant),
+}
+
+impl PlaceSync {
+    /// `remembered` is the number of other nodes that this one knew before it was started.
+    pub fn new(limiter: &Limiter, own_name: &str, remembered: usize, now: Instant) -> Self {
+        let (own_id, nodes) = (member_id(own_name), u32::try_from(remembered + 1).unwrap_or(u32::MAX));
+        limiter.places.set_expected_nodes(nodes);
+        Self {
+            own_id,
+            view_version: None,
+            names: BTreeMap::new(),
+            heard_at: BTreeMap::new(),
+            members: BTreeSet::from([own_id]),
+            keys: BTreeMap::new(),
+            accounts: BTreeMap::new(),
+            changing_keys: BTreeSet::new(),
+            changing_accounts: BTreeSet::new(),
+            repeats_at: now,
+            claims_room: CLAIMS_MAX,
+            outgoing: Vec::new(),
+            queues: BTreeMap::new(),
+            expected: (nodes, now + PEERS_HEARD_WITHIN),
+        }
+    }
+
+    /// Takes the items that `peer` has sent. Those for other members are forwarded in the next round.
+    pub fn receive(&mut self, limiter: &Limiter, peer: &Arc<str>, items: Vec<PlaceItem>, now: Instant) {
+        for item in items {
+            if item.to != self.own_id {
+                let hops_left = item.hops_left.min(HOPS_MAX).checked_sub(1).filter(|_| self.outgoing.len() < CLAIMS_MAX);
+                self.outgoing.extend(hops_left.map(|hops_left| (PlaceItem { hops_left, ..item }, Some(Arc::clone(peer)))));
+            } else if self.names.contains_key(&item.from) {
+                if item.body == PlaceBody::Presence || self.members.contains(&item.from) {
+                    self.heard_at.insert(item.from, now);
+                }
+                self.apply(limiter, item, now);
+            }
+        }
+    }
+
+    /// Returns the items to send to each peer, at most one frame of them. `has_limits` is whether this node has a limit on requests at once
+    /// for the cluster. `next_hops` gives the peers over which a member can be reached, best first.
+    pub fn round(
+        &mut self,
+        limiter: &Limiter,
+        view: &ClusterView,
+        has_limits: bool,
+        next_hops: impl Fn(&Arc<str>) -> Vec<Arc<str>>,
+        now: Instant,
+    ) -> Vec<(Arc<str>, Vec<PlaceItem>)> {
+        if self.update_members(view, now) || now >= self.repeats_at {
+            self.repeats_at = now + REPEAT_INTERVAL;
+            self.changing_keys = self.keys.keys().copied().collect();
+            self.changing_accounts = self.accounts.keys().copied().collect();
+            self.claims_room = CLAIMS_MAX.saturating_sub(self.accounts.values().map(PlaceAccount::claim_count).sum());
+            for member in view.alive().filter(|member| has_limits && member.name != view.me) {
+                self.send(limiter, member_id(&member.name), KeyHash::OVERFLOW, PlaceBody::Presence, now);
+            }
+        }
+        let (nodes, until) = self.expected;
+        let is_restarting = nodes > 1 && now < until;
+        limiter.places.set_expected_nodes(if is_restarting { nodes } else { 1 });
+        self.report_keys(limiter, now);
+        // Until then this node would hand out places that others hold.
+        if !is_restarting {
+            self.decide_accounts(limiter, now);
+        }
+        self.route(next_hops);
+        self.queues.retain(|_, queue| !queue.is_empty());
+        self.queues.iter_mut().map(|(peer, queue)| (Arc::clone(peer), queue.drain(..queue.len().min(ITEMS_MAX)).collect())).collect()
+    }
+
+    /// The name of the key's owner; `None` if that is this node.
+    pub fn other_owner(&self, key: KeyHash) -> Option<&Arc<str>> {
+        self.names.get(&owner(&self.members, key))
+    }
+
+    /// The account of a key that this node owns, unless the key is idle.
+    pub fn account(&self, key: LimitKey) -> Option<&PlaceAccount> {
+        self.accounts.get(&KeyHash::from_limit_key(key))
+    }
+
+    /// How many nodes count together, this one included.
+    pub fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Returns whether the members have changed.
+    fn update_members(&mut self, view: &ClusterView, now: Instant) -> bool {
+        if self.view_version.replace(view.version) != Some(view.version) {
+            let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
+            self.names = others.map(|member| (member_id(&member.name), Arc::clone(&member.name))).collect();
+        }
+        self.heard_at.retain(|id, at| self.names.contains_key(id) && now < *at + SILENCE_MAX);
+        if self.heard_at.keys().eq(self.members.iter().filter(|id| **id != self.own_id)) {
+            return false;
+        }
+        if self.members.len() == 1 && now < self.expected.1 {
+            self.expected.1 = now + SHARES_KNOWN_WITHIN;
+        }
+        self.members = self.heard_at.keys().copied().chain([self.own_id]).collect();
+        self.keys.iter_mut().for_each(|(key, reported)| reported.set_owner(owner(&self.members, *key)));
+        true
+    }
+
+    fn report_keys(&mut self, limiter: &Limiter, now: Instant) {
+        for counter in limiter.places.take_changed() {
+            let key = counter.key;
+            if !self.keys.contains_key(&key) {
+                if self.keys.len() >= KEYS_MAX || counter.sample().held == 0 {
+                    // They would be out of date in a later report.
+                    counter.take_refused();
+                    continue;
+                }
+                self.keys.insert(key, ReportedKey::new(counter, owner(&self.members, key), now));
+            }
+            self.changing_keys.insert(key);
+        }
+        for key in std::mem::take(&mut self.changing_keys) {
+            let Some(reported) = self.keys.get_mut(&key) else { continue };
+            let (report, owner) = (reported.report(now), reported.owner());
+            if reported.is_changing() {
+                self.changing_keys.insert(key);
+            } else if reported.is_idle() {
+                self.keys.remove(&key);
+            }
+            if let Some(report) = report {
+                self.send(limiter, owner, key, PlaceBody::Report(report), now);
+            }
+        }
+    }
+
+    fn decide_accounts(&mut self, limiter: &Limiter, now: Instant) {
+        for key in std::mem::take(&mut self.changing_accounts) {
+            let Some(account) = self.accounts.get_mut(&key) else { continue };
+            let grants = account.decide(&self.members, &mut self.claims_room, now);
+            if account.is_idle() {
+                self.accounts.remove(&key);
+            } else if account.is_changing() {
+                self.changing_accounts.insert(key);
+            }
+            for (node, grant) in grants {
+                self.send(limiter, node, key, PlaceBody::Grant(grant), now);
+            }
+        }
+    }
+
+    fn send(&mut self, limiter: &Limiter, to: u64, key: KeyHash, body: PlaceBody, now: Instant) {
+        let item = PlaceItem { from: self.own_id, to, hops_left: HOPS_MAX, key: key.parts(), body };
+        if to == self.own_id { self.apply(limiter, item, now) } else { self.outgoing.push((item, None)) }
+    }
+
+    fn apply(&mut self, limiter: &Limiter, item: PlaceItem, now: Instant) {
+        let key = KeyHash { hash: item.key.0, check: item.key.1 };
+        match item.body {
+            // A report is taken even if this node sees another owner: views differ for a moment.
+            PlaceBody::Report(report) if self.claims_room > 0 || self.accounts.contains_key(&key) => {
+                self.accounts.entry(key).or_insert_with(|| PlaceAccount::new(now)).record(item.from, report, &mut self.claims_room, now);
+                self.changing_accounts.insert(key);
+            }
+            PlaceBody::Grant(grant)
+                if item.from == owner(&self.members, key) && (self.keys.len() < KEYS_MAX || self.keys.contains_key(&key)) =>
+            {
+                let new = || ReportedKey::new(limiter.places.counter(key, true), item.from, now);
+                self.keys.entry(key).or_insert_with(new).apply(grant, now);
+                self.changing_keys.insert(key);
+            }
+            PlaceBody::Presence | PlaceBody::Report(_) | PlaceBody::Grant(_) => {}
+        }
+    }
+
+    /// Moves the outgoing items to the queues of peers.
+    fn route(&mut self, next_hops: impl Fn(&Arc<str>) -> Vec<Arc<str>>) {
+        let mut routes = BTreeMap::new();
+        for (item, passed_by) in std::mem::take(&mut self.outgoing) {
+            let Some(name) = self.names.get(&item.to) else { continue };
+            let hops: &Vec<Arc<str>> = routes.entry(item.to).or_insert_with(|| {
+                // A peer that does not count along may be of a release that forwards nothing.
+                let mut hops = next_hops(name);
+                hops.sort_by_key(|hop| hop != name && !self.members.contains(&member_id(hop)));
+                hops
+            });
+            let Some(hop) = hops.iter().find(|hop| passed_by.as_ref() != Some(*hop)) else { continue };
+            let queue = self.queues.entry(Arc::clone(hop)).or_default();
+            if item.body == PlaceBody::Presence {
+                queue.push_front(item);
+            } else {
+                queue.push_back(item);
+            }
+            queue.truncate(QUEUED_MAX);
+        }
+    }
+}
+
+/// Rendezvous hashing, with the finalizer of SplitMix64 as the score. It is part of the protocol.
+fn owner(members: &BTreeSet<u64>, key: KeyHash) -> u64 {
+    let score = |member: &u64| {
+        let mixed = member ^ key.hash;
+        let mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ mixed >> 31
+    };
+    members.iter().copied().max_by_key(score).expect("this node is a member")
+}

@@ -1,0 +1,112 @@
+//! Decides what this node reports about one key and when, and how long it keeps to the owner's last grant.
+
+use crate::limiter::places::{PlaceCounter, PlaceSample};
+use cluster::limits::place_account::{PlaceGrant, PlaceReport, REPEAT_INTERVAL, UNRESTRICTED};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// How long a grant holds unless it is repeated: long enough for another member to take over from a dead owner.
+const GRANT_KEPT_FOR: Duration = Duration::from_secs(6);
+
+/// "Lately" is the current window of this length and the one before it.
+const WINDOW: Duration = Duration::from_millis(200);
+
+pub(super) struct ReportedKey {
+    counter: Arc<PlaceCounter>,
+    owner: u64,
+    grant: PlaceGrant,
+    granted_at: Instant,
+    sample: PlaceSample,
+    windows: [WindowCounts; 2],
+    window_ends: Instant,
+    /// The last report without its counts of requests. The time is `None` if the owner has not got one.
+    reported: PlaceReport,
+    reported_at: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct WindowCounts {
+    wanted_max: u32,
+    ended: u32,
+}
+
+impl ReportedKey {
+    pub(super) fn new(counter: Arc<PlaceCounter>, owner: u64, now: Instant) -> Self {
+        let sample = counter.sample();
+        Self {
+            counter,
+            owner,
+            grant: PlaceGrant::default(),
+            granted_at: now,
+            // Only the requests in flight are new to the owner.
+            sample: PlaceSample { held: 0, admitted: sample.admitted.wrapping_sub(sample.held), ..sample },
+            windows: Default::default(),
+            window_ends: now + WINDOW,
+            reported: PlaceReport::default(),
+            reported_at: None,
+        }
+    }
+
+    pub(super) fn owner(&self) -> u64 {
+        self.owner
+    }
+
+    /// The share stays in force, and the new owner is told of it.
+    pub(super) fn set_owner(&mut self, owner: u64) {
+        if std::mem::replace(&mut self.owner, owner) != owner {
+            (self.grant.number, self.reported_at) = (0, None);
+        }
+    }
+
+    pub(super) fn apply(&mut self, grant: PlaceGrant, now: Instant) {
+        (self.grant, self.granted_at) = (grant, now);
+        self.counter.set_share(grant.share);
+    }
+
+    /// Reads the counter. Returns a report if something has changed, or if the last one has to be repeated.
+    pub(super) fn report(&mut self, now: Instant) -> Option<PlaceReport> {
+        if now >= self.granted_at + GRANT_KEPT_FOR {
+            self.apply(PlaceGrant::default(), now);
+        }
+        let (sample, refused) = (self.counter.sample(), self.counter.take_refused());
+        let before = std::mem::replace(&mut self.sample, sample);
+        let PlaceSample { limit, held, .. } = sample;
+        let admitted = sample.admitted.wrapping_sub(before.admitted);
+        if now >= self.window_ends {
+            (self.windows, self.window_ends) = ([WindowCounts::default(), self.windows[0]], now + WINDOW);
+        }
+        let [current, previous] = &mut self.windows;
+        current.wanted_max = current.wanted_max.max(held.saturating_add(refused).max(admitted.min(1)));
+        current.ended = current.ended.saturating_add(before.held.wrapping_add(admitted).wrapping_sub(held));
+        // As many requests as have ended lately may end before other nodes learn of them.
+        let lasting = held.saturating_sub(current.ended.saturating_add(previous.ended));
+        let wanted = current.wanted_max.max(previous.wanted_max);
+        let state = PlaceReport { limit, held, lasting, wanted, admitted: 0, refused: 0, grant: self.grant };
+
+        let is_news = wanted > 0 || self.reported.wanted > 0 || self.grant.is_divided || self.reported.grant.is_divided;
+        // Half of the interval, because idle keys are looked at only once in each.
+        let is_repeated = self.reported_at.is_none_or(|at| now >= at + REPEAT_INTERVAL / 2);
+        (is_news && (is_repeated || state != self.reported || admitted > 0 || refused > 0)).then(|| {
+            (self.reported, self.reported_at) = (state, Some(now));
+            PlaceReport { admitted, refused, ..state }
+        })
+    }
+
+    /// Whether reports change with time alone.
+    pub(super) fn is_changing(&self) -> bool {
+        self.windows.iter().any(|window| window.ended > 0 || window.wanted_max > self.sample.held)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.reported.wanted == 0 && self.grant.share == UNRESTRICTED
+    }
+}
+
+/// A key that is no longer reported gets no further grant.
+impl Drop for ReportedKey {
+    fn drop(&mut self) {
+        self.counter.set_share(UNRESTRICTED);
+    }
+}

@@ -1,0 +1,224 @@
+//! Counts the requests that each key of a limit has in flight on this node.
+//!
+//! A request takes a place with one compare-and-swap, and gives it back by dropping it. Only the first request of a key locks its shard for
+//! writing. A counter is freed once nothing refers to it, so memory follows the requests in flight and not the keys that callers have used.
+//! `place_sync.rs` lowers what a key may take to this node's share of the cluster's limit.
+
+use super::{LimitCheck, LimitPolicy, Limiter, SHARDS, key::KeyHash, table::SHARD_BITS};
+use cluster::limits::{LimitKey, place_account::UNRESTRICTED};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak,
+        atomic::{
+            AtomicBool, AtomicU32, AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
+    },
+};
+
+/// A shard frees its unused counters when it has twice as many as were in use last time, and at least this many.
+const PURGE_LEN_MIN: usize = 64;
+
+/// The most changed counters of one shard that wait for a round. Further ones are queued by their next change.
+const CHANGED_MAX: usize = 1_024;
+
+/// Added to [`PlaceCounter::requests`] for an admitted request.
+const ONE_ADMITTED_AND_HELD: u64 = (1 << 32) + 1;
+
+type ChangedCounters = Mutex<Vec<Arc<PlaceCounter>>>;
+
+/// One request in flight. Dropping it gives the place back.
+#[derive(Debug)]
+pub struct Place(Arc<PlaceCounter>);
+
+/// The places of one key on this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PlaceUsage {
+    pub held: u32,
+    /// The limit, or this node's share of it.
+    pub allowed: u32,
+}
+
+pub(super) struct PlaceTable {
+    shards: Box<[PlaceShard]>,
+    /// The number of nodes by which a cluster's limit is divided for keys without a share. Above 1 only right after a restart.
+    expected_nodes: AtomicU32,
+}
+
+#[derive(Default)]
+#[repr(align(64))]
+struct PlaceShard {
+    counters: RwLock<ShardCounters>,
+    changed: Arc<ChangedCounters>,
+}
+
+#[derive(Default)]
+struct ShardCounters {
+    by_key: BTreeMap<KeyHash, Arc<PlaceCounter>>,
+    purge_len: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct PlaceCounter {
+    pub(super) key: KeyHash,
+    /// Requests admitted so far in the upper half, which wraps around, and those in flight in the lower half.
+    requests: AtomicU64,
+    refused: AtomicU32,
+    share: AtomicU32,
+    /// The number of the limit on this node in the upper half, and its places in the lower half, as of the last request.
+    limit: AtomicU64,
+    is_queued: AtomicBool,
+    /// `None` if this node counts the key alone.
+    changed: Option<Weak<ChangedCounters>>,
+}
+
+/// A counter at one instant. `admitted` wraps around.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct PlaceSample {
+    pub(super) limit: u32,
+    pub(super) held: u32,
+    pub(super) admitted: u32,
+}
+
+impl Limiter {
+    /// Returns `None` if the key has no free place, also in shadow mode. The cost of the check is ignored.
+    pub fn take_place(&self, check: &LimitCheck<'_>) -> Option<Place> {
+        let LimitCheck { policy, key, .. } = *check;
+        let counter = self.places.counter(key, policy.is_cluster_wide());
+        let limit = u64::from(policy.state().number()) << 32 | policy.burst();
+        if counter.limit.load(Relaxed) != limit {
+            counter.limit.store(limit, Relaxed);
+        }
+        let allowed = self.places.allowed(policy, counter.share.load(SeqCst));
+        let take = |requests: u64| ((requests as u32) < allowed).then(|| requests.wrapping_add(ONE_ADMITTED_AND_HELD));
+        let is_taken = counter.requests.fetch_update(SeqCst, SeqCst, take).is_ok();
+        if !is_taken {
+            counter.refused.fetch_add(1, Relaxed);
+        }
+        counter.queue();
+        is_taken.then(|| Place(counter))
+    }
+
+    pub fn place_usage(&self, policy: &LimitPolicy, key: KeyHash) -> PlaceUsage {
+        let counters = self.places.shard(key).read();
+        let (held, share) = counters.by_key.get(&key).map_or((0, UNRESTRICTED), |it| (it.sample().held, it.share.load(Relaxed)));
+        PlaceUsage { held, allowed: self.places.allowed(policy, share) }
+    }
+
+    /// Whether the key that another node has named belongs to a limit on requests at once.
+    pub fn is_concurrent(&self, key: &LimitKey) -> bool {
+        self.registry().limit_by_id(key.limit).is_some_and(|registered| registered.limit.concurrent.is_some())
+    }
+
+    /// Returns a function that tells how many requests of a limit were in flight on this node at the time of this call. Visits every counter.
+    pub fn places_held(&self) -> impl Fn(&LimitPolicy) -> u64 + use<> {
+        let mut by_limit = BTreeMap::<u32, u64>::new();
+        for shard in &self.places.shards {
+            for counter in shard.read().by_key.values() {
+                *by_limit.entry((counter.limit.load(Relaxed) >> 32) as u32).or_default() += u64::from(counter.sample().held);
+            }
+        }
+        move |policy| by_limit.get(&policy.state().number()).copied().unwrap_or_default()
+    }
+}
+
+impl PlaceUsage {
+    pub fn free(self) -> u32 {
+        self.allowed.saturating_sub(self.held)
+    }
+}
+
+impl PlaceTable {
+    pub(super) fn new() -> Self {
+        Self { shards: (0..SHARDS).map(|_| PlaceShard::default()).collect(), expected_nodes: AtomicU32::new(1) }
+    }
+
+    /// Finds or creates the counter of a key. It stays the key's counter as long as the result is kept.
+    pub(super) fn counter(&self, key: KeyHash, is_shared: bool) -> Arc<PlaceCounter> {
+        let shard = self.shard(key);
+        if let Some(counter) = shard.read().by_key.get(&key) {
+            return Arc::clone(counter);
+        }
+        let mut counters = shard.counters.write().unwrap_or_else(PoisonError::into_inner);
+        if counters.by_key.len() >= counters.purge_len {
+            counters.by_key.retain(|_, counter| Arc::strong_count(counter) > 1);
+            counters.purge_len = (2 * counters.by_key.len()).max(PURGE_LEN_MIN);
+        }
+        let new = || PlaceCounter {
+            key,
+            requests: AtomicU64::new(0),
+            refused: AtomicU32::new(0),
+            share: AtomicU32::new(UNRESTRICTED),
+            limit: AtomicU64::new(0),
+            is_queued: AtomicBool::new(false),
+            changed: is_shared.then(|| Arc::downgrade(&shard.changed)),
+        };
+        Arc::clone(counters.by_key.entry(key).or_insert_with(|| Arc::new(new())))
+    }
+
+    /// The counters of a cluster's limits that have changed since the last call.
+    pub(super) fn take_changed(&self) -> impl Iterator<Item = Arc<PlaceCounter>> {
+        let of_shard = |shard: &PlaceShard| std::mem::take(&mut *shard.changed.lock().unwrap_or_else(PoisonError::into_inner));
+        self.shards.iter().flat_map(of_shard).inspect(|counter| counter.is_queued.store(false, SeqCst))
+    }
+
+    pub(super) fn set_expected_nodes(&self, nodes: u32) {
+        self.expected_nodes.store(nodes.max(1), Relaxed);
+    }
+
+    #[cfg(test)]
+    pub(super) fn counter_count(&self) -> usize {
+        self.shards.iter().map(|shard| shard.read().by_key.len()).sum()
+    }
+
+    fn allowed(&self, policy: &LimitPolicy, share: u32) -> u32 {
+        let limit = u32::try_from(policy.burst()).unwrap_or(u32::MAX);
+        if share == UNRESTRICTED && policy.is_cluster_wide() { limit.div_ceil(self.expected_nodes.load(Relaxed)) } else { limit.min(share) }
+    }
+
+    fn shard(&self, key: KeyHash) -> &PlaceShard {
+        &self.shards[key.upper_bits(SHARD_BITS)]
+    }
+}
+
+impl PlaceShard {
+    fn read(&self) -> RwLockReadGuard<'_, ShardCounters> {
+        self.counters.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PlaceCounter {
+    pub(super) fn sample(&self) -> PlaceSample {
+        let requests = self.requests.load(SeqCst);
+        PlaceSample { limit: self.limit.load(Relaxed) as u32, held: requests as u32, admitted: (requests >> 32) as u32 }
+    }
+
+    /// How many requests were refused since the last call.
+    pub(super) fn take_refused(&self) -> u32 {
+        self.refused.swap(0, Relaxed)
+    }
+
+    pub(super) fn set_share(&self, share: u32) {
+        self.share.store(share, SeqCst);
+    }
+
+    /// Has the next round look at this counter.
+    fn queue(self: &Arc<Self>) {
+        if let Some(changed) = &self.changed
+            && !self.is_queued.load(SeqCst)
+            && !self.is_queued.swap(true, SeqCst)
+            && let Some(changed) = changed.upgrade()
+        {
+            let mut changed = changed.lock().unwrap_or_else(PoisonError::into_inner);
+            if changed.len() < CHANGED_MAX { changed.push(Arc::clone(self)) } else { self.is_queued.store(false, SeqCst) }
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.0.requests.fetch_sub(1, SeqCst);
+        self.0.queue();
+    }
+}

@@ -1,0 +1,296 @@
+//! Decides, at the owner of one key of a limit on requests at once, how many requests each node may have in flight.
+//!
+//! While the key keeps to its limit, every node may take all places that are not known to be taken, so that a caller can send its requests
+//! to any node. Once it asks for more, the places are *divided*: each node gets a share by its demand, and a place goes to another node only
+//! after the first has confirmed that it no longer uses it. Delays then leave places unused, and never exceed the sum of the shares.
+//!
+//! That sum is the limit, and up to one more for each further node while the places are not all in use: a share is idle between two requests
+//! at its node, even if other nodes refuse some.
+
+pub use proto::places::{ITEMS_MAX, PlaceBody, PlaceGrant, PlaceItem, PlaceReport, UNRESTRICTED};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+/// Reports and grants are repeated at this interval, so that lost ones do no harm.
+pub const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The places of a node that is not heard of for this long are free.
+pub const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// How long places stay divided after the key last asked for more than its limit.
+const DIVIDED_FOR: Duration = Duration::from_secs(5);
+
+/// How long a new owner of a divided key changes no share. By then all nodes have told it theirs.
+const TAKEOVER_WAIT: Duration = Duration::from_millis(700);
+
+/// Places are divided once the requests beyond the limit add up to this many seconds for each node that has some. Nodes count at different
+/// instants, so that a sum is often too high for a moment.
+const EXCESS_SECONDS_PER_NODE: f64 = 0.2;
+
+/// The time constant, in seconds, with which admitted and refused requests are forgotten.
+const REQUESTS_DECAY_SECONDS: f64 = 0.5;
+
+/// Spare places that are added in a second for each unused place, and removed for each request beyond the limit.
+const SPARE_GAIN: f64 = 2.0;
+
+/// The longest time that one decision accounts for. A longer one means that nothing has happened, or that this node was stalled.
+const STEP_MAX: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub struct PlaceAccount {
+    limit: u32,
+    /// By the ids of members.
+    claims: BTreeMap<u64, NodeClaim>,
+    decided_at: Instant,
+    /// Recent requests at all nodes.
+    admitted: f64,
+    refused: f64,
+    /// Requests beyond the limit, times seconds.
+    excess: f64,
+    division: Option<Division>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Division {
+    begins: Instant,
+    ends: Instant,
+    /// Places that are handed out in addition to the limit.
+    spare: f64,
+}
+
+/// What the owner knows of one node.
+#[derive(Debug, Default)]
+struct NodeClaim {
+    report: PlaceReport,
+    reported_at: Option<Instant>,
+    grant: PlaceGrant,
+    granted_at: Option<Instant>,
+    /// While places are divided: the most that the node can have in flight, whichever grants have reached it.
+    reserved: u32,
+    /// Whether the node has its share from another owner, or from this one before a restart.
+    is_inherited: bool,
+}
+
+impl PlaceAccount {
+    pub fn new(now: Instant) -> Self {
+        Self { limit: 0, claims: BTreeMap::new(), decided_at: now, admitted: 0.0, refused: 0.0, excess: 0.0, division: None }
+    }
+
+    /// `room` is how many more claims of nodes may be stored. Without room, the report of a further node is ignored.
+    pub fn record(&mut self, node: u64, report: PlaceReport, room: &mut usize, now: Instant) {
+        let Some(claim) = claim_of(&mut self.claims, node, room) else { return };
+        let is_inherited = report.grant.is_divided && (report.grant.number == 0 || claim.granted_at.is_none());
+        if is_inherited && !claim.is_inherited {
+            self.division = Some(Division { begins: now + TAKEOVER_WAIT, ends: now + DIVIDED_FOR, spare: 0.0 });
+            claim.reserved = claim.reserved.max(report.grant.share);
+        }
+        claim.is_inherited = is_inherited;
+        // Grants with the same number only lower the share, so none that is still on its way allows more than the one in force.
+        if report.grant.is_divided && claim.grant.is_divided && report.grant.number == claim.grant.number {
+            claim.reserved = report.grant.share;
+        }
+        claim.reserved = claim.reserved.max(report.held);
+        (claim.report, claim.reported_at) = (report, Some(now));
+        // A node without new requests may report the limit of an earlier revision.
+        if report.limit > 0 && (self.limit == 0 || report.admitted > 0 || report.refused > 0) {
+            self.limit = report.limit;
+        }
+        self.admitted += f64::from(report.admitted);
+        self.refused += f64::from(report.refused);
+    }
+
+    /// Returns the grants to send. `members` are the nodes that count together, this one included.
+    pub fn decide(&mut self, members: &BTreeSet<u64>, room: &mut usize, now: Instant) -> Vec<(u64, PlaceGrant)> {
+        self.forget_silent(members, now);
+        if self.limit == 0 {
+            return Vec::new();
+        }
+        self.follow_demand(members.len(), now);
+        let lasting = self.sum(|claim| claim.report.lasting);
+        if self.division.is_some() || lasting > 1 && 2 * lasting > u64::from(self.limit) {
+            members.iter().for_each(|member| _ = claim_of(&mut self.claims, *member, room));
+        }
+        let shares = match self.division {
+            Some(division) if now < division.begins => return self.stop_nodes_without_share(now),
+            Some(division) => self.divided_shares(u64::from(self.limit) + division.spare as u64),
+            None => self.claims.values().map(|claim| open_share(self.limit, lasting - u64::from(claim.report.lasting))).collect(),
+        };
+        let is_divided = self.division.is_some();
+        self.claims
+            .iter_mut()
+            .zip(shares)
+            .filter_map(|((node, claim), share)| Some((*node, claim.grant(share, is_divided, now)?)))
+            .collect()
+    }
+
+    /// Requests in flight at all nodes.
+    pub fn held(&self) -> u64 {
+        self.sum(|claim| claim.report.held)
+    }
+
+    /// The nodes that have requests in flight.
+    pub fn holders(&self) -> usize {
+        self.claims.values().filter(|claim| claim.report.held > 0).count()
+    }
+
+    pub fn is_divided(&self) -> bool {
+        self.division.is_some()
+    }
+
+    pub fn claim_count(&self) -> usize {
+        self.claims.len()
+    }
+
+    /// Whether decisions change with time alone.
+    pub fn is_changing(&self) -> bool {
+        self.is_divided() || self.excess > 0.0
+    }
+
+    /// Whether no node reports the key, and none is restricted.
+    pub fn is_idle(&self) -> bool {
+        self.claims.values().all(|claim| claim.reported_at.is_none() && claim.grant.share == UNRESTRICTED)
+    }
+
+    fn sum(&self, of: impl Fn(&NodeClaim) -> u32) -> u64 {
+        self.claims.values().map(|claim| u64::from(of(claim))).sum()
+    }
+
+    fn forget_silent(&mut self, members: &BTreeSet<u64>, now: Instant) {
+        self.claims.retain(|node, _| members.contains(node));
+        for claim in self.claims.values_mut().filter(|claim| claim.reported_at.is_some_and(|at| now >= at + SILENCE_MAX)) {
+            (claim.report, claim.reported_at) = (PlaceReport::default(), None);
+            claim.reserved = if claim.grant.is_divided { claim.grant.share } else { 0 };
+        }
+    }
+
+    /// Begins, prolongs or ends the division, and adjusts its spare places.
+    fn follow_demand(&mut self, nodes: usize, now: Instant) {
+        let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.decided_at, now));
+        let (step, limit, held) = (elapsed.min(STEP_MAX).as_secs_f64(), f64::from(self.limit), self.held() as f64);
+        // What would be in flight if refused requests had lasted as long as admitted ones.
+        let demand = held * (1.0 + self.refused / (self.admitted + 1.0));
+        let kept = 1.0 / (1.0 + elapsed.as_secs_f64() / REQUESTS_DECAY_SECONDS);
+        (self.admitted, self.refused) = (self.admitted * kept, self.refused * kept);
+
+        let excess_max = EXCESS_SECONDS_PER_NODE * self.claims.values().filter(|claim| claim.report.wanted > 0).count().max(1) as f64;
+        // The half lets the excess of a key that is exactly at its limit drain.
+        self.excess = (self.excess + (demand - limit - 0.5) * step).clamp(0.0, excess_max);
+        if self.excess >= excess_max {
+            self.division.get_or_insert(Division { begins: now, ends: now, spare: 0.0 }).ends = now + DIVIDED_FOR;
+        }
+        self.division = self.division.filter(|division| now < division.ends);
+        match &mut self.division {
+            Some(division) => division.spare = (division.spare + (limit - held) * step * SPARE_GAIN).clamp(0.0, nodes.max(1) as f64 - 1.0),
+            None => self.claims.values_mut().for_each(|claim| claim.reserved = claim.report.held),
+        }
+    }
+
+    /// During a takeover, a node that has just started would otherwise take places that the others still have.
+    fn stop_nodes_without_share(&mut self, now: Instant) -> Vec<(u64, PlaceGrant)> {
+        let without_share = self.claims.iter_mut().filter(|(_, claim)| claim.reported_at.is_some() && !claim.report.grant.is_divided);
+        without_share.filter_map(|(node, claim)| Some((*node, claim.grant(0, true, now)?))).collect()
+    }
+
+    /// The next share of each claim: its fair part of `places`, as far as other nodes have given them up.
+    fn divided_shares(&self, places: u64) -> Vec<u32> {
+        let claims: Vec<&NodeClaim> = self.claims.values().collect();
+        // Places that cannot be divided evenly stay where they are.
+        let mut order: Vec<usize> = (0..claims.len()).collect();
+        order.sort_by_key(|at| Reverse(claims[*at].reserved));
+        let mut shares = vec![0; claims.len()];
+        let left = fill_evenly(&mut shares, &order, places, |at| claims[at].report.wanted.min(self.limit));
+        fill_evenly(&mut shares, &order, left, |_| self.limit);
+
+        let mut free = places.cast_signed() - self.sum(|claim| claim.reserved).cast_signed();
+        order.sort_by_key(|at| claims[*at].report.wanted <= claims[*at].reserved);
+        for at in order {
+            let reserved = i64::from(claims[at].reserved);
+            let share = (reserved + free).clamp(0, shares[at].into());
+            free -= (share - reserved).max(0);
+            shares[at] = share as u32;
+        }
+        shares
+    }
+}
+
+impl NodeClaim {
+    /// Returns the grant if it has to be sent.
+    fn grant(&mut self, share: u32, is_divided: bool, now: Instant) -> Option<PlaceGrant> {
+        let before = self.grant;
+        let is_raised = share > before.share || is_divided != before.is_divided;
+        let number = before.number.wrapping_add(is_raised.into()).max(1);
+        self.grant = PlaceGrant { share, number, is_divided };
+        if is_divided {
+            self.reserved = self.reserved.max(share);
+        }
+        let is_restricted = share != UNRESTRICTED || self.report.grant.share != UNRESTRICTED;
+        let is_due = is_raised || share != before.share || is_restricted && self.granted_at.is_none_or(|at| now >= at + REPEAT_INTERVAL);
+        is_due.then(|| {
+            self.granted_at = Some(now);
+            self.grant
+        })
+    }
+}
+
+fn claim_of<'a>(claims: &'a mut BTreeMap<u64, NodeClaim>, node: u64, room: &mut usize) -> Option<&'a mut NodeClaim> {
+    if !claims.contains_key(&node) {
+        *room = room.checked_sub(1)?;
+    }
+    Some(claims.entry(node).or_default())
+}
+
+/// The share of a node while places are not divided. It is one more than is known to be free, and at least one, because the caller may have
+/// ended a request at another node just now.
+fn open_share(limit: u32, held_elsewhere: u64) -> u32 {
+    let share = (u64::from(limit) + 1).saturating_sub(held_elsewhere).max(1);
+    if share < u64::from(limit) { share as u32 } else { UNRESTRICTED }
+}
+
+/// Raises the lowest shares first, each up to its `most`, and among equal ones those that come first in `order`. Returns the places that are
+/// left.
+fn fill_evenly(shares: &mut [u32], order: &[usize], places: u64, most: impl Fn(usize) -> u32) -> u64 {
+    let raise = |shares: &[u32], at: usize, level: u32| level.min(most(at)).saturating_sub(shares[at]);
+    let cost = |shares: &[u32], level: u32| order.iter().map(|at| u64::from(raise(shares, *at, level))).sum::<u64>();
+    let (mut level, mut highest) = (0, order.iter().map(|at| most(*at)).max().unwrap_or(0));
+    while level < highest {
+        let middle = level + (highest - level).div_ceil(2);
+        if cost(shares, middle) <= places { level = middle } else { highest = middle - 1 }
+    }
+    let mut left = places;
+    for level in [level, level.saturating_add(1)] {
+        for at in order {
+            let added = u64::from(raise(shares, *at, level)).min(left);
+            shares[*at] += added as u32;
+            left -= added;
+        }
+    }
+    left
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_go_to_the_lowest_shares_first() {
+        let check = |before: [u32; 3], most: [u32; 3], places, expected: ([u32; 3], u64)| {
+            let mut shares = before;
+            let left = fill_evenly(&mut shares, &[2, 1, 0], places, |at| most[at]);
+            assert_eq!((shares, left), expected, "{places} places for {before:?}, up to {most:?}");
+        };
+        check([0, 0, 0], [10, 10, 10], 10, ([3, 3, 4], 0));
+        check([0, 0, 0], [10, 1, 0], 10, ([9, 1, 0], 0));
+        check([0, 0, 0], [1, 1, 1], 2, ([0, 1, 1], 0));
+        check([0, 0, 0], [2, 1, 0], 10, ([2, 1, 0], 7));
+        check([7, 1, 0], [10, 10, 10], 4, ([7, 2, 3], 0));
+        check([0, 0, 0], [u32::MAX; 3], u64::MAX, ([u32::MAX; 3], u64::MAX - 3 * u64::from(u32::MAX)));
+    }
+
+    #[test]
+    fn an_undivided_key_leaves_each_node_one_more_than_is_free() {
+        assert_eq!([0, 1, 2, 9, 10, 50].map(|elsewhere| open_share(10, elsewhere)), [UNRESTRICTED, UNRESTRICTED, 9, 2, 1, 1]);
+    }
+}

@@ -1,0 +1,43 @@
+//! Runs the rounds in which nodes count requests at once together, and carries their items over the links.
+
+use super::ClusterNode;
+use actors::limiter::{PLACE_ROUND_INTERVAL, PlaceSync};
+use cluster::{
+    gossip::Membership,
+    limits::place_account::{PlaceItem, REPEAT_INTERVAL},
+    peers::{Frame, PeerInfo},
+};
+use config::{Limit, LimitScope};
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+impl ClusterNode {
+    pub(super) async fn sync_places(&self) -> String {
+        let is_shared = |limit: &Arc<Limit>| limit.concurrent.is_some() && limit.scope == LimitScope::Cluster;
+        loop {
+            let has_limits = self.environment().is_some_and(|environment| environment.snapshot.load().gateway.limits.iter().any(is_shared));
+            // A node without such limits only forwards, and only if no other peer does.
+            let interval = if has_limits { PLACE_ROUND_INTERVAL } else { REPEAT_INTERVAL };
+            for _ in 0..REPEAT_INTERVAL.as_millis() / interval.as_millis() {
+                self.send_places(has_limits);
+                tokio::time::sleep(interval).await;
+            }
+        }
+    }
+
+    pub(super) fn receive_places(&self, from: &PeerInfo, items: Vec<PlaceItem>) {
+        self.place_sync().receive(&self.limiter, &from.node, items, self.world.now());
+    }
+
+    pub(crate) fn place_sync(&self) -> MutexGuard<'_, PlaceSync> {
+        self.place_sync.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn send_places(&self, has_limits: bool) {
+        let (view, now) = (self.gossip.view(), self.world.now());
+        let frames = self.place_sync().round(&self.limiter, &view, has_limits, |member| self.cached_next_hops(member), now);
+        for (peer, items) in frames {
+            // Lost items are repeated.
+            self.peers.send_to_node(&peer, Frame::Places(items));
+        }
+    }
+}

@@ -52,6 +52,8 @@ enum SimCommand {
     Cuts(OneSeedArgs),
     /// Run five nodes with half-used quotas, and restart one, two and all of them
     Quotas(OneSeedArgs),
+    /// Run five nodes with a limit on requests at once, and kill one of them
+    Concurrent(OneSeedArgs),
     /// Run many members with gossip only, and measure convergence and traffic
     Membership(MembershipArgs),
     /// Run one limit in clusters of all sizes, and print promised and measured values
@@ -250,6 +252,7 @@ fn main() -> ExitCode {
             let without = one.without.clone();
             run_and_print(&one, move |seed| scenarios::quotas(seed, &without))
         }
+        SimCommand::Concurrent(one) => run_and_print(&one, scenarios::concurrent),
         SimCommand::Trial(trial) => run_trial(trial),
         SimCommand::Limits(LimitsArgs { one, nodes, regions }) => {
             run_and_print(&one, move |seed| scenarios::limits(seed, nodes.map(|nodes| ClusterSize { nodes, regions })))

@@ -2,6 +2,7 @@
 
 mod client;
 mod cluster;
+mod concurrent;
 mod cuts;
 mod drain_node;
 mod limits;
@@ -34,6 +35,8 @@ pub(crate) enum Scenario {
     Cuts,
     /// Five nodes with half-used quotas, of which one, two and all are restarted.
     Quotas,
+    /// Five nodes with a limit on requests at once, of which one is killed.
+    Concurrent,
     /// 24 members in three regions with gossip only.
     Membership,
     /// One limit in clusters of all sizes, with and without faults.
@@ -46,7 +49,7 @@ pub(crate) enum Scenario {
 
 impl Scenario {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
-        let own = [Self::Smoke, Self::Upstreams, Self::Cuts, Self::Quotas, Self::Membership, Self::Limits, Self::Weeks];
+        let own = [Self::Smoke, Self::Upstreams, Self::Cuts, Self::Quotas, Self::Concurrent, Self::Membership, Self::Limits, Self::Weeks];
         own.into_iter().chain(SCENES.iter().map(Self::Trial))
     }
 
@@ -56,6 +59,7 @@ impl Scenario {
             Self::Upstreams => "upstreams",
             Self::Cuts => "cuts",
             Self::Quotas => "quotas",
+            Self::Concurrent => "concurrent",
             Self::Membership => "membership",
             Self::Limits => "limits",
             Self::Weeks => "weeks",
@@ -94,7 +98,9 @@ impl Scenario {
                 Self::Smoke => smoke::run(seed, without, trace, history),
                 Self::Upstreams => upstreams::run(seed, without, trace, history),
                 Self::Cuts => cuts::run(seed, without, trace, history),
-                Self::Quotas | Self::Membership | Self::Limits | Self::Weeks | Self::Trial(_) => unreachable!("it is played by itself"),
+                Self::Quotas | Self::Concurrent | Self::Membership | Self::Limits | Self::Weeks | Self::Trial(_) => {
+                    unreachable!("it is played by itself")
+                }
             };
             (faults, promises, violations, ())
         });
@@ -144,6 +150,14 @@ pub(crate) fn membership(seed: u64, size: ClusterSize) -> RunResult {
 pub(crate) fn quotas(seed: u64, without: &[usize]) -> RunResult {
     let trace = Trace::default();
     let (summary, violations) = quotas::run(seed, without, &trace, &History::new(trace.clone()));
+    let hash = trace.hash();
+    RunResult { trace: trace.take(), hash, summary, violations, lasted: shim::elapsed() }
+}
+
+/// Runs callers beyond and below a limit on requests at once. Only the invariants of this scenario apply.
+pub(crate) fn concurrent(seed: u64) -> RunResult {
+    let trace = Trace::default();
+    let (summary, violations) = concurrent::run(seed, &trace, &History::new(trace.clone()));
     let hash = trace.hash();
     RunResult { trace: trace.take(), hash, summary, violations, lasted: shim::elapsed() }
 }

@@ -136,7 +136,7 @@ impl TrialCaller {
         let expected = status.is_some() && status == flow.answers;
         let outcome = status.map_or_else(|| "nothing".to_owned(), |status| status.to_string());
         self.trace.line("caller", format_args!("in region {} got {outcome} of node {} for {}", self.region, node.number, flow.target));
-        let (flow, limited, ended) = (self.flow, !flow.buckets.is_empty(), shim::elapsed());
+        let (flow, limited, ended) = (self.flow, !flow.buckets.is_empty() || flow.has_places, shim::elapsed());
         let asked = TrialRequest { flow, region: self.region, node: node.number, at, ended, status, expected, limited };
         self.asked.lock().unwrap_or_else(PoisonError::into_inner).push(asked);
     }

@@ -37,6 +37,8 @@ pub(super) struct RequestFlow {
     pub(super) cost: u64,
     /// The buckets of enforced limits that the request takes tokens from.
     pub(super) buckets: Vec<Bucket>,
+    /// Whether a limit on requests at once may refuse the request. No promise about rates holds for such a limit.
+    pub(super) has_places: bool,
     /// Whether the only limit is counted by an external store.
     pub(super) stored: bool,
     pub(super) services: Vec<ServiceName>,
@@ -134,7 +136,8 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
     };
     gateway.routes.find(&ask, &mut ()).filter(|found| found.index == route.index)?;
     headers.insert(header::HOST, host.parse().ok()?);
-    let refusing = || route.limits.iter().filter(|limit| limit.mode == LimitMode::Enforce && limit.plan.is_none());
+    let enforced = || route.limits.iter().filter(|limit| limit.mode == LimitMode::Enforce && limit.plan.is_none());
+    let refusing = || enforced().filter(|limit| limit.concurrent.is_none());
     let allowed = refusing().filter(|limit| limit.quota.is_none()).map(|limit| limit.rate.per_second() / route.cost as f64);
     let tightest = allowed.fold(f64::INFINITY, f64::min);
     Some(RequestFlow {
@@ -145,6 +148,7 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         rate: if tightest.is_finite() { (TIMES * tightest).clamp(LEAST, MOST) } else { UNLIMITED },
         cost: route.cost,
         buckets: refusing().map(|limit| bucket(limit, route, &headers)).collect(),
+        has_places: enforced().any(|limit| limit.concurrent.is_some()),
         stored: matches!(&*route.limits, [limit] if limit.backend == LimitBackend::Redis),
         services: match &route.action {
             RouteAction::Forward(forward) => forward.split.iter().map(|(service, _)| service.name.clone()).collect(),
@@ -156,7 +160,7 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         },
         headers,
         // A new value must give the caller a new bucket in each limit.
-        named_by: if refusing().all(|limit| limit.key.iter().any(|part| matches!(part, KeyPart::Header(name) if named_by.contains(name)))) {
+        named_by: if enforced().all(|limit| limit.key.iter().any(|part| matches!(part, KeyPart::Header(name) if named_by.contains(name)))) {
             named_by
         } else {
             Vec::new()

@@ -222,7 +222,7 @@ fn tokens_from_empty_bucket<'a>(rate: f64, burst: f64, from: Duration, asks: imp
 
 /// Only buckets whose requests have no other limit: with several limits, another one may refuse the request.
 fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
-    let alone = |flow: &&RequestFlow| flow.buckets.len() == 1;
+    let alone = |flow: &&RequestFlow| flow.buckets.len() == 1 && !flow.has_places;
     for flow in run.flows.iter().filter(alone) {
         let bucket = &flow.buckets[0];
         let Some(worst) = worst(run, &bucket.limit) else { continue };

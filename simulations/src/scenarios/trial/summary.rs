@@ -57,6 +57,9 @@ pub(super) fn describe(scene: &Scene, seed: u64, run: &TrialRun, violations: &[V
             line(format_args!("not full  {}: {:.0} requests a second are less than its limit allows", flow.route, flow.rate));
         }
     }
+    for flow in run.flows.iter().filter(|flow| flow.has_places) {
+        line(format_args!("not full  {}: endpoints answer at once here, so its limit on requests at once is not measured", flow.route));
+    }
     match violations {
         [] if run.asked.is_empty() => line(format_args!("verdict   none: nothing was asked, so nothing was shown")),
         [] => line(format_args!("verdict   every promise was kept")),
@@ -185,7 +188,8 @@ fn limits(run: &TrialRun) -> String {
         }
     }
     if rows.len() == 1 {
-        return "no limit refuses anything here\n".to_owned();
+        let has_places = run.flows.iter().any(|flow| flow.has_places);
+        return format!("no {} refuses anything here\n", if has_places { "rate or quota" } else { "limit" });
     }
     let widths: Vec<usize> = (0..6).map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default()).collect();
     let mut out = String::new();

@@ -56,6 +56,8 @@ enum SimCommand {
     Concurrent(OneSeedArgs),
     /// Run many members with gossip only, and measure convergence and traffic
     Membership(MembershipArgs),
+    /// Run one or ten nodes in front of a service that is asked for three times its capacity, with and without faults
+    Overload(OverloadArgs),
     /// Run one limit in clusters of all sizes, and print promised and measured values
     Limits(LimitsArgs),
     /// Run limits for simulated weeks, and print promised and measured values
@@ -94,6 +96,15 @@ struct MembershipArgs {
     nodes: u16,
     #[arg(long, default_value_t = DEFAULT_SIZE.regions, value_parser = clap::value_parser!(u8).range(1..=16))]
     regions: u8,
+}
+
+#[derive(Args)]
+struct OverloadArgs {
+    #[command(flatten)]
+    one: OneSeedArgs,
+    /// Run this many nodes, whatever the seed has
+    #[arg(long, value_parser = clap::value_parser!(u8).range(2..=100))]
+    nodes: Option<u8>,
 }
 
 #[derive(Args)]
@@ -256,6 +267,9 @@ fn main() -> ExitCode {
         SimCommand::Trial(trial) => run_trial(trial),
         SimCommand::Limits(LimitsArgs { one, nodes, regions }) => {
             run_and_print(&one, move |seed| scenarios::limits(seed, nodes.map(|nodes| ClusterSize { nodes, regions })))
+        }
+        SimCommand::Overload(OverloadArgs { one, nodes }) => {
+            run_and_print(&one, move |seed| scenarios::overload(seed, nodes.map(usize::from)))
         }
         SimCommand::Weeks(one) => run_and_print(&one, scenarios::weeks),
         SimCommand::Membership(MembershipArgs { one, nodes, regions }) => {

@@ -9,8 +9,10 @@ mod limits;
 #[cfg(test)]
 mod links;
 mod membership;
+mod overload;
 mod quotas;
 mod smoke;
+mod spike;
 mod trial;
 mod upstreams;
 
@@ -39,6 +41,8 @@ pub(crate) enum Scenario {
     Concurrent,
     /// 24 members in three regions with gossip only.
     Membership,
+    /// One or ten nodes in front of a service that is asked for three times its capacity, with and without faults.
+    Overload,
     /// One limit in clusters of all sizes, with and without faults.
     Limits,
     /// Limits for simulated weeks.
@@ -49,7 +53,17 @@ pub(crate) enum Scenario {
 
 impl Scenario {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
-        let own = [Self::Smoke, Self::Upstreams, Self::Cuts, Self::Quotas, Self::Concurrent, Self::Membership, Self::Limits, Self::Weeks];
+        let own = [
+            Self::Smoke,
+            Self::Upstreams,
+            Self::Cuts,
+            Self::Quotas,
+            Self::Concurrent,
+            Self::Membership,
+            Self::Overload,
+            Self::Limits,
+            Self::Weeks,
+        ];
         own.into_iter().chain(SCENES.iter().map(Self::Trial))
     }
 
@@ -61,6 +75,7 @@ impl Scenario {
             Self::Quotas => "quotas",
             Self::Concurrent => "concurrent",
             Self::Membership => "membership",
+            Self::Overload => "overload",
             Self::Limits => "limits",
             Self::Weeks => "weeks",
             Self::Trial(scene) => scene.name,
@@ -98,7 +113,7 @@ impl Scenario {
                 Self::Smoke => smoke::run(seed, without, trace, history),
                 Self::Upstreams => upstreams::run(seed, without, trace, history),
                 Self::Cuts => cuts::run(seed, without, trace, history),
-                Self::Quotas | Self::Concurrent | Self::Membership | Self::Limits | Self::Weeks | Self::Trial(_) => {
+                Self::Quotas | Self::Concurrent | Self::Membership | Self::Overload | Self::Limits | Self::Weeks | Self::Trial(_) => {
                     unreachable!("it is played by itself")
                 }
             };
@@ -114,6 +129,12 @@ pub(crate) fn run_trial(seed: u64, options: TrialOptions) -> (RunResult, TrialRe
     let (run_result, run) = run_with_history(Scenario::Trial(scene), |trace, history| trial::run(seed, options, trace, history));
     let report = trial::describe(scene, seed, &run, &run_result.violations);
     (run_result, report)
+}
+
+/// Runs a spike against a service with `overload`; `nodes` replaces the number of nodes that the seed has.
+pub(crate) fn overload(seed: u64, nodes: Option<usize>) -> RunResult {
+    let (run_result, summary) = run_with_history(Scenario::Overload, |trace, history| overload::run(seed, nodes, trace, history));
+    RunResult { summary, ..run_result }
 }
 
 /// Runs a scenario with a new history, and checks the invariants of every run.

@@ -36,6 +36,11 @@ pub(super) async fn exchange(sender: &mut SendRequest<Full<Bytes>>, request: Req
     }
 }
 
+/// Whether a node has refused the request for the sake of its service. The response to `HEAD` does not tell.
+pub(super) fn is_overload_refusal(answer: &RequestOutcome) -> bool {
+    matches!(answer, RequestOutcome::Whole { status, echo, .. } if *status == 503 && echo.contains("E5039"))
+}
+
 pub(super) type AdminError = Box<dyn std::error::Error>;
 
 /// A client of a node's admin listener, with one kept connection.

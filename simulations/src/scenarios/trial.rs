@@ -2,7 +2,7 @@
 //!
 //! The regions are those that the file names. Callers in each region send requests that match each route, at twice the
 //! rate that its limits allow. The report says what each limit admitted and may admit, which requests failed, and how
-//! long the cluster took to recover.
+//! long the cluster took to recover. The scene `spike` has other callers and another report, in `spiked_services`.
 
 mod caller;
 mod demand;
@@ -14,6 +14,7 @@ mod promises;
 mod scenes;
 mod service;
 mod sim_config;
+mod spiked_services;
 mod store;
 mod summary;
 
@@ -25,6 +26,7 @@ use super::{
         plan::{ClusterPlan, FaultKind, Latencies, NodePlace},
     },
     drain_node::DrainOptions,
+    spike::{ServicePlaces, SpikeCallers},
 };
 use crate::{
     faults::{LinkFaults, remove_indexes},
@@ -40,8 +42,9 @@ use invalid_client::InvalidClient;
 use new_key_client::NewKeyClient;
 use scenes::{ExtraClient, ExtraClientKind, TrialScript};
 pub(crate) use scenes::{SCENES, Scene};
-use service::RegionEndpoints;
+pub(super) use service::RegionEndpoints;
 use sim_config::SimConfig;
+use spiked_services::SpikedService;
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
@@ -57,10 +60,14 @@ use tokio::time::sleep;
 /// The configuration that is used without `--config`.
 const EXAMPLE: &str = include_str!("../../two-regions.toml");
 
-/// The example with host names for its endpoints, and on request with a store for one of its limits.
-fn example(with_store: bool) -> String {
+/// The example with host names for its endpoints, and with what one of the scenes is about.
+fn example(scene: &Scene) -> String {
     let named = EXAMPLE.replace("127.0.0.1:9000", "eu.shop.internal:9000").replace("127.0.0.1:9001", "us.shop.internal:9000");
-    if !with_store {
+    if scene.name == "spike" {
+        let checkout = "\n[[route]]\nmatch = \"POST /checkout\"\nservice = \"shop\"\nimportance = \"critical\"\n";
+        return named.replace("[service.shop]\n", "[service.shop]\noverload = true\n") + checkout;
+    }
+    if scene.name != "store" {
         return named;
     }
     // From another region a reply takes a whole round trip.
@@ -106,7 +113,7 @@ impl TrialOptions {
     ) -> Result<Self, String> {
         let sim_config = match file {
             Some(file) => SimConfig::read(file, environment)?,
-            None => SimConfig::of(&example(scene.name == "store"))?,
+            None => SimConfig::of(&example(scene))?,
         };
         let lacks = match scene.name {
             "store" if sim_config.gateway.redis.is_none() => Some("has no [redis]"),
@@ -114,6 +121,9 @@ impl TrialOptions {
                 Some("has no route whose limits all count by a header")
             }
             "moved-endpoints" if sim_config.ports().1.is_empty() => Some("calls no endpoint by a name"),
+            "spike" if spiked_services::choose(&sim_config, &demand::flows(&sim_config).0).is_empty() => {
+                Some("has no route that sends its requests to one service")
+            }
             _ => None,
         };
         if let Some(lacks) = lacks {
@@ -134,6 +144,8 @@ pub(super) struct TrialRun {
     flows: Arc<Vec<RequestFlow>>,
     routes_without_request: Vec<Arc<str>>,
     asked: Vec<TrialRequest>,
+    /// Empty without a spike.
+    spiked: Vec<SpikedService>,
     findings: ClusterFindings,
     /// For each node, when it read its file again and what it serves since then.
     reads: Vec<Vec<(Duration, Option<config::Revision>)>>,
@@ -188,12 +200,13 @@ pub(super) fn run(
     trace: &Trace,
     history: &History,
 ) -> (LinkFaults, GatewayPromises, Vec<Violation>, TrialRun) {
-    let TrialOptions { scene, sim_config, nodes, without, file } = options;
+    let TrialOptions { scene, mut sim_config, nodes, without, file } = options;
     let mut script = TrialScript {
         regions: sim_config.regions.clone(),
         plan: plan(&sim_config, nodes),
         demand: Vec::new(),
         extra_clients: Vec::new(),
+        spike: None,
         rng: SeededRng::of(seed, "script"),
     };
     (scene.write)(&mut script);
@@ -211,6 +224,11 @@ pub(super) fn run(
     history.record().disks_lose_data = plan.has_unreliable_disk();
     let (flows, routes_without_request) = demand::flows(&sim_config);
     let flows = Arc::new(flows);
+    let mut spiked = Vec::new();
+    if script.spike.is_some() {
+        sim_config.trust_callers();
+        spiked = spiked_services::choose(&sim_config, &flows);
+    }
 
     let lasts = script.end() + AFTERWARDS;
     let patience = lasts + Duration::from_secs(60);
@@ -221,11 +239,16 @@ pub(super) fn run(
         .tick_duration(if plan.is_long { LONG_TICK } else { TICK })
         .tcp_capacity(4_096)
         .rng_seed(SeededRng::of(seed, "trial").draw());
+    if script.spike.is_some() {
+        // The way from callers to nodes counts towards being in time.
+        builder.min_message_latency(LATENCIES.near.0).max_message_latency(LATENCIES.near.1);
+    }
     let mut sim = builder.build();
     let (stay, leave) = sim_config.ports();
     let moved = Arc::new(AtomicBool::new(false));
+    let places = ServicePlaces::default();
     for host in &plan.endpoints {
-        let endpoints = RegionEndpoints { stay: stay.clone(), leave: leave.clone(), moved: Arc::clone(&moved) };
+        let endpoints = RegionEndpoints { stay: stay.clone(), leave: leave.clone(), moved: Arc::clone(&moved), places: places.clone() };
         sim.host(*host, move || endpoints.clone().serve());
     }
     let hosts: Vec<IpAddr> = plan.endpoints.iter().map(|host| sim.lookup(*host)).collect();
@@ -256,7 +279,7 @@ pub(super) fn run(
         .map(|number| TrialNode { number, address: sim.lookup(plan.nodes[number]), up: Arc::clone(&sim_cluster.machines[number].up) })
         .collect();
     let mut callers = Vec::new();
-    for region in 0..plan.regions() {
+    for region in (0..plan.regions()).filter(|_| script.spike.is_none()) {
         for (flow, what) in flows.iter().enumerate() {
             callers.extend((0..CALLERS).map(|number| TrialCaller {
                 script: Arc::clone(&script),
@@ -271,12 +294,27 @@ pub(super) fn run(
             }));
         }
     }
+    let spike_callers = spiked.iter().enumerate().map(|(service, spiked)| SpikeCallers {
+        service,
+        routes: spiked.routes(&flows),
+        count: spiked_services::CALLERS,
+        nodes: plan.nodes_of(0).map(|node| (nodes[node].address, Arc::clone(&nodes[node].up))).collect(),
+        times: spiked_services::TIMES,
+        in_time: spiked.in_time,
+        asked: Arc::clone(&spiked.asked),
+        trace: trace.clone(),
+    });
+    let spike_callers: Vec<SpikeCallers> = spike_callers.collect();
     let enough = Arc::clone(&over);
     sim.client("callers", async move {
         // Gives the nodes time to find each other. Until then each counts limits alone.
         sleep(Duration::from_secs(3)).await;
         for caller in callers {
             tokio::spawn(caller.ask(Arc::clone(&enough)));
+        }
+        for callers in spike_callers {
+            let rng = SeededRng::of(seed, &format!("callers of service {}", callers.service));
+            tokio::spawn(callers.ask(rng));
         }
         sleep(2 * patience).await;
         Ok(())
@@ -348,6 +386,7 @@ pub(super) fn run(
         flows,
         routes_without_request,
         asked,
+        spiked,
         findings,
         reads,
         starts,
@@ -358,6 +397,7 @@ pub(super) fn run(
         file,
     };
     let mut violations = promises::violations(&run);
+    violations.extend(run.spiked.iter().flat_map(SpikedService::violations));
     violations.extend(run.findings.violations(&plan.nodes));
     violations.extend(register.lock().unwrap_or_else(PoisonError::into_inner).violations(&plan.nodes));
     (LinkFaults::none(), GatewayPromises { nodes: expected, ..PROMISES }, violations, run)

@@ -1,7 +1,7 @@
 //! Callers in a region. Each sends one kind of request to the running nodes of the region in turn.
 
 use super::{
-    super::client::{connect, exchange},
+    super::client::{connect, exchange, is_overload_refusal},
     demand::RequestFlow,
     scenes::TrialScript,
 };
@@ -36,6 +36,8 @@ pub(super) struct TrialRequest {
     pub(super) ended: Duration,
     /// `None` without a complete response.
     pub(super) status: Option<u16>,
+    /// Whether the node has refused it for the sake of its service, which it does before it asks the limits.
+    pub(super) is_shed: bool,
     /// Whether the status is the one that the route itself sets.
     expected: bool,
     /// Whether a limit may refuse the request.
@@ -45,7 +47,7 @@ pub(super) struct TrialRequest {
 impl TrialRequest {
     /// Whether the limits admitted the request.
     pub(super) fn is_admitted(&self) -> bool {
-        self.status.is_some_and(|status| status != 429)
+        !self.is_shed && self.status.is_some_and(|status| status != 429)
     }
 
     /// Requests match their routes, so 404, 405 and 421 are failures, and so is 429 without a limit.
@@ -128,16 +130,16 @@ impl TrialCaller {
             let answer = exchange(&mut sender, request).await;
             kept.insert(node.number, sender);
             match answer {
-                RequestOutcome::Whole { status, .. } => Some(status.as_u16()),
+                RequestOutcome::Whole { status, .. } => Some((status.as_u16(), is_overload_refusal(&answer))),
                 RequestOutcome::Broken(_) | RequestOutcome::None(_) => None,
             }
         });
-        let status = answer.await.unwrap_or_default();
+        let (status, is_shed) = answer.await.unwrap_or_default().map_or((None, false), |(status, is_shed)| (Some(status), is_shed));
         let expected = status.is_some() && status == flow.answers;
         let outcome = status.map_or_else(|| "nothing".to_owned(), |status| status.to_string());
         self.trace.line("caller", format_args!("in region {} got {outcome} of node {} for {}", self.region, node.number, flow.target));
         let (flow, limited, ended) = (self.flow, !flow.buckets.is_empty() || flow.has_places, shim::elapsed());
-        let asked = TrialRequest { flow, region: self.region, node: node.number, at, ended, status, expected, limited };
+        let asked = TrialRequest { flow, region: self.region, node: node.number, at, ended, status, is_shed, expected, limited };
         self.asked.lock().unwrap_or_else(PoisonError::into_inner).push(asked);
     }
 }

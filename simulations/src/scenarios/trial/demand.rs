@@ -2,8 +2,8 @@
 
 use super::sim_config::SimConfig;
 use config::{
-    GatewayConfig, HostPattern, KeyPart, Limit, LimitBackend, LimitMode, PathSegment, Route, RouteAction, RoutingRequest, ServiceName,
-    ValueMatch,
+    GatewayConfig, HostPattern, Importance, KeyPart, Limit, LimitBackend, LimitMode, PathSegment, Route, RouteAction, RoutingRequest,
+    ServiceName, ValueMatch,
 };
 use hyper::{
     HeaderMap, Method,
@@ -26,6 +26,8 @@ const LEAST: f64 = 5.0;
 /// One kind of request.
 pub(super) struct RequestFlow {
     pub(super) route: Arc<str>,
+    /// That of callers without a plan.
+    pub(super) importance: Importance,
     pub(super) port: u16,
     pub(super) method: Method,
     pub(super) target: String,
@@ -142,6 +144,7 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
     let tightest = allowed.fold(f64::INFINITY, f64::min);
     Some(RequestFlow {
         route: matcher.match_text.clone(),
+        importance: route.importance.default,
         port: listener.bind.first().map(SocketAddr::port)?,
         method,
         target: if query.is_empty() { path } else { format!("{path}?{query}") },

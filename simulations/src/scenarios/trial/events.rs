@@ -1,6 +1,11 @@
 //! The events of a run as a table with a column for each node and one for the network.
 
-use super::{super::cluster::plan::FaultKind, TrialRun, summary::Clock};
+use super::{
+    super::{cluster::plan::FaultKind, spike::SpikeOutcome},
+    TrialRun,
+    scenes::SPIKE,
+    summary::Clock,
+};
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
 /// The column of events that concern no single node.
@@ -13,6 +18,15 @@ pub(super) fn describe(run: &TrialRun) -> String {
         let column = node_of(&fault.kind).map_or(NETWORK, |node| node + 1);
         events.push((fault.begins, column, plan.name(&fault.kind)));
         events.push((fault.ends, column, "that is over".to_owned()));
+    }
+    if let Some(spike) = run.script.spike {
+        events.extend([(spike.begins, NETWORK, SPIKE.to_owned()), (spike.ends, NETWORK, "that is over".to_owned())]);
+    }
+    for service in &run.spiked {
+        let refused: Vec<_> = service.asked().iter().filter(|asked| asked.outcome == SpikeOutcome::Refused).map(|asked| asked.at).collect();
+        for (at, which) in [(refused.iter().min(), "first"), (refused.iter().max(), "last")] {
+            events.extend(at.map(|at| (*at, NETWORK, format!("{which} refusal for the sake of {}", service.name))));
+        }
     }
     for (node, (starts, reads)) in run.starts.iter().zip(&run.reads).enumerate() {
         let began = |from: &str, revision| format!("begins with {from} ({revision})");

@@ -1,10 +1,14 @@
-//! Draws a run as SVG: faults at the top, then one row for each node, then the admitted requests of each limit over time.
+//! Draws a run as SVG: faults at the top, then one row for each node, then the admitted requests of each limit over time,
+//! or what each service has served in a spike.
 
 use super::{
+    super::spike::{CAPACITY, SpikeOutcome},
     Scene, TrialRun,
     promises::{admitted, limit_text, worst},
+    spiked_services::SpikedService,
     summary::{Clock, rate},
 };
+use config::Importance;
 use std::{
     fmt::{self, Write as _},
     time::Duration,
@@ -18,7 +22,7 @@ const CHART: f64 = 120.0;
 /// Most faults that get a row.
 const FAULT_ROWS_MAX: usize = 12;
 
-/// Colours of the regions in order. They also differ in lightness.
+/// Colours of the regions, or of the classes of importance, in order. They also differ in lightness.
 const COLOURS: [&str; 5] = ["#1f5f8b", "#e08e45", "#4f9d69", "#9b5fa5", "#8a8a8a"];
 
 struct RunDrawing<'a> {
@@ -29,7 +33,7 @@ struct RunDrawing<'a> {
 pub(super) fn draw(scene: &Scene, seed: u64, run: &TrialRun) -> String {
     let buckets = admitted(run);
     let rows = run.script.unusual_events().len().min(FAULT_ROWS_MAX) + run.script.plan.nodes.len();
-    let height = 70.0 + rows as f64 * ROW + buckets.len() as f64 * (CHART + 50.0) + 40.0;
+    let height = 70.0 + rows as f64 * ROW + (buckets.len() + run.spiked.len()) as f64 * (CHART + 50.0) + 40.0;
     let mut drawing = RunDrawing { run, out: String::new() };
     drawing.put(format_args!(
         r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" font-family="system-ui, sans-serif" font-size="12" fill="#222">
@@ -44,6 +48,9 @@ pub(super) fn draw(scene: &Scene, seed: u64, run: &TrialRun) -> String {
     y = drawing.nodes(y);
     for (bucket, all) in &buckets {
         y = drawing.limit(&bucket.limit, all, y + 40.0);
+    }
+    for service in &run.spiked {
+        y = drawing.service(service, y + 40.0);
     }
     drawing.axis(y);
     drawing.put(format_args!("</svg>"));
@@ -149,36 +156,64 @@ impl RunDrawing<'_> {
             top - 10.0,
             escaped(name)
         ));
-        for at in 0..steps {
+        self.stacks(&counts, step, highest, bottom);
+        self.legend(&run.sim_config.regions, top);
+        let lines = |worst: super::promises::WorstRates| [(worst.connected, "none", ""), (worst.regions_apart, "4 4", " apart")];
+        for (allowed, dashes, when) in bounds.into_iter().flat_map(lines) {
+            self.level(bottom - CHART * allowed / highest, dashes, &format!("{}{when}", rate(allowed)));
+        }
+        bottom
+    }
+
+    /// Draws the requests per second that were served in time, stacked by importance, with a line for the capacity.
+    fn service(&mut self, service: &SpikedService, top: f64) -> f64 {
+        let mut counts = vec![vec![0_u64; self.run.lasted.as_secs() as usize + 1]; Importance::ALL.len()];
+        for asked in service.asked().iter().filter(|asked| asked.outcome == SpikeOutcome::InTime) {
+            counts[Importance::Critical as usize - asked.importance as usize][asked.at.as_secs() as usize] += 1;
+        }
+        let (highest, bottom) = (1.2 * CAPACITY, top + CHART);
+        let name = escaped(service.name.as_str());
+        self.put(format_args!(r#"<text x="{LEFT}" y="{:.1}" font-weight="600">{name}: served in time each second</text>"#, top - 10.0));
+        self.stacks(&counts, 1, highest, bottom);
+        self.legend(&Importance::ALL.iter().rev().map(|importance| importance.as_str().to_owned()).collect::<Vec<_>>(), top);
+        self.level(bottom - CHART * CAPACITY / highest, "none", &format!("capacity {}", rate(CAPACITY)));
+        bottom
+    }
+
+    /// Draws a bar for each `step` seconds, with a part for each list of `counts`. `highest` is the rate at the top of the chart.
+    fn stacks(&mut self, counts: &[Vec<u64>], step: u64, highest: f64, bottom: f64) {
+        for at in 0..counts.first().map_or(0, Vec::len) {
             let mut y = bottom;
-            let (from, to) = (Duration::from_secs(at as u64 * step), Duration::from_secs((at as u64 + 1) * step).min(run.lasted));
+            let (from, to) = (Duration::from_secs(at as u64 * step), Duration::from_secs((at as u64 + 1) * step).min(self.run.lasted));
             let (x, width) = (self.x(from), (self.x(to) - self.x(from) - 0.5).max(0.0));
-            for (region, counts) in counts.iter().enumerate() {
+            for (part, counts) in counts.iter().enumerate() {
                 let height = CHART * counts[at] as f64 / step as f64 / highest;
                 y -= height;
-                let colour = COLOURS[region % COLOURS.len()];
+                let colour = COLOURS[part % COLOURS.len()];
                 if height > 0.0 {
                     self.put(format_args!(r#"<rect x="{x:.1}" y="{y:.1}" width="{width:.1}" height="{height:.1}" fill="{colour}"/>"#));
                 }
             }
         }
+    }
+
+    fn legend(&mut self, names: &[String], top: f64) {
         let mut x = WIDTH - RIGHT;
-        for (region, called) in run.sim_config.regions.iter().enumerate().rev() {
+        for (part, called) in names.iter().enumerate().rev() {
             x -= 30.0 + 7.0 * called.chars().count() as f64;
-            let colour = COLOURS[region % COLOURS.len()];
+            let colour = COLOURS[part % COLOURS.len()];
             self.put(format_args!(r#"<rect x="{x:.1}" y="{:.1}" width="10" height="10" fill="{colour}"/>"#, top - 19.0));
             self.put(format_args!(r#"<text x="{:.1}" y="{:.1}">{}</text>"#, x + 15.0, top - 10.0, escaped(called)));
         }
-        let lines = |worst: super::promises::WorstRates| [(worst.connected, "none", ""), (worst.regions_apart, "4 4", " apart")];
-        for (allowed, dashes, when) in bounds.into_iter().flat_map(lines) {
-            let y = bottom - CHART * allowed / highest;
-            self.put(format_args!(
-                r##"<line x1="{LEFT}" x2="{}" y1="{y:.1}" y2="{y:.1}" stroke="#222" stroke-dasharray="{dashes}"/>"##,
-                WIDTH - RIGHT
-            ));
-            self.label(y + 4.0, &format!("{}{when}", rate(allowed)));
-        }
-        bottom
+    }
+
+    /// Draws a line across a chart.
+    fn level(&mut self, y: f64, dashes: &str, label: &str) {
+        self.put(format_args!(
+            r##"<line x1="{LEFT}" x2="{}" y1="{y:.1}" y2="{y:.1}" stroke="#222" stroke-dasharray="{dashes}"/>"##,
+            WIDTH - RIGHT
+        ));
+        self.label(y + 4.0, label);
     }
 
     fn axis(&mut self, bottom: f64) {

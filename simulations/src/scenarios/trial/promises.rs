@@ -74,6 +74,12 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
         if around.any(|fault| matches!(fault.kind, FaultKind::Crash { node, .. } if node == asked.node)) {
             continue;
         }
+        // Requests that hang or take a detour look like a queue at the service. Without a fault no refusal has a cause, because endpoints
+        // answer at once.
+        let delays = |fault: &Fault| matches!(fault.kind, FaultKind::Cut { .. } | FaultKind::Slow { .. } | FaultKind::Loss { .. });
+        if asked.is_shed && plan.during(since, asked.ended).any(delays) {
+            continue;
+        }
         let gone = |region: usize| {
             let (node, endpoint) = (plan.nodes[asked.node], plan.endpoints[region]);
             plan.during(since, asked.ended).any(|fault| {

@@ -1,6 +1,12 @@
 //! The scenes: faults that operators can try on their configuration, with times in seconds.
 
-use super::super::cluster::plan::{ClusterPlan, Fault, FaultKind, between};
+use super::{
+    super::{
+        cluster::plan::{ClusterPlan, Fault, FaultKind, between},
+        spike::SpikeTimes,
+    },
+    spiked_services,
+};
 use crate::{rng::SeededRng, world::DiskFault};
 use std::{fmt, time::Duration};
 
@@ -11,7 +17,7 @@ pub(crate) struct Scene {
     pub(super) write: fn(&mut TrialScript),
 }
 
-pub(crate) const SCENES: [Scene; 22] = [
+pub(crate) const SCENES: [Scene; 23] = [
     Scene {
         name: "partition",
         about: "Two regions do not hear each other for half a minute",
@@ -77,6 +83,11 @@ pub(crate) const SCENES: [Scene; 22] = [
         name: "hot-key",
         about: "One region asks for five times as much as before",
         write: |script| script.demand.push(Demand { region: 0, from: 15, to: 45, times: 5.0 }),
+    },
+    Scene {
+        name: "spike",
+        about: "Services are asked for three times as much as they can answer",
+        write: |script| script.spike = Some(spiked_services::TIMES),
     },
     Scene {
         name: "moving-demand",
@@ -193,6 +204,9 @@ pub(crate) const SCENES: [Scene; 22] = [
 const BUSY: Duration = Duration::from_secs(30);
 const SELDOM: f64 = 0.02;
 
+/// What reports call the spike.
+pub(super) const SPIKE: &str = "three times the capacity of each service";
+
 /// A region's demand as a multiple of the usual one, between two times in seconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
@@ -234,6 +248,8 @@ pub(super) struct TrialScript {
     pub(super) plan: ClusterPlan,
     pub(super) demand: Vec<Demand>,
     pub(super) extra_clients: Vec<ExtraClient>,
+    /// With a spike, its callers take the place of the usual ones.
+    pub(super) spike: Option<SpikeTimes>,
     pub(super) rng: SeededRng,
 }
 
@@ -274,7 +290,8 @@ impl TrialScript {
         let asks = |demand: &Demand| format!("{} asks {} times as much", self.regions[demand.region], demand.times);
         let demand = self.demand.iter().filter(|demand| demand.times > 1.0);
         let demand = demand.map(|demand| (seconds(demand.from), seconds(demand.to), asks(demand)));
-        let mut all: Vec<_> = faults.chain(extra_clients).chain(demand).collect();
+        let spike = self.spike.map(|spike| (spike.begins, spike.ends, SPIKE.to_owned()));
+        let mut all: Vec<_> = faults.chain(extra_clients).chain(demand).chain(spike).collect();
         all.sort_by_key(|(from, ..)| *from);
         all
     }
@@ -282,13 +299,22 @@ impl TrialScript {
     /// The beginning of the first unusual event; `None` if there is none.
     pub(super) fn begin(&self) -> Option<Duration> {
         let others = self.demand.iter().map(|demand| demand.from).chain(self.extra_clients.iter().map(|extra_client| extra_client.from));
-        self.plan.faults.iter().map(|fault| fault.begins).chain(others.map(Duration::from_secs)).min()
+        self.plan
+            .faults
+            .iter()
+            .map(|fault| fault.begins)
+            .chain(others.map(Duration::from_secs))
+            .chain(self.spike.map(|spike| spike.begins))
+            .min()
     }
 
     /// The end of the last unusual event.
     pub(super) fn end(&self) -> Duration {
         let others = self.demand.iter().map(|demand| demand.to).chain(self.extra_clients.iter().map(|extra_client| extra_client.to));
-        self.plan.end().max(Duration::from_secs(others.max().unwrap_or_default()))
+        self.plan
+            .end()
+            .max(Duration::from_secs(others.max().unwrap_or_default()))
+            .max(self.spike.map_or(Duration::ZERO, |spike| spike.ends))
     }
 }
 

@@ -1,6 +1,6 @@
-//! The endpoints of one region, which answer every request.
+//! The endpoints of one region, which answer every request: at once, or when its service has had time for it.
 
-use super::super::client::AdminError;
+use super::super::{client::AdminError, spike::ServicePlaces};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{
@@ -26,17 +26,18 @@ use turmoil::net::TcpListener;
 pub(super) type EndpointPorts = Vec<(u16, bool)>;
 
 #[derive(Clone)]
-pub(super) struct RegionEndpoints {
-    pub(super) stay: EndpointPorts,
+pub(crate) struct RegionEndpoints {
+    pub(crate) stay: EndpointPorts,
     /// These ports are closed after the move.
-    pub(super) leave: EndpointPorts,
-    pub(super) moved: Arc<AtomicBool>,
+    pub(crate) leave: EndpointPorts,
+    pub(crate) moved: Arc<AtomicBool>,
+    pub(crate) places: ServicePlaces,
 }
 
 impl RegionEndpoints {
-    pub(super) async fn serve(self) -> Result<(), AdminError> {
-        let mut staying = listen(&self.stay).await?;
-        let leaving = listen(&self.leave).await?;
+    pub(crate) async fn serve(self) -> Result<(), AdminError> {
+        let mut staying = listen(&self.stay, &self.places).await?;
+        let leaving = listen(&self.leave, &self.places).await?;
         while !self.moved.load(Relaxed) {
             sleep(Duration::from_millis(100)).await;
         }
@@ -47,32 +48,34 @@ impl RegionEndpoints {
     }
 }
 
-async fn listen(ports: &[(u16, bool)]) -> Result<JoinSet<()>, AdminError> {
+async fn listen(ports: &[(u16, bool)], places: &ServicePlaces) -> Result<JoinSet<()>, AdminError> {
     let mut listening = JoinSet::new();
     for (port, h2) in ports {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).await?;
-        listening.spawn(accept(listener, *h2));
+        listening.spawn(accept(listener, *h2, places.clone()));
     }
     Ok(listening)
 }
 
-async fn accept(listener: TcpListener, h2: bool) {
+async fn accept(listener: TcpListener, h2: bool, places: ServicePlaces) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        let io = TokioIo::new(stream);
+        let (io, places) = (TokioIo::new(stream), places.clone());
+        let answering = service_fn(move |request| answer(request, places.clone()));
         // An error shows at the node.
         connections.spawn(async move {
             if h2 {
-                let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(io, service_fn(answer)).await;
+                let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(io, answering).await;
             } else {
-                let _ = http1::Builder::new().serve_connection(io, service_fn(answer)).await;
+                let _ = http1::Builder::new().serve_connection(io, answering).await;
             }
         });
     }
 }
 
-async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn answer(request: Request<Incoming>, places: ServicePlaces) -> Result<Response<Full<Bytes>>, Infallible> {
+    places.work(request.headers()).await;
     // An error here ends the connection for both sides.
     let _ = request.into_body().collect().await;
     Ok(Response::new(Full::from("ok\n")))

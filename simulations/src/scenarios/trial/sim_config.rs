@@ -4,6 +4,7 @@
 //! certificates, and the other nodes. The real files are read once, before the simulation begins.
 
 use super::super::cluster::{PEER_PORT, SEEDS, loopback, plan::ClusterPlan};
+use super::super::spike::CALLERS_NETWORK;
 use super::{service::EndpointPorts, store::STORE};
 use config::{ConfigSource, GatewayConfig, LoadResult, OsSource, Rate};
 use std::{
@@ -185,6 +186,13 @@ impl SimConfig {
         sim_config.gateway = gateway_or_problems(config::load(&sim_config.path, &stored_source))
             .map_err(|error| format!("adapted for the simulation, {error}"))?;
         Ok(sim_config)
+    }
+
+    /// Has nodes take the addresses of callers from `X-Forwarded-For`.
+    pub(super) fn trust_callers(&mut self) {
+        if let Some(Value::Table(node)) = self.main.get_mut("node") {
+            node.insert("trusted_proxies".into(), vec![CALLERS_NETWORK].into());
+        }
     }
 
     /// The main file of one node.

@@ -4,7 +4,8 @@ use super::{
     super::cluster::{SETTLED_WITHIN, plan::ClusterPlan},
     Scene, TrialRun,
     promises::{admitted, bound, limit_text, worst},
-    scenes::ExtraClient,
+    scenes::{ExtraClient, SPIKE},
+    spiked_services::{self, SpikedService},
 };
 use crate::invariants::Violation;
 use std::{
@@ -40,17 +41,21 @@ pub(super) fn describe(scene: &Scene, seed: u64, run: &TrialRun, violations: &[V
     for (at, what) in event_lines(run) {
         line(format_args!("{}  {what}", Clock(at)));
     }
-    line(format_args!("\n{}", limits(run)));
-    let failed = run.asked.iter().filter(|asked| asked.is_failed()).count();
-    let refused = run.asked.iter().filter(|asked| asked.status == Some(429)).count();
-    line(format_args!("requests  {} asked, {refused} over a limit, {failed} failed", run.asked.len()));
+    if run.script.spike.is_some() {
+        line(format_args!("\n{}", spiked_services::describe(&run.sim_config, &run.spiked).trim_end()));
+    } else {
+        line(format_args!("\n{}", limits(run)));
+        let failed = run.asked.iter().filter(|asked| asked.is_failed()).count();
+        let refused = run.asked.iter().filter(|asked| asked.status == Some(429)).count();
+        line(format_args!("requests  {} asked, {refused} over a limit, {failed} failed", run.asked.len()));
+    }
     for (what, times, last) in failures(run) {
         line(format_args!("          {times} times {what}, last at {}", Clock(last).to_string().trim_start()));
     }
     for route in &run.routes_without_request {
         line(format_args!("not tried {route}: no request is known that this route takes, and no other one"));
     }
-    for flow in run.flows.iter().filter(|flow| !flow.buckets.is_empty()) {
+    for flow in run.flows.iter().filter(|flow| !flow.buckets.is_empty() && run.spiked.is_empty()) {
         let tightest = flow.buckets.iter().filter_map(|bucket| worst(run, &bucket.limit)).map(|worst| worst.connected);
         let least = tightest.fold(f64::INFINITY, f64::min);
         if least.is_finite() && flow.rate * (flow.cost as f64) < least {
@@ -61,7 +66,12 @@ pub(super) fn describe(scene: &Scene, seed: u64, run: &TrialRun, violations: &[V
         line(format_args!("not full  {}: endpoints answer at once here, so its limit on requests at once is not measured", flow.route));
     }
     match violations {
-        [] if run.asked.is_empty() => line(format_args!("verdict   none: nothing was asked, so nothing was shown")),
+        [] if !run.spiked.is_empty() && !run.spiked.iter().any(SpikedService::is_judged) => {
+            line(format_args!("verdict   none: nothing is promised for these services"));
+        }
+        [] if run.asked.is_empty() && run.spiked.is_empty() => {
+            line(format_args!("verdict   none: nothing was asked, so nothing was shown"))
+        }
         [] => line(format_args!("verdict   every promise was kept")),
         broken => broken.iter().for_each(|violation| line(format_args!("BROKEN    {violation}"))),
     }
@@ -76,6 +86,7 @@ fn failures(run: &TrialRun) -> Vec<(String, usize, Duration)> {
     let mut kinds: BTreeMap<String, (usize, Duration)> = BTreeMap::new();
     for asked in run.asked.iter().filter(|asked| asked.is_failed()) {
         let status = asked.status.map_or_else(|| "no answer".to_owned(), |status| status.to_string());
+        let status = if asked.is_shed { format!("{status} for overload") } else { status };
         let what = format!("{status} to {} at {}", run.flows[asked.flow].route, run.script.plan.nodes[asked.node]);
         let kind = kinds.entry(what).or_default();
         *kind = (kind.0 + 1, kind.1.max(asked.ended));
@@ -105,6 +116,10 @@ fn event_lines(run: &TrialRun) -> Vec<(Duration, String)> {
     for ExtraClient { by, from, to } in &run.script.extra_clients {
         event_lines.push((Duration::from_secs(*from), by.to_string()));
         event_lines.push((Duration::from_secs(*to), format!("{by}: over")));
+    }
+    if let Some(spike) = run.script.spike {
+        event_lines.push((spike.begins, format!("callers in {} ask for {SPIKE}", run.sim_config.regions[0])));
+        event_lines.push((spike.ends, "they ask for half of it again".to_owned()));
     }
     event_lines.extend(view_changes(run, plan));
     event_lines.sort_by_key(|(at, _)| *at);
@@ -191,7 +206,13 @@ fn limits(run: &TrialRun) -> String {
         let has_places = run.flows.iter().any(|flow| flow.has_places);
         return format!("no {} refuses anything here\n", if has_places { "rate or quota" } else { "limit" });
     }
-    let widths: Vec<usize> = (0..6).map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default()).collect();
+    aligned(&rows)
+}
+
+/// Lines with the cells of each column below each other.
+pub(super) fn aligned<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
+    let widths: Vec<usize> =
+        (0..COLUMNS).map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default()).collect();
     let mut out = String::new();
     for row in rows {
         let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();

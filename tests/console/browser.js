@@ -1,5 +1,6 @@
 // Uses the console like an operator, in headless Chromium, and prints what there was to see:
 //   node browser.js demo LINK [PICTURES]     cuts the regions of a demo apart and heals them
+//   node browser.js spike LINK [PICTURES]    overloads a service of a demo, and ends that
 //   node browser.js text LINK TEXT           looks for a text that would be markup if it were not escaped
 // PICTURES is a folder for the pictures of the manual.
 const { readFileSync } = require('node:fs');
@@ -60,9 +61,41 @@ async function demo(page) {
   await checkAccessibility(page, 'signed out');
 }
 
+async function spike(page) {
+  await summary(page, 'All 3 nodes hear each other');
+  await page.getByRole('button', { name: 'Overload a service' }).click();
+  await summary(page, /Service shop is overloaded: .* shoal refuses \d+ % of requests, none more important than low/);
+  await page.locator('#endpoints tr', { hasText: /shop is overloaded: responses took/ }).waitFor();
+  await page.waitForFunction(() => {
+    const rates = (route) => [...document.querySelectorAll(`#demo [data-key=${route}] .number`)].map(({ textContent }) => Number(textContent));
+    const [checkout, browse] = [rates('checkout'), rates('browse')];
+    return checkout[0] > 0 && checkout[1] === 0 && browse[1] > browse[0];
+  });
+  console.log('checkout is served, and browse mostly refused');
+  if (argument) await page.screenshot({ path: `${argument}/console-spike.png`, fullPage: true });
+  // The page keeps what it shows while it is checked, however long that takes.
+  await page.getByRole('button', { name: 'Pause' }).click();
+  await page.getByRole('button', { name: 'End the spike' }).click();
+  await checkAccessibility(page, 'in a spike');
+  await page.getByRole('button', { name: 'Pause' }).click();
+
+  await summary(page, 'Service shop was overloaded for');
+  await page.getByRole('button', { name: 'Overload a service' }).waitFor();
+  console.log('shop has', await page.locator('#endpoints tr', { hasText: 'shop was overloaded for' }).locator('.warn').innerText());
+  if (argument) await page.screenshot({ path: `${argument}/console-spike-over.png`, fullPage: true });
+}
+
+/** Shows the page a sentence about overload that would be markup if it were not escaped. */
+async function findTextOfOverload(page) {
+  const overload = { overloaded: true, last: { ago_ms: 0 }, text: `${argument} is overloaded; \`${argument}\`` };
+  await page.route('**/v1/cluster/upstreams', (route) => route.fulfill({ json: { members: { a: [{ service: argument, endpoints: [], overload }] } } }));
+  for (const part of ['#summary', '#endpoints']) await page.locator(`${part} code`, { hasText: argument }).waitFor();
+}
+
 async function findText(page) {
   await page.locator('#requests').getByRole('button').first().click();
   await page.locator('.story dd', { hasText: `client ${argument}` }).waitFor();
+  await findTextOfOverload(page);
   console.log(await page.evaluate(() => [...document.querySelectorAll('script, img, iframe')].map((element) => element.outerHTML).join('\n')));
   console.log('marked:', await page.evaluate(() => window.marked ?? 'no'));
 }
@@ -75,7 +108,7 @@ async function findText(page) {
     const errors = [];
     page.on('pageerror', (error) => errors.push(error.message));
     await page.goto(link);
-    await { demo, text: findText }[scenario](page);
+    await { demo, spike, text: findText }[scenario](page);
     if (errors.length) throw new Error(errors.join('\n'));
     console.log('address:', new URL(page.url()).hash || 'without the code');
   } finally {

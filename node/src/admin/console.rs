@@ -196,7 +196,7 @@ impl AdminRequest<'_> {
         let body = self.json()?;
         let demo = self.backend.console().demo.as_ref().ok_or(AdminError::UnknownPage)?;
         if !body["command"].as_str().is_some_and(|command| demo.run(command)) {
-            return Err(AdminError::InvalidBody { detail: "`command` is `partition`, `flood` or `heal`".into() });
+            return Err(AdminError::InvalidBody { detail: "`command` is `partition`, `flood`, `spike`, `calm` or `heal`".into() });
         }
         let mut response = json_response_of(&demo.state());
         *response.status_mut() = StatusCode::ACCEPTED;

@@ -192,7 +192,7 @@ fn schemas() -> Value {
         "Address": object(&["address"], json!({ "address": { "type": "string", "example": "192.0.2.7:7900" } })),
         "Gone": object(&[], json!({ "name": text(), "region": text() })),
         "Code": object(&[], json!({ "valid_for_s": { "type": "integer", "minimum": 1, "maximum": 86_400 } })),
-        "DemoCommand": object(&["command"], json!({ "command": { "type": "string", "enum": ["partition", "flood", "heal"] } })),
+        "DemoCommand": object(&["command"], json!({ "command": { "type": "string", "enum": ["partition", "flood", "spike", "calm", "heal"] } })),
         "Leave": object(&["wait"], json!({ "wait": { "type": "boolean" } })),
         "Problem": {
             "type": "object",

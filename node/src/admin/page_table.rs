@@ -218,7 +218,7 @@ pub(super) static PAGES: &[AdminPage] = &[
     },
     AdminPage {
         path: "/v1/demo",
-        operations: &[post("breakDemo", "Cuts the regions of `shoal demo` apart, floods a limit, or heals both.", |request, _| request.demo())
+        operations: &[post("breakDemo", "Cuts the regions of `shoal demo` apart, floods a limit, overloads a service, or heals all.", |request, _| request.demo())
             .body("DemoCommand")
             .status(202)],
         changes: PageChanges::Nothing,

@@ -7,6 +7,7 @@ mod control;
 mod network;
 mod nodes;
 mod services;
+mod spike;
 mod traffic;
 
 use super::{
@@ -241,7 +242,7 @@ impl DemoGuide {
             writeln!(out, "{topic:<9}{command:<COMMAND$}  # {note}")?;
         }
         let at = if *control == control::CONTROL.port() { String::new() } else { format!(" --at 127.0.0.1:{control}") };
-        let mut breaks = ["flood", "partition", "kill us-1", "heal"].map(|wish| format!("{program} demo {wish}{at}")).into_iter();
+        let mut breaks = ["flood", "spike", "partition", "kill us-1", "heal"].map(|wish| format!("{program} demo {wish}{at}")).into_iter();
         writeln!(out, "\n{:<9}{}", "break", breaks.next().unwrap_or_default())?;
         for command in breaks {
             writeln!(out, "{:<9}{command}", "")?;

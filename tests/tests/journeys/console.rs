@@ -20,6 +20,16 @@ async fn an_operator_cuts_the_regions_of_the_demo_apart_and_heals_them() {
 }
 
 #[tokio::test]
+async fn an_operator_overloads_a_service_of_the_demo_and_sees_its_critical_route_served() {
+    let Some((_demo, link)) = start_demo().await else { return };
+    let Some(seen) = browse(&["spike", &link]).await else { return };
+    assert_eq!(
+        seen,
+        "checkout is served, and browse mostly refused\nnothing to find for axe in a spike\nshop has recovered\naddress: without the code\n"
+    );
+}
+
+#[tokio::test]
 async fn what_callers_chose_stays_text() {
     const MARKUP: &str = "<script>marked=1</script><img/src=x/onerror=marked=1>";
     let key = SigningKey::new("a");

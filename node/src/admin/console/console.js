@@ -10,6 +10,7 @@ const pages = {};
 const traffic = [];
 const limits = [];
 const floods = [];
+const spikes = [];
 /** Since when, or `null`. */
 let paused = null;
 /** The request whose story is shown. */
@@ -71,6 +72,9 @@ const seconds = (milliseconds) => {
   return whole < 120 ? `${whole} s` : whole < 7200 ? `${Math.round(whole / 60)} min` : `${Math.round(whole / 3600)} h`;
 };
 const clock = (stamp) => make("time", { datetime: stamp, title: stamp }, (stamp.slice(0, 10) === new Date().toISOString().slice(0, 10) ? "" : `${stamp.slice(0, 10)} `) + stamp.slice(11, 19));
+
+/** A sentence of a node, whose parts between backticks are lines of a configuration. */
+const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? make("code", null, part) : part));
 
 /** `heads` are texts; those that begin with `#` are above numbers. */
 function table(label, heads, rows, kind) {
@@ -166,6 +170,24 @@ function failingServices() {
   return [...new Set(services.filter(isDown).map(({ service }) => service))];
 }
 
+/** Services that are overloaded, then those that lately were. Each has the latest report of any member, and the members that agree with it. */
+function overloadedServices() {
+  const reports = Object.entries(pages.upstreams?.members ?? {}).flatMap(([member, services]) => services.filter(({ overload }) => overload?.text).map(({ service, overload }) => ({ ...overload, service, member })));
+  reports.sort((a, b) => b.overloaded - a.overloaded || a.last.ago_ms - b.last.ago_ms);
+  const found = new Map();
+  for (const report of reports) {
+    if (!found.has(report.service)) found.set(report.service, { ...report, members: [] });
+    if (found.get(report.service).overloaded === report.overloaded) found.get(report.service).members.push(report.member);
+  }
+  return [...found.values()];
+}
+
+/** A line of the summary for each of the first services, and one for the others. */
+function overloadLines(kind, services, verb) {
+  const others = services.slice(2).map(({ service }) => service);
+  return [...services.slice(0, 2).map(({ text }) => [kind, withCode(`Service ${text}.`)]), ...(others.length ? [[kind, `${verb}, too: ${few(others)}.`]] : [])];
+}
+
 /** What routes have answered in the last ten seconds: responses by the first digit of their status, and durations. */
 function recentTraffic() {
   const routes = rates(traffic, 10000, (page) => page.routes, (route) => route.route ?? "(no route)", ({ responses, durations }) => [...responses, ...durations]);
@@ -195,6 +217,8 @@ function renderSummary() {
   if (down.length) lines.push(["bad", `No endpoint of ${few(down)} works.`]);
   const failing = failingEndpoints().filter(([, { service, endpoint }]) => !down.includes(service) && endpoint.verdict !== "healthy" && endpoint.verdict !== "draining");
   if (failing.length) lines.push(["bad", `Out of service: ${few(failing.map(([, { service, endpoint }]) => `${endpoint.endpoint} of ${service}`))}.`]);
+  const overloads = overloadedServices();
+  lines.push(...overloadLines("bad", overloads.filter(({ overloaded }) => overloaded), "Overloaded"));
   const erring = recentTraffic().filter(({ all, responses }) => responses[4] >= 5 && responses[4] / all >= 0.05);
   if (erring.length) lines.push(["bad", `Errors: ${few(erring.map(({ name, all, responses }) => `${number((responses[4] * 100) / all)} % of the responses of ${name}`))}.`]);
   const reload = pages.events?.items.find(({ kind, what }) => kind === "config" && ["reloaded", "not_reloaded"].includes(what));
@@ -206,6 +230,7 @@ function renderSummary() {
   const total = pages.members?.items.filter(({ seen }) => seen !== "left").length;
   // Nothing is known to be well before all of it was asked.
   if (!lines.length && pages.upstreams && pages.traffic) lines.push(["good", total > 1 ? `All ${total} nodes hear each other, and no endpoint fails.` : "The node works, and no endpoint fails."]);
+  lines.push(...overloadLines("warn", overloads.filter(({ overloaded }) => !overloaded), "Overloaded earlier"));
   if (paused) lines.unshift(["warn", `Paused at ${paused} UTC: what is shown does not change.`]);
   show("summary", lines.map(([kind, text]) => make("p", { class: `state ${kind}` }, text)));
 }
@@ -221,14 +246,27 @@ function renderDemo() {
   const button = (command, text, isMain, disabled) => make("button", { type: "button", "data-action": "demo", "data-command": command, class: isMain && "main", "aria-disabled": disabled && "true" }, text);
   show(
     "demo-body",
-    make("div", { class: "buttons" }, button("partition", "Cut the regions apart", demo.connected, !demo.connected), button("heal", "Heal", !demo.connected || demo.flooded), button("flood", "Flood a limit", false, demo.flooded)),
+    make("div", { class: "buttons" }, button("partition", "Cut the regions apart", demo.connected, !demo.connected), button("heal", "Heal", !demo.connected || demo.flooded || demo.spiked), button("flood", "Flood a limit", false, demo.flooded),
+      demo.spiked ? button("calm", "End the spike") : button("spike", "Overload a service")),
     make("p", null, `The whole cluster admits ${limit?.rate ?? "10/s"} to /v1/search, whichever node is asked.`,
       !demo.connected ? " As long as the regions cannot hear each other, each admits its share." : demo.flooded ? "" : " Flood it, and see it hold."),
     demo.flooded || floods.some(({ sum }) => sum > 0) ? [
       chart("chart", floods.map(({ sum }) => sum).slice(-60), limit && perSecond(limit)),
       make("p", { class: "legend" }, make("span", null, make("b", null, number(now.sum)), " requests a second admitted by all nodes"), regions.map(([region, rate]) => make("span", null, `${region} `, make("b", null, number(rate))))),
     ] : null,
+    demo.spiked && spikeRates(),
   );
+}
+
+/** What has become of the requests of the demo's spike in the last three seconds. */
+function spikeRates() {
+  const [now, before] = [spikes.at(-1), answerBefore(spikes, 3000)];
+  const rate = (route, count) => numeric(number(((now.page[route][count] - before.page[route][count]) * 1000) / Math.max(1, now.at - before.at), 0));
+  const rows = [["checkout", "critical"], ["browse", "low"]].map(([route, importance]) => row(route, route, importance, rate(route, "served"), rate(route, "refused")));
+  return [
+    make("p", null, "The service shop can answer 100 requests a second, and is asked for 300. The less important ones are refused at once, so that the others are served in time."),
+    table("Requests of the spike", ["route", "importance", "#served/s", "#refused/s"], rows, "narrow"),
+  ];
 }
 
 function renderRegions() {
@@ -334,7 +372,10 @@ function renderEndpoints() {
     const why = [reasons[endpoint.why], error && `${error.what} ${seconds(error.age_ms)} ago`].filter(Boolean).join("; ");
     return row(key, service, endpoint.endpoint, make("td", null, make("span", { class: healthy ? "warn" : "bad" }, healthy ? "not connected" : endpoint.verdict.replace("_", " "))), make("td", { class: "text" }, why), by.join(", "));
   });
+  const overloads = overloadedServices().map(({ service, overloaded, text, members: by }) =>
+    row(service, service, make("td", null, make("span", { class: overloaded ? "bad" : "warn" }, overloaded ? "overloaded" : "recovered")), make("td", { class: "text" }, withCode(text)), few(by.sort())));
   show("endpoints",
+    overloads.length > 0 && table("Services that are or were overloaded", ["service", "state", "what was seen", "seen by"], overloads),
     rows.length ? table("Endpoints that fail", ["service", "endpoint", "state", "why", "seen by"], rows) : make("p", null, all.size ? all.size === 1 ? "The endpoint is healthy." : `All ${all.size} endpoints are healthy.` : "No service has an endpoint."),
     missing(pages.upstreams));
 }
@@ -389,7 +430,7 @@ const requestsPath = () => `/v1/cluster/requests?limit=15${$("kind").value && `&
 
 /** Name, path, pause between two answers, and what is drawn then. */
 const feeds = [
-  ["session", () => "/v1/session", 1000, () => { if (pages.session.demo) remember(floods, pages.session.demo.admitted); renderDemo(); const { operator, node, region, version } = pages.session; $("view").textContent = clean(`${node} in ${region}, version ${version}, as ${operator}`); document.title = `${clean(node)} · shoal`; }],
+  ["session", () => "/v1/session", 1000, () => { if (pages.session.demo) { remember(floods, pages.session.demo.admitted); remember(spikes, pages.session.demo.shop); } renderDemo(); const { operator, node, region, version } = pages.session; $("view").textContent = clean(`${node} in ${region}, version ${version}, as ${operator}`); document.title = `${clean(node)} · shoal`; }],
   ["members", () => "/v1/members?limit=500", 1000, renderRegions],
   ["views", () => "/v1/views", 1500, renderRegions],
   ["limits", () => "/v1/cluster/limits", 1000, () => {
@@ -446,7 +487,7 @@ function askToSignIn(why) {
   era += 1;
   // The next operator may have other rights.
   Object.keys(pages).forEach((name) => delete pages[name]);
-  [traffic, limits, floods].forEach((answers) => answers.splice(0));
+  [traffic, limits, floods, spikes].forEach((answers) => answers.splice(0));
   [opened, paused] = [null, null];
   ["summary", "demo-body", "regions", "traffic", "limits", "endpoints", "requests", "events"].forEach((part) => show(part));
   $("sign-in").hidden = false;

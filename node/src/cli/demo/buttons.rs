@@ -1,12 +1,12 @@
 //! The buttons that the demo has on the page for browsers. They run the commands of `control`.
 
-use super::{network::DemoNetwork, nodes::REGIONS, traffic::StatusCounts};
+use super::{network::DemoNetwork, nodes::REGIONS, spike::SPIKE_ROUTES, traffic::StatusCounts};
 use crate::admin::DemoControl;
 use serde_json::{Value, json};
 use std::{array::from_fn, sync::Arc};
 use tokio::sync::{Mutex, mpsc};
 
-const COMMANDS: [&str; 3] = ["partition", "flood", "heal"];
+const COMMANDS: [&str; 5] = ["partition", "flood", "spike", "calm", "heal"];
 
 /// Commands that wait while another one is running. Further ones are dropped, since they would only repeat these.
 const WAITING_MAX: usize = 8;
@@ -20,12 +20,24 @@ pub(super) struct DemoButtons {
     floods: Arc<()>,
     /// Responses to floods, by region.
     flooded: [Arc<StatusCounts>; REGIONS.len()],
+    /// A spike that is running holds a clone.
+    spikes: Arc<()>,
+    /// Responses to spikes, by route.
+    spiked: [Arc<StatusCounts>; SPIKE_ROUTES.len()],
 }
 
 impl DemoButtons {
     pub(super) fn new(network: Arc<DemoNetwork>) -> Self {
         let (send, receive) = mpsc::channel(WAITING_MAX);
-        Self { network, send, receive: Mutex::new(receive), floods: Arc::default(), flooded: from_fn(|_| Arc::default()) }
+        Self {
+            network,
+            send,
+            receive: Mutex::new(receive),
+            floods: Arc::default(),
+            flooded: from_fn(|_| Arc::default()),
+            spikes: Arc::default(),
+            spiked: from_fn(|_| Arc::default()),
+        }
     }
 
     /// The next command.
@@ -39,13 +51,26 @@ impl DemoButtons {
         let place = REGIONS.iter().position(|known| *known == region).unwrap_or_default();
         (self.flooded[place].clone(), self.floods.clone())
     }
+
+    /// The same for a spike, with counts for each of its routes.
+    pub(super) fn begin_spike(&self) -> ([Arc<StatusCounts>; SPIKE_ROUTES.len()], Arc<()>) {
+        (self.spiked.clone(), self.spikes.clone())
+    }
 }
 
 impl DemoControl for DemoButtons {
     fn state(&self) -> Value {
         let admitted: Value =
             REGIONS.iter().zip(&self.flooded).map(|(region, responses)| (region.to_string(), json!(responses.of(2)))).collect();
-        json!({ "connected": self.network.is_connected(), "flooded": Arc::strong_count(&self.floods) > 1, "admitted": admitted })
+        let counts = |responses: &StatusCounts| json!({ "served": responses.of(2), "refused": responses.of(5) });
+        let shop: Value = SPIKE_ROUTES.iter().zip(&self.spiked).map(|(route, responses)| (route.to_string(), counts(responses))).collect();
+        json!({
+            "connected": self.network.is_connected(),
+            "flooded": Arc::strong_count(&self.floods) > 1,
+            "admitted": admitted,
+            "spiked": Arc::strong_count(&self.spikes) > 1,
+            "shop": shop,
+        })
     }
 
     fn run(&self, command: &str) -> bool {

@@ -3,7 +3,8 @@
 //! There is no token: any process on this machine may send commands. Web pages cannot, because an HTTP request begins with another line.
 
 use super::{
-    nodes::{DemoCluster, DemoNode},
+    nodes::{DemoCluster, DemoNode, REGIONS},
+    spike::{SPIKE, SPIKE_FOR, send_spike},
     traffic,
 };
 use crate::cli::{CliContext, CliError, Exit, Terminal, error};
@@ -44,6 +45,10 @@ pub(in crate::cli) enum DemoCommand {
     },
     /// Send many more requests than the limit allows to all nodes, for a minute.
     Flood(ControlAddress),
+    /// Ask a service for three times as much as it can answer, for a minute.
+    Spike(ControlAddress),
+    /// End the spike.
+    Calm(ControlAddress),
     /// Undo all of the above.
     Heal(ControlAddress),
 }
@@ -61,6 +66,8 @@ impl DemoCommand {
             Self::Partition(ControlAddress { at }) => ("partition".into(), *at),
             Self::Kill { node, at } => (format!("kill {node}"), at.at),
             Self::Flood(ControlAddress { at }) => ("flood".into(), *at),
+            Self::Spike(ControlAddress { at }) => ("spike".into(), *at),
+            Self::Calm(ControlAddress { at }) => ("calm".into(), *at),
             Self::Heal(ControlAddress { at }) => ("heal".into(), *at),
         }
     }
@@ -96,13 +103,13 @@ pub(super) async fn listen(world: &dyn World) -> io::Result<Box<dyn Listener>> {
 
 /// Runs commands one after the other, for as long as it is polled.
 pub(super) async fn run_commands(world: &Arc<dyn World>, listener: &mut Box<dyn Listener>, nodes: &mut DemoCluster) {
-    let mut floods = FloodTasks(Vec::new());
+    let mut load = ExtraLoad::default();
     let buttons = nodes.buttons.clone();
     loop {
         let accepted = tokio::select! {
             accepted = poll_fn(|cx| listener.poll_accept(cx)) => accepted,
             command = buttons.pressed() => {
-                run_command(world, command, nodes, &mut floods).await;
+                run_command(world, command, nodes, &mut load).await;
                 continue;
             }
         };
@@ -111,40 +118,47 @@ pub(super) async fn run_commands(world: &Arc<dyn World>, listener: &mut Box<dyn 
             continue;
         };
         // A caller that sends nothing must not block the others for long. One that has closed its connection gets no reply.
-        let _ = timeout(TIMEOUT, answer(world, stream, nodes, &mut floods)).await;
+        let _ = timeout(TIMEOUT, answer(world, stream, nodes, &mut load)).await;
     }
 }
 
-/// A flood that is still running. It stops when this is dropped.
-struct FloodTasks(Vec<JoinHandle<()>>);
+#[derive(Default)]
+struct ExtraLoad {
+    flood: LoadTasks,
+    spike: LoadTasks,
+}
 
-impl FloodTasks {
+/// A flood or a spike that is still running. It stops when this is dropped.
+#[derive(Default)]
+struct LoadTasks(Vec<JoinHandle<()>>);
+
+impl LoadTasks {
     /// Returns whether there was one.
     fn end(&mut self) -> bool {
-        self.0.drain(..).fold(false, |ended, flood| {
-            let running = !flood.is_finished();
-            flood.abort();
+        self.0.drain(..).fold(false, |ended, task| {
+            let running = !task.is_finished();
+            task.abort();
             ended || running
         })
     }
 }
 
-impl Drop for FloodTasks {
+impl Drop for LoadTasks {
     fn drop(&mut self) {
         self.end();
     }
 }
 
-async fn answer(world: &Arc<dyn World>, stream: BoxStream, nodes: &mut DemoCluster, floods: &mut FloodTasks) -> io::Result<()> {
+async fn answer(world: &Arc<dyn World>, stream: BoxStream, nodes: &mut DemoCluster, load: &mut ExtraLoad) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     (&mut stream).take(LINE_MAX).read_line(&mut line).await?;
-    let said = run_command(world, line.trim(), nodes, floods).await;
+    let said = run_command(world, line.trim(), nodes, load).await;
     stream.write_all(said.as_bytes()).await?;
     stream.shutdown().await
 }
 
-async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluster, floods: &mut FloodTasks) -> String {
+async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluster, load: &mut ExtraLoad) -> String {
     match order.split_once(' ').unwrap_or((order, "")) {
         ("partition", _) if nodes.network.set_connected(false) => {
             "eu and us are cut off from each other, and both go on serving\nthe members notice within seconds: shoal members\n".into()
@@ -153,7 +167,7 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
         ("kill", name) if nodes.kill(name) => format!("{name} was killed; `shoal demo heal` starts it again\n"),
         ("kill", name) => format!("no node `{name}` is running; the nodes are eu-1, eu-2 and us-1\n"),
         ("flood", _) => {
-            floods.end();
+            load.flood.end();
             let flood = |node: &DemoNode| {
                 let (responses, running) = nodes.buttons.begin_flood(node.region);
                 let flow = traffic::send_requests(world.clone(), node.gateway, FLOOD, responses, traffic::search_request);
@@ -162,11 +176,25 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
                     drop(timeout(FLOOD_FOR, flow).await);
                 })
             };
-            floods.0 = nodes.nodes.iter().map(flood).collect();
+            load.flood.0 = nodes.nodes.iter().map(flood).collect();
             format!("{} requests/s to /v1/search at each node for {} s; the cluster admits 10/s\n", FLOOD, FLOOD_FOR.as_secs())
         }
+        ("spike", _) => {
+            load.spike.end();
+            // Each region decides about overload for itself.
+            let gateways = nodes.nodes.iter().filter(|node| node.region == REGIONS[0]).map(|node| node.gateway).collect();
+            let (responses, running) = nodes.buttons.begin_spike();
+            let spike = send_spike(world.clone(), gateways, responses);
+            load.spike.0.push(tokio::spawn(async move {
+                let _running = running;
+                drop(timeout(SPIKE_FOR, spike).await);
+            }));
+            format!("{SPIKE} requests/s to /v1/shop in eu for {} s; the service can answer a third: shoal upstreams\n", SPIKE_FOR.as_secs())
+        }
+        ("calm", _) if load.spike.end() => "the spike has ended\n".into(),
+        ("calm", _) => "there was no spike\n".into(),
         ("heal", _) => {
-            let flooded = floods.end();
+            let (flooded, spiked) = (load.flood.end(), load.spike.end());
             let opened = nodes.network.set_connected(true);
             match nodes.restart_killed().await {
                 Err(error) => format!("not healed: {error}\n"),
@@ -174,11 +202,12 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
                     let connected = opened.then(|| "eu and us are connected again".to_string());
                     let back = back.iter().map(|name| format!("{name} is running again"));
                     let flooded = flooded.then(|| "the flood has ended".to_string());
-                    let done: Vec<String> = connected.into_iter().chain(flooded).chain(back).collect();
+                    let spiked = spiked.then(|| "the spike has ended".to_string());
+                    let done: Vec<String> = connected.into_iter().chain(flooded).chain(spiked).chain(back).collect();
                     if done.is_empty() { "nothing was broken\n".into() } else { format!("{}\n", done.join("\n")) }
                 }
             }
         }
-        _ => "unknown command; use partition, kill NAME, flood or heal\n".into(),
+        _ => "unknown command; use partition, kill NAME, flood, spike, calm or heal\n".into(),
     }
 }

@@ -21,9 +21,13 @@ use std::{
     task::{Context, Poll, ready},
     time::Duration,
 };
-use tokio::time::Interval;
+use tokio::{sync::Semaphore, time::Interval};
 
 const TICK: Duration = Duration::from_secs(1);
+
+/// The shop works on so many requests at once, and on each for this long.
+const SHOP_PLACES: usize = 10;
+const SHOP_WORK: Duration = Duration::from_millis(100);
 
 /// The pause after a failed accept.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
@@ -40,11 +44,13 @@ pub(super) enum DemoService {
     Echo,
     /// Server-sent events, one per second.
     Ticks,
+    /// Has few places, and a queue before them.
+    Shop,
 }
 
 impl DemoService {
-    pub(super) const ALL: [Self; 7] =
-        [Self::Catalog(1), Self::Catalog(2), Self::Orders(1), Self::Orders(2), Self::Search, Self::Echo, Self::Ticks];
+    pub(super) const ALL: [Self; 8] =
+        [Self::Catalog(1), Self::Catalog(2), Self::Orders(1), Self::Orders(2), Self::Search, Self::Echo, Self::Ticks, Self::Shop];
 
     /// The placeholder for its address in the configuration.
     pub(super) fn placeholder(self) -> String {
@@ -54,6 +60,7 @@ impl DemoService {
             Self::Search => "SEARCH".to_string(),
             Self::Echo => "ECHO".to_string(),
             Self::Ticks => "TICKS".to_string(),
+            Self::Shop => "SHOP".to_string(),
         }
     }
 
@@ -66,14 +73,21 @@ impl DemoService {
     }
 
     async fn accept(self, mut listener: Box<dyn Listener>) {
-        let asked = Arc::new(AtomicU64::new(0));
+        let (asked, places) = (Arc::new(AtomicU64::new(0)), Arc::new(Semaphore::new(SHOP_PLACES)));
         loop {
             match poll_fn(|cx| listener.poll_accept(cx)).await {
                 Ok((stream, _)) => {
-                    let asked = asked.clone();
+                    let (asked, places) = (asked.clone(), places.clone());
                     let service = service_fn(move |request| {
                         let answer = self.answer(&request, asked.fetch_add(1, Relaxed) + 1);
-                        async move { Ok::<_, Infallible>(answer) }
+                        let places = places.clone();
+                        async move {
+                            if self == Self::Shop {
+                                let _place = places.acquire().await;
+                                tokio::time::sleep(SHOP_WORK).await;
+                            }
+                            Ok::<_, Infallible>(answer)
+                        }
                     });
                     // Errors of single connections do not matter in the demo.
                     tokio::spawn(async move { http1::Builder::new().serve_connection(TokioIo::new(stream), service).await });
@@ -92,6 +106,7 @@ impl DemoService {
             }
             Self::Orders(version) => json_answer(&json!({ "orders": [], "version": format!("v{version}") })),
             Self::Search => json_answer(&json!({ "found": [], "searches": asked })),
+            Self::Shop => json_answer(&json!({ "done": path.rsplit('/').next() })),
             Self::Echo => labelled("text/plain; charset=utf-8", DemoBody::Whole(Some(as_received(request).into()))),
             Self::Ticks => labelled("text/event-stream", DemoBody::Ticks { interval: tokio::time::interval(TICK), sent: 0 }),
         }

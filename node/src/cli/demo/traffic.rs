@@ -27,6 +27,10 @@ impl StatusCounts {
     pub(super) fn of(&self, class: u16) -> u64 {
         self.0[usize::from(class)].load(Relaxed)
     }
+
+    pub(super) fn count(&self, status: u16) {
+        self.0[usize::from(status / 100).min(5)].fetch_add(1, Relaxed);
+    }
 }
 
 /// Sends about `rate` requests per second to `gateway`, for as long as it is polled. A slower gateway gets fewer.
@@ -55,15 +59,13 @@ pub(super) async fn send_requests(
             },
         };
         match exchange(sender, make(world.random_u64(), &host)).await {
-            Some(status) => {
-                tally.0[usize::from(status / 100).min(5)].fetch_add(1, Relaxed);
-            }
+            Some(status) => tally.count(status),
             None => caller = None,
         }
     }
 }
 
-async fn connect(world: &dyn World, gateway: SocketAddr) -> Option<SendRequest<Empty<Bytes>>> {
+pub(super) async fn connect(world: &dyn World, gateway: SocketAddr) -> Option<SendRequest<Empty<Bytes>>> {
     let stream = world.connect(gateway).await.ok()?;
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
     // The connection ends with its sender, which also returns its errors.
@@ -72,7 +74,7 @@ async fn connect(world: &dyn World, gateway: SocketAddr) -> Option<SendRequest<E
 }
 
 /// Reads the whole response and returns its status.
-async fn exchange(sender: &mut SendRequest<Empty<Bytes>>, request: Request<Empty<Bytes>>) -> Option<u16> {
+pub(super) async fn exchange(sender: &mut SendRequest<Empty<Bytes>>, request: Request<Empty<Bytes>>) -> Option<u16> {
     sender.ready().await.ok()?;
     let (head, body) = sender.send_request(request).await.ok()?.into_parts();
     body.collect().await.ok()?;

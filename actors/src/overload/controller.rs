@@ -31,6 +31,9 @@ const SPIKE_WINDOWS: usize = 8;
 /// A service has been seen in calm times after this many seconds of them.
 const CALM_KNOWN: f64 = 2.0;
 
+/// Its usual latency is known after this many requests in them.
+const CALM_SAMPLES: f64 = 100.0;
+
 /// A service that is slow for this many seconds, and for ten times its latency, without being overloaded has become slower.
 const SLOWER_AFTER: f64 = 10.0;
 
@@ -151,6 +154,7 @@ impl Controller {
             let factor = f64::from(nodes) / f64::from(before);
             self.usual_rate *= factor;
             self.standing *= factor;
+            self.arrivals = Arrivals::default();
             self.limiting.iter_mut().for_each(|limiting| limiting.scale(factor));
         }
     }
@@ -212,7 +216,7 @@ impl Controller {
     /// Returns by which factor the service has merely become slower, if it has.
     fn judge_slow(&mut self, seen: Measurement, in_flight: f64, has_latency: bool) -> Option<f64> {
         self.slow.push(seen);
-        let is_base_known = self.calm_seconds >= CALM_KNOWN;
+        let is_base_known = self.calm_seconds >= CALM_KNOWN && self.calm_seconds * self.usual_rate >= CALM_SAMPLES;
         let lately = sum(&self.slow[self.slow.len().saturating_sub(SPIKE_WINDOWS)..]);
         let is_expected = has_latency || self.wary_for > 0.0 || is_base_known && self.is_spike(&lately);
         let is_busy = seen.samples / seen.seconds * seen.base >= BUSY_MIN;

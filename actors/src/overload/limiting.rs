@@ -24,6 +24,9 @@ const CAPACITY_SAMPLES: f64 = 80.0;
 /// What capacity grows by in a window in which the service has answered all that passed without a queue.
 const GROWTH: f64 = 1.1;
 
+/// While the service is not slow, its capacity is at least this share of what it has answered lately.
+const SHARE_KEPT: f64 = 0.65;
+
 /// The seconds over which it is forgotten that the service has answered more.
 const FORGET: f64 = 20.0;
 
@@ -32,6 +35,9 @@ const TRY_INTERVAL: f64 = 30.0;
 
 /// The seconds until the next try if the base may have been learned during overload.
 const TRY_SOON: f64 = 1.5;
+
+/// For this many seconds, nodes that have left the decision may still be sending to the service, from beyond a cut.
+const UNHEARD_FOR: f64 = 300.0;
 
 /// A base is changed only by at least this many samples.
 const EVIDENCE_SAMPLES: f64 = 40.0;
@@ -51,6 +57,8 @@ pub(super) struct Limiting {
     /// The share of requests that was given up in the last window, and that is when there is no queue.
     given_up: f64,
     usual_given_up: f64,
+    /// Seconds that are left of [`UNHEARD_FOR`].
+    unheard_for: f64,
     /// Seconds since the beginning.
     pub(super) age: f64,
     /// Seconds for which there was no queue and nothing was refused.
@@ -87,6 +95,7 @@ impl Limiting {
             until_try: TRY_INTERVAL,
             given_up: 0.0,
             usual_given_up: 0.0,
+            unheard_for: 0.0,
             age: 0.0,
             calm_for: 0.0,
         }
@@ -96,6 +105,9 @@ impl Limiting {
     pub(super) fn scale(&mut self, factor: f64) {
         self.capacity *= factor;
         self.answered_max *= factor;
+        if factor < 1.0 {
+            self.unheard_for = UNHEARD_FOR;
+        }
         self.evidence = Measurement::default();
     }
 
@@ -129,6 +141,7 @@ impl Limiting {
     pub(super) fn update(&mut self, seen: &Measurement) -> Option<f64> {
         let was_trying = self.is_trying();
         self.until_try -= seen.seconds;
+        self.unheard_for -= seen.seconds;
         let factor = if was_trying {
             self.given_up = seen.share_given_up();
             self.try_half(seen)
@@ -150,6 +163,10 @@ impl Limiting {
             self.capacity *= 1.0 - UNSEEN_QUEUE_LOSS * seen.seconds;
         } else if seen.latency > seen.base + 0.3 * (seen.target - seen.base) {
             approach(&mut self.capacity, answered, seen.ended / (seen.ended + CAPACITY_SAMPLES) + seen.seconds / 10.0);
+            // Nodes beyond a cut may fill the service. A side that gave way without end would leave it all to them.
+            if !seen.is_slow() {
+                self.capacity = self.capacity.max(SHARE_KEPT * self.answered_max);
+            }
         } else if answered > 0.8 * self.capacity {
             self.capacity = self.capacity.max(answered) * GROWTH;
         }
@@ -163,7 +180,8 @@ impl Limiting {
         let is_level = |seen: &Measurement, by: f64| {
             (seen.ended - seen.started).abs() <= by * seen.ended + 2.0 * seen.in_flight.min(seen.ended).sqrt()
         };
-        if seen.latency < 0.9 * seen.target || !is_level(seen, 0.3) || self.is_trying() {
+        // The queue of nodes that are not heard looks the same.
+        if seen.latency < 0.9 * seen.target || !is_level(seen, 0.3) || self.is_trying() || self.unheard_for > 0.0 {
             self.evidence = Measurement::default();
             return None;
         }

@@ -118,6 +118,40 @@ fn long_polls_and_fast_errors_do_not_hide_a_queue() {
     at_least(good.count() as f64 / 10.0 / CAPACITY, 0.85, "in the spike");
 }
 
+/// Four places of 200 ms, asked for 45 requests a second from the twentieth second on.
+fn small_service() -> Model {
+    let request = |_: f64, random: &mut _| Request::usual(0.2, random);
+    Model { places: 4, seconds: 70.0, deadline: 3.0, rate: |at| if at < 20.0 { 10.0 } else { 45.0 }, request, ..Model::default() }
+}
+
+#[test]
+fn a_queue_is_found_although_its_callers_give_up() {
+    let run = Model { deadline: 1.0, ..small_service() }.run();
+    at_least(run.goodput(28.0..70.0, 1.0) / 20.0, 0.85, "few requests");
+    let run = Model { deadline: IN_TIME, ..Model::default() }.run();
+    at_least(run.goodput(16.0..24.0, IN_TIME) / CAPACITY, 0.9, "many requests");
+}
+
+#[test]
+fn a_fifth_too_much_is_overload() {
+    let run = Model { seconds: 120.0, rate: |at| if at < 20.0 { 15.0 } else { 24.0 }, ..small_service() }.run();
+    at_least(run.goodput(40.0..120.0, 1.5) / 20.0, 0.9, "one node");
+}
+
+#[test]
+fn critical_requests_pass_from_the_first_moment_unless_they_are_too_many() {
+    at_least(small_service().run().share_good(0.0..70.0, 99.0, is_critical), 1.0, "few of them");
+    let request = |_: f64, random: &mut _| Request { importance: Importance::Critical, ..Request::usual(0.05, random) };
+    at_least(Model { request, ..Model::default() }.run().goodput(16.0..24.0, IN_TIME) / CAPACITY, 0.9, "all of them");
+}
+
+#[test]
+fn a_service_that_has_had_only_health_checks_is_not_overloaded_by_its_first_users() {
+    let request = |at: f64, random: &mut _| Request::usual(if at < 20.0 { 0.002 } else { 0.2 }, random);
+    let run = Model { rate: |at| if at < 20.0 { 2.0 } else { 12.0 }, request, ..small_service() }.run();
+    assert_eq!(run.status.episodes, 0);
+}
+
 #[test]
 fn the_least_important_are_refused_first() {
     let request = |_: f64, random: &mut region_model::Random| Request {

@@ -52,6 +52,11 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
     let health = table.health.as_ref().and_then(|health| health::health(health, r));
     let outlier = health::outlier(&table.outlier, r);
     let breaker = health::breaker(&table.breaker, r);
+    if table.overload.0.and_then(|policy| policy.latency).is_some_and(|latency| latency >= table.deadlines.first_byte.value) {
+        let problem =
+            r.problems.warning(codes::NO_EFFECT, at, format!("requests to service `{name}` time out before they reach `overload.latency`"));
+        problem.help("write a `latency` well below `deadlines.first_byte`, or leave it out");
+    }
     let service = ServiceConfig {
         name: ServiceName::new(Arc::clone(name)),
         endpoints,

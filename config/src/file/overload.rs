@@ -6,7 +6,7 @@ use super::{
     value::SpannedMap,
     value_schema::ValueSchema,
 };
-use crate::{Importance, LimitMode, OverloadPolicy, RouteImportance};
+use crate::{Importance, LimitMode, OverloadPolicy, RouteImportance, problem::codes};
 use std::time::Duration;
 use toml::de::DeValue;
 
@@ -46,6 +46,11 @@ impl ConfigValue for OverloadChoice {
             DeValue::Table(_) => {
                 let table = OverloadTable::read(node, r)?;
                 Some(Self(Some(OverloadPolicy { mode: table.mode.value, latency: table.latency.map(|latency| latency.value) })))
+            }
+            DeValue::String(_) => {
+                let help = "write overload = true, overload = { mode = \"shadow\" } or overload = { latency = \"150ms\" }";
+                r.problems.error(codes::WRONG_TYPE, node.at, "`overload` must be true, false or a table, not a string").help(help);
+                None
             }
             _ => r.wrong_type(node, &Self::schema()),
         }

@@ -41,8 +41,24 @@ pub(super) fn overload_json(live: &LiveService, now: Instant) -> Value {
     })
 }
 
+/// For the event at the beginning. What is refused in that moment says little about the rest, so it is left out.
+pub(super) fn beginning(service: &str, mode: Option<LimitMode>, status: &LoadStatus) -> Option<String> {
+    let (.., worst) = status.overloaded.as_ref()?;
+    let (latency, usual) = (millis(worst.latency), millis(worst.usual_latency));
+    Some(format!("{service} is overloaded: responses took up to {latency} ms instead of {usual} ms; {}", remedy(service, mode)))
+}
+
+fn remedy(service: &str, mode: Option<LimitMode>) -> String {
+    let by = match mode {
+        None => format!("`overload = true` in [service.{service}]"),
+        Some(LimitMode::Shadow) => "`mode = \"enforce\"`".to_string(),
+        Some(LimitMode::Enforce) => "shoal".to_string(),
+    };
+    format!("{by} refuses what it cannot answer in time")
+}
+
 /// `None` if the service has not been overloaded lately.
-pub(super) fn sentence(service: &str, mode: Option<LimitMode>, status: &LoadStatus, now: Instant) -> Option<String> {
+fn sentence(service: &str, mode: Option<LimitMode>, status: &LoadStatus, now: Instant) -> Option<String> {
     let (since, last, worst) = status.overloaded.as_ref()?;
     let limit = status.decision.as_ref().and_then(|decision| decision.limit.as_ref());
     let ago = now.saturating_duration_since(*last);
@@ -56,9 +72,8 @@ pub(super) fn sentence(service: &str, mode: Option<LimitMode>, status: &LoadStat
     let refused =
         |limit: &LoadLimit| format!("{:.0} % of requests, none more important than {}", 100.0 * limit.refused, class(limit).as_str());
     Some(match (mode, limit.filter(|limit| limit.refused > 0.0)) {
-        (None, _) => format!("{seen}; `overload = true` in [service.{service}] refuses what it cannot answer in time"),
         (Some(LimitMode::Shadow), Some(limit)) => format!("{seen}; `mode = \"enforce\"` would refuse {}", refused(limit)),
-        (Some(LimitMode::Shadow), None) => format!("{seen}; `mode = \"enforce\"` refuses what it cannot answer in time"),
+        (None, _) | (Some(LimitMode::Shadow), None) => format!("{seen}; {}", remedy(service, mode)),
         (Some(LimitMode::Enforce), Some(limit)) => {
             format!("{seen}; it answers about {:.0} a second, and shoal refuses {}", limit.capacity, refused(limit))
         }

@@ -163,7 +163,7 @@ impl NodeWatch {
             };
             if status.episodes != episodes {
                 let mode = live.service.overload.map(|policy| policy.mode);
-                log("overloaded", overload::sentence(name.as_str(), mode, &status, moment.now).unwrap_or_default(), *since);
+                log("overloaded", overload::beginning(name.as_str(), mode, &status).unwrap_or_default(), *since);
             } else if was_overloaded && !is_overloaded {
                 log("overload_over", format!("{name} is not overloaded any more, after {}", rounded(*last - *since)), *last);
             }

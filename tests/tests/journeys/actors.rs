@@ -159,8 +159,8 @@ async fn killing_every_actor_costs_no_request() {
 
     let trickle = Trickle::start(&gateway);
     // Children before their parents. A quarter of the shards, because more that fail at a time make their supervisor give
-    // up, as it should.
-    let all: Vec<String> = expected.keys().rev().cloned().collect();
+    // up, as it should. For the same reason one child of the root is left to the journeys of overload.
+    let all: Vec<String> = expected.keys().rev().filter(|id| *id != "root/overload").cloned().collect();
     let kept = |id: &&String| id.split_once("shard:").is_none_or(|(_, number)| number.parse::<u64>().is_ok_and(|number| number % 4 == 0));
     for victim in all.iter().filter(kept) {
         assert_eq!(drill(&gateway, json!({ "actor": victim, "do": "kill" })).await.status, 202, "{victim}");

@@ -120,11 +120,13 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
 #[tokio::test]
 async fn without_the_line_operators_are_told_which_one_would_help() {
     let origin = narrow_endpoint().await;
-    let seat = Cluster::new().founder("a", "eu").with(&shop(&origin, ""));
+    let cluster = Cluster::new();
+    let seat = cluster.founder("a", "eu").with(&shop(&origin, ""));
     let node = seat.start().await;
-    // Calm times: one caller, for three seconds.
+    assert_eq!(node.post("/v1/drills", json!({ "actor": "overload", "do": "kill" })).await.status, 202, "it is started again");
+    // Calm times: one caller, for seven seconds.
     let calm = crowd(node.main(), 1);
-    node.until_metric(r#"shoal_service_responses_total{service="shop",class="2xx"}"#, |count| count >= 70.0).await;
+    node.until_metric(r#"shoal_service_responses_total{service="shop",class="2xx"}"#, |count| count >= 140.0).await;
     drop(calm);
     let _crowd = crowd(node.main(), 60);
 

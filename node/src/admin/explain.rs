@@ -122,8 +122,14 @@ impl ExplainContext<'_> {
         };
         let missing = matches!(decision, Some(Err(EarlyAnswer::Rejected(Rejection::LimitKey))));
         let limits = trace.route.as_ref().map(|live| self.limits(live, &parsed.parts, &trace, missing)).unwrap_or_default();
+        let is_shed = matches!(decision, Some(Err(EarlyAnswer::Rejected(Rejection::Overloaded { .. }))));
+        let mut verdict = verdict(decision);
+        // Callers are not told the names of services.
+        if is_shed && let (ExplainVerdict::Reject { detail, .. }, Some(service)) = (&mut verdict, &trace.overloaded) {
+            *detail = format!("service {service} is overloaded: {detail}");
+        }
         Ok(Explanation {
-            verdict: verdict(decision),
+            verdict,
             listener: settings.listener.name.to_string(),
             route: trace.route.as_ref().map(|live| matched_route(&live.route, trace.path())),
             auth: trace.proofs,

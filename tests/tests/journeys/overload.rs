@@ -101,6 +101,12 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
     assert!(answer.fields.get("ratelimit").is_some_and(|field| field.contains(&left)), "a refusal uses up nothing: {answer:?}");
     b.until_metric(r#"shoal_overload_refusals_total{service="shop",importance="background",mode="enforce"}"#, |count| count == 1.0).await;
 
+    let explained = ["explain", "GET", "http://shop.example/browse", "-H", "X-Importance: background"];
+    within("an explained refusal", async {
+        while command(&b, &explained).await.is_some_and(|told| !told.contains("service shop is overloaded")) {}
+    })
+    .await;
+
     let mut connection = H2Caller::connect(b.main()).await;
     let call = || http2::request(Method::POST, "/browse").header("content-type", "application/grpc").header("x-importance", "low");
     within("a refused call", async {
@@ -123,7 +129,9 @@ async fn without_the_line_operators_are_told_which_one_would_help() {
     let cluster = Cluster::new();
     let seat = cluster.founder("a", "eu").with(&shop(&origin, ""));
     let node = seat.start().await;
-    assert_eq!(node.post("/v1/drills", json!({ "actor": "overload", "do": "kill" })).await.status, 202, "it is started again");
+    // All that follows is the work of the actor after a restart. A drill is refused until it runs.
+    let kill = json!({ "actor": "overload", "do": "kill" });
+    within("the drill", async { while node.post("/v1/drills", kill.clone()).await.status != 202 {} }).await;
     // Calm times: one caller, for seven seconds.
     let calm = crowd(node.main(), 1);
     node.until_metric(r#"shoal_service_responses_total{service="shop",class="2xx"}"#, |count| count >= 140.0).await;

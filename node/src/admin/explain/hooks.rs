@@ -20,7 +20,7 @@ use actors::{
     limiter::{Decision, LimitCheck, LimitVerdict, PlaceUsage},
     overload::Verdict,
 };
-use config::{Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable};
+use config::{Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, ServiceName};
 use http::{HeaderMap, request::Parts};
 use std::{
     sync::Arc,
@@ -45,6 +45,8 @@ pub(super) struct DecisionTrace {
     pub(super) route: Option<Arc<LiveRoute>>,
     identity: Option<Arc<Identity>>,
     pub(super) importance: Option<Importance>,
+    /// The service that has no room for the request.
+    pub(super) overloaded: Option<ServiceName>,
     pub(super) proofs: Vec<AuthAttempt>,
     pub(super) verdicts: Vec<(LimitName, LimitVerdict)>,
     pub(super) places: Vec<(LimitName, PlaceUsage)>,
@@ -164,7 +166,9 @@ impl AdmitHooks for ExplainHooks<'_> {
 
     fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {
         self.trace.importance = Some(importance);
-        service.load.peek(importance, caller, || self.context.world.random_u64())
+        let verdict = service.load.peek(importance, caller, || self.context.world.random_u64());
+        self.trace.overloaded = (verdict != Verdict::Pass).then(|| service.service.name.clone());
+        verdict
     }
 
     fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict {

@@ -1,16 +1,12 @@
 //! Refuses a request for the sake of the node itself. `live/pressure.rs` decides how much is refused.
 
-use super::{AdmitHooks, CheckedRequest, Rejection, RequestContext, identify::Identification, importance};
+use super::{AdmitHooks, CheckedRequest, Rejection, RequestContext, identify::Identification, importance, overload::retry_after};
 use crate::live::{
     pressure::{Pressure, PressureStep},
     snapshot::LiveRoute,
 };
 use config::Importance;
 use http::request::Parts;
-use std::time::Duration;
-
-/// `Retry-After` is between one and so many seconds, so that refused callers do not all return at once.
-const RETRY_AFTER_MAX: u64 = 4;
 
 /// Comes after the caller is known from memory, because its plan may decide, and before anything waits or takes from a limit.
 #[inline]
@@ -41,5 +37,5 @@ fn admit_under(pressure: Pressure, context: &RequestContext, importance: Importa
     if pressure.memory >= PressureStep::NORMAL && importance >= Importance::Normal {
         if context.is_h1() { connection.timer.close_after_response() } else { connection.timer.request_shutdown() }
     }
-    Err(Rejection::NodeOverloaded(Duration::from_secs(1 + world.random_u64() % RETRY_AFTER_MAX)))
+    Err(Rejection::NodeOverloaded(retry_after(world.random_u64())))
 }

@@ -21,6 +21,8 @@ pub mod explain;
 #[doc(hidden)]
 pub mod fuzzing;
 mod health;
+#[allow(dead_code, reason = "nothing calls it yet")]
+pub(crate) mod impact;
 mod limits;
 pub(crate) mod members;
 pub(crate) mod node_metrics;

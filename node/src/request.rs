@@ -33,6 +33,7 @@ mod redirect;
 mod rejection;
 mod response_body;
 mod routing;
+pub(crate) mod sampling;
 mod step;
 mod template_context;
 pub(crate) mod token_service;
@@ -77,7 +78,7 @@ pub(crate) struct AdmittedRequest<'a> {
 
 pub(crate) type Admission<'a> = Result<AdmittedRequest<'a>, EarlyAnswer<'a>>;
 
-/// Admit: decides from the head what becomes of a request. `explain` runs this stage, too.
+/// Admit: decides from the head what becomes of a request. `explain` and `diff --impact` run this stage, too.
 pub(crate) async fn admit<'a>(parts: &mut Parts, arrival: &Arrival<'a>, hooks: &mut impl AdmitHooks) -> Admission<'a> {
     let mut checked = head::check(parts, arrival, hooks)?;
     if let Some(page) = ListenerPage::of(&checked.path.text, arrival.connection.listener, &arrival.snapshot.gateway.tokens) {

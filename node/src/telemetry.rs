@@ -5,9 +5,12 @@
 //! time is dropped and counted, and delays no request.
 
 pub mod access_log;
+pub(crate) mod answer_counts;
 pub(crate) mod descriptor_shortage;
 pub(crate) mod events;
 pub mod histogram;
+#[allow(dead_code, reason = "nothing calls it yet")]
+pub(crate) mod impact_report;
 pub(crate) mod log;
 pub mod metrics;
 mod node_stats;
@@ -15,6 +18,8 @@ pub(crate) mod otlp;
 pub(crate) mod recent_requests;
 pub(crate) mod refused_callers;
 pub mod request_id;
+#[allow(dead_code, reason = "nothing calls it yet")]
+pub(crate) mod request_sample;
 pub mod traces;
 pub(crate) mod unreadable_requests;
 pub(crate) mod version_calls;
@@ -26,6 +31,7 @@ use self::{
     node_stats::NodeStats,
     otlp::{ExportQueue, Signal},
     recent_requests::RecentRequests,
+    request_sample::RequestSample,
     version_calls::VersionCalls,
 };
 use cluster::World;
@@ -37,6 +43,7 @@ pub(crate) struct Telemetry {
     pub(crate) stats: NodeStats,
     pub(crate) access_log: AccessLog,
     pub(crate) recent_requests: RecentRequests,
+    pub(crate) request_sample: RequestSample,
     pub(crate) spans: Arc<ExportQueue>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) version_calls: VersionCalls,
@@ -50,6 +57,7 @@ impl Telemetry {
         Self {
             access_log: AccessLog::new(workers, stats.node.access_log_dropped.clone(), log_records),
             recent_requests: RecentRequests::default(),
+            request_sample: RequestSample::default(),
             spans: ExportQueue::new(Signal::Traces, stats.node.traces_dropped.clone()),
             version_calls: VersionCalls::default(),
             metrics,

@@ -181,6 +181,11 @@ impl ApiKeyRegistry {
         self.authenticate_as(shown, ApiKeyPurpose::Caller, wall)
     }
 
+    /// Answers as [`authenticate`](Self::authenticate) does, without noting the key as used.
+    pub fn peek(&self, shown: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        self.find_valid(shown, ApiKeyPurpose::Caller, unix_millis(wall))
+    }
+
     /// Authenticates an operator's key.
     pub fn authenticate_operator(&self, shown: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
         self.authenticate_as(shown, ApiKeyPurpose::Operator, wall)
@@ -193,14 +198,16 @@ impl ApiKeyRegistry {
 
     fn authenticate_as(&self, shown: &[u8], purpose: ApiKeyPurpose, wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
         let now = unix_millis(wall);
+        self.find_valid(shown, purpose, now).inspect(|key| key.record_use(now))
+    }
+
+    #[inline(always)]
+    fn find_valid(&self, shown: &[u8], purpose: ApiKeyPurpose, now: u64) -> Result<Arc<ApiKey>, RefusedApiKey> {
         let key =
             self.prove(shown, purpose).or_else(|| if purpose == ApiKeyPurpose::Caller { self.prove_imported(shown, now) } else { None });
         let key = key.ok_or(RefusedApiKey { reason: KeyRefusal::Unknown, key: None })?;
         match key.check_valid_at(now) {
-            Ok(()) => {
-                key.record_use(now);
-                Ok(key)
-            }
+            Ok(()) => Ok(key),
             Err(why) => Err(RefusedApiKey { reason: why, key: Some(key) }),
         }
     }

@@ -25,7 +25,10 @@ use crate::{
 use cluster::World;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, request::Parts};
 use report::{EndedRequest, RequestReport};
-use std::{sync::Arc, time::SystemTime};
+use std::{
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
 
 /// It is reported exactly once, when it is dropped, also if the caller closes its connection.
 pub(crate) struct RequestContext {
@@ -80,6 +83,10 @@ impl RequestContext {
 
     pub(crate) fn world(&self) -> &Arc<dyn World> {
         &self.environment().world
+    }
+
+    pub(crate) fn started(&self) -> Instant {
+        self.report.started
     }
 
     pub(crate) fn wall_time(&self) -> SystemTime {

@@ -1,4 +1,5 @@
-//! What [`admit`](super::admit) needs from outside and reports on its way. Requests act on it; `explain` only records it.
+//! What [`admit`](super::admit) needs from outside and reports on its way. Requests act on it; `explain` and
+//! `diff --impact` only record it.
 
 use crate::{
     live::{
@@ -11,8 +12,12 @@ use crate::{
         limits::{KeyInputs, LimitResult},
         places::PlaceVerdict,
         rejection::{CredentialRefusal, Rejection},
+        sampling::RoutedRequest,
     },
-    telemetry::request_id::RequestId,
+    telemetry::{
+        request_id::RequestId,
+        request_sample::{ProviderAnswer, SampleSlot},
+    },
 };
 use actors::{
     credentials::{
@@ -38,6 +43,16 @@ pub(crate) trait AdmitHooks {
 
     /// Called again for the route of the version that the request gets.
     fn route_found(&mut self, live: &Arc<LiveRoute>, headers: &HeaderMap);
+
+    /// The route has been looked for, and the head still has its credentials. Called once, unless the request has ended before.
+    #[inline(always)]
+    fn offer_to_sample<'r>(&self, _slot: SampleSlot, _request: impl FnOnce() -> RoutedRequest<'r>) {}
+
+    /// What a provider has said about a sampled request, whose credential is gone. `None` has the provider asked.
+    #[inline(always)]
+    fn recorded_answer(&mut self, _provider: &LiveProvider) -> Option<ProviderAnswer> {
+        None
+    }
 
     fn wall_time(&self) -> SystemTime;
 

@@ -5,10 +5,12 @@
 //! them.
 
 mod credentials;
+mod recorded;
 mod refusal;
 mod tally;
 
 pub(super) use credentials::remove_credentials;
+pub(super) use recorded::answers_of_all_providers;
 
 use super::{
     AdmitHooks, CheckedRequest, RequestContext, limits,
@@ -292,6 +294,9 @@ impl PendingIdentity {
 }
 
 fn try_provider(provider: &LiveProvider, request: &ShownRequest<'_>, hooks: &mut impl AdmitHooks) -> Attempt {
+    if let Some(answer) = hooks.recorded_answer(provider) {
+        return recorded::replay(answer, hooks);
+    }
     Attempt::Decided(match &provider.method {
         LiveAuthMethod::ApiKey => identify_by_key(provider, request, hooks),
         LiveAuthMethod::External(_) => return Attempt::Waits(WaitReason::ExternalService),

@@ -266,6 +266,10 @@ impl Rejection {
         self.shape().code
     }
 
+    pub(crate) fn title(&self) -> &'static str {
+        self.shape().title
+    }
+
     /// What a person can do about it. It discloses nothing about the services behind the gateway.
     pub(crate) fn detail(&self) -> Cow<'static, str> {
         let detail = match self {

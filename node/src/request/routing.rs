@@ -11,7 +11,9 @@ use crate::{
         hooks::AdmitHooks,
         limits, redirect,
         rejection::Rejection,
+        sampling::RoutedRequest,
     },
+    telemetry::request_sample::SampleSlot,
 };
 use config::RoutingRequest;
 use http::request::Parts;
@@ -32,13 +34,16 @@ pub(super) fn find_route<'a>(
     if let Some(method) = cors::preflight_method(parts) {
         let candidate = hooks.find_route(snapshot.routing_table(), &RoutingRequest { method: &method, ..routing });
         if let Some((route, cors)) = candidate.and_then(|route| Some((route, route.cors.as_ref()?))) {
-            hooks.route_found(snapshot.live_route(route), &parts.headers);
+            let live = snapshot.live_route(route);
+            hooks.route_found(live, &parts.headers);
+            hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest { route: Some(route), checked, parts, arrival });
             limits::check_network(&route.networks, checked.origin.client_ip)?;
             return Err(EarlyAnswer::Preflight { cors, method });
         }
         found = candidate.filter(|route| cors::forwards_preflight(route, snapshot.routing_table(), &routing));
     }
     let Some(route) = found.or_else(|| hooks.find_route(snapshot.routing_table(), &routing)) else {
+        hooks.offer_to_sample(SampleSlot::NO_ROUTE, || RoutedRequest { route: None, checked, parts, arrival });
         if !routing.explicit_listener_only {
             return Err(Rejection::NoRoute.into());
         }
@@ -47,6 +52,7 @@ pub(super) fn find_route<'a>(
     };
     let live = snapshot.live_route(route);
     hooks.route_found(live, &parts.headers);
+    hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest { route: Some(route), checked, parts, arrival });
     if live.names_added_header {
         checked.write_origin(&mut parts.headers);
     }

@@ -92,6 +92,16 @@ impl Metrics {
             .collect()
     }
 
+    /// Returns route, status and number of the responses that there have been, also for routes beyond the maximum number of series.
+    pub(crate) fn response_counts(&self) -> impl Iterator<Item = (Box<str>, u16, u64)> {
+        self.family_series(&HTTP_RESPONSES).cells(|_| true).into_iter().filter_map(|(values, cell)| match (&*values, cell) {
+            ([route, status], MetricCell::Counter(counter)) if counter.get() > 0 => {
+                Some((route.clone(), status.parse().ok()?, counter.get()))
+            }
+            _ => None,
+        })
+    }
+
     /// Sets one series to 1 and removes the others, for families whose information is in their labels.
     pub fn set_info(&self, family: &'static MetricFamily, values: &[&str]) {
         self.remove_series(family, |_| true);

@@ -53,6 +53,12 @@ impl Trace {
         u64::from_be_bytes(self.span_id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
+    /// Random bits of this request that take no computing.
+    #[inline(always)]
+    pub(crate) fn random_bits(&self) -> u32 {
+        u64::from_le_bytes(self.span_id.0) as u32
+    }
+
     /// The span of an attempt, counted from 0. The ids follow that of the request, so that none has to be kept.
     pub(crate) fn attempt_id(&self, number: usize) -> SpanId {
         SpanId::new(u64::from_be_bytes(self.span_id.0).wrapping_add(number as u64 + 1))

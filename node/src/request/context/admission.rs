@@ -15,8 +15,9 @@ use crate::{
         places::PlaceVerdict,
         pressure,
         rejection::{CredentialRefusal, Rejection},
+        sampling::{self, RoutedRequest},
     },
-    telemetry::request_id::RequestId,
+    telemetry::{request_id::RequestId, request_sample::SampleSlot},
 };
 use actors::{
     credentials::{
@@ -51,6 +52,13 @@ impl AdmitHooks for RequestContext {
             self.page_origin = headers.get(header::ORIGIN).cloned();
         }
         self.report.route = Some(live.clone());
+    }
+
+    #[inline(always)]
+    fn offer_to_sample<'r>(&self, slot: SampleSlot, request: impl FnOnce() -> RoutedRequest<'r>) {
+        if let Some(weight) = self.environment().telemetry.request_sample.draw(slot, self.report.trace.random_bits()) {
+            sampling::keep(self, slot, weight, request());
+        }
     }
 
     fn wall_time(&self) -> SystemTime {

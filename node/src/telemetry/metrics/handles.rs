@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     protocol::{content_coding::ContentCoding, error_codes::REJECTION_CODES},
-    telemetry::histogram::Histogram,
+    telemetry::{histogram::Histogram, request_sample::SampleSlot},
 };
 use http::{Method, StatusCode};
 use std::{
@@ -30,6 +30,7 @@ pub struct RouteMetrics {
     /// The path as in the route's `match`.
     template: Arc<str>,
     cells: OnceLock<Box<RouteCells>>,
+    pub(crate) sample_slot: SampleSlot,
 }
 
 #[derive(Debug)]
@@ -74,7 +75,13 @@ impl RouteMetrics {
         if metrics.has_room() {
             FIRST_CODES.iter().for_each(|code| _ = metrics.counter(&HTTP_RESPONSES, &[&route, code]));
         }
-        Self { metrics: metrics.clone(), route, template: template.into(), cells: OnceLock::new() }
+        Self {
+            metrics: metrics.clone(),
+            sample_slot: SampleSlot::of_route(&route),
+            route,
+            template: template.into(),
+            cells: OnceLock::new(),
+        }
     }
 
     /// What the route has answered since the node started.
@@ -161,6 +168,11 @@ impl UnroutedMetrics {
             Unrouted::OwnPage => self.own_pages.record(request),
             Unrouted::Monitoring => {}
         }
+    }
+
+    /// The registry that has these requests without monitoring.
+    pub(crate) fn unpublished(&self) -> &Metrics {
+        &self.unmatched.metrics
     }
 
     pub fn unmatched(&self) -> RouteTotals {

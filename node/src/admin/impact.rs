@@ -1,0 +1,29 @@
+//! Judges a draft of the configuration by the node's sample of recent requests.
+//!
+//! Each request is admitted twice, by the same `admit` as real ones and as `explain`: with what is served, and with the draft. [`replay`]
+//! does that, and [`comparison`] says what differs and what cannot be known. No endpoint, limit or external service is asked.
+
+mod comparison;
+mod draft;
+mod replay;
+
+use crate::{node::Node, telemetry::impact_report::ImpactReport};
+use config::GatewayConfig;
+use draft::PreparedDraft;
+use replay::Replayer;
+use std::sync::Arc;
+
+/// Blocks. Changes nothing on the node: no counter, limit, pool, metric series, log line or connection. `Err` says why the draft cannot be
+/// prepared.
+pub(crate) fn judge(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactReport, String> {
+    let served = node.snapshot.load_full();
+    let draft = PreparedDraft::new(node, &served, draft)?;
+    if served.gateway.telemetry.requests.memory.0 == 0 {
+        return Ok(ImpactReport::without_sample());
+    }
+    let (now, wall) = (node.world.now(), node.world.wall_time());
+    let (before, after) = (Replayer::new(&served, &[], wall), Replayer::new(&draft.snapshot, &draft.providers_with_new_files, wall));
+    // The newest first, because the first requests become the examples.
+    let requests = node.telemetry.request_sample.requests(now).into_iter().rev();
+    Ok(ImpactReport::of(requests.filter_map(|request| comparison::compare(&request, &before, &after, now))))
+}

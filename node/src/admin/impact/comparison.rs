@@ -1,0 +1,277 @@
+//! Says how a request fares differently under the draft, and what cannot be known about that.
+//!
+//! What cannot be known is reported only where the draft changes it. Otherwise it would hide the errors that a trial has to find.
+
+use super::replay::{Outcome, Replay, ReplaySteps, Replayer};
+use crate::{
+    request::Rejection,
+    telemetry::{
+        impact_report::{ExampleRequest, FindingKind, JudgedRequest, NewStatuses},
+        request_sample::SampledRequest,
+    },
+};
+use actors::credentials::identity::{AccessDenial, Identity};
+use config::{AuthMethod, AuthProvider, Limit, LimitMode, RequiredValues, Route};
+use http::header;
+use std::{sync::Arc, time::Instant};
+
+/// Something about a request that cannot be judged, and the statuses that may come of it.
+struct OpenQuestion(String, &'static [u16]);
+
+/// One request under both configurations.
+struct Comparison<'a> {
+    request: &'a SampledRequest,
+    served: &'a Replayer<'a>,
+    draft: &'a Replayer<'a>,
+    before: &'a Replay,
+    after: &'a Replay,
+}
+
+/// `None` if the request came by a listener that is not served any more.
+pub(super) fn compare(request: &SampledRequest, served: &Replayer<'_>, draft: &Replayer<'_>, now: Instant) -> Option<JudgedRequest> {
+    let (before, after) = (served.replay(request)?, draft.replay(request));
+    let mut judged = JudgedRequest {
+        weight: request.weight.into(),
+        age_s: now.saturating_duration_since(request.at).as_secs(),
+        example: example(request, &before, after.as_ref()),
+        ..JudgedRequest::default()
+    };
+    match &after {
+        Some(after) => Comparison { request, served, draft, before: &before, after }.fill_in(&mut judged),
+        None => judged.findings.push((FindingKind::LosesRoute, format!("the draft has no listener `{}`", request.listener))),
+    }
+    Some(judged)
+}
+
+fn example(request: &SampledRequest, before: &Replay, after: Option<&Replay>) -> ExampleRequest {
+    let identity = after.and_then(|after| after.steps.identity.as_ref()).or(before.steps.identity.as_ref()).or(request.identity());
+    let endpoint_paths = match (&before.outcome, after.map(|after| &after.outcome)) {
+        (Outcome::Forward { target: old, .. }, Some(Outcome::Forward { target: new, .. })) if old.path() != new.path() => {
+            Some((old.path().to_string(), new.path().to_string()))
+        }
+        _ => None,
+    };
+    ExampleRequest {
+        method: request.method.to_string(),
+        host: before.steps.host.clone(),
+        path: before.steps.path.clone(),
+        client: identity.map(|identity| identity.client.name.to_string()),
+        route_before: route_id(&before.steps).map(String::from),
+        route_after: after.and_then(|after| route_id(&after.steps)).map(String::from),
+        endpoint_paths,
+    }
+}
+
+fn route_id(steps: &ReplaySteps) -> Option<&str> {
+    steps.route.as_ref().map(|route| route.id.as_str())
+}
+
+impl Comparison<'_> {
+    fn fill_in(&self, judged: &mut JudgedRequest) {
+        let (before, after) = (self.before, self.after);
+        let route = route_id(&after.steps).unwrap_or_default().to_string();
+        if let Some(why) = self.why_route_is_unknown() {
+            judged.findings.push((FindingKind::NotJudged, why));
+            judged.new_statuses.is_any = true;
+            let others = after.steps.open_routes.iter().map(|(other, _)| other.id.to_string()).filter(|other| *other != route);
+            judged.routes = others.chain([route.clone()]).map(|route| (route, judged.new_statuses.clone())).collect();
+            return;
+        }
+        // A request that is refused today is not newly admitted just because its caller is taken as accepted.
+        let only_seems_admitted = is_refused(before) && !is_refused(after) && after.steps.is_caller_assumed && !self.has_same_auth();
+        if !only_seems_admitted {
+            judged.findings.extend(self.change());
+        }
+        for OpenQuestion(why, statuses) in self.open_questions() {
+            judged.findings.push((FindingKind::NotJudged, why));
+            judged.new_statuses.listed.extend(statuses);
+        }
+        let mut at_route: NewStatuses = judged.new_statuses.clone();
+        let status = after.outcome.status();
+        let is_new = status != before.outcome.status();
+        judged.new_statuses.listed.extend(status.filter(|_| is_new));
+        at_route.listed.extend(status.filter(|_| is_new || route_id(&before.steps) != route_id(&after.steps)));
+        judged.routes.push((route, at_route));
+    }
+
+    fn why_route_is_unknown(&self) -> Option<String> {
+        let (before, after) = (&self.before.steps, &self.after.steps);
+        if before.path.is_empty() {
+            return Some("the head cannot be read without a header that is redacted".into());
+        }
+        if self.request.headers.hides(&header::HOST) && (self.served.routes_by_host || self.draft.routes_by_host) {
+            return Some("routes match by the host, which is redacted".into());
+        }
+        let is_same = |(old, new): (&(Arc<Route>, _), &(Arc<Route>, _))| old.0.eq_ignoring_place(&new.0);
+        if before.open_routes.len() == after.open_routes.len() && before.open_routes.iter().zip(&after.open_routes).all(is_same) {
+            return None;
+        }
+        let (route, hidden) = after.open_routes.first().or(before.open_routes.first())?;
+        Some(format!("route `{}` reads {hidden}, whose value is not kept", route.id))
+    }
+
+    /// The difference that matters most.
+    fn change(&self) -> Option<(FindingKind, String)> {
+        let (before, after) = (self.before, self.after);
+        let [old_route, new_route] = [before, after].map(|replay| route_id(&replay.steps).unwrap_or("(none)"));
+        let both = || format!("{} -> {}", outcome_text(before), outcome_text(after));
+        Some(match (&before.outcome, &after.outcome) {
+            (Outcome::Refused(old), Outcome::Refused(new)) if old.code() == new.code() => {
+                (old_route != new_route).then(|| (FindingKind::OtherRoute, format!("{old_route} -> {new_route}")))?
+            }
+            (_, Outcome::Refused(Rejection::NoRoute)) => (FindingKind::LosesRoute, format!("404, today route `{old_route}`")),
+            (Outcome::Refused(_), Outcome::Refused(_)) => (FindingKind::OtherRefusal, both()),
+            (_, Outcome::Refused(_)) => (FindingKind::Refused, outcome_text(after)),
+            (Outcome::Refused(Rejection::NoRoute), _) => (FindingKind::FindsRoute, outcome_text(after)),
+            (Outcome::Refused(_), _) => (FindingKind::Admitted, format!("today {}", outcome_text(before))),
+            (Outcome::Forward { service: old, .. }, Outcome::Forward { service: new, .. }) if old.name != new.name => {
+                (FindingKind::OtherService, format!("{} -> {}", old.name, new.name))
+            }
+            (Outcome::Forward { target: old, .. }, Outcome::Forward { target: new, .. }) if old != new => {
+                (if old.path() == new.path() { FindingKind::OtherQuery } else { FindingKind::OtherPath }, format!("route `{new_route}`"))
+            }
+            (Outcome::Answer { location: Some(old), .. }, Outcome::Answer { location: Some(new), .. }) if old != new => {
+                (FindingKind::OtherAnswer, format!("route `{new_route}` redirects to another address"))
+            }
+            _ if outcome_text(before) != outcome_text(after) => (FindingKind::OtherAnswer, both()),
+            _ => (old_route != new_route).then(|| (FindingKind::OtherRoute, format!("{old_route} -> {new_route}")))?,
+        })
+    }
+
+    fn open_questions(&self) -> Vec<OpenQuestion> {
+        let mut open: Vec<_> = self.caller_address().into_iter().collect();
+        if let Some(route) = &self.after.steps.route {
+            open.extend([self.caller(route), self.cookie(route), self.body(route)].into_iter().flatten());
+            open.extend(self.limits(route));
+        }
+        open
+    }
+
+    /// Forwarded headers are kept only as far as they were believed.
+    fn caller_address(&self) -> Option<OpenQuestion> {
+        let [served, draft] = [self.served, self.draft].map(|replayer| replayer.snapshot);
+        let hop = self.request.connection.proxied.unwrap_or(self.request.connection.peer);
+        let is_open = served.gateway.node.trusted_proxies != draft.gateway.node.trusted_proxies && draft.is_trusted(hop);
+        is_open.then(|| OpenQuestion("`trusted_proxies` changes, and with it the caller's address".into(), &[403, 429]))
+    }
+
+    fn caller(&self, route: &Route) -> Option<OpenQuestion> {
+        let (before, after) = (&self.before.steps, &self.after.steps);
+        let is_external = |provider: &&Arc<AuthProvider>| matches!(provider.method, AuthMethod::External(_));
+        if !after.is_caller_assumed {
+            // The draft decides by itself what an unknown answer has decided, so it is not known whom it newly admits.
+            let provider = before.open_providers.first().filter(|_| before.is_caller_assumed && !is_refused(self.after))?;
+            return Some(OpenQuestion(format!("they would pass without provider `{}`, whose answer is not known", provider.name), &[]));
+        }
+        let is_changed = !self.has_same_auth() && route.providers.iter().any(|provider| provider.mode == LimitMode::Enforce);
+        let statuses: &[u16] = if is_changed { &[401, 403] } else { &[] };
+        if let Some(service) = after.open_providers.iter().find(is_external) {
+            return Some(OpenQuestion(format!("the external service `{}` is not asked; they count as accepted", service.name), statuses));
+        }
+        let provider = after.open_providers.first().filter(|_| is_changed)?;
+        let why = if self.request.answers.iter().any(|(asked, _)| self.draft.verifies_alike(provider, asked)) {
+            "could not check their credential at once"
+        } else {
+            "is new or has changed"
+        };
+        Some(OpenQuestion(format!("provider `{}` {why}, and credentials are not kept", provider.name), statuses))
+    }
+
+    /// Whether the caller is accepted under both configurations or under none, whatever its credential was.
+    fn has_same_auth(&self) -> bool {
+        let (Some(old), Some(new)) = (&self.before.steps.route, &self.after.steps.route) else { return false };
+        let is_same = |(before, after): (&Arc<AuthProvider>, &Arc<AuthProvider>)| {
+            // An external service is told the route's id.
+            let is_told_the_same = old.id == new.id || !matches!(after.method, AuthMethod::External(_));
+            self.draft.verifies_alike(after, before) && before.mode == after.mode && is_told_the_same
+        };
+        (old.auth_rule, &old.access, old.providers.len()) == (new.auth_rule, &new.access, new.providers.len())
+            && old.providers.iter().zip(&new.providers).all(is_same)
+    }
+
+    /// `cors` decides from which pages a credential in a cookie counts, and the recorded answers are for the route that served.
+    fn cookie(&self, route: &Route) -> Option<OpenQuestion> {
+        let old = self.before.steps.route.as_ref().and_then(|route| route.cors.as_ref());
+        let is_open = old.map(|cors| &cors.origins) != route.cors.as_ref().map(|cors| &cors.origins)
+            && route.providers.iter().any(|provider| provider.cookie.is_some())
+            && [header::ORIGIN, header::COOKIE].iter().all(|name| self.request.headers.contains(name));
+        is_open.then(|| OpenQuestion(format!("`cors` of route `{}` changes from which pages a cookie counts", route.id), &[401]))
+    }
+
+    fn body(&self, route: &Route) -> Option<OpenQuestion> {
+        let Outcome::Forward { service, .. } = &self.after.outcome else { return None };
+        let (old_max, old_grpc) = match (&self.before.steps.route, &self.before.outcome) {
+            (Some(old), Outcome::Forward { service, .. }) => (old.max_body, service.grpc.as_ref()),
+            _ => (None, None),
+        };
+        if service.grpc.is_some() && service.grpc.as_ref() != old_grpc {
+            let why = format!("`grpc` of service `{}` is new to them, and bodies are not kept", service.name);
+            return Some(OpenQuestion(why, &[400, 404, 405, 413, 415]));
+        }
+        let is_lower = route.max_body.is_some_and(|max| old_max.is_none_or(|old| max.0 < old.0));
+        let why = || format!("`max_body` of route `{}` is lower, and their bodies had no declared length", route.id);
+        (is_lower && self.request.declared_length.is_none()).then(|| OpenQuestion(why(), &[413]))
+    }
+
+    /// The enforced limits that would count the request, and do not count it in the same way today.
+    fn limits(&self, route: &Route) -> Vec<OpenQuestion> {
+        let (before, after) = (&self.before.steps, &self.after.steps);
+        let old = before.route.as_ref().filter(|old| old.cost == route.cost);
+        let is_same = |limit: &Limit| {
+            before.limits.contains(&limit.name) && old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)))
+        };
+        // A caller that is only taken as accepted has no plan and no claims, so any limit of the route may count it.
+        let counts = |limit: &Limit| after.limits.contains(&limit.name) && !is_same(limit);
+        let may_count =
+            |limit: &Limit| after.is_caller_assumed && !old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)));
+        let changed = route.limits.iter().filter(|limit| limit.mode == LimitMode::Enforce && (counts(limit) || may_count(limit)));
+        let why =
+            |limit: &Limit| format!("limit `{}`, {}, is new to them or has changed; a sample has no rates", limit.name, limit.rate_text());
+        changed.map(|limit| OpenQuestion(why(limit), &[429])).collect()
+    }
+}
+
+fn is_refused(replay: &Replay) -> bool {
+    matches!(replay.outcome, Outcome::Refused(_))
+}
+
+/// It has nothing that a caller has written.
+fn outcome_text(replay: &Replay) -> String {
+    match &replay.outcome {
+        Outcome::Forward { service, .. } => format!("service {}", service.name),
+        Outcome::Answer { status, location: Some(_) } => format!("redirect {status}"),
+        Outcome::Answer { status, location: None } => format!("response {status}"),
+        Outcome::ListenerPage => "a page of the listener".into(),
+        Outcome::Refused(rejection) => {
+            let lacking = match (rejection, &replay.steps.route, &replay.steps.identity) {
+                (Rejection::Forbidden(why) | Rejection::TokenForbidden(why, _), Some(route), Some(identity)) => {
+                    lacking(*why, route, identity)
+                }
+                _ => None,
+            };
+            format!("{}, {}", rejection.status().as_u16(), lacking.unwrap_or_else(|| rejection.title().to_string()))
+        }
+    }
+}
+
+/// What the route asks for and the caller does not have.
+fn lacking(why: AccessDenial, route: &Route, identity: &Identity) -> Option<String> {
+    let missing = |noun: &str, required: &RequiredValues, held: &[Arc<str>]| {
+        let names: Vec<_> = required.values.iter().filter(|value| !held.contains(value)).map(|value| format!("`{value}`")).collect();
+        match &names[..] {
+            [] => None,
+            [only] => Some(format!("{noun} {only} is missing")),
+            _ if required.any => Some(format!("one of the {noun}s {} is needed", names.join(", "))),
+            _ => Some(format!("{noun}s {} are missing", names.join(", "))),
+        }
+    };
+    match why {
+        AccessDenial::Scope => missing("scope", &route.access.scopes, &identity.scopes),
+        AccessDenial::Role => missing("role", &route.access.roles, &identity.roles),
+        AccessDenial::Claim => {
+            let unmet = route.access.claims.iter().find(|(name, values)| !identity.claims.meets(name, values));
+            unmet.map(|(name, _)| format!("claim `{name}` lacks the required value"))
+        }
+        AccessDenial::Network | AccessDenial::Method | AccessDenial::ClaimTooLong => None,
+    }
+}

@@ -1,0 +1,59 @@
+//! Prepares a draft apart from the node: with a limiter, metrics and pools of its own, which nothing uses.
+
+use crate::{
+    live::{
+        auth::LiveAuthMethod,
+        snapshot::{LiveProvider, SharedState, Snapshot},
+    },
+    node::Node,
+    outbound::{kubernetes::PodWatches, upstream::Upstreams},
+    protocol::tls::ReadFile,
+    telemetry::metrics::Metrics,
+};
+use actors::limiter::{Limiter, LimiterOptions};
+use config::{GatewayConfig, ProviderName, catch_panic};
+use std::{path::Path, sync::Arc};
+
+pub(super) struct PreparedDraft {
+    pub(super) snapshot: Snapshot,
+    /// Providers whose settings are the same as those served, and whose file of keys or passwords is not.
+    pub(super) providers_with_new_files: Vec<ProviderName>,
+}
+
+impl PreparedDraft {
+    /// Blocks on files.
+    pub(super) fn new(node: &Node, served: &Snapshot, draft: Arc<GatewayConfig>) -> Result<Self, String> {
+        let (world, disk) = (&node.world, node.world.disk());
+        let shared = SharedState {
+            upstreams: &Upstreams::default(),
+            limiter: &Limiter::new(LimiterOptions { capacity: 1, seed: [0; 16], epoch: world.now() }),
+            // Without room for series, routes create none in advance.
+            metrics: &Arc::new(Metrics::new(0)),
+            roots: &node.outbound.system_roots,
+            world,
+            keys: &Arc::default(),
+            pods: &PodWatches::new(world.clone()),
+            now: world.now(),
+            // The services of what is served would learn of the draft's routes.
+            previous: None,
+        };
+        let read = |path: &Path| disk.read(path);
+        let prepared = catch_panic(|| Snapshot::prepare(draft.clone(), &shared, &read, world.wall_time()))
+            .map_err(|why| format!("shoal has failed while preparing the draft: {why}; report this as a bug"))?;
+        let snapshot =
+            prepared.map_err(|problems| problems.iter().map(|problem| problem.error.to_string()).collect::<Vec<_>>().join("\n"))?;
+        let changed = served.providers.iter().filter(|live| has_new_file(live, &draft, &shared, &read));
+        Ok(Self { providers_with_new_files: changed.map(|live| live.provider.name.clone()).collect(), snapshot })
+    }
+}
+
+/// Asks as a reload does, which keeps what verifies credentials only if its file has the same content.
+fn has_new_file(served: &LiveProvider, draft: &GatewayConfig, shared: &SharedState<'_>, read: ReadFile<'_>) -> bool {
+    let Some(same) = draft.providers.iter().find(|provider| provider.method == served.provider.method) else { return false };
+    let prepare = || LiveAuthMethod::prepare(same, Some(served), shared, None, read, shared.world.wall_time());
+    match &served.method {
+        LiveAuthMethod::Token(before) => !matches!(prepare(), Ok(LiveAuthMethod::Token(after)) if Arc::ptr_eq(before, &after)),
+        LiveAuthMethod::Basic(before) => !matches!(prepare(), Ok(LiveAuthMethod::Basic(after)) if Arc::ptr_eq(before, &after)),
+        LiveAuthMethod::ApiKey | LiveAuthMethod::External(_) => false,
+    }
+}

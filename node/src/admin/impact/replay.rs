@@ -1,0 +1,319 @@
+//! Admits a sampled request again, under one configuration.
+//!
+//! Providers give the answers that the sample has, and every limit and service has room. Where the sample lacks something, the request goes
+//! on as if it passed, and the [`Replay`] says so.
+
+use crate::{
+    live::{
+        auth::LoginAttempt,
+        snapshot::{LiveProvider, LiveRoute, LiveService, Snapshot},
+    },
+    protocol::{head_checks::ExtendedConnect, request_target::query_values},
+    request::{
+        Admission, AdmitHooks, Arrival, CheckedRequest, EarlyAnswer, LimitResult, MatchedRequest, PendingIdentity, PlaceVerdict, Rejection,
+        ResolvedAction, admit,
+        connection::ConnectionInfo,
+        sampling::{hidden_condition, hides_parameter},
+    },
+    telemetry::{
+        request_id::RequestId,
+        request_sample::{HiddenMatch, ProviderAnswer, SampledRequest},
+    },
+};
+use actors::{
+    credentials::{
+        api_keys::{ApiKey, KeyRefusal, RefusedApiKey},
+        identity::{Client, Credential, Identity},
+    },
+    limiter::{Decision, LimitCheck},
+    overload::Verdict,
+};
+use config::{
+    AuthMethod, AuthProvider, HostPattern, Importance, KeyPart, LimitName, MismatchObserver, MissingKeyPolicy, ProviderName, Route,
+    RouteMismatch, RoutingRequest, RoutingTable, ServiceConfig, VersionSource,
+};
+use futures_util::FutureExt;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header, request::Parts, uri::PathAndQuery};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// Stands for a host that `redact` names.
+const HIDDEN_HOST: &str = "redacted.invalid";
+
+/// A configuration, ready to admit sampled requests.
+pub(super) struct Replayer<'a> {
+    pub(super) snapshot: &'a Snapshot,
+    /// Providers whose recorded answers do not hold here.
+    outdated_providers: &'a [ProviderName],
+    wall: SystemTime,
+    /// Stands for a caller's cookies: it has each that a limit insists on. `None` if there is no such limit.
+    required_cookies: Option<HeaderValue>,
+    /// Whether any route names a host.
+    pub(super) routes_by_host: bool,
+}
+
+/// What has become of a request, and the steps that led there.
+pub(super) struct Replay {
+    pub(super) outcome: Outcome,
+    pub(super) steps: ReplaySteps,
+}
+
+pub(super) enum Outcome {
+    Forward {
+        service: Arc<ServiceConfig>,
+        target: PathAndQuery,
+    },
+    /// A fixed response, a redirect, or the answer to a preflight.
+    Answer {
+        status: u16,
+        location: Option<HeaderValue>,
+    },
+    ListenerPage,
+    Refused(Rejection),
+}
+
+#[derive(Default)]
+pub(super) struct ReplaySteps {
+    /// Both in normal form. Empty if the head was refused.
+    pub(super) host: String,
+    pub(super) path: String,
+    pub(super) route: Option<Arc<Route>>,
+    pub(super) identity: Option<Arc<Identity>>,
+    /// Routes that may take the request or choose its version by a value that the sample lacks, each with the name of that value.
+    pub(super) open_routes: Vec<(Arc<Route>, String)>,
+    /// Providers whose answer is not known.
+    pub(super) open_providers: Vec<Arc<AuthProvider>>,
+    /// Whether the outcome depends on them. The caller then counts as accepted.
+    pub(super) is_caller_assumed: bool,
+    /// The limits that count the request.
+    pub(super) limits: Vec<LimitName>,
+}
+
+impl<'a> Replayer<'a> {
+    pub(super) fn new(snapshot: &'a Snapshot, outdated_providers: &'a [ProviderName], wall: SystemTime) -> Self {
+        let insisting = snapshot.limits().filter(|live| live.limit.missing == MissingKeyPolicy::Refuse);
+        let cookie = |part: &KeyPart| if let KeyPart::Cookie(name) = part { Some(format!("{name}=-")) } else { None };
+        let cookies: BTreeSet<String> = insisting.flat_map(|live| &live.limit.key).filter_map(cookie).collect();
+        Self {
+            snapshot,
+            outdated_providers,
+            wall,
+            required_cookies: HeaderValue::try_from(Vec::from_iter(cookies).join("; ")).ok().filter(|cookies| !cookies.is_empty()),
+            routes_by_host: snapshot.routing_table().iter().any(|route| route.matcher.host != HostPattern::Any),
+        }
+    }
+
+    /// `None` if the configuration lacks the request's listener.
+    pub(super) fn replay(&self, request: &SampledRequest) -> Option<Replay> {
+        let listener = self.snapshot.gateway.listeners.iter().find(|listener| listener.name == request.listener)?;
+        let mut parts = self.head(request)?;
+        let uri = parts.uri.clone();
+        // The certificate has covered the host when the request was sampled.
+        let connection = ConnectionInfo { listener, facts: request.connection, tls: None };
+        let arrival = Arrival { uri: &uri, declared_length: request.declared_length, connection, snapshot: self.snapshot };
+        let request_id = RequestId::new(UNIX_EPOCH, [0, 0]);
+        let mut hooks = ReplayHooks { replayer: self, request, request_id, steps: ReplaySteps::default() };
+        let admission = admit(&mut parts, &arrival, &mut hooks).now_or_never().expect("no hook of a replay waits");
+        Some(Replay { outcome: Outcome::of(admission), steps: hooks.steps })
+    }
+
+    /// Whether a provider of this configuration says the same about every credential as `other` has.
+    pub(super) fn verifies_alike(&self, own: &AuthProvider, other: &AuthProvider) -> bool {
+        let AuthProvider { header, query, cookie, stale_ok, method, name: _, plan: _, mode: _, place: _ } = own;
+        (header, query, cookie, stale_ok, method) == (&other.header, &other.query, &other.cookie, &other.stale_ok, &other.method)
+            && !self.outdated_providers.contains(&other.name)
+    }
+
+    fn head(&self, request: &SampledRequest) -> Option<Parts> {
+        let head = Request::builder().method(request.method.clone()).version(request.version).uri(&*request.target);
+        let (mut parts, ()) = head.body(()).ok()?.into_parts();
+        // Not UTF-8, so that it meets no condition on a value. It differs between requests, so that a `sticky` split spreads them.
+        let hidden = || HeaderValue::from_bytes(&[b"\xff", request.chance.to_string().as_bytes()].concat());
+        for (name, value) in request.headers.iter() {
+            let name = HeaderName::from_bytes(name).ok()?;
+            let value = match (value, &self.required_cookies) {
+                (Some(value), _) => HeaderValue::from_bytes(value),
+                (None, _) if name == header::HOST => Ok(HeaderValue::from_static(HIDDEN_HOST)),
+                (None, Some(cookies)) if name == header::COOKIE && !parts.headers.contains_key(&name) => {
+                    HeaderValue::from_bytes(&[cookies.as_bytes(), b"; \xff"].concat())
+                }
+                (None, _) => hidden(),
+            };
+            parts.headers.append(name, value.ok()?);
+        }
+        if request.method == Method::CONNECT {
+            // No other CONNECT gets as far as a route.
+            parts.extensions.insert(ExtendedConnect(h2::ext::Protocol::from_static("websocket")));
+        }
+        Some(parts)
+    }
+}
+
+impl Outcome {
+    fn of(admission: Admission<'_>) -> Self {
+        match admission.map(|admitted| admitted.action) {
+            Ok(ResolvedAction::Forward(target)) => Self::Forward { service: target.to.service.service.clone(), target: target.path },
+            Ok(ResolvedAction::Respond(respond)) => Self::Answer { status: respond.status, location: None },
+            Ok(ResolvedAction::Redirect(redirect, location)) => Self::Answer { status: redirect.status, location: Some(location) },
+            Err(EarlyAnswer::RedirectToHttps { status, location }) => Self::Answer { status, location: Some(location) },
+            Err(EarlyAnswer::Preflight { .. }) => Self::Answer { status: 204, location: None },
+            Err(EarlyAnswer::Page(..)) => Self::ListenerPage,
+            Err(EarlyAnswer::Rejected(rejection)) => Self::Refused(rejection),
+        }
+    }
+
+    /// The status, if the configuration decides it.
+    pub(super) fn status(&self) -> Option<u16> {
+        match self {
+            Self::Answer { status, .. } => Some(*status),
+            Self::Refused(rejection) => Some(rejection.status().as_u16()),
+            Self::Forward { .. } | Self::ListenerPage => None,
+        }
+    }
+}
+
+struct ReplayHooks<'a> {
+    replayer: &'a Replayer<'a>,
+    request: &'a SampledRequest,
+    request_id: RequestId,
+    steps: ReplaySteps,
+}
+
+impl AdmitHooks for ReplayHooks<'_> {
+    fn head_checked(&mut self, checked: &CheckedRequest<'_>) {
+        (self.steps.host, self.steps.path) = (checked.head.host().to_string(), checked.path.text.to_string());
+    }
+
+    /// A condition on a hidden value is never met here, so the routes that were passed over for that reason are looked at again.
+    fn find_route<'t>(&mut self, table: &'t RoutingTable, ask: &RoutingRequest<'_>) -> Option<&'t Arc<Route>> {
+        let mut passed_over = HiddenConditions { request: self.request, routes: Vec::new() };
+        let found = table.find(ask, &mut passed_over);
+        for (route, hidden) in passed_over.routes {
+            let conditions = HiddenMatch::fingerprint(&route.matcher);
+            let is_met = self.request.hidden_matches.iter().find(|known| known.conditions == conditions).map(|known| known.is_met);
+            let fits_path = route.matcher.path_regex.as_ref().is_none_or(|regex| regex.is_match(ask.path));
+            match is_met {
+                Some(true) if fits_path => return table.get(route.id.as_str()),
+                None if fits_path => self.steps.open_routes.push((route, hidden)),
+                _ => {}
+            }
+        }
+        found
+    }
+
+    fn route_found(&mut self, live: &Arc<LiveRoute>, _headers: &HeaderMap) {
+        let hidden = |source: &VersionSource| match source {
+            VersionSource::Header(name) => self.request.headers.hides(name).then(|| format!("header `{name}`")),
+            VersionSource::Query(name) => hides_parameter(self.request, name).then(|| format!("parameter `{name}`")),
+            VersionSource::MediaType => {
+                let mut names = [header::ACCEPT, header::CONTENT_TYPE].into_iter();
+                names.find(|name| self.request.headers.hides(name)).map(|name| format!("header `{name}`"))
+            }
+            VersionSource::Path => None,
+        };
+        let hidden = live.route.versions.iter().flat_map(|versions| &versions.sources).find_map(hidden);
+        self.steps.open_routes.extend(hidden.map(|hidden| (live.route.clone(), hidden)));
+        self.steps.route = Some(live.route.clone());
+    }
+
+    fn recorded_answer(&mut self, live: &LiveProvider) -> Option<ProviderAnswer> {
+        let provider = &live.provider;
+        let answer = match self.request.answers.iter().find(|(asked, _)| self.replayer.verifies_alike(provider, asked)) {
+            Some((_, answer)) => answer.clone(),
+            None if may_find_credential(provider, self.request) => ProviderAnswer::Unknown,
+            None => ProviderAnswer::NoCredential,
+        };
+        if matches!(answer, ProviderAnswer::Unknown) {
+            self.steps.open_providers.push(provider.clone());
+        }
+        Some(answer)
+    }
+
+    async fn ask_providers(
+        &mut self,
+        _: PendingIdentity,
+        _: &MatchedRequest<'_>,
+        _: &mut Parts,
+    ) -> Result<Option<Arc<Identity>>, Rejection> {
+        self.steps.is_caller_assumed = true;
+        // Limits that count by client need one.
+        let unknown =
+            || Arc::new(Identity::new(Arc::new(Client::external("-".into())), Credential::External("-".into()), Vec::new(), None));
+        Ok(Some(self.steps.identity.clone().unwrap_or_else(unknown)))
+    }
+
+    fn caller_identified(&mut self, identity: &Arc<Identity>, _is_refused: bool) {
+        self.steps.identity = Some(identity.clone());
+    }
+
+    fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict {
+        self.steps.limits.push(check.policy.name().clone());
+        PlaceVerdict::Free
+    }
+
+    /// Leaves the limits to [`Self::take_remotely`], which lets every request pass.
+    fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
+        self.steps.limits.extend(checks.iter().map(|check| check.policy.name().clone()));
+        None
+    }
+
+    async fn take_remotely(&mut self, _: &mut LimitResult<'_>) -> Result<(), Rejection> {
+        Ok(())
+    }
+
+    fn peek_limits(&self, _: &[LimitCheck<'_>]) -> Option<Decision> {
+        None
+    }
+
+    fn ask_service_load(&mut self, _: &LiveService, _: Importance, _: u64) -> Verdict {
+        Verdict::Pass
+    }
+
+    /// The sample has no keys.
+    fn authenticate_key(&self, _: &[u8]) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        Err(RefusedApiKey { reason: KeyRefusal::Unknown, key: None })
+    }
+
+    fn check_login(&self, _: &LoginAttempt) -> Result<(), Duration> {
+        Ok(())
+    }
+
+    fn region_silence(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn wall_time(&self) -> SystemTime {
+        self.replayer.wall
+    }
+
+    fn random_u64(&mut self) -> u64 {
+        self.request.chance
+    }
+
+    fn request_id(&self) -> &RequestId {
+        &self.request_id
+    }
+}
+
+/// Whether the request had anything where a provider looks.
+fn may_find_credential(provider: &AuthProvider, request: &SampledRequest) -> bool {
+    matches!(provider.method, AuthMethod::External(_))
+        || request.headers.contains(&provider.header)
+        || provider.query.as_ref().is_some_and(|name| query_values(request.query(), name).next().is_some())
+        || (provider.cookie.is_some() && request.headers.contains(&header::COOKIE))
+}
+
+/// The routes that do not match because of a value that the sample lacks, best first.
+struct HiddenConditions<'a> {
+    request: &'a SampledRequest,
+    routes: Vec<(Arc<Route>, String)>,
+}
+
+impl MismatchObserver for HiddenConditions<'_> {
+    fn on_mismatch(&mut self, route: &Arc<Route>, mismatch: RouteMismatch) {
+        self.routes.extend(hidden_condition(self.request, route, mismatch).map(|hidden| (route.clone(), hidden)));
+    }
+}

@@ -1,0 +1,393 @@
+//! Sends requests to a node on loopback, and judges drafts by them.
+
+use crate::{
+    admin::impact::judge,
+    lifecycle::{running_node::RunningNode, startup::start},
+    live::answer_counts::answer_counts,
+    records::clients::{self, ChangeContext},
+    telemetry::impact_report::ImpactReport,
+    world::RealWorld,
+};
+use aws_lc_rs::hmac;
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use cluster::World;
+use config::{GatewayConfig, OsSource};
+use serde_json::json;
+use std::{future::poll_fn, net::SocketAddr, path::Path, sync::Arc};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+const SECRET: &str = "a secret of more than thirty-two bytes";
+
+const SERVED: &str = r#"
+[listen.main]
+bind = "127.0.0.1:0"
+serve = ["health"]
+[admin]
+enabled = false
+[telemetry]
+access_log = { to = "off", redact = ["x-session"] }
+
+[service.orders]
+endpoints = ["http://ENDPOINT"]
+[service.catalog]
+endpoints = ["http://ENDPOINT"]
+
+[auth.keys]
+type = "api_key"
+query = "key"
+[auth.staff]
+type = "jwt"
+secret = { env = "SECRET" }
+audiences = "shop"
+cookie = "token"
+query = "token"
+
+[[route]]
+id = "orders"
+match = "/orders/**"
+service = "orders"
+auth = ["keys", "staff"]
+scopes = ["orders:read"]
+
+[[route]]
+id = "items"
+match = "/items/**"
+service = "catalog"
+auth = "none"
+
+[[route]]
+id = "beta"
+match = "/items/**"
+headers = { x-session = "beta" }
+service = "orders"
+auth = "none"
+"#;
+
+const ITEMS: &str = "service = \"catalog\"\nauth = \"none\"";
+
+struct Shop {
+    running: RunningNode,
+    endpoint: SocketAddr,
+}
+
+impl Shop {
+    async fn start() -> Self {
+        let world = Arc::new(RealWorld::new());
+        let endpoint = start_endpoint(&*world).await;
+        Self { running: start(world, configuration(endpoint, &[])).await.expect("a node that starts"), endpoint }
+    }
+
+    /// `headers` are whole lines. Returns the status.
+    async fn send(&self, request: &str, headers: &str, body: &str) -> u16 {
+        let mut stream = self.running.world().connect(self.running.addresses()[0].1).await.expect("a connection");
+        let text = format!("{request} HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\n{headers}\r\n{body}");
+        stream.write_all(text.as_bytes()).await.expect("a request that is sent");
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await.expect("a response");
+        String::from_utf8_lossy(&response[9..12]).parse().expect("a status")
+    }
+
+    async fn get(&self, path: &str, headers: &str) -> u16 {
+        self.send(&format!("GET {path}"), headers, "").await
+    }
+
+    fn key(&self, client: &str, scopes: &[&str]) -> String {
+        let command = clients::NewApiKey::parse(json!({ "client": client, "scopes": scopes })).expect("a command");
+        let context = ChangeContext { author: &"test".into(), is_admin: true, idempotency_key: None, expected_state: None };
+        let made = clients::make(&self.running.node.records, command, b"", &context).map_err(drop).expect("a key");
+        made.json["key"].as_str().expect("its secret").into()
+    }
+
+    async fn apply(&self, edits: &[(&str, &str)]) {
+        self.running.apply(configuration(self.endpoint, edits)).await.expect("a revision that can be served");
+    }
+
+    /// The draft is `SERVED` with these replacements.
+    fn judge(&self, edits: &[(&str, &str)]) -> ImpactReport {
+        judge(&self.running.node, Arc::new(configuration(self.endpoint, edits))).expect("a draft that can be prepared")
+    }
+
+    /// Checks the lines after the first one, without the examples.
+    #[track_caller]
+    fn check(&self, edits: &[(&str, &str)], expected: &[&str]) -> ImpactReport {
+        let report = self.judge(edits);
+        let text = report.text();
+        assert_eq!(text.lines().skip(1).filter(|line| !line.starts_with(' ')).collect::<Vec<_>>(), expected, "{text}");
+        report
+    }
+
+    fn sample_text(&self) -> String {
+        format!("{:?}", self.running.node.telemetry.request_sample.requests(self.running.world().now()))
+    }
+}
+
+const UNCHANGED: &str = "None of them would be routed, refused or rewritten differently.";
+const UNCHANGED_SO_FAR: &str = "None of them would be routed, refused or rewritten differently, as far as they can be judged.";
+
+fn configuration(endpoint: SocketAddr, edits: &[(&str, &str)]) -> GatewayConfig {
+    let edit = |text: String, (old, new): &(&str, &str)| {
+        assert!(text.contains(old), "{old}");
+        text.replacen(old, new, 1)
+    };
+    let text = edits.iter().fold(SERVED.to_string(), edit).replace("ENDPOINT", &endpoint.to_string());
+    let source = OsSource::new([("SECRET".into(), SECRET.into()), ("OTHER".into(), SECRET.to_uppercase())]);
+    let loaded = config::load_text(Path::new("shop.toml"), &text, &source);
+    loaded.gateway.unwrap_or_else(|| panic!("{:?}", loaded.problems))
+}
+
+/// Answers 503 for a path with `broken`, and 200 for all others.
+async fn start_endpoint(world: &dyn World) -> SocketAddr {
+    let mut listener = world.listen(([127, 0, 0, 1], 0).into()).await.expect("a free port");
+    let address = listener.address();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = poll_fn(|cx| listener.poll_accept(cx)).await {
+            tokio::spawn(async move {
+                let mut head = Vec::new();
+                while !head.ends_with(b"\r\n\r\n") {
+                    head.push(stream.read_u8().await?);
+                }
+                let status = if String::from_utf8_lossy(&head).contains("broken") { 503 } else { 200 };
+                stream.write_all(format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").as_bytes()).await?;
+                stream.read_to_end(&mut head).await
+            });
+        }
+    });
+    address
+}
+
+fn token(client: &str, scope: &str) -> String {
+    let claims = json!({ "sub": client, "aud": "shop", "scope": scope, "exp": 4_000_000_000_u64 });
+    let signed = [json!({ "alg": "HS256" }), claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()), signed.as_bytes());
+    format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature))
+}
+
+fn bearer(credential: &str) -> String {
+    format!("authorization: Bearer {credential}\r\n")
+}
+
+#[tokio::test]
+async fn a_wrong_scope_is_named_with_its_client() {
+    let shop = Shop::start().await;
+    let (acme, globex) = (shop.key("acme", &["orders:read"]), token("globex", "orders:read orders:write"));
+    for _ in 0..2 {
+        assert_eq!(shop.get(&format!("/orders/7?key={acme}"), "").await, 200);
+        assert_eq!(shop.get("/orders/8", &bearer(&globex)).await, 200);
+    }
+    assert_eq!(shop.get("/items/1", "").await, 200);
+    shop.check(&[], &[UNCHANGED]);
+
+    let report = shop.judge(&[("orders:read", "orders:write")]);
+    let expected = "Judged by all 5 requests of the last minute.\n\
+        2 of 5 recent requests would be newly refused (403, scope `orders:write` is missing), all of client acme\n    \
+        GET shop.test/orders/7  client acme  route orders\n";
+    assert_eq!(report.text(), expected);
+    let shares = [Some("orders"), Some("items"), None].map(|route| report.foretold_share(route, &(401..=403)));
+    assert_eq!(shares, [0.5, 0.0, 0.4]);
+}
+
+#[tokio::test]
+async fn a_wrong_match_is_named_with_the_routes_before_and_after() {
+    let shop = Shop::start().await;
+    assert_eq!([shop.get("/items/1", "").await, shop.get("/items/1/price", "").await, shop.get("/other", "").await], [200, 200, 404]);
+
+    let narrow = ("id = \"items\"\nmatch = \"/items/**\"", "id = \"items\"\nmatch = \"/items/{id}\"");
+    let report = shop.check(&[narrow], &["1 of 3 recent requests would lose their route (404, today route `items`)"]);
+    assert!(report.text().contains("    GET shop.test/items/1/price  route items -> (none)\n"), "{}", report.text());
+    assert_eq!(report.foretold_share(Some(""), &(404..=404)), 0.5);
+
+    let wide = ("headers = { x-session = \"beta\" }", "priority = 1");
+    shop.check(&[wide], &["2 of 3 recent requests would go to another service (catalog -> orders)"]);
+    let all = ("match = \"/items/**\"", "match = \"/**\"");
+    shop.check(&[all], &["1 of 3 recent requests would get a route, and have none today (service catalog)"]);
+    shop.check(
+        &[("id = \"items\"", "id = \"goods\"")],
+        &["2 of 3 recent requests would take another route, with the same result (items -> goods)"],
+    );
+}
+
+#[tokio::test]
+async fn another_path_and_another_answer_are_named() {
+    let shop = Shop::start().await;
+    shop.get("/items/1?page=2", "").await;
+    let stripped = format!("{ITEMS}\nrequest = {{ strip_prefix = \"/items\" }}");
+    let report = shop.check(&[(ITEMS, &stripped)], &["1 of 1 recent requests would have another path at the endpoint (route `items`)"]);
+    assert!(report.text().ends_with("GET shop.test/items/1  route items  at the endpoint /items/1 -> /1\n"), "{}", report.text());
+    let closed = [("service = \"catalog\"", "respond = { status = 503 }")];
+    let report = shop.check(&closed, &["1 of 1 recent requests would get another answer (service catalog -> response 503)"]);
+    assert_eq!(report.foretold_share(Some("items"), &(500..=599)), 1.0);
+}
+
+#[tokio::test]
+async fn a_route_that_is_closed_or_opened_is_judged_by_providers_that_it_does_not_use() {
+    let shop = Shop::start().await;
+    let key = shop.key("acme", &[]);
+    shop.get("/items/1", &format!("x-api-key: {key}\r\n")).await;
+    shop.get("/items/2", "").await;
+    assert_eq!(shop.get("/orders/1", "").await, 401);
+    shop.check(&[("auth = \"none\"", "auth = \"keys\"")], &["1 of 3 recent requests would be newly refused (401, no credentials)"]);
+    let opened = ("auth = [\"keys\", \"staff\"]\nscopes = [\"orders:read\"]", "auth = \"none\"");
+    shop.check(&[opened], &["1 of 3 recent requests would be newly admitted (today 401, no credentials)"]);
+    let keys = &shop.running.node.records.keys;
+    assert_eq!(keys.peek(key.as_bytes(), shop.running.world().wall_time()).ok().map(|key| key.last_used()), Some(None), "no route used it");
+}
+
+#[tokio::test]
+async fn the_sample_has_no_credential_no_body_and_nothing_that_is_redacted() {
+    let shop = Shop::start().await;
+    let (key, token) = (shop.key("acme", &["orders:read"]), token("globex", "orders:read"));
+    for path in ["/orders/1", "/items/1", "/none"] {
+        shop.get(path, &format!("x-api-key: {key}\r\n{}", bearer(&token))).await;
+        shop.get(&format!("{path}?k%65y={key}&token={token}&other={key}&page=kept-parameter"), "").await;
+        shop.get(path, &format!("cookie: token={token}; a=hidden\r\nx-session: hidden\r\nproxy-authorization: Basic hidden\r\n")).await;
+        shop.get(path, &format!("referer: http://shop.test/?token={token}\r\nx-other: {key}\r\nx-tenant: kept-header\r\n")).await;
+        shop.send(&format!("POST {path}?key=hidden"), "content-length: 6\r\n", "hidden").await;
+    }
+    let sample = shop.sample_text();
+    for secret in [&key, token.rsplit('.').next().expect("a signature")] {
+        assert!(!sample.contains(secret), "{secret} in {sample}");
+    }
+    assert_eq!(sample.matches("hidden").count(), sample.matches("hidden_matches").count(), "{sample}");
+    assert!(["acme", "globex", "kept-parameter", "kept-header"].iter().all(|kept| sample.contains(kept)), "{sample}");
+}
+
+#[tokio::test]
+async fn a_redacted_host_is_not_kept() {
+    let shop = Shop::start().await;
+    let redacted = ("[\"x-session\"]", "[\"host\"]");
+    shop.apply(&[redacted]).await;
+    shop.get("/items/1", "").await;
+    assert!(!shop.sample_text().contains("shop.test"));
+    shop.check(&[redacted], &[UNCHANGED]);
+    let open = "1 of 1 recent requests cannot be judged in full (routes match by the host, which is redacted)";
+    shop.check(&[redacted, ("\"/items/**\"", "\"shop.test/items/**\"")], &[UNCHANGED_SO_FAR, open]);
+}
+
+#[tokio::test]
+async fn a_match_on_a_redacted_header_is_judged_only_while_it_stays_the_same() {
+    let shop = Shop::start().await;
+    for headers in ["x-session: beta\r\n", "x-session: other\r\n", ""] {
+        shop.get("/items/1", headers).await;
+    }
+    shop.check(&[], &[UNCHANGED]);
+    let moved = ("}\nservice = \"orders\"", "}\nservice = \"catalog\"");
+    shop.check(&[moved], &["1 of 3 recent requests would go to another service (orders -> catalog)"]);
+    let open = "2 of 3 recent requests cannot be judged in full (route `beta` reads header `x-session`, whose value is not kept)";
+    let report = shop.check(&[("x-session = \"beta\"", "x-session = \"gamma\"")], &[UNCHANGED_SO_FAR, open]);
+    assert_eq!(report.foretold_share(Some("beta"), &(500..=599)), 1.0);
+}
+
+#[tokio::test]
+async fn a_changed_provider_cannot_be_judged_for_the_callers_that_use_it() {
+    let shop = Shop::start().await;
+    shop.get("/orders/1", &bearer(&token("globex", "orders:read"))).await;
+    shop.get("/orders/2", &format!("x-api-key: {}\r\n", shop.key("acme", &["orders:read"]))).await;
+    let open = "1 of 2 recent requests cannot be judged in full (provider `staff` is new or has changed, and credentials are not kept), \
+        all of client globex";
+    let report = shop.check(&[("\"SECRET\"", "\"OTHER\"")], &[UNCHANGED_SO_FAR, open]);
+    assert_eq!([401..=403, 500..=599].map(|statuses| report.foretold_share(Some("orders"), &statuses)), [0.5, 0.0]);
+    shop.check(&[("[auth.staff]", "[auth.people]"), ("\"staff\"", "\"people\"")], &[UNCHANGED]);
+}
+
+#[tokio::test]
+async fn an_external_service_is_not_asked_and_foretells_refusals_only_where_it_is_new() {
+    let shop = Shop::start().await;
+    let external =
+        [("[auth.keys]", "[auth.sso]\ntype = \"external\"\nurl = \"http://ENDPOINT/check\"\n[auth.keys]"), ("\"none\"", "\"sso\"")];
+    let open = "1 of 1 recent requests cannot be judged in full (the external service `sso` is not asked; they count as accepted)";
+    shop.get("/items/1", "").await;
+    assert_eq!(shop.check(&external, &[UNCHANGED_SO_FAR, open]).foretold_share(None, &(401..=403)), 1.0);
+    shop.apply(&external).await;
+    assert_eq!(shop.check(&external, &[UNCHANGED_SO_FAR, open]).foretold_share(None, &(401..=403)), 0.0);
+}
+
+#[tokio::test]
+async fn a_changed_limit_and_a_body_of_unknown_length_cannot_be_judged() {
+    let shop = Shop::start().await;
+    let limited = |rate: &str| format!("{ITEMS}\nlimit = \"{rate} per client_ip\"");
+    shop.apply(&[(ITEMS, &limited("2/h"))]).await;
+    assert_eq!(shop.send("POST /items/1", "content-length: 3\r\n", "abc").await, 200);
+    assert_eq!(shop.send("POST /items/1", "transfer-encoding: chunked\r\n", "3\r\nabc\r\n0\r\n\r\n").await, 200);
+    shop.check(&[(ITEMS, &limited("2/h"))], &[UNCHANGED]);
+
+    let report = shop.judge(&[(ITEMS, &limited("1/h"))]);
+    assert!(report.text().contains("2 of 2 recent requests cannot be judged in full (limit `"), "{}", report.text());
+    assert_eq!(report.foretold_share(Some("items"), &(429..=429)), 1.0);
+    let expected = [
+        "1 of 2 recent requests would be newly refused (413, request body too large)",
+        "1 of 2 recent requests cannot be judged in full (`max_body` of route `items` is lower, and their bodies had no declared length)",
+    ];
+    shop.check(&[(ITEMS, &format!("{ITEMS}\nmax_body = \"2B\""))], &expected);
+}
+
+#[tokio::test]
+async fn judging_changes_nothing_on_the_node() {
+    let shop = Shop::start().await;
+    let limited = format!("{ITEMS}\nlimit = \"2/h per client_ip\"");
+    shop.apply(&[(ITEMS, &limited)]).await;
+    shop.get("/items/1", &bearer(&token("globex", ""))).await;
+    let state = || (shop.running.node.telemetry.metrics.render(), shop.sample_text());
+    let before = state();
+    shop.judge(&[
+        (ITEMS, &limited),
+        ("id = \"orders\"", "id = \"new\""),
+        ("[service.orders]", "[service.new]\nendpoints = [\"http://ENDPOINT\"]\n[service.orders]"),
+    ]);
+    assert_eq!(state(), before);
+    assert_eq!([shop.get("/items/1", "").await, shop.get("/items/1", "").await], [200, 429]);
+}
+
+#[tokio::test]
+async fn a_node_without_requests_says_so() {
+    let shop = Shop::start().await;
+    assert_eq!(shop.get("/readyz", "").await, 200);
+    assert_eq!(shop.judge(&[]).text(), "There are no recent requests, so the impact cannot be judged.\n");
+    shop.apply(&[("[telemetry]", "[telemetry]\nrequests = { memory = \"0B\" }")]).await;
+    shop.get("/items/1", "").await;
+    assert_eq!(shop.sample_text(), "[]");
+    assert!(shop.judge(&[]).text().ends_with("1 node keeps no requests: `[telemetry] requests.memory` is 0.\n"));
+}
+
+#[tokio::test]
+async fn a_draft_that_cannot_be_prepared_is_an_error() {
+    let shop = Shop::start().await;
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("key.pem");
+    shop.running.world().disk().replace(&file, b"no key").expect("a file");
+    let draft = configuration(shop.endpoint, &[("secret = { env = \"SECRET\" }", &format!("public_key = {file:?}"))]);
+    let error = judge(&shop.running.node, Arc::new(draft)).expect_err("a key that cannot be read");
+    assert!(error.starts_with("[auth.staff]: "), "{error}");
+}
+
+#[tokio::test]
+async fn answers_are_counted_by_route_whether_shoal_or_the_endpoint_made_them() {
+    let shop = Shop::start().await;
+    for path in ["/items/1", "/items/broken", "/orders/1", "/none", "/readyz"] {
+        shop.get(path, "").await;
+    }
+    shop.apply(&[("orders:read", "orders:write")]).await;
+    let node = &shop.running.node;
+    let expected = json!({
+        "": { "total": 1, "refused": 0, "not_found": 1, "limited": 0, "failed": 0 },
+        "items": { "total": 2, "refused": 0, "not_found": 0, "limited": 0, "failed": 1 },
+        "orders": { "total": 1, "refused": 1, "not_found": 0, "limited": 0, "failed": 0 },
+    });
+    assert_eq!(json!(answer_counts(&node.snapshot.load(), &node.telemetry)), expected);
+}
+
+#[tokio::test]
+#[ignore = "a measurement"]
+async fn a_draft_with_ten_thousand_routes_is_judged_quickly() {
+    let shop = Shop::start().await;
+    let route = |number| format!("[[route]]\nmatch = \"/r{number}/**\"\n{ITEMS}\nlimit = \"100/s per client_ip\"\n");
+    let routes = (0..10_000).map(route).collect::<String>() + "[[route]]";
+    shop.apply(&[("[[route]]", &routes)]).await;
+    for number in 0..1_500 {
+        shop.get(&format!("/r{number}/x"), "").await;
+    }
+    let draft = Arc::new(configuration(shop.endpoint, &[("[[route]]", &routes.replace("catalog", "orders"))]));
+    let began = shop.running.world().now();
+    let report = judge(&shop.running.node, draft).expect("a report");
+    let took = shop.running.world().now() - began;
+    assert!(took.as_millis() < 1, "{took:?}\n{}", report.text());
+}

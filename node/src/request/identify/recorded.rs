@@ -1,0 +1,87 @@
+//! Records what providers say about the credentials of a sampled request, and gives the same answers when it is admitted again.
+
+use super::{
+    Attempt, WaitReason,
+    credentials::ShownRequest,
+    refusal::{IdentityRefusal, password_refusal, token_refusal},
+};
+use crate::{
+    live::{
+        auth::{LiveAuthMethod, PasswordRefusal},
+        snapshot::LiveProvider,
+    },
+    request::{AdmitHooks, CheckedRequest, CredentialRefusal, RequestContext},
+    telemetry::request_sample::ProviderAnswer,
+};
+use config::{AuthProvider, CorsPolicy};
+use http::request::Parts;
+use std::sync::Arc;
+
+/// Asks every provider from memory, also those that the route does not use: a draft may use them. No answer is counted, and no key is noted
+/// as used.
+pub(in crate::request) fn answers_of_all_providers(
+    parts: &Parts,
+    checked: &CheckedRequest<'_>,
+    cors: Option<&CorsPolicy>,
+    context: &RequestContext,
+) -> Vec<(Arc<AuthProvider>, ProviderAnswer)> {
+    let request = ShownRequest { parts, checked, cors };
+    let answer = |live: &Arc<LiveProvider>| (live.provider.clone(), ask(live, &request, context).unwrap_or_else(recorded_refusal));
+    context.snapshot.providers.iter().map(answer).collect()
+}
+
+fn ask(provider: &LiveProvider, request: &ShownRequest<'_>, context: &RequestContext) -> Result<ProviderAnswer, IdentityRefusal> {
+    let wall = context.wall_time();
+    Ok(match &provider.method {
+        LiveAuthMethod::ApiKey => match context.connection.environment.keys.peek(&request.api_key(provider)?, wall) {
+            Err(refused) => ProviderAnswer::KeyRefused(refused.reason),
+            Ok(_) if provider.provider.stale_ok.is_some_and(|stale_ok| context.region_silence() > stale_ok) => ProviderAnswer::Unknown,
+            Ok(key) => match key.check_access(request.checked.origin.client_ip, &request.parts.method) {
+                Ok(()) => ProviderAnswer::Accepted(key.identity().clone()),
+                Err(why) => ProviderAnswer::Forbidden(key.identity().clone(), why),
+            },
+        },
+        LiveAuthMethod::Token(issuer) => match issuer.verify(&request.token(provider)?, wall) {
+            Err(refusal) if issuer.may_have_new_keys(&refusal) => ProviderAnswer::Unknown,
+            verified => ProviderAnswer::Accepted(verified.map_err(token_refusal)?),
+        },
+        LiveAuthMethod::Basic(passwords) => match passwords.check_remembered(&request.login(provider)?, wall) {
+            None => ProviderAnswer::Unknown,
+            Some(checked) => ProviderAnswer::Accepted(checked.map_err(password_refusal)?),
+        },
+        LiveAuthMethod::External(_) => ProviderAnswer::Unknown,
+    })
+}
+
+fn recorded_refusal(why: IdentityRefusal) -> ProviderAnswer {
+    match why {
+        IdentityRefusal::NoCredential => ProviderAnswer::NoCredential,
+        IdentityRefusal::Unproven(CredentialRefusal::Key(why)) => ProviderAnswer::KeyRefused(why),
+        IdentityRefusal::Unproven(CredentialRefusal::Token(why)) => ProviderAnswer::TokenRefused(why),
+        IdentityRefusal::Unproven(CredentialRefusal::Password(_)) => ProviderAnswer::PasswordRefused,
+        IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin) => ProviderAnswer::ForeignOrigin,
+        IdentityRefusal::Forbidden(_)
+        | IdentityRefusal::Throttled(_)
+        | IdentityRefusal::Stale
+        | IdentityRefusal::External(_)
+        | IdentityRefusal::ExternalUnavailable => ProviderAnswer::Unknown,
+    }
+}
+
+/// An unknown answer leaves the provider waiting, so that the hooks learn whether the outcome depends on it.
+pub(super) fn replay(answer: ProviderAnswer, hooks: &mut impl AdmitHooks) -> Attempt {
+    let unproven = |why| Err(IdentityRefusal::Unproven(why));
+    Attempt::Decided(match answer {
+        ProviderAnswer::Accepted(identity) => Ok(identity),
+        ProviderAnswer::Forbidden(identity, why) => {
+            hooks.caller_identified(&identity, false);
+            Err(IdentityRefusal::Forbidden(why))
+        }
+        ProviderAnswer::NoCredential => Err(IdentityRefusal::NoCredential),
+        ProviderAnswer::KeyRefused(why) => unproven(CredentialRefusal::Key(why)),
+        ProviderAnswer::TokenRefused(why) => unproven(CredentialRefusal::Token(why)),
+        ProviderAnswer::PasswordRefused => unproven(CredentialRefusal::Password(PasswordRefusal::Wrong)),
+        ProviderAnswer::ForeignOrigin => unproven(CredentialRefusal::ForeignOrigin),
+        ProviderAnswer::Unknown => return Attempt::Waits(WaitReason::ExternalService),
+    })
+}

@@ -1,0 +1,267 @@
+//! What a draft of the configuration would change for recent requests. Each node makes a report of its own sample, and the reports are merged.
+//!
+//! A report has no query, no header and no address of a caller. Its size is bounded, and nodes of other releases may leave out or add fields.
+
+mod text;
+
+use serde::{Deserialize, Serialize};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
+
+/// Findings with a detail. The smaller ones are joined into one for each kind.
+const FINDINGS_MAX: usize = 40;
+const EXAMPLES_MAX: usize = 3;
+const CLIENTS_MAX: usize = 5;
+
+/// Routes for which a share can be foretold, and the sets of statuses for each.
+const ROUTES_MAX: usize = 500;
+const STATUS_SETS_MAX: usize = 16;
+
+/// Longest text in a finding, in characters.
+const TEXT_MAX: usize = 160;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ImpactReport {
+    /// The age of the oldest request.
+    oldest_s: u64,
+    /// Nodes that are configured to remember no requests.
+    nodes_without_sample: u64,
+    requests: RequestCount,
+    findings: Vec<Finding>,
+    all: StatusForecast,
+    /// By the route's id in the draft; "" for requests without a route.
+    routes: BTreeMap<String, StatusForecast>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct RequestCount {
+    sampled: u64,
+    /// The real requests that they stand for.
+    estimated: u64,
+}
+
+/// Requests that the draft would change in the same way.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Finding {
+    kind: FindingKind,
+    detail: String,
+    requests: RequestCount,
+    clients: BTreeSet<String>,
+    /// Whether there are callers beside `clients`: more clients, or callers that no provider knows.
+    has_other_callers: bool,
+    examples: Vec<ExampleRequest>,
+}
+
+/// In the order in which they are shown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum FindingKind {
+    LosesRoute,
+    Refused,
+    Admitted,
+    FindsRoute,
+    OtherService,
+    /// A fixed response or a redirect begins, ends or changes.
+    OtherAnswer,
+    OtherPath,
+    OtherQuery,
+    OtherRefusal,
+    OtherRoute,
+    NotJudged,
+    /// A kind of a later release.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ExampleRequest {
+    pub(crate) method: String,
+    pub(crate) host: String,
+    pub(crate) path: String,
+    pub(crate) client: Option<String>,
+    pub(crate) route_before: Option<String>,
+    pub(crate) route_after: Option<String>,
+    /// The path that the endpoint receives, before and after, if it changes.
+    pub(crate) endpoint_paths: Option<(String, String)>,
+}
+
+/// The statuses with which the draft may newly answer a request.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NewStatuses {
+    pub(crate) listed: BTreeSet<u16>,
+    /// Nothing is known, so it may be any.
+    pub(crate) is_any: bool,
+}
+
+/// All numbers are estimates of real requests.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct StatusForecast {
+    requests: u64,
+    /// A request counts in at most one entry.
+    new_statuses: Vec<(NewStatuses, u64)>,
+}
+
+/// What the draft would do with one sampled request.
+#[derive(Debug, Default)]
+pub(crate) struct JudgedRequest {
+    /// The number of real requests that it stands for.
+    pub(crate) weight: u64,
+    pub(crate) age_s: u64,
+    pub(crate) example: ExampleRequest,
+    /// Each with its detail. Empty if nothing changes.
+    pub(crate) findings: Vec<(FindingKind, String)>,
+    pub(crate) new_statuses: NewStatuses,
+    /// The routes of the draft that it may go to, each with the statuses that would be new there.
+    pub(crate) routes: Vec<(String, NewStatuses)>,
+}
+
+impl ImpactReport {
+    pub(crate) fn of(requests: impl Iterator<Item = JudgedRequest>) -> Self {
+        let mut report = Self::default();
+        let mut findings = BTreeMap::new();
+        for JudgedRequest { weight, age_s, example, findings: found, new_statuses, routes } in requests {
+            let count = RequestCount { sampled: 1, estimated: weight };
+            report.requests.add(count);
+            report.oldest_s = report.oldest_s.max(age_s);
+            report.all.add(new_statuses, weight);
+            routes.into_iter().for_each(|(route, statuses)| report.routes.entry(route).or_default().add(statuses, weight));
+            for (kind, detail) in found {
+                let clients = example.client.iter().cloned().collect();
+                let has_other_callers = example.client.is_none();
+                join(&mut findings, Finding { kind, detail, requests: count, clients, has_other_callers, examples: vec![example.clone()] });
+            }
+        }
+        report.cut_to_size(findings);
+        report
+    }
+
+    /// The report of a node that remembers no requests.
+    pub(crate) fn without_sample() -> Self {
+        Self { nodes_without_sample: 1, ..Self::default() }
+    }
+
+    /// Adds the report of another node.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.oldest_s = self.oldest_s.max(other.oldest_s);
+        self.nodes_without_sample = self.nodes_without_sample.saturating_add(other.nodes_without_sample);
+        self.requests.add(other.requests);
+        self.all.merge(other.all);
+        other.routes.into_iter().for_each(|(route, forecast)| self.routes.entry(route).or_default().merge(forecast));
+        let mut findings = BTreeMap::new();
+        self.findings.drain(..).chain(other.findings).for_each(|finding| join(&mut findings, finding));
+        self.cut_to_size(findings);
+    }
+
+    /// Of the requests that would go to `route` (the draft's id; `None`: of all requests), the share, 0 to 1, that the draft itself would
+    /// newly answer with one of these statuses, or for which that cannot be judged. Weighted by real traffic.
+    ///
+    /// The route "" has the requests without a route. A refusal that moves to another route is new there. Without requests the share is 0.
+    pub(crate) fn foretold_share(&self, route: Option<&str>, statuses: &RangeInclusive<u16>) -> f64 {
+        let Some(forecast) = route.map_or(Some(&self.all), |route| self.routes.get(route)) else { return 0.0 };
+        let is_meant = |new: &NewStatuses| new.is_any || new.listed.iter().any(|status| statuses.contains(status));
+        let foretold: f64 = forecast.new_statuses.iter().filter(|(new, _)| is_meant(new)).map(|(_, weight)| *weight as f64).sum();
+        (foretold / forecast.requests.max(1) as f64).clamp(0.0, 1.0)
+    }
+
+    fn cut_to_size(&mut self, findings: FindingMap) {
+        let mut findings: Vec<_> = findings.into_values().collect();
+        findings.sort_by_key(|finding| (finding.detail.is_empty(), Reverse(finding.requests.estimated)));
+        let mut kept = FindingMap::new();
+        for (rank, finding) in findings.into_iter().enumerate() {
+            join(&mut kept, if rank < FINDINGS_MAX { finding } else { Finding { detail: String::new(), ..finding } });
+        }
+        self.findings = kept.into_values().collect();
+        self.findings.sort_by_key(|finding| (finding.kind, finding.detail.is_empty(), Reverse(finding.requests.estimated)));
+
+        let mut routes: Vec<_> = std::mem::take(&mut self.routes).into_iter().collect();
+        routes.sort_by_key(|(_, forecast)| (forecast.new_statuses.is_empty(), Reverse(forecast.requests)));
+        self.routes = routes.into_iter().take(ROUTES_MAX).collect();
+    }
+}
+
+type FindingMap = BTreeMap<(FindingKind, String), Finding>;
+
+fn join(findings: &mut FindingMap, more: Finding) {
+    let (kind, detail) = (more.kind, clipped(&more.detail));
+    let finding = findings.entry((kind, detail.clone())).or_insert_with(|| Finding { kind, detail, ..Finding::default() });
+    finding.requests.add(more.requests);
+    finding.has_other_callers |= more.has_other_callers;
+    for client in more.clients.iter().map(|client| clipped(client)) {
+        if finding.clients.len() < CLIENTS_MAX || finding.clients.contains(&client) {
+            finding.clients.insert(client);
+        } else {
+            finding.has_other_callers = true;
+        }
+    }
+    for example in more.examples.iter().map(ExampleRequest::clipped) {
+        if finding.examples.len() < EXAMPLES_MAX && !finding.examples.contains(&example) {
+            finding.examples.push(example);
+        }
+    }
+}
+
+/// Printable and short. Callers write paths, and issuers write the names of clients.
+fn clipped(text: &str) -> String {
+    let is_printable = |c: char| c == ' ' || c == '…' || c.is_ascii_graphic() || c.is_alphanumeric();
+    let mut shown: String = text.chars().take(TEXT_MAX).map(|c| if is_printable(c) { c } else { '?' }).collect();
+    if text.chars().nth(TEXT_MAX).is_some() {
+        shown.pop();
+        shown.push('…');
+    }
+    shown
+}
+
+impl ExampleRequest {
+    fn clipped(&self) -> Self {
+        let optional = |text: &Option<String>| text.as_deref().map(clipped);
+        Self {
+            method: clipped(&self.method),
+            host: clipped(&self.host),
+            path: clipped(&self.path),
+            client: optional(&self.client),
+            route_before: optional(&self.route_before),
+            route_after: optional(&self.route_after),
+            endpoint_paths: self.endpoint_paths.as_ref().map(|(before, after)| (clipped(before), clipped(after))),
+        }
+    }
+}
+
+impl RequestCount {
+    fn add(&mut self, more: Self) {
+        self.sampled = self.sampled.saturating_add(more.sampled);
+        self.estimated = self.estimated.saturating_add(more.estimated);
+    }
+}
+
+impl StatusForecast {
+    fn add(&mut self, statuses: NewStatuses, weight: u64) {
+        self.merge(Self { requests: weight, new_statuses: vec![(statuses, weight)] });
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.requests = self.requests.saturating_add(other.requests);
+        for (mut statuses, weight) in other.new_statuses.into_iter().filter(|(statuses, _)| *statuses != NewStatuses::default()) {
+            let is_listed = self.new_statuses.iter().any(|(known, _)| *known == statuses);
+            if statuses.is_any || (!is_listed && self.new_statuses.len() >= STATUS_SETS_MAX) {
+                statuses = NewStatuses { listed: BTreeSet::new(), is_any: true };
+            }
+            match self.new_statuses.iter_mut().find(|(known, _)| *known == statuses) {
+                Some((_, known)) => *known = known.saturating_add(weight),
+                None => self.new_statuses.push((statuses, weight)),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -6,6 +6,7 @@
 mod api;
 mod auth;
 mod cluster;
+mod config_settings;
 mod cors;
 mod credentials;
 mod defaults;
@@ -18,6 +19,7 @@ mod limit;
 mod loops;
 mod matcher;
 mod node;
+mod node_sections;
 mod operators;
 mod otlp;
 mod overlap;
@@ -28,86 +30,83 @@ mod route;
 mod service;
 mod tokens;
 
+pub(crate) use node_sections::NodeSections;
+
 use crate::{
-    AuthProvider, DrillsConfig, GatewayConfig, Limit, LimitBackend, ListenerConfig, NamedHeaders, Revision, RoutingTable, ServiceConfig,
-    SourceLocation,
+    AuthProvider, GatewayConfig, Limit, LimitBackend, ListenerConfig, NamedHeaders, Revision, RoutingTable, ServiceConfig, SourceLocation,
     document::{Span, Spanned},
     file::{
-        ConfigReader, ConfigValue, Root, closest_match,
+        ConfigReader, ConfigValue, Root, RouteTable, ServiceTable,
+        api::ApiTable,
+        auth::ProviderTable,
+        closest_match,
+        defaults::DefaultsTable,
+        limit::{LimitTable, RedisTable},
         reader::Section,
+        tokens::TokensTable,
         value::{ConfigName, SpannedMap},
     },
     problem::codes,
 };
 use api::ApiDefinition;
+use node_sections::Operators;
 use std::{collections::HashMap, sync::Arc};
 
-/// Builds the configuration from the main file and its includes, in this order. It may be used only if no error was reported.
-pub(crate) fn build_gateway(roots: Vec<Root>, r: &mut ConfigReader<'_>) -> Option<GatewayConfig> {
-    let main = roots.first()?.meta.at;
-    let mut node = Vec::new();
-    let mut cluster = Vec::new();
-    let mut redis = Vec::new();
-    let mut kubernetes = Vec::new();
-    let mut admin = Vec::new();
-    let mut telemetry = Vec::new();
-    let mut drills = Vec::new();
-    let mut defaults = Vec::new();
-    let mut tokens = Vec::new();
-    let (mut listen, mut service, mut limit, mut auth, mut written) = (Vec::new(), Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let mut api = Vec::new();
-    for root in roots {
+/// The sections that all nodes share, from any number of files.
+#[derive(Default)]
+pub(crate) struct SharedTables {
+    service: NamedTables<ServiceTable>,
+    limit: NamedTables<LimitTable>,
+    auth: NamedTables<ProviderTable>,
+    api: NamedTables<ApiTable>,
+    route: Vec<Spanned<RouteTable>>,
+    defaults: Vec<Spanned<DefaultsTable>>,
+    tokens: Vec<Spanned<TokensTable>>,
+    redis: Vec<Spanned<RedisTable>>,
+}
+
+impl SharedTables {
+    pub(crate) fn take_from(&mut self, root: &mut Root) {
         // Reading it has checked it.
         let _ = root.version;
-        node.extend(root.node);
-        cluster.extend(root.cluster);
-        redis.extend(root.redis);
-        kubernetes.extend(root.kubernetes);
-        admin.extend(root.admin);
-        telemetry.extend(root.telemetry);
-        drills.extend(root.drills);
-        defaults.extend(root.defaults);
-        tokens.extend(root.tokens);
-        listen.extend(root.listen.value.0);
-        service.extend(root.service.value.0);
-        limit.extend(root.limit.value.0);
-        auth.extend(root.auth.value.0);
-        api.extend(root.api.value.0);
-        written.extend(root.route.value);
+        self.service.append(&mut root.service.value.0);
+        self.limit.append(&mut root.limit.value.0);
+        self.auth.append(&mut root.auth.value.0);
+        self.api.append(&mut root.api.value.0);
+        self.route.append(&mut root.route.value);
+        self.defaults.extend(root.defaults.take());
+        self.tokens.extend(root.tokens.take());
+        self.redis.extend(root.redis.take());
     }
+}
 
-    let admin_at = admin.first().map(|admin| admin.bind.at);
-    let node = single(node, "[node]", main, r);
-    let admin = single(admin, "[admin]", main, r);
-    let telemetry = single(telemetry, "[telemetry]", main, r);
-    let drills = single(drills, "[drills]", main, r);
-    let defaults = first(defaults, "[defaults]", r);
-    let tokens = tokens::tokens(first(tokens, "[tokens]", r), r);
-    (r.has_cluster, r.has_redis) = (!cluster.is_empty(), !redis.is_empty());
-    r.has_state_dir = node.state_dir.is_some() || !node.meta.has_valid(&["state_dir"]);
-    let redis = first(redis, "[redis]", r).map(|redis| (redis.at, redis::redis(redis, r)));
-    let cluster = first(cluster, "[cluster]", r).map(|cluster| cluster::cluster(cluster, &node, r));
-    let node = node::node(node);
-    let operators = admin.operators.clone();
-    let mut admin = node::admin(admin, r);
-    let telemetry = node::telemetry(telemetry, r);
-
-    let mut bound = node::bound_addresses(&listen);
-    bound.extend(cluster.iter().flat_map(|(_, bind)| *bind));
+/// Builds the configuration. It may be used only if no error was reported.
+pub(crate) fn build_gateway(own: NodeSections, shared: SharedTables, r: &mut ConfigReader<'_>) -> Option<GatewayConfig> {
+    let NodeSections { at: main, node, config, cluster, listeners, mut admin, operators, telemetry, drills, kubernetes } = own;
+    let has_documents = matches!(operators, Operators::Own(_));
+    let defaults = first(shared.defaults, "[defaults]", r);
+    let tokens = tokens::tokens(first(shared.tokens, "[tokens]", r), r);
+    r.has_redis = !shared.redis.is_empty();
+    let redis = first(shared.redis, "[redis]", r).map(|redis| (redis.at, redis::redis(redis, r)));
 
     let mut known = ConfigDefinitions {
-        listeners: Definitions::new("listener", "[listen.NAME]", listen, r, node::listener),
-        services: Definitions::new("service", "[service.NAME]", service, r, service::service),
-        limits: Definitions::new("limit", "[limit.NAME]", limit, r, limit::named_limit),
-        providers: Definitions::new("provider", "[auth.NAME]", auth, r, provider::provider),
-        apis: Definitions::new("api", "[api.NAME]", api, r, api::api),
+        listeners,
+        services: Definitions::new("service", "[service.NAME]", shared.service, r, service::service),
+        limits: Definitions::new("limit", "[limit.NAME]", shared.limit, r, limit::named_limit),
+        providers: Definitions::new("provider", "[auth.NAME]", shared.auth, r, provider::provider),
+        apis: Definitions::new("api", "[api.NAME]", shared.api, r, api::api),
     };
-    let kubernetes = kubernetes::kubernetes(first(kubernetes, "[kubernetes]", r), &known.services, r);
-    if let Some(admin) = &mut admin {
-        admin.operators = operators::rules(&operators, admin.bind.is_some(), &mut known.providers, r);
-    }
-    node::check_address_conflicts(&bound, admin.as_ref().and_then(|admin| admin.bind), admin_at, r);
-    let routes = route::routes(written, defaults.as_deref(), &mut known, r);
+    let kubernetes = kubernetes::kubernetes(kubernetes, &known.services, has_documents, r);
+    let operator_providers = match operators {
+        Operators::Own(providers) => providers,
+        Operators::Shared(written) => {
+            if let Some(admin) = &mut admin {
+                admin.operators = operators::rules(&written, admin.bind.is_some(), &mut known.providers, r);
+            }
+            Vec::new()
+        }
+    };
+    let routes = route::routes(shared.route, defaults.as_deref(), &mut known, r);
 
     // After an error, a part may only seem to be unused.
     if r.problems.errors() == 0 {
@@ -122,10 +121,10 @@ pub(crate) fn build_gateway(roots: Vec<Root>, r: &mut ConfigReader<'_>) -> Optio
                 .warning(codes::UNUSED, *at, "no limit is counted by this Redis")
                 .help("write `backend = \"redis\"` into a [limit.NAME]");
         }
-        if known.listeners.all.is_empty() {
+        if known.listeners.all.is_empty() && !r.is_for_any_node {
             let problem = r.problems.warning(codes::NOTHING_SERVED, main, "there is no listener, so nothing is served");
             problem.help("add [listen.main] with bind = \"127.0.0.1:8080\"");
-        } else if routes.is_empty() {
+        } else if routes.is_empty() && !has_documents {
             let problem = r.problems.warning(codes::NOTHING_SERVED, main, "there is no route, so every request is answered 404");
             problem.help("add [[route]] with match = \"/**\" and a service");
         }
@@ -135,8 +134,9 @@ pub(crate) fn build_gateway(roots: Vec<Root>, r: &mut ConfigReader<'_>) -> Optio
     tokens::check_routes(&tokens, &known.listeners, &routes, r);
     loops::report(&routes, &known.listeners, &known.services, r);
     node::check_https_reachable(&known.listeners, &routes, &node, r);
+    let providers = [known.providers.into_values(), operator_providers].concat();
     let mut telemetry = telemetry?;
-    for provider in known.providers.all.iter().filter_map(|provider| provider.value.as_ref()) {
+    for provider in &providers {
         let redact = &mut telemetry.access_log.redact;
         if !redact.contains(&provider.header) {
             redact.push(provider.header.clone());
@@ -145,14 +145,12 @@ pub(crate) fn build_gateway(roots: Vec<Root>, r: &mut ConfigReader<'_>) -> Optio
     Some(GatewayConfig {
         revision: Revision("".into()),
         node,
-        cluster: match cluster {
-            Some((cluster, _)) => Some(cluster?),
-            None => None,
-        },
+        config,
+        cluster: cluster?,
         listeners: known.listeners.into_values(),
         services: known.services.into_values(),
         limits: known.limits.into_values(),
-        providers: known.providers.into_values(),
+        providers,
         apis: known.apis.into_values().iter().map(|api| api.config.clone()).collect(),
         tokens,
         routes,
@@ -163,9 +161,10 @@ pub(crate) fn build_gateway(roots: Vec<Root>, r: &mut ConfigReader<'_>) -> Optio
         kubernetes,
         admin: admin?,
         telemetry,
-        drills: DrillsConfig { allow: drills.value.allow.value },
+        drills,
         files: Vec::new(),
         sources: Vec::new(),
+        carried: r.carried.clone(),
     })
 }
 

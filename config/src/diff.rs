@@ -2,6 +2,8 @@
 
 mod opened_routes;
 
+pub use opened_routes::opened_routes;
+
 use crate::{
     AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, Route, RouteAction, ServiceConfig,
     ValueMatch, gateway::UndescribedKeys,
@@ -22,6 +24,9 @@ pub struct ConfigDiff {
     pub auth: ResourceChanges,
     pub node: bool,
     pub cluster: bool,
+    /// `[config]`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub config: bool,
     pub admin: bool,
     pub telemetry: bool,
     pub drills: bool,
@@ -55,13 +60,14 @@ pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
         auth: changes(old.providers.iter(), new.providers.iter(), |it| it.name.as_str(), AuthProvider::eq_ignoring_place),
         node: old.node != new.node,
         cluster: old.cluster != new.cluster,
+        config: old.config != new.config,
         admin: old.admin != new.admin,
         telemetry: old.telemetry != new.telemetry,
         drills: old.drills != new.drills,
         redis: old.redis != new.redis,
         kubernetes: old.kubernetes != new.kubernetes,
         tokens: old.tokens != new.tokens,
-        opened: opened_routes::opened_routes(old, new),
+        opened: opened_routes(old, new),
         later: StartupSettings::new(old).pending_changes(new),
         kept: None,
     }
@@ -173,6 +179,7 @@ impl fmt::Display for ConfigDiff {
         let single = [
             ("node", self.node),
             ("cluster", self.cluster),
+            ("config", self.config),
             ("admin", self.admin),
             ("telemetry", self.telemetry),
             ("drills", self.drills),

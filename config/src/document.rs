@@ -7,7 +7,7 @@ mod recovery;
 
 pub(crate) use recovery::RecoveredToml;
 
-use crate::SourceLocation;
+use crate::{SourceLocation, documents::split_document_path};
 use std::{ops::Range, path::Path, path::PathBuf, sync::Arc};
 
 /// A byte range in a file.
@@ -41,7 +41,7 @@ impl<T> std::ops::Deref for Spanned<T> {
 }
 
 #[derive(Debug)]
-struct Document {
+struct SourceText {
     path: Arc<PathBuf>,
     text: Arc<str>,
     /// Offset of each line.
@@ -55,13 +55,13 @@ struct Document {
 /// All files that were read. The first is the main file.
 #[derive(Debug, Default)]
 pub(crate) struct Documents {
-    all: Vec<Document>,
+    all: Vec<SourceText>,
 }
 
 impl Documents {
     pub(crate) fn add(&mut self, path: &Path, text: Arc<str>) -> u32 {
         let lines = std::iter::once(0).chain(text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(at, _)| at as u32 + 1)).collect();
-        self.all.push(Document { path: Arc::new(path.to_path_buf()), text, lines, secrets: Vec::new(), damaged: Vec::new() });
+        self.all.push(SourceText { path: Arc::new(path.to_path_buf()), text, lines, secrets: Vec::new(), damaged: Vec::new() });
         self.all.len() as u32 - 1
     }
 
@@ -74,10 +74,14 @@ impl Documents {
         self.all.iter().map(|document| ((*document.path).clone(), Arc::clone(&document.text))).collect()
     }
 
-    /// Returns whether the main file contains only whitespace and comments.
-    pub(crate) fn is_main_file_empty(&self) -> bool {
-        let blank = |line: &str| line.trim_start().is_empty() || line.trim_start().starts_with('#');
-        self.all.first().is_some_and(|main| main.text.lines().all(blank))
+    /// Returns whether a file contains only whitespace and comments.
+    pub(crate) fn is_blank(&self, file: u32) -> bool {
+        self.all[file as usize].text.lines().all(|line| line.trim_start().is_empty() || line.trim_start().starts_with('#'))
+    }
+
+    /// Returns the name of the document that a file belongs to, or `None` for the node's own files.
+    pub(crate) fn document_of(&self, file: u32) -> Option<&str> {
+        split_document_path(self.path(file)).map(|(document, _)| document)
     }
 
     pub(crate) fn text(&self, at: Span) -> &str {
@@ -132,7 +136,7 @@ impl Documents {
     }
 }
 
-impl Document {
+impl SourceText {
     /// Returns the number of a line, from 0, and its offset.
     fn line_of(&self, at: usize) -> (usize, usize) {
         let line = self.lines.partition_point(|begin| *begin as usize <= at) - 1;

@@ -7,6 +7,7 @@ pub(crate) mod api;
 pub(crate) mod auth;
 pub(crate) mod choice;
 pub(crate) mod cluster;
+pub(crate) mod config_settings;
 pub(crate) mod credentials;
 pub(crate) mod defaults;
 pub(crate) mod endpoint;
@@ -33,17 +34,19 @@ pub(crate) mod value;
 pub(crate) mod value_schema;
 
 pub(crate) use cluster::{ClusterTable, ClusterTlsTable};
-pub(crate) use node::{AccessLogTable, AdminTable, DrillsTable, NodeTable, OperatorTable, OutputTable, TelemetryTable};
+pub(crate) use node::{AccessLogTable, AdminTable, NodeTable, OperatorTable, OutputTable, TelemetryTable};
 pub(crate) use reader::{ConfigReader, ConfigValue, closest_match, io_error_text};
 pub(crate) use route::{DeadlinesOverride, RedirectTable, RequestTable, RespondTable, RetryOverride, RouteTable, SplitTable};
 pub(crate) use service::{DiscoveryTable, EndpointTable, HashTable, PoolTable, RetryTable, ServiceTable, ServiceTlsTable};
 
 use api::ApiTable;
 use auth::ProviderTable;
+use config_settings::ConfigTable;
 use defaults::DefaultsTable;
 use kubernetes::KubernetesTable;
 use limit::{LimitTable, RedisTable};
 use listener::ListenTable;
+use node::DrillsTable;
 use reader::SharedStr;
 use section::section;
 use tokens::TokensTable;
@@ -65,6 +68,8 @@ section! {
         node: NodeTable,
         /// How nodes of a cluster find and trust each other. A node without this section runs alone.
         cluster: ClusterTable,
+        /// Where services, routes and limits come from: this file, or documents in the cluster.
+        config: ConfigTable,
         /// Addresses on which the node accepts requests.
         listen: SpannedMap<ListenTable> = {},
         /// A set of interchangeable endpoints that routes forward to.

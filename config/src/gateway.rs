@@ -6,6 +6,7 @@ mod admin;
 mod api;
 mod auth;
 mod cluster;
+mod config_settings;
 mod credentials;
 mod describe;
 mod endpoint;
@@ -29,6 +30,7 @@ pub use admin::*;
 pub use api::*;
 pub use auth::*;
 pub use cluster::*;
+pub use config_settings::*;
 pub use credentials::*;
 pub(crate) use describe::UndescribedKeys;
 pub use endpoint::*;
@@ -47,7 +49,7 @@ pub use telemetry::*;
 pub use tokens::*;
 pub use value_template::*;
 
-use crate::RoutingTable;
+use crate::{CarriedFiles, RoutingTable};
 use serde::Serialize;
 use serialize::{header_name, header_names, header_value, serialize_duration, serialize_duration_or_forever, serialize_duration_or_none};
 use std::{path::PathBuf, sync::Arc};
@@ -58,13 +60,14 @@ pub struct GatewayConfig {
     /// Hash of the parts that all nodes share; equal configurations have equal revisions on every node.
     pub revision: Revision,
     pub node: NodeConfig,
+    pub config: ConfigSettings,
     /// `None` if the node is not part of a cluster.
     pub cluster: Option<ClusterConfig>,
     pub listeners: Vec<Arc<ListenerConfig>>,
     pub services: Vec<Arc<ServiceConfig>>,
     /// Limits from `[limit.NAME]`. Inline limits are in their route.
     pub limits: Vec<Arc<Limit>>,
-    /// Ways to authenticate callers, from `[auth.NAME]`.
+    /// Ways to authenticate callers, from `[auth.NAME]`. Those that are only for operators come last.
     pub providers: Vec<Arc<AuthProvider>>,
     /// APIs with several versions.
     pub apis: Vec<Arc<ApiConfig>>,
@@ -78,10 +81,12 @@ pub struct GatewayConfig {
     pub admin: AdminConfig,
     pub telemetry: TelemetryConfig,
     pub drills: DrillsConfig,
-    /// Every file that was read, including secrets and certificates. Changes to them trigger a reload.
+    /// Every file on the disk that was read, including secrets and certificates. Changes to them trigger a reload.
     pub files: Vec<PathBuf>,
-    /// Path and text of the main file and of the files that it includes.
+    /// Path and text of the node's own file and of the files that it includes.
     pub sources: Vec<(PathBuf, Arc<str>)>,
+    /// The files of the documents. Paths in settings may lead there instead of to the disk.
+    pub carried: CarriedFiles,
 }
 
 /// Hash of a configuration, in hexadecimal.

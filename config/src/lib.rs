@@ -2,13 +2,15 @@
 //!
 //! A file becomes a [`GatewayConfig`] in three steps: `loader.rs` reads files and their includes, `file.rs` defines the format and reads
 //! each value with its location, and `check.rs` finds contradictions between values. All problems are reported at once, and there is a
-//! configuration only if none is an error.
+//! configuration only if none is an error. `assembly.rs` takes these steps for the node's own file and for documents.
 //!
 //! This crate never opens a socket, reads the clock or waits. Only `loader.rs` opens files.
 
+mod assembly;
 mod check;
 mod diff;
 mod document;
+mod documents;
 mod file;
 mod gateway;
 mod header_names;
@@ -22,13 +24,19 @@ mod quota;
 mod revision;
 mod routing_table;
 mod secret;
+mod sections;
 mod units;
 
-pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff};
+pub use assembly::{Assembler, load, load_text};
+pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_routes};
+pub use documents::{
+    CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, PackedDocument, check_document_name, matches_document,
+    pack_document,
+};
 pub use file::{json_schema::json_schema, manual::manual};
 pub use gateway::*;
 pub use header_names::NamedHeaders;
-pub use loader::{ConfigSource, LoadResult, OsSource, load, load_text, strip_bom};
+pub use loader::{ConfigSource, LoadResult, OsSource, strip_bom};
 pub use names::*;
 pub use panics::{catch_panic, panic_text};
 pub use problem::{ConfigProblem, Severity, SourceLocation, explain_code};

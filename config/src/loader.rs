@@ -1,12 +1,13 @@
-//! Loads a configuration from its files.
+//! Reads a configuration file and its includes into tables.
 //!
 //! This is the only module of the crate that reads files and the environment, and it does so only through a [`ConfigSource`].
 
 use crate::{
-    ConfigProblem, GatewayConfig, catch_panic, check,
+    ConfigProblem, GatewayConfig,
     document::{RecoveredToml, Span, Spanned},
     file::{ConfigReader, Root, io_error_text},
     problem::codes,
+    sections::{FileRole, SharedSection},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,16 +43,6 @@ pub struct LoadResult {
     pub folders: Vec<PathBuf>,
 }
 
-/// Loads a configuration file with everything that it refers to.
-pub fn load(path: &Path, source: &dyn ConfigSource) -> LoadResult {
-    ConfigLoader::new(source).load(path, || source.read(path))
-}
-
-/// Loads a text as if it were the content of the file `name`. Relative paths start at the folder of that file.
-pub fn load_text(name: &Path, text: &str, source: &dyn ConfigSource) -> LoadResult {
-    ConfigLoader::new(source).load(name, || Ok(text.as_bytes().to_vec()))
-}
-
 /// Files of this machine, with environment variables that were captured before.
 #[derive(Clone, Debug, Default)]
 pub struct OsSource {
@@ -79,43 +70,68 @@ impl ConfigSource for OsSource {
     }
 }
 
-struct ConfigLoader<'s> {
-    source: &'s dyn ConfigSource,
-    reader: ConfigReader<'s>,
-    /// The tables of all files, the main file first.
-    roots: Vec<Root>,
-    folders: BTreeSet<PathBuf>,
-}
+/// The files of another source, or none, without variables, secrets and certificates.
+pub(crate) struct WithoutExternalValues<'s>(pub(crate) Option<&'s dyn ConfigSource>);
 
-impl<'s> ConfigLoader<'s> {
-    fn new(source: &'s dyn ConfigSource) -> Self {
-        Self { source, reader: ConfigReader::new(source), roots: Vec::new(), folders: BTreeSet::new() }
+impl ConfigSource for WithoutExternalValues<'_> {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.0.ok_or(io::ErrorKind::NotFound)?.read(path)
     }
 
-    /// A panic becomes a problem. The result has the files that were read until then, so that a correction in any of them is noticed.
-    fn load(mut self, path: &Path, read: impl FnOnce() -> io::Result<Vec<u8>>) -> LoadResult {
-        self.reader.referenced_files.insert(path.to_path_buf());
-        let loaded = catch_panic(|| {
-            match read() {
-                Ok(content) => self.load_main(path, content),
-                Err(error) => {
-                    self.reader.documents.add(path, "".into());
-                    let message = format!("`{}` cannot be read: {}", path.display(), io_error_text(&error));
-                    self.reader.problems.error(codes::UNREADABLE_FILE, Span::new(0, 0..0), message);
-                }
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        self.0.ok_or(io::ErrorKind::NotFound)?.list(folder)
+    }
+
+    fn env(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn has_external_values(&self) -> bool {
+        false
+    }
+}
+
+/// The tables of a file and its includes.
+pub(crate) struct LoadedFiles {
+    /// The main file first. Empty if it cannot be read.
+    pub(crate) roots: Vec<Root>,
+    pub(crate) shared_sections: Vec<SharedSection>,
+}
+
+/// Reads one main file: the node's own, or that of a document.
+pub(crate) struct FileLoader<'r, 's> {
+    reader: &'r mut ConfigReader<'s>,
+    role: FileRole<'r>,
+    roots: Vec<Root>,
+    shared_sections: Vec<SharedSection>,
+}
+
+impl<'r, 's> FileLoader<'r, 's> {
+    pub(crate) fn new(reader: &'r mut ConfigReader<'s>, role: FileRole<'r>) -> Self {
+        Self { reader, role, roots: Vec::new(), shared_sections: Vec::new() }
+    }
+
+    pub(crate) fn load(mut self, path: &Path, content: io::Result<Vec<u8>>) -> LoadedFiles {
+        self.reader.refer_to(path);
+        match content {
+            Ok(content) => self.load_main(path, content),
+            Err(error) => {
+                let file = self.reader.documents.add(path, "".into());
+                let message = format!("`{}` cannot be read: {}", path.display(), io_error_text(&error));
+                self.reader.problems.error(codes::UNREADABLE_FILE, Span::new(file, 0..0), message);
             }
-            self.finish()
-        });
-        let (gateway, problems) = loaded.unwrap_or_else(|why| (None, vec![ConfigProblem::reading_failed(path, &why)]));
-        let files = self.reader.referenced_files.iter().cloned().collect();
-        LoadResult { gateway, problems, files, folders: self.folders.into_iter().collect() }
+        }
+        LoadedFiles { roots: self.roots, shared_sections: self.shared_sections }
     }
 
     fn load_main(&mut self, path: &Path, content: Vec<u8>) {
-        self.load_file(path, content);
-        if self.reader.documents.is_main_file_empty() {
-            let problem = self.reader.problems.error(codes::EMPTY_FILE, Span::new(0, 0..0), "there is nothing in this file");
-            problem.help("write at least [listen.main] with bind = \"127.0.0.1:8080\", and a [[route]]");
+        let file = self.load_file(path, content);
+        if self.reader.documents.is_blank(file) {
+            let problem = self.reader.problems.error(codes::EMPTY_FILE, Span::new(file, 0..0), "there is nothing in this file");
+            problem.help(match self.role {
+                FileRole::Document(_) => "write a [service.NAME] or a [[route]]; `shoal config remove NAME` removes a document",
+                _ => "write at least [listen.main] with bind = \"127.0.0.1:8080\", and a [[route]]",
+            });
         }
         let includes = self.roots.first().map(|root| root.include.value.clone()).unwrap_or_default();
         let mut included = BTreeSet::from([path.to_path_buf()]);
@@ -145,14 +161,16 @@ impl<'s> ConfigLoader<'s> {
             problem.help("`*` may stand only in the name of a file, as in \"routes.d/*.toml\"");
             return Vec::new();
         }
-        let path = self.reader.resolve_from(pattern.at.file, pattern);
+        let path = match self.role {
+            FileRole::Document(_) => self.reader.resolve_in_document(pattern, pattern.at),
+            _ => Some(self.reader.resolve_from(pattern.at.file, pattern)),
+        };
+        let Some(path) = path else { return Vec::new() };
         if !name.contains('*') {
             return vec![path];
         }
         let folder = path.parent().unwrap_or(Path::new("")).to_path_buf();
-        let listed = self.source.list(&folder);
-        self.folders.insert(folder.clone());
-        let mut found = match listed {
+        let mut found = match self.reader.list(&folder) {
             Ok(listed) => listed,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => {
@@ -169,16 +187,16 @@ impl<'s> ConfigLoader<'s> {
         found
     }
 
-    fn load_file(&mut self, path: &Path, content: Vec<u8>) {
-        let r = &mut self.reader;
-        r.referenced_files.insert(path.to_path_buf());
+    /// Returns the number of the file.
+    fn load_file(&mut self, path: &Path, content: Vec<u8>) -> u32 {
+        let r = &mut *self.reader;
         let text: Arc<str> = match String::from_utf8(content) {
             Ok(text) if text.len() < u32::MAX as usize && !text.contains('\n') => strip_bom(&text).replace('\r', "\n").into(),
             Ok(text) if text.len() < u32::MAX as usize => strip_bom(&text).into(),
             Ok(_) => {
                 let file = r.documents.add(path, "".into());
                 r.problems.error(codes::UNREADABLE_FILE, Span::new(file, 0..0), "a configuration file of 4 GiB cannot be read");
-                return;
+                return file;
             }
             Err(error) => {
                 let at = error.utf8_error().valid_up_to();
@@ -186,13 +204,13 @@ impl<'s> ConfigLoader<'s> {
                 let file = r.documents.add(path, text.into());
                 r.lost_header = true;
                 r.problems.error(codes::NOT_UTF8, Span::new(file, at..at + 1), "this is not UTF-8 text").help("save the file as UTF-8");
-                return;
+                return file;
             }
         };
         let file = r.documents.add(path, Arc::clone(&text));
         if let Ok(table) = DeTable::parse(&text) {
-            self.roots.extend(r.file::<Root>(file, &DeValue::Table(table.into_inner())));
-            return;
+            self.read_tables(file, table.into_inner());
+            return file;
         }
         let recovered = RecoveredToml::new(&text);
         for fault in recovered.faults {
@@ -212,19 +230,13 @@ impl<'s> ConfigLoader<'s> {
         r.lost_header |= recovered.lost_header;
         r.documents.mark_damaged(file, recovered.damaged);
         let table = DeTable::parse(&recovered.text).expect("a text without its faults is TOML");
-        self.roots.extend(r.file::<Root>(file, &DeValue::Table(table.into_inner())));
+        self.read_tables(file, table.into_inner());
+        file
     }
 
-    fn finish(&mut self) -> (Option<GatewayConfig>, Vec<ConfigProblem>) {
-        let gateway = check::build_gateway(std::mem::take(&mut self.roots), &mut self.reader);
-        let valid = self.reader.problems.errors() == 0;
-        let gateway = gateway.filter(|_| valid).map(|mut gateway| {
-            gateway.revision = gateway.shared_revision();
-            gateway.files = self.reader.referenced_files.iter().cloned().collect();
-            gateway.sources = self.reader.documents.sources();
-            gateway
-        });
-        (gateway, std::mem::take(&mut self.reader.problems).into_problems(&self.reader.documents))
+    fn read_tables(&mut self, file: u32, mut table: DeTable<'_>) {
+        self.shared_sections.extend(self.role.select_sections(file, &mut table, self.reader));
+        self.roots.extend(self.reader.file::<Root>(file, &DeValue::Table(table)));
     }
 }
 
@@ -245,7 +257,7 @@ fn possible_secret(text: &str, at: usize) -> Option<Range<usize>> {
 }
 
 /// Returns whether a name matches a pattern in which `*` stands for any characters.
-fn glob(pattern: &str, name: &str) -> bool {
+pub(crate) fn glob(pattern: &str, name: &str) -> bool {
     let mut pieces = pattern.split('*');
     let first = pieces.next().unwrap_or_default();
     let Some(mut left) = name.strip_prefix(first) else { return false };

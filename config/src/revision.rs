@@ -8,7 +8,11 @@ impl Revision {
     /// Equal texts give equal revisions, in any order. Secrets and certificates must not be included: they differ between nodes, and
     /// revisions are public.
     pub(crate) fn from_texts<'a>(texts: impl Iterator<Item = &'a str>) -> Self {
-        let mut hashes: Vec<u64> = texts.map(|text| fnv(text.as_bytes())).collect();
+        Self::from_hashes(texts.map(|text| fnv(text.as_bytes())).collect())
+    }
+
+    /// Documents are hashed as they are written: what is built from them differs between nodes, in paths and variables.
+    pub(crate) fn from_hashes(mut hashes: Vec<u64>) -> Self {
         hashes.sort_unstable();
         let bytes: Vec<u8> = hashes.iter().flat_map(|hash| hash.to_be_bytes()).collect();
         let hash = format!("{:016x}", fnv(&bytes));

@@ -26,6 +26,7 @@ const SERVICES_MAX: usize = 500;
 pub(super) fn kubernetes(
     table: Option<Spanned<KubernetesTable>>,
     services: &Definitions<ServiceConfig>,
+    has_documents: bool,
     r: &mut ConfigReader<'_>,
 ) -> Option<KubernetesConfig> {
     let mut user = None;
@@ -40,7 +41,8 @@ pub(super) fn kubernetes(
         }
     }
     let Some(user) = user else {
-        if let Some(table) = table.filter(|_| r.problems.errors() == 0) {
+        // A document that needs the table may come at any time.
+        if let Some(table) = table.filter(|_| r.problems.errors() == 0 && !has_documents) {
             let problem = r.problems.warning(codes::UNUSED, table.at, "no service has pods as its endpoints");
             problem.help("write endpoints = [\"k8s://orders.shop:8080\"] into a [service.NAME], or take this away");
         }

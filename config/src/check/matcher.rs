@@ -36,7 +36,9 @@ pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut
     }
     let mut listeners = Vec::new();
     for name in table.listen.iter() {
-        known.listeners.resolve(name, codes::UNKNOWN_LISTENER, r);
+        if !r.is_for_any_node {
+            known.listeners.resolve(name, codes::UNKNOWN_LISTENER, r);
+        }
         listeners.push(ListenerName::new(Arc::clone(&name.value)));
     }
     let written = table.r#match.as_ref()?;

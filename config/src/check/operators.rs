@@ -1,12 +1,30 @@
 //! Checks `[[admin.operators]]`, after the providers that its entries name.
 
-use super::Definitions;
+use super::{Definitions, NamedTables, provider};
 use crate::{
-    AuthMethod, AuthProvider, OperatorRule, TokenKeySource,
+    AdminConfig, AuthMethod, AuthProvider, OperatorRule, ProviderName, TokenKeySource,
     document::Spanned,
-    file::{ConfigReader, OperatorTable, value::SpannedList},
+    file::{ConfigReader, OperatorTable, auth::ProviderTable, value::SpannedList},
+    gateway::OPERATORS_PREFIX,
     problem::codes,
 };
+use std::sync::Arc;
+
+/// Sets the operators of a node that serves documents, and returns their providers. These get names that no document can have.
+pub(super) fn own_providers(
+    written: &SpannedList<OperatorTable>,
+    tables: NamedTables<ProviderTable>,
+    admin: Option<&mut AdminConfig>,
+    r: &mut ConfigReader<'_>,
+) -> Vec<Arc<AuthProvider>> {
+    let renamed = |name: &ProviderName| ProviderName::new(format!("{OPERATORS_PREFIX}{name}"));
+    let mut providers = Definitions::new("provider", "[auth.NAME]", tables, r, provider::provider);
+    if let Some(admin) = admin {
+        admin.operators = rules(written, admin.bind.is_some(), &mut providers, r);
+        admin.operators.iter_mut().for_each(|rule| rule.auth = renamed(&rule.auth));
+    }
+    providers.into_values().iter().map(|it| Arc::new(AuthProvider { name: renamed(&it.name), ..AuthProvider::clone(it) })).collect()
+}
 
 pub(super) fn rules(
     written: &SpannedList<OperatorTable>,

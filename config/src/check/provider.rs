@@ -8,7 +8,7 @@ use crate::{
     file::{
         ConfigReader,
         auth::ProviderTable,
-        reference::InputFile,
+        reference::PublicFile,
         value::{ProviderKind, SecretEncoding, SpannedList},
     },
     pattern::lookalikes,
@@ -375,7 +375,7 @@ fn key_set(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Toke
     if written.value.contains("://") {
         return url(written, r).map(TokenKeySource::Url);
     }
-    let path = r.resolve(&written.value);
+    let path = r.resolve_public(&written.value, written.at)?;
     r.check_readable(&path, written.at).map(|()| TokenKeySource::File(path))
 }
 
@@ -451,6 +451,6 @@ fn header_list(written: &SpannedList<Arc<str>>, r: &mut ConfigReader<'_>) -> Opt
     names.into_iter().collect()
 }
 
-fn path(file: Option<&Spanned<InputFile>>) -> Option<PathBuf> {
+fn path(file: Option<&Spanned<PublicFile>>) -> Option<PathBuf> {
     file.map(|file| file.value.0.clone())
 }

@@ -58,14 +58,17 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
         let message = "a prefix cannot be empty or contain braces, by which a Redis Cluster distributes its keys";
         r.problems.error(codes::BAD_TEXT, table.prefix.at, message).help("write prefix = \"shoal\"");
     }
-    if let Some(file) = table.ca.as_ref().or(table.cert.as_ref()).filter(|_| !table.tls.value) {
-        r.problems.warning(codes::NO_EFFECT, file.at, "certificates are for TLS, which is off").help("write `tls = true`");
+    if let Some(at) = table.ca.as_ref().map(|ca| ca.at).or(table.cert.as_ref().map(|cert| cert.at)).filter(|_| !table.tls.value) {
+        r.problems.warning(codes::NO_EFFECT, at, "certificates are for TLS, which is off").help("write `tls = true`");
     }
     if let Some(user) = table.user.as_ref().filter(|_| table.password.is_none() && table.credentials.is_none()) {
         r.problems.warning(codes::NO_EFFECT, user.at, "`user` has no effect without a password").help("add its `password`");
     }
     limit::is_wait_allowed(&table.wait, r);
+    let token_ca = table.credentials.iter().filter_map(|credentials| credentials.ca.as_ref());
+    let carried = r.carried.only(table.ca.iter().chain(token_ca).map(|file| &file.value.0));
     (r.problems.errors() == errors).then(|| RedisConfig {
+        carried,
         servers,
         tls: table.tls.value,
         ca: table.ca.map(|file| file.value.0),

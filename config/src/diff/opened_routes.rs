@@ -7,7 +7,7 @@ use http::{HeaderMap, Method};
 use std::{collections::HashMap, sync::Arc};
 
 /// Returns the ids of the opened routes. For one that is gone, the text also names the open route that now takes its requests.
-pub(super) fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
+pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
     let by_id: HashMap<&str, &Arc<Route>> = new.routes.iter().map(|route| (route.id.as_str(), route)).collect();
     let opened = |was: &Arc<Route>| match by_id.get(was.id.as_str()) {
         Some(is) => has_lost_protection(was, is).then(|| was.id.as_str().into()),
@@ -16,7 +16,7 @@ pub(super) fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc
             Some(format!("{} (by {})", was.id, is.id).into())
         }
     };
-    old.routes.iter().filter(|was| was.requires_credentials() || !was.networks.allow.is_empty()).filter_map(opened).collect()
+    old.routes.iter().filter(|was| was.is_protected()).filter_map(opened).collect()
 }
 
 fn has_lost_protection(was: &Route, is: &Route) -> bool {

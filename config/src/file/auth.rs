@@ -3,7 +3,7 @@
 use super::{
     quantity::{DurationOrZero, duration_schema},
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
-    reference::InputFile,
+    reference::{InputFile, PublicFile},
     section::section,
     value::{OneOrMany, ProviderKind, SecretEncoding, SpannedList},
     value_schema::ValueSchema,
@@ -42,7 +42,7 @@ section! {
         /// For `jwt` and `entra`: address or file of the issuer's key set.
         jwks: SharedStr,
         /// For `jwt`: file with a public key or certificate in PEM.
-        public_key: InputFile,
+        public_key: PublicFile,
         /// For `jwt`: secret that the issuer signs with (`HS256`). At least 32 bytes.
         secret: Secret,
         /// For `jwt`: `base64` for a `secret` of bytes that is written in base64 or base64url.
@@ -89,7 +89,7 @@ section! {
         /// For `external` with `opa`: the bearer token that OPA asks for if it runs with `--authentication=token`.
         token: Secret,
         /// CA certificates of the issuer or service, in place of the system's.
-        ca: InputFile,
+        ca: PublicFile,
     }
 }
 

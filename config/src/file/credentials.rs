@@ -2,7 +2,7 @@
 
 use super::{
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
-    reference::{ExternalText, InputFile},
+    reference::{ExternalText, PublicFile},
     section::section,
     value::{OneOrMany, SpannedMap, unknown_word},
     value_schema::ValueSchema,
@@ -51,7 +51,7 @@ section! {
         /// it `/var/run/secrets/azure/tokens/azure-identity-token`.
         token_file: TokenFile,
         /// PEM file with trusted authorities for the token endpoint, for `oauth2` and `azure_workload_identity`. Default: the system's.
-        ca: InputFile,
+        ca: PublicFile,
         /// User, for `basic`.
         user: ExternalText,
         /// Password, for `basic`.

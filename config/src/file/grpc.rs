@@ -3,7 +3,7 @@
 use super::{
     quantity::BoundedSize,
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
-    reference::InputFile,
+    reference::PublicFile,
     section::section,
     value::OneOrMany,
     value_schema::ValueSchema,
@@ -16,12 +16,12 @@ section! {
     /// then use HTTP/2. Calls that are gRPC already pass unchanged.
     GrpcTable {
         /// Files with the methods, such as `orders.proto`. Callers with JSON need this, `descriptor_set` or `reflection`.
-        proto: OneOrMany<InputFile>,
+        proto: OneOrMany<PublicFile>,
         /// Folders for the imports of these files, searched in this order, and then the folders of the files themselves. The files of
         /// `google/protobuf`, `google/api/annotations.proto` and `google/rpc/error_details.proto` are built in.
         include: OneOrMany<Folder>,
         /// File with compiled definitions and their imports, as `protoc --include_imports -o FILE` or `buf build -o FILE` writes it.
-        descriptor_set: InputFile,
+        descriptor_set: PublicFile,
         /// Whether the endpoints are asked for their methods, by `grpc.reflection`. What they say is kept in `state_dir` of the node, for when
         /// they are away.
         reflection: bool = false,
@@ -56,6 +56,6 @@ impl ConfigValue for Folder {
             r.problems.error(codes::EMPTY, node.at, format!("`{key}` is empty")).help("write \".\" for the folder of this file");
             return None;
         }
-        Some(Self(r.resolve(path)))
+        r.resolve_public(path, node.at).map(Self)
     }
 }

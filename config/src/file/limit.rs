@@ -4,7 +4,7 @@ use super::{
     credentials::CredentialsTable,
     quantity::BoundedInt,
     reader::SharedStr,
-    reference::InputFile,
+    reference::{InputFile, PublicFile},
     section::section,
     value::{LimitBackendKeyword, LimitScopeKeyword, OneOrMany},
 };
@@ -59,7 +59,7 @@ section! {
         /// Whether to use TLS.
         tls: bool = false,
         /// PEM file with trusted authorities. Default: the system's.
-        ca: InputFile,
+        ca: PublicFile,
         /// PEM file with a client certificate.
         cert: InputFile,
         /// PEM file with its private key.

@@ -2,8 +2,9 @@
 
 use super::value_schema::ValueSchema;
 use crate::{
-    ConfigSource,
+    CarriedFiles, ConfigSource,
     document::{Documents, Span, Spanned},
+    documents::{document_path, normalize, split_document_path},
     header_names::{HeaderNameLog, HeaderNameMark, NamedHeaders},
     problem::{ProblemList, codes},
 };
@@ -40,6 +41,13 @@ pub(crate) struct ConfigReader<'s> {
     pub(crate) header_names: HeaderNameLog,
     /// Files that the configuration refers to, even if they could not be read.
     pub(crate) referenced_files: BTreeSet<PathBuf>,
+    /// Folders in which includes with `*` were searched.
+    pub(crate) searched_folders: BTreeSet<PathBuf>,
+    pub(crate) carried: CarriedFiles,
+    /// The public files and folders that files on a disk name by a relative path. They travel if a document is made of these files.
+    pub(crate) relative_public_paths: Vec<Spanned<PathBuf>>,
+    /// Whether documents are checked without the own file of any node.
+    pub(crate) is_for_any_node: bool,
     /// Whether a header could not be read. Definitions may then seem to be missing.
     pub(crate) lost_header: bool,
     /// Whether there is a `[cluster]`.
@@ -50,6 +58,8 @@ pub(crate) struct ConfigReader<'s> {
     pub(crate) has_state_dir: bool,
     /// The file being read.
     file: u32,
+    /// The last of the node's own files that was read.
+    own_file: u32,
     /// While a default is read: the place of the table in which the key is missing.
     default_at: Option<Span>,
     /// Path of keys to the value that is being read.
@@ -68,11 +78,16 @@ impl<'s> ConfigReader<'s> {
             problems: ProblemList::default(),
             header_names: HeaderNameLog::default(),
             referenced_files: BTreeSet::new(),
+            searched_folders: BTreeSet::new(),
+            carried: CarriedFiles::default(),
+            relative_public_paths: Vec::new(),
+            is_for_any_node: false,
             lost_header: false,
             has_cluster: false,
             has_redis: false,
             has_state_dir: false,
             file: 0,
+            own_file: 0,
             default_at: None,
             path: Vec::new(),
             defaults: HashMap::new(),
@@ -83,7 +98,12 @@ impl<'s> ConfigReader<'s> {
     /// Reads the tables of a file that was parsed.
     pub(crate) fn file<T: ConfigValue>(&mut self, file: u32, value: &DeValue<'_>) -> Option<T> {
         self.file = file;
-        T::read(TomlNode { value, at: Span::new(file, 0..0) }, self)
+        let tables = T::read(TomlNode { value, at: Span::new(file, 0..0) }, self);
+        if self.documents.document_of(file).is_none() {
+            self.own_file = file;
+        }
+        self.file = self.own_file;
+        tables
     }
 
     /// Returns the value of a table that is missing in the file, with all defaults.
@@ -163,18 +183,70 @@ impl<'s> ConfigReader<'s> {
         self.source.env(name)
     }
 
-    /// Resolves a path relative to the folder of the file that is being read.
+    /// Resolves the path of a file on the node. It starts at the folder of the file that is being read; in a document, at that of the node's
+    /// own file.
     pub(crate) fn resolve(&self, path: &str) -> PathBuf {
         self.resolve_from(self.file, path)
     }
 
     pub(crate) fn resolve_from(&self, file: u32, path: &str) -> PathBuf {
+        let file = if self.documents.document_of(file).is_some() { 0 } else { file };
         self.documents.path(file).parent().unwrap_or(Path::new("")).join(path)
     }
 
+    /// Resolves the path of a public file or folder, written `at`. In a document, a relative one is among the files of the document.
+    pub(crate) fn resolve_public(&mut self, path: &str, at: Span) -> Option<PathBuf> {
+        if Path::new(path).is_absolute() {
+            return Some(path.into());
+        }
+        if self.documents.document_of(at.file).is_some() {
+            return self.resolve_in_document(path, at);
+        }
+        let path = self.resolve(path);
+        self.relative_public_paths.push(Spanned { value: path.clone(), at });
+        Some(path)
+    }
+
+    /// Resolves a path that is written `at` in a document and has to stay within it.
+    pub(crate) fn resolve_in_document(&mut self, path: &str, at: Span) -> Option<PathBuf> {
+        let resolved = split_document_path(self.documents.path(at.file)).and_then(|(document, file)| {
+            let joined = Path::new(file).parent()?.join(path);
+            Some(document_path(document, &normalize(joined.to_str()?)?))
+        });
+        if resolved.is_none() {
+            self.report_outside_document(Path::new(path), at);
+        }
+        resolved
+    }
+
+    pub(crate) fn report_outside_document(&mut self, path: &Path, at: Span) {
+        let message = format!("`{}` is outside the folder of the document", path.display());
+        let help = "move it into the folder of the main file, or below; a public file that is on each node has an absolute path";
+        self.problems.error(codes::OUTSIDE_DOCUMENT, at, message).help(help);
+    }
+
+    /// Notes a file whose changes can change the configuration.
+    pub(crate) fn refer_to(&mut self, path: &Path) {
+        if !self.carried.covers(path) {
+            self.referenced_files.insert(path.to_path_buf());
+        }
+    }
+
+    pub(crate) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.carried.read(path).unwrap_or_else(|| self.source.read(path))
+    }
+
+    pub(crate) fn list(&mut self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        if let Some(files) = self.carried.list(folder) {
+            return Ok(files);
+        }
+        self.searched_folders.insert(folder.to_path_buf());
+        self.source.list(folder)
+    }
+
     pub(crate) fn read_file(&mut self, path: &Path, at: Span) -> Option<Vec<u8>> {
-        self.referenced_files.insert(path.to_path_buf());
-        match self.source.read(path) {
+        self.refer_to(path);
+        match self.read(path) {
             Ok(content) => Some(content),
             Err(error) => self.unreadable(path, at, &io_error_text(&error)),
         }
@@ -182,7 +254,7 @@ impl<'s> ConfigReader<'s> {
 
     /// Reports a file that cannot be read. Its content is not used here.
     pub(crate) fn check_readable(&mut self, path: &Path, at: Span) -> Option<()> {
-        self.referenced_files.insert(path.to_path_buf());
+        self.refer_to(path);
         self.check_readable_now(path, at)
     }
 
@@ -199,20 +271,25 @@ impl<'s> ConfigReader<'s> {
     }
 
     fn why_unreadable(&mut self, path: &Path) -> Option<String> {
-        if !self.has_external_values() {
+        if !self.has_external_values() && !self.carried.covers(path) {
             return None;
         }
         if !self.readable.contains_key(path) {
-            let reason = self.source.read(path).err().map(|error| io_error_text(&error));
+            let reason = self.read(path).err().map(|error| io_error_text(&error));
             self.readable.insert(path.to_path_buf(), reason);
         }
         self.readable[path].clone()
     }
 
     fn unreadable<T>(&mut self, path: &Path, at: Span, reason: &str) -> Option<T> {
-        self.problems
-            .error(codes::UNREADABLE_FILE, at, format!("`{}` cannot be read: {reason}", path.display()))
-            .help("relative paths start at the folder of the file that names them");
+        let help = match self.documents.document_of(at.file) {
+            None => "relative paths start at the folder of the file that names them",
+            Some(_) if self.carried.covers(path) => {
+                "send it with the document, as `shoal apply` does, or write its absolute path on the nodes"
+            }
+            Some(_) => "this file has to be on each node; a relative path starts at the folder of the node's own file",
+        };
+        self.problems.error(codes::UNREADABLE_FILE, at, format!("`{}` cannot be read: {reason}", path.display())).help(help);
         None
     }
 }

@@ -141,16 +141,34 @@ impl ConfigValue for InputFile {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let (path, at) = match node.value {
-            DeValue::String(path) => (Arc::from(&**path), node.at),
-            DeValue::Table(_) => {
-                let file = FileTable::read(node, r)?.file?;
-                (file.value, file.at)
-            }
-            _ => return r.wrong_type(node, &Self::schema()),
-        };
+        let (path, at) = written_path(node, r)?;
         let path = r.resolve(&path);
         r.check_readable(&path, at).map(|()| Self(path))
+    }
+}
+
+/// A file without secrets that the node will read, such as the certificates of authorities. It can travel in a document.
+#[derive(Clone, Debug)]
+pub(crate) struct PublicFile(pub(crate) PathBuf);
+
+impl ConfigValue for PublicFile {
+    fn schema() -> ValueSchema {
+        InputFile::schema()
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        let (path, at) = written_path(node, r)?;
+        let path = r.resolve_public(&path, at)?;
+        r.check_readable(&path, at).map(|()| Self(path))
+    }
+}
+
+/// Reads `"path"` or `{ file = "path" }`.
+fn written_path(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<(Arc<str>, Span)> {
+    match node.value {
+        DeValue::String(path) => Some((Arc::from(&**path), node.at)),
+        DeValue::Table(_) => FileTable::read(node, r)?.file.map(|file| (file.value, file.at)),
+        _ => r.wrong_type(node, &InputFile::schema()),
     }
 }
 

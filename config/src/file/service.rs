@@ -11,7 +11,7 @@ use super::{
     overload::OverloadChoice,
     quantity::{BoundedInt, DurationOrNone, DurationOrZero, LoadFactor},
     reader::SharedStr,
-    reference::InputFile,
+    reference::{InputFile, PublicFile},
     section::section,
     value::{LookupKind, SpannedList},
 };
@@ -149,7 +149,7 @@ section! {
     /// TLS to endpoints.
     ServiceTlsTable {
         /// PEM file with trusted authorities. Default: the system's.
-        ca: InputFile,
+        ca: PublicFile,
         /// PEM file with a client certificate.
         cert: InputFile,
         /// PEM file with its private key.

@@ -6,8 +6,9 @@ use super::{
     value_schema::{TextSchema, ValueSchema, join_with_or},
 };
 use crate::{
-    AddressFamily, AdminRole, ClientAuth, EndpointProtocol, EntraCloud, ExternalAuthProtocol, Importance, KeyPart, LimitHeaderFormat,
-    LimitMode, MissingKeyPolicy, PartitionPolicy, QueryEncoding, StrictScope, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields,
+    AddressFamily, AdminRole, ClientAuth, ConfigOrigin, EndpointProtocol, EntraCloud, ExternalAuthProtocol, Importance, KeyPart,
+    LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy, QueryEncoding, StrictScope, TlsVersion, TokenAlgorithm,
+    UnderscoreRule, UnknownFields,
     document::{Span, Spanned},
     pattern::parse_key_part,
     problem::codes,
@@ -76,6 +77,7 @@ pub(crate) fn unknown_word<T>(text: &str, words: &[&str], at: Span, r: &mut Conf
 }
 
 words!(EndpointProtocol { Auto = "auto", H1 = "h1", H2 = "h2" });
+words!(ConfigOrigin { File = "file", Cluster = "cluster" });
 words!(ClientAuth { Required = "required", Optional = "optional", None = "none" });
 words!(TlsVersion { Tls12 = "1.2", Tls13 = "1.3" });
 /// How callers authenticate.

@@ -30,7 +30,15 @@ pub struct AuthProvider {
     pub place: SourceLocation,
 }
 
+/// Begins the name of a provider that is only for operators. No name in a file has a colon.
+pub(crate) const OPERATORS_PREFIX: &str = "operators:";
+
 impl AuthProvider {
+    /// Whether the provider is from the file of a node that serves documents. It then has nothing to do with routes.
+    pub fn is_only_for_operators(&self) -> bool {
+        self.name.as_str().starts_with(OPERATORS_PREFIX)
+    }
+
     /// Whether endpoints receive the token of a caller that this provider accepts.
     pub fn forwards_token(&self) -> bool {
         matches!(&self.method, AuthMethod::Token(policy) if policy.forward)

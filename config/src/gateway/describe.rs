@@ -16,6 +16,7 @@ impl GatewayConfig {
             "revision": self.revision,
             "node": self.node,
             "cluster": self.cluster,
+            "config": self.config,
             "listeners": self.listeners,
             "services": self.services,
             "limits": self.limits,
@@ -37,11 +38,16 @@ impl GatewayConfig {
 }
 
 impl GatewayConfig {
-    /// Returns a hash of what all nodes of a cluster should have in common: services, limits, routes and authentication.
+    /// Returns a hash of what all nodes of a cluster should have in common.
+    pub fn shared_revision(&self) -> Revision {
+        self.revision.clone()
+    }
+
+    /// Computes the revision of a configuration from files, over its services, limits, routes and authentication.
     ///
     /// Settings of the node itself, its listeners and its admin API are left out. Whitespace, comments, order, files, and defaults that are
     /// written out do not change the hash.
-    pub fn shared_revision(&self) -> Revision {
+    pub(crate) fn hash_shared_parts(&self) -> Revision {
         let sorted = |parts: Vec<Value>| -> Value {
             let mut parts: Vec<String> = parts
                 .into_iter()
@@ -107,7 +113,7 @@ impl Route {
         self.described_and_rest().0
     }
 
-    /// What tells two routes apart: the description as it goes into [`GatewayConfig::shared_revision`], and what that lacks.
+    /// What tells two routes apart: the description as it goes into the revision, and what that lacks.
     pub(crate) fn content(&self) -> (Value, UndescribedKeys<'_>) {
         let (mut described, rest) = self.described_and_rest();
         remove_locations(&mut described);

@@ -12,6 +12,9 @@ pub struct RedisConfig {
     pub tls: bool,
     /// PEM file with trusted authorities; `None` means those of the system.
     pub ca: Option<PathBuf>,
+    /// Those of the files named here that are in a document. They are read for each connection.
+    #[serde(skip)]
+    pub carried: crate::CarriedFiles,
     /// Client certificate for servers that ask for one.
     pub identity: Option<ClientCertificateFiles>,
     pub user: Option<Arc<str>>,

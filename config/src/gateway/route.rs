@@ -69,6 +69,11 @@ impl Route {
         self.auth_rule != AuthRule::Optional && self.providers.iter().any(|provider| provider.mode == LimitMode::Enforce)
     }
 
+    /// Whether the route requires credentials, or allows only some networks.
+    pub fn is_protected(&self) -> bool {
+        self.requires_credentials() || !self.networks.allow.is_empty()
+    }
+
     /// Whether the route may read or change this header of a request: it is named by the route, by `[defaults]`, or by a limit, service,
     /// provider or API that the route uses. A route with versions names what any of them does.
     ///

@@ -159,6 +159,12 @@ codes! {
     NAMELESS_NODE = "E2053";
     /// Two tokens of the admin API are equal, so the node could not tell their owners and rights apart. Generate one for each.
     SAME_TOKEN = "E2054";
+    /// A node with `source = "cluster"` takes services, routes, APIs, limits, `[defaults]`, `[auth]`, `[tokens]` and `[redis]` from documents,
+    /// so that all nodes serve the same. Store them with `shoal apply FILE`, and take them out of the node's file. Only providers that
+    /// `[[admin.operators]]` name stay there.
+    SHARED_SECTION = "E2061";
+    /// `[defaults]`, `[auth]`, `[tokens]` and `[redis]` apply to the routes of all documents, so only the document `main` may have them.
+    MAIN_SECTION = "E2062";
 
     /// A file that the configuration needs cannot be read. Relative paths start at the folder of the file that contains them.
     UNREADABLE_FILE = "E3001";
@@ -173,6 +179,16 @@ codes! {
     NESTED_INCLUDE = "E3005";
     /// `*` is allowed only in the file name of an include, as in `routes.d/*.toml`.
     BAD_INCLUDE = "E3006";
+    /// A document carries its includes, and the public files that it names by a relative path: `.proto` files, descriptor sets, certificates
+    /// of authorities, public keys and key sets. They have to be in the folder of its main file, or below. A public file with an absolute
+    /// path is read on each node instead.
+    OUTSIDE_DOCUMENT = "E3007";
+    /// A file that would travel in a document contains a private key. Documents are copied to every node and into backups, and viewers can
+    /// read them. Take the key out of the file, or keep the file on each node and name it by its absolute path.
+    PRIVATE_KEY_IN_DOCUMENT = "E3008";
+    /// A document has at most 1,000 files with 16 MiB in all, its files have plain relative paths, and its name consists of letters, digits
+    /// and `-`, `_`, `.`, `~`, `/`. Divide a larger one into several.
+    BAD_DOCUMENT = "E3009";
 
     /// An include matches no file. Ignore this if files will be added later.
     EMPTY_INCLUDE = "W4001";
@@ -239,6 +255,9 @@ codes! {
     /// A key in the file of a provider has a size with which shoal verifies no signatures, so its tokens are refused. RSA keys need 2048 to
     /// 8192 bits; have the issuer make a new one.
     KEY_SIZE = "W4023";
+    /// `[node]`, `[cluster]`, `[config]`, `[listen]`, `[kubernetes]`, `[admin]`, `[telemetry]` and `[drills]` belong to one node, and are
+    /// skipped in a document. Write them into the file of each node.
+    NODE_SECTION = "W4024";
 }
 
 #[cfg(test)]

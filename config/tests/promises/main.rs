@@ -5,6 +5,7 @@ mod changes;
 mod cluster;
 mod credentials;
 mod defaults;
+mod documents;
 mod grpc;
 mod header_names;
 mod health;
@@ -15,6 +16,7 @@ mod mistakes;
 mod operators;
 mod otlp;
 mod overlaps;
+mod packing;
 mod placeholders;
 mod providers;
 mod routing;
@@ -22,7 +24,7 @@ mod secrets;
 mod tokens;
 mod values;
 
-use shoal_config::{ConfigProblem, ConfigSource, GatewayConfig, LoadResult, load};
+use shoal_config::{ConfigProblem, ConfigSource, Document, DocumentContent, GatewayConfig, LoadResult, load};
 use std::{
     collections::BTreeMap,
     io,
@@ -89,6 +91,15 @@ match = "/base"
 service = "hello"
 limit = ["slow"]
 "#;
+
+/// A document with its main file first.
+fn document(name: &str, files: &[(&str, &str)]) -> Document {
+    let content = DocumentContent {
+        main: files[0].0.into(),
+        files: files.iter().map(|(path, text)| ((*path).into(), text.as_bytes().into())).collect(),
+    };
+    Document { name: name.into(), content: content.into() }
+}
 
 /// A problem as `file:line:column CODE`.
 fn short(problem: &ConfigProblem) -> String {

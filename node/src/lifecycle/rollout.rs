@@ -50,7 +50,7 @@ impl Preparation {
     /// its session tickets.
     pub(crate) fn new(gateway: &Arc<GatewayConfig>, shared: &SharedState<'_>, previous: &[Arc<ListenerSettings>]) -> Self {
         let (disk, wall) = (shared.world.disk(), shared.world.wall_time());
-        let read = |path: &Path| disk.read(path);
+        let read = |path: &Path| gateway.carried.read(path).unwrap_or_else(|| disk.read(path));
         let prepare = || Self {
             snapshot: Snapshot::prepare(gateway.clone(), shared, &read, wall),
             listeners: listener_settings(&gateway.listeners, previous, &read, wall),

@@ -231,9 +231,10 @@ impl Snapshot {
             return Err(problems);
         }
         let node = shared.world.random_u64();
+        let of_routes = route_providers(&providers);
         let marks = |route: &Route| LoopMarks::new(node, route, &gateway.listeners);
         let live = |route: &Arc<Route>| {
-            let prepare = |route: &Arc<Route>| LiveRoute::prepare(route, &services, &providers, marks(route), shared);
+            let prepare = |route: &Arc<Route>| LiveRoute::prepare(route, &services, of_routes, marks(route), shared);
             let mut live = prepare(route);
             if let Some(versions) = &route.versions {
                 let routes = versions.routes.iter().zip(&versions.api.versions).map(|(route, version)| {
@@ -269,6 +270,11 @@ impl Snapshot {
         self.gateway.node.trusted_proxies.iter().any(|network| network.contains(&address.to_canonical()))
     }
 
+    /// The providers that callers of routes may use.
+    pub(crate) fn route_providers(&self) -> &[Arc<LiveProvider>] {
+        route_providers(&self.providers)
+    }
+
     pub(crate) fn routing_table(&self) -> &RoutingTable {
         &self.gateway.routes
     }
@@ -291,6 +297,11 @@ impl Snapshot {
     pub(crate) fn service(&self, name: &ServiceName) -> Option<&Arc<LiveService>> {
         self.services.iter().find(|live| live.service.name == *name)
     }
+}
+
+/// Leaves out the providers that are only for operators, which come last.
+fn route_providers(all: &[Arc<LiveProvider>]) -> &[Arc<LiveProvider>] {
+    &all[..all.partition_point(|live| !live.provider.is_only_for_operators())]
 }
 
 impl LiveService {

@@ -240,9 +240,9 @@ async fn limits(
     context: &mut RequestContext,
 ) -> Result<Bytes, Rejection> {
     let snapshot = context.snapshot.clone();
-    let provider = snapshot.providers.first().ok_or(Rejection::NoRoute)?;
+    let provider = snapshot.route_providers().first().ok_or(Rejection::NoRoute)?;
     let no_credentials = || Rejection::Unidentified(AuthenticationRejection { why: None, challenges: vec![provider.challenge.clone()] });
-    let identified = match identify::identify_by_any(&snapshot.providers, parts, checked, context) {
+    let identified = match identify::identify_by_any(snapshot.route_providers(), parts, checked, context) {
         Identification::Decided(identified) => identified?,
         // The page is for those who call routes: what such a call takes to find out is remembered then.
         Identification::Pending(_) => None,

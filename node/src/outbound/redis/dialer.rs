@@ -67,8 +67,8 @@ impl RedisDialer<'_> {
         let located = LocatedEndpoint::from_configuration(Endpoint::new(settings.tls, server.host.clone(), server.port));
         let target = ConnectTarget::new(&located, EndpointProtocol::H1, self.upstreams.name_servers.clone());
         let load = |name: Option<Arc<str>>| {
-            let disk = self.world.disk();
-            load_tls(settings, name, self.roots, &|path: &Path| disk.read(path), self.world.wall_time()).map_err(|error| error.to_string())
+            load_tls(settings, name, self.roots, &|path| read_file(settings, self.world, path), self.world.wall_time())
+                .map_err(|error| error.to_string())
         };
         // A name comes first, because a proxy before the shards may choose one by it.
         let (first, second) = match server.host.parse::<IpAddr>() {
@@ -89,11 +89,16 @@ impl RedisDialer<'_> {
 
 /// Reads the certificates and keys that `[redis]` names. Blocks.
 pub(crate) fn check_files(settings: &RedisConfig, roots: &SystemRoots, world: &dyn World) -> Result<(), TlsError> {
-    let (disk, wall) = (world.disk(), world.wall_time());
-    let read = |path: &Path| disk.read(path);
+    let wall = world.wall_time();
+    let read = |path: &Path| read_file(settings, world, path);
     load_tls(settings, None, roots, &read, wall)?;
     let tokens = settings.credentials.as_ref().and_then(|credentials| TokenKeeper::of(credentials, None, world.now()));
     tokens.map_or(Ok(()), |tokens| tokens.load_tls(roots, &read, wall).map(drop))
+}
+
+/// Reads a file that `[redis]` names, from its document or from the disk. Blocks.
+pub(super) fn read_file(settings: &RedisConfig, world: &dyn World, path: &Path) -> std::io::Result<Vec<u8>> {
+    settings.carried.read(path).unwrap_or_else(|| world.disk().read(path))
 }
 
 /// `None` for connections without TLS. Without a `server_name`, the certificate has to have the host that is connected to.

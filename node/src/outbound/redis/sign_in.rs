@@ -31,7 +31,7 @@ impl SignIn<'_> {
         let Some(tokens) = self.tokens else { return pending().await };
         let RedisDialer { world, roots, upstreams, proxy } = dialer;
         let fetcher = TokenFetcher { holder: "[redis]", tokens, world, name_servers: &upstreams.name_servers, proxy };
-        fetcher.run(|| tokens.load_tls(roots, &|path| world.disk().read(path), world.wall_time())).await
+        fetcher.run(|| tokens.load_tls(roots, &|path| super::dialer::read_file(self.settings, world, path), world.wall_time())).await
     }
 
     /// What a new connection signs in with, or why there is nothing.

@@ -1,0 +1,99 @@
+//! Checks the sections of the node's own file that no document can have, and decides what becomes of its shared ones.
+
+use super::{Definitions, SharedTables, cluster, config_settings, first, node, operators, single};
+use crate::{
+    AdminConfig, AuthProvider, ClusterConfig, ConfigOrigin, ConfigSettings, DrillsConfig, ListenerConfig, NodeConfig, TelemetryConfig,
+    document::{Span, Spanned},
+    file::{ConfigReader, OperatorTable, Root, kubernetes::KubernetesTable, value::SpannedList},
+    loader::LoadedFiles,
+    sections::{FileRole, SharedSection},
+};
+use std::sync::Arc;
+
+/// What a configuration has from the node's own file. An `Option` is `None` if that section has errors.
+pub(crate) struct NodeSections {
+    /// The start of the main file.
+    pub(super) at: Span,
+    pub(super) node: NodeConfig,
+    pub(super) config: ConfigSettings,
+    /// The inner option is `None` without `[cluster]`.
+    pub(super) cluster: Option<Option<ClusterConfig>>,
+    pub(super) listeners: Definitions<ListenerConfig>,
+    pub(super) admin: Option<AdminConfig>,
+    pub(super) operators: Operators,
+    pub(super) telemetry: Option<TelemetryConfig>,
+    pub(super) drills: DrillsConfig,
+    /// It is checked with the services that need it.
+    pub(super) kubernetes: Option<Spanned<KubernetesTable>>,
+}
+
+/// Where the providers of `[[admin.operators]]` are.
+pub(super) enum Operators {
+    /// Among those of the routes, which have not been checked yet.
+    Shared(SpannedList<OperatorTable>),
+    /// Apart from those of documents, so that no document can lock operators out or make new ones.
+    Own(Vec<Arc<AuthProvider>>),
+}
+
+impl NodeSections {
+    /// Also returns the shared sections of the file, unless documents take their place. Returns `None` if the file cannot be read.
+    pub(crate) fn new(own: LoadedFiles, role: FileRole<'_>, r: &mut ConfigReader<'_>) -> Option<(Self, Option<SharedTables>)> {
+        let LoadedFiles { mut roots, shared_sections } = own;
+        let at = roots.first()?.meta.at;
+        let mut shared = SharedTables::default();
+        roots.iter_mut().for_each(|root| shared.take_from(root));
+        let listen: Vec<_> = roots.iter_mut().flat_map(|root| std::mem::take(&mut root.listen.value.0)).collect();
+
+        let admin = take(&mut roots, |root| root.admin.take());
+        let admin_at = admin.first().map(|admin| admin.bind.at);
+        let admin = single(admin, "[admin]", at, r);
+        let node = single(take(&mut roots, |root| root.node.take()), "[node]", at, r);
+        let config = single(take(&mut roots, |root| root.config.take()), "[config]", at, r);
+        let telemetry = single(take(&mut roots, |root| root.telemetry.take()), "[telemetry]", at, r);
+        let drills = single(take(&mut roots, |root| root.drills.take()), "[drills]", at, r);
+        let kubernetes = first(take(&mut roots, |root| root.kubernetes.take()), "[kubernetes]", r);
+        let cluster = first(take(&mut roots, |root| root.cluster.take()), "[cluster]", r);
+        r.has_cluster = cluster.is_some() || r.is_for_any_node;
+        r.has_state_dir = node.state_dir.is_some() || !node.meta.has_valid(&["state_dir"]) || r.is_for_any_node;
+
+        let config = config_settings::settings(&config, r);
+        let cluster = cluster.map(|cluster| cluster::cluster(cluster, &node, r));
+        let written_operators = admin.operators.value.clone();
+        let mut admin = node::admin(admin, r);
+        let telemetry = node::telemetry(telemetry, r);
+        let mut bound = node::bound_addresses(&listen);
+        bound.extend(cluster.iter().flat_map(|(_, bind)| *bind));
+        let listeners = Definitions::new("listener", "[listen.NAME]", listen, r, node::listener);
+        node::check_address_conflicts(&bound, admin.as_ref().and_then(|admin| admin.bind), admin_at, r);
+
+        let (operators, shared) = if config.source == ConfigOrigin::File && role == FileRole::Own {
+            (Operators::Shared(written_operators), Some(shared))
+        } else {
+            let is_named = |name: &str| written_operators.iter().any(|rule| rule.auth.as_ref().is_some_and(|auth| *auth.value == *name));
+            let (named, others): (Vec<_>, Vec<_>) = shared.auth.into_iter().partition(|(name, _)| is_named(name));
+            if config.source == ConfigOrigin::Cluster {
+                let providers = others.iter().map(|(name, _)| SharedSection { name: "auth", at: name.at });
+                shared_sections.into_iter().chain(providers).for_each(|section| section.report(r));
+            }
+            (Operators::Own(operators::own_providers(&written_operators, named, admin.as_mut(), r)), None)
+        };
+        let sections = Self {
+            at,
+            node: node::node(node),
+            config,
+            cluster: cluster.map_or(Some(None), |(cluster, _)| cluster.map(Some)),
+            listeners,
+            admin,
+            operators,
+            telemetry,
+            drills: DrillsConfig { allow: drills.value.allow.value },
+            kubernetes,
+        };
+        Some((sections, shared))
+    }
+}
+
+/// Takes one section out of each file that has it.
+fn take<T>(roots: &mut [Root], section: impl FnMut(&mut Root) -> Option<T>) -> Vec<T> {
+    roots.iter_mut().filter_map(section).collect()
+}

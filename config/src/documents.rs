@@ -1,0 +1,200 @@
+//! Documents: the named parts of a configuration that is kept in the cluster.
+//!
+//! A file of a document has a path like any other, such as `document[orders]/routes.d/a.toml`. Places and settings therefore name their
+//! origin wherever they are shown. No such path is ever read from a disk.
+
+mod pack;
+mod proto_imports;
+
+pub use pack::{PackedDocument, pack_document};
+
+use crate::{GatewayConfig, SourceLocation, file::value::ConfigName, loader::glob};
+use fnv::FnvHasher;
+use std::{
+    collections::BTreeMap,
+    hash::Hasher,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// Most bytes in all files of one document.
+pub const DOCUMENT_MAX: usize = 16 << 20;
+/// The only document that may have `[defaults]`, `[auth]`, `[tokens]` and `[redis]`.
+pub const MAIN_DOCUMENT: &str = "main";
+
+const FILES_MAX: usize = 1000;
+const PATH_MAX: usize = 512;
+const NAME_MAX: usize = 200;
+
+/// What stands before and after the name of the document in the path of one of its files.
+const PATH_START: &str = "document[";
+const NAME_END: char = ']';
+
+/// A document with its name.
+#[derive(Clone, Debug)]
+pub struct Document {
+    pub name: Arc<str>,
+    /// The same `Arc` for the same content saves comparing it.
+    pub content: Arc<DocumentContent>,
+}
+
+/// A TOML file with its includes and the public files that it names, by relative path with `/`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DocumentContent {
+    pub main: Arc<str>,
+    pub files: BTreeMap<Arc<str>, Arc<[u8]>>,
+}
+
+impl DocumentContent {
+    /// Checks that `main` is among the files, that paths are plain and relative, and the bounds.
+    pub fn validate(&self) -> Result<(), String> {
+        if self.files.len() > FILES_MAX {
+            return Err(format!("a document has at most {FILES_MAX} files, and this one has {}; divide it", self.files.len()));
+        }
+        let size: usize = self.files.values().map(|content| content.len()).sum();
+        if size > DOCUMENT_MAX {
+            return Err(format!("a document has at most {} MiB, and this one has {size} bytes; divide it", DOCUMENT_MAX >> 20));
+        }
+        if let Some(path) = self.files.keys().find(|path| !is_plain_path(path)) {
+            return Err(format!(
+                "{path:?} cannot be a file of a document: write a relative path of up to {PATH_MAX} bytes with `/`, and without `.` and `..`"
+            ));
+        }
+        if !self.files.contains_key(&self.main) {
+            return Err(format!("the main file {:?} is not among the files of the document", self.main));
+        }
+        Ok(())
+    }
+}
+
+fn is_plain_path(path: &str) -> bool {
+    path.len() <= PATH_MAX
+        && !path.contains(|c: char| c.is_control() || c == '\\')
+        && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
+}
+
+/// Checks a name such as `orders` or `route/get-orders`.
+pub fn check_document_name(name: &str) -> Result<(), String> {
+    // The id of a route may be `..`, so the part after the last slash may be, too.
+    let first_parts = name.rsplit_once('/').map_or(name, |(first, _)| first);
+    if name.len() <= NAME_MAX && name.split('/').all(ConfigName::is_valid) && is_plain_path(first_parts) {
+        return Ok(());
+    }
+    Err(format!(
+        "{name:?} cannot be the name of a document: write up to 128 letters, digits and `-`, `_`, `.`, `~`, as in `orders`; `/` may join \
+         such parts to at most {NAME_MAX} characters"
+    ))
+}
+
+/// Returns whether the name of a document matches a pattern in which `*` stands for any characters, also `/`.
+pub fn matches_document(pattern: &str, name: &str) -> bool {
+    glob(pattern, name)
+}
+
+impl Document {
+    /// A hash of the name and of all files.
+    pub(crate) fn hash(&self) -> u64 {
+        let mut hash = FnvHasher::default();
+        let files = self.content.files.iter().flat_map(|(path, content)| [path.as_bytes(), content]);
+        for bytes in [self.name.as_bytes(), self.content.main.as_bytes()].into_iter().chain(files) {
+            hash.write(&(bytes.len() as u64).to_be_bytes());
+            hash.write(bytes);
+        }
+        hash.finish()
+    }
+}
+
+/// Returns the path of a file or folder of a document.
+pub(crate) fn document_path(document: &str, file: &str) -> PathBuf {
+    let slash = if file.is_empty() { "" } else { "/" };
+    format!("{PATH_START}{document}{NAME_END}{slash}{file}").into()
+}
+
+/// Returns the document and the file in it, or `None` for a path on a disk.
+pub(crate) fn split_document_path(path: &Path) -> Option<(&str, &str)> {
+    let (document, rest) = path.to_str()?.strip_prefix(PATH_START)?.split_once(NAME_END)?;
+    Some((document, if rest.is_empty() { rest } else { rest.strip_prefix('/')? }))
+}
+
+/// Removes `.` and `..` from a relative path. Returns `None` if it leaves the folder at which it starts.
+pub(crate) fn normalize(path: &str) -> Option<String> {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()?),
+            part => parts.push(part),
+        }
+    }
+    (!path.starts_with('/')).then(|| parts.join("/"))
+}
+
+/// The files of documents, by their paths.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct CarriedFiles(Arc<BTreeMap<Arc<str>, Arc<DocumentContent>>>);
+
+impl CarriedFiles {
+    pub(crate) fn new(documents: &[Document]) -> Self {
+        Self(Arc::new(documents.iter().map(|document| (Arc::clone(&document.name), Arc::clone(&document.content))).collect()))
+    }
+
+    /// Returns the content of a file of a document, or `None` if the path is not in a document and has to be read from the disk.
+    pub fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>> {
+        self.covers(path).then(|| self.get(path).map(<[u8]>::to_vec).ok_or_else(|| io::ErrorKind::NotFound.into()))
+    }
+
+    /// Whether the path is in one of the documents, which need not have such a file.
+    pub(crate) fn covers(&self, path: &Path) -> bool {
+        split_document_path(path).is_some_and(|(document, _)| self.0.contains_key(document))
+    }
+
+    fn get(&self, path: &Path) -> Option<&[u8]> {
+        let (document, file) = split_document_path(path)?;
+        self.0.get(document)?.files.get(file).map(|content| &**content)
+    }
+
+    /// Lists the files in a folder of a document.
+    pub(crate) fn list(&self, folder: &Path) -> Option<Vec<PathBuf>> {
+        let (document, folder) = split_document_path(folder)?;
+        let files = self.0.get(document)?.files.keys().filter(|file| file.rsplit_once('/').map_or("", |(folder, _)| folder) == folder);
+        Some(files.map(|file| document_path(document, file)).collect())
+    }
+
+    /// Returns only these files, for settings that have to notice when one of them changes.
+    pub(crate) fn only<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>) -> Self {
+        let mut documents = BTreeMap::<Arc<str>, DocumentContent>::new();
+        for (document, file) in paths.filter_map(|path| split_document_path(path)) {
+            if let Some((file, content)) = self.0.get(document).and_then(|content| content.files.get_key_value(file)) {
+                let empty = || DocumentContent { main: "".into(), files: BTreeMap::new() };
+                documents.entry(document.into()).or_insert_with(empty).files.insert(Arc::clone(file), Arc::clone(content));
+            }
+        }
+        Self(Arc::new(documents.into_iter().map(|(name, content)| (name, Arc::new(content))).collect()))
+    }
+}
+
+impl std::fmt::Debug for CarriedFiles {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
+}
+
+impl GatewayConfig {
+    /// Returns the content of a file that a setting names, if it travels in a document.
+    pub fn carried_file(&self, path: &Path) -> Option<&[u8]> {
+        self.carried.get(path)
+    }
+}
+
+impl SourceLocation {
+    /// The name of the document. `None` for the node's own files.
+    pub fn document(&self) -> Option<&str> {
+        split_document_path(&self.file).map(|(document, _)| document)
+    }
+
+    /// The path of the file within its document. `None` for the node's own files.
+    pub fn file_in_document(&self) -> Option<&str> {
+        split_document_path(&self.file).map(|(_, file)| file)
+    }
+}

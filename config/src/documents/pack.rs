@@ -1,0 +1,196 @@
+//! Makes a document of a file: collects its includes and the public files that it names, and blanks out the sections of a node.
+
+use super::{DocumentContent, normalize, proto_imports::imports};
+use crate::{
+    ConfigProblem, ConfigSource, catch_panic,
+    document::{Span, Spanned},
+    file::{ConfigReader, Root, grpc::GrpcTable, io_error_text},
+    loader::{FileLoader, WithoutExternalValues},
+    problem::codes,
+    sections::{FileRole, NODE_SECTIONS},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use toml::de::{DeTable, DeValue};
+
+/// The problems that keep a file from being packed. The node reports all others.
+const FAILURES: [&str; 4] = [codes::UNREADABLE_FILE, codes::OUTSIDE_DOCUMENT, codes::PRIVATE_KEY_IN_DOCUMENT, codes::BAD_DOCUMENT];
+
+/// A document, ready to be sent.
+#[derive(Debug)]
+pub struct PackedDocument {
+    pub content: DocumentContent,
+    /// The sections of a node that the files had, such as `[listen]`. Their lines are empty in the document.
+    pub skipped: Vec<String>,
+}
+
+/// Reads a file with its includes and public files. Needs no other document, no secret and no node.
+pub fn pack_document(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<ConfigProblem>> {
+    catch_panic(|| pack(path, source)).unwrap_or_else(|why| Err(vec![ConfigProblem::reading_failed(path, &why)]))
+}
+
+fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<ConfigProblem>> {
+    let without_secrets = WithoutExternalValues(Some(source));
+    let mut reader = ConfigReader::new(&without_secrets);
+    let roots = FileLoader::new(&mut reader, FileRole::Draft).load(path, source.read(path)).roots;
+    let mut packer = Packer { source, folder: path.parent().unwrap_or(Path::new("")), files: BTreeMap::new(), r: reader };
+    let mut skipped = BTreeSet::new();
+    for (file, (path, text)) in (0..).zip(packer.r.documents.sources()) {
+        // The text of a file that is not UTF-8 has replacement characters, which would hide the mistake from the node.
+        let Ok(content) = source.read(&path) else { continue };
+        let blanked = str::from_utf8(&content).ok().and_then(|_| without_node_sections(&text, &mut skipped));
+        packer.add(&path, blanked.map_or(content, String::into_bytes), Span::new(file, 0..0));
+    }
+    packer.add_public_files(&roots);
+
+    let Packer { files, mut r, .. } = packer;
+    let content = DocumentContent { main: path.file_name().unwrap_or_default().to_string_lossy().into(), files };
+    let mut problems = std::mem::take(&mut r.problems).into_problems(&r.documents);
+    problems.retain(|problem| FAILURES.contains(&problem.code));
+    if let Some(why) = content.validate().err().filter(|_| problems.is_empty()) {
+        r.problems.error(codes::BAD_DOCUMENT, Span::new(0, 0..0), why);
+        problems = r.problems.into_problems(&r.documents);
+    }
+    let skipped = NODE_SECTIONS.iter().filter(|name| skipped.contains(*name)).map(|name| format!("[{name}]")).collect();
+    if problems.is_empty() { Ok(PackedDocument { content, skipped }) } else { Err(problems) }
+}
+
+struct Packer<'s> {
+    source: &'s dyn ConfigSource,
+    /// The folder of the main file.
+    folder: &'s Path,
+    files: BTreeMap<Arc<str>, Arc<[u8]>>,
+    r: ConfigReader<'s>,
+}
+
+impl Packer<'_> {
+    fn add_public_files(&mut self, roots: &[Root]) {
+        // `jwks` is an address or a path, so reading it has not resolved it.
+        let key_sets = roots.iter().flat_map(|root| &root.auth.0).filter_map(|(_, provider)| provider.jwks.as_ref());
+        let key_sets = key_sets.filter(|jwks| !jwks.contains("://") && Path::new(&*jwks.value).is_relative());
+        let mut named: Vec<_> = key_sets.map(|jwks| Spanned { value: self.r.resolve_from(jwks.at.file, jwks), at: jwks.at }).collect();
+        let relative = std::mem::take(&mut self.r.relative_public_paths);
+        let grpc = || roots.iter().flat_map(|root| &root.service.0).filter_map(|(_, service)| service.grpc.as_ref());
+        let folders: Vec<Span> = grpc().flat_map(|grpc| &grpc.include).flat_map(|folders| &folders.0).map(|folder| folder.at).collect();
+        named.extend(relative.iter().cloned());
+        for path in named {
+            if self.name(&path, path.at).is_none() || folders.contains(&path.at) {
+                continue;
+            }
+            match self.source.read(&path) {
+                Ok(content) => self.add(&path, content, path.at),
+                Err(error) => self.unreadable(&path, &error, path.at),
+            }
+        }
+        let relative: BTreeSet<&Path> = relative.iter().map(|path| path.as_path()).collect();
+        grpc().for_each(|grpc| self.add_imports(grpc, &relative));
+    }
+
+    /// Looks for imports as the node does: in `include`, then beside the files. What is not found may be built in, or on the node.
+    fn add_imports(&mut self, grpc: &Spanned<GrpcTable>, relative: &BTreeSet<&Path>) {
+        let listed = grpc.proto.iter().flat_map(|files| &files.0).map(|file| &*file.value.0).filter(|file| relative.contains(file));
+        let include = grpc.include.iter().flat_map(|folders| &folders.0).map(|folder| &*folder.value.0);
+        let folders: Vec<&Path> = include.filter(|it| relative.contains(it)).chain(listed.clone().filter_map(Path::parent)).collect();
+        let mut waiting: Vec<Vec<u8>> = listed.filter_map(|file| self.source.read(file).ok()).collect();
+        let mut seen = BTreeSet::new();
+        while let Some(content) = waiting.pop() {
+            let names = imports(&String::from_utf8_lossy(&content));
+            // The compiler refuses other names.
+            for name in names.into_iter().filter(|name| super::is_plain_path(name) && seen.insert(name.clone())) {
+                let Some((path, content)) = self.find_import(&folders, &name, grpc.at) else { continue };
+                self.add(&path, content.clone(), grpc.at);
+                waiting.push(content);
+            }
+        }
+    }
+
+    fn find_import(&mut self, folders: &[&Path], name: &str, at: Span) -> Option<(PathBuf, Vec<u8>)> {
+        for path in folders.iter().map(|folder| folder.join(name)) {
+            match self.source.read(&path) {
+                Ok(content) => return Some((path, content)),
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+                Err(error) => self.unreadable(&path, &error, at),
+            }
+        }
+        None
+    }
+
+    fn add(&mut self, path: &Path, content: Vec<u8>, at: Span) {
+        let Some(name) = self.name(path, at) else { return };
+        if has_private_key(&content) {
+            let message = format!("`{}` contains a private key, and every node and viewer would get it", path.display());
+            let problem = self.r.problems.error(codes::PRIVATE_KEY_IN_DOCUMENT, at, message);
+            problem.help("take the key out of the file, or keep the file on each node and write its absolute path");
+            return;
+        }
+        self.files.entry(name.into()).or_insert_with(|| content.into());
+    }
+
+    /// Returns the path within the document, or reports that there is none.
+    fn name(&mut self, path: &Path, at: Span) -> Option<String> {
+        let name = path.strip_prefix(self.folder).ok().and_then(Path::to_str).and_then(normalize);
+        if name.is_none() {
+            self.r.report_outside_document(path, at);
+        }
+        name
+    }
+
+    fn unreadable(&mut self, path: &Path, error: &io::Error, at: Span) {
+        let message = format!("`{}` cannot be read: {}", path.display(), io_error_text(error));
+        let help = "a relative path starts at the folder of the file that names it; for a file on each node, write its absolute path";
+        self.r.problems.error(codes::UNREADABLE_FILE, at, message).help(help);
+    }
+}
+
+/// Whether a file has a private key in PEM, or is a key set with a private or symmetric key (RFC 7518, section 6).
+fn has_private_key(content: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(content);
+    let is_pem = text.split("-----BEGIN ").skip(1).any(|rest| rest.split(['-', '\n']).next().is_some_and(|it| it.contains("PRIVATE KEY")));
+    let is_private = |key: &serde_json::Value| key["d"].is_string() || key["k"].is_string();
+    let set: serde_json::Value = serde_json::from_str(crate::strip_bom(&text)).unwrap_or_default();
+    is_pem || is_private(&set) || set["keys"].as_array().is_some_and(|keys| keys.iter().any(is_private))
+}
+
+/// Empties the lines of the node's sections, so that all others keep their numbers. Returns `None` if there are none, or if the text is not
+/// TOML.
+fn without_node_sections(text: &str, skipped: &mut BTreeSet<&'static str>) -> Option<String> {
+    let table = DeTable::parse(text).ok()?.into_inner();
+    let mut ranges = Vec::new();
+    for (key, value) in &table {
+        let Some(name) = NODE_SECTIONS.iter().find(|name| **name == key.get_ref()) else { continue };
+        skipped.insert(name);
+        ranges.push(key.span());
+        statements(text, value, &mut ranges);
+    }
+    let mut start = 0;
+    let lines = text.split_inclusive('\n').map(|line| {
+        let end = start + line.len();
+        let is_skipped = ranges.iter().any(|range| range.start < end && start < range.end);
+        start = end;
+        if is_skipped { &line[line.trim_end_matches(['\r', '\n']).len()..] } else { line }
+    });
+    (!ranges.is_empty()).then(|| lines.collect())
+}
+
+/// Collects ranges that touch every line of a value. No line of TOML has two statements.
+fn statements(text: &str, value: &toml::Spanned<DeValue<'_>>, ranges: &mut Vec<Range<usize>>) {
+    let span = value.span();
+    if text[..span.start].trim_end_matches([' ', '\t']).ends_with('=') {
+        return ranges.push(span);
+    }
+    // Other sections may stand between the parts of a table with headers.
+    ranges.push(span.start..span.end.min(span.start + 1));
+    match value.get_ref() {
+        DeValue::Table(table) => table.iter().for_each(|(key, value)| {
+            ranges.push(key.span());
+            statements(text, value, ranges);
+        }),
+        DeValue::Array(tables) => tables.iter().for_each(|table| statements(text, table, ranges)),
+        _ => {}
+    }
+}

@@ -1,0 +1,54 @@
+//! The table `[config]`.
+
+use super::{
+    reader::{ConfigReader, ConfigValue, TomlNode},
+    section::section,
+    value::SpannedList,
+    value_schema::{TextSchema, ValueSchema},
+};
+use crate::{ConfigOrigin, TrialScope, TrialStage, parse_duration, problem::codes};
+use std::time::Duration;
+
+const TRIAL_MIN: Duration = Duration::from_secs(1);
+const TRIAL_MAX: Duration = Duration::from_secs(60 * 60);
+
+section! {
+    /// Where services, routes and limits come from.
+    ConfigTable {
+        /// `file`: from this file and its includes. `cluster`: from the documents that `shoal apply` stores in the cluster; this needs a
+        /// `state_dir`, and this file then has only the sections of the node, and the providers of `[[admin.operators]]`.
+        source: ConfigOrigin = "file",
+        /// Which nodes serve a change of a document before all do, and for how long (1s to 1h), as in `["node 1m", "region 10m"]`. Too short
+        /// sees too few requests to judge; `[]` tries nothing.
+        trial: SpannedList<TrialStage> = ["node 10s"],
+    }
+}
+
+impl ConfigValue for TrialStage {
+    fn schema() -> ValueSchema {
+        ValueSchema::Text(TextSchema { what: "a stage of a trial", example: "node 10s", pattern: Some("^(node|region) .+$") })
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        let text = r.text(node, &Self::schema())?;
+        let stage = text.split_once(' ').and_then(|(scope, duration)| {
+            let scope = match scope {
+                "node" => TrialScope::Node,
+                "region" => TrialScope::Region,
+                _ => return None,
+            };
+            Some(Self { scope, duration: parse_duration(duration).ok()? })
+        });
+        let Some(stage) = stage else {
+            let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is no stage of a trial"));
+            problem.help("write `node` or `region` and a duration, as in \"node 10s\"");
+            return None;
+        };
+        if !(TRIAL_MIN..=TRIAL_MAX).contains(&stage.duration) {
+            let problem = r.problems.error(codes::OUT_OF_RANGE, node.at, "a stage of a trial takes from 1s to 1h");
+            problem.help("write a duration between these, or trial = [] for no trial");
+            return None;
+        }
+        Some(stage)
+    }
+}

@@ -1,0 +1,52 @@
+//! Where a node takes the shared part of its configuration from, and how a change is tried.
+
+use crate::format_duration;
+use serde::{Serialize, Serializer};
+use std::{fmt, time::Duration};
+
+/// `[config]` of the node's own file.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct ConfigSettings {
+    pub source: ConfigOrigin,
+    /// In the order in which a change passes them. Empty if changes are not tried.
+    pub trial: Vec<TrialStage>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ConfigOrigin {
+    /// The node's own file and its includes.
+    File,
+    /// The documents that the cluster keeps.
+    Cluster,
+}
+
+/// Which nodes serve a change before all do, and for how long.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TrialStage {
+    pub scope: TrialScope,
+    pub duration: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TrialScope {
+    Node,
+    Region,
+}
+
+/// As it is written in a file: `node 10s`.
+impl fmt::Display for TrialStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scope = match self.scope {
+            TrialScope::Node => "node",
+            TrialScope::Region => "region",
+        };
+        write!(f, "{scope} {}", format_duration(self.duration))
+    }
+}
+
+impl Serialize for TrialStage {
+    fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
+        s.collect_str(self)
+    }
+}

@@ -1,0 +1,89 @@
+//! Decides which sections a file may have: those of a node are in its own file, those that nodes share may be in documents.
+
+use crate::{MAIN_DOCUMENT, document::Span, file::ConfigReader, problem::codes};
+use toml::de::DeTable;
+
+/// The sections that differ between nodes.
+pub(crate) const NODE_SECTIONS: [&str; 8] = ["node", "cluster", "config", "listen", "kubernetes", "admin", "telemetry", "drills"];
+/// The shared sections that apply to all documents.
+const MAIN_SECTIONS: [&str; 4] = ["defaults", "auth", "tokens", "redis"];
+/// The shared sections that any document may have.
+const DOCUMENT_SECTIONS: [&str; 4] = ["service", "api", "route", "limit"];
+
+/// What a file and its includes are read as.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileRole<'d> {
+    /// The node's own file, which may have everything.
+    Own,
+    /// The node's own file, where documents have the shared sections.
+    OwnBesideDocuments,
+    Document(&'d str),
+    /// A file that is packed as a document, whose name is not known.
+    Draft,
+}
+
+/// A shared section in the node's own file.
+pub(crate) struct SharedSection {
+    pub(crate) name: &'static str,
+    pub(crate) at: Span,
+}
+
+impl FileRole<'_> {
+    /// Removes the sections that do not count, before they are read: their files and variables are not looked at. Returns the shared sections
+    /// of the node's own file except `[auth]`, which may be there for operators.
+    pub(crate) fn select_sections(self, file: u32, table: &mut DeTable<'_>, r: &mut ConfigReader<'_>) -> Vec<SharedSection> {
+        let mut find = |name: &str, remove: bool| {
+            let at = Span::new(file, table.get_key_value(name)?.0.span());
+            if remove {
+                table.remove(name);
+            }
+            Some(at)
+        };
+        if matches!(self, Self::Own | Self::OwnBesideDocuments) {
+            let names = DOCUMENT_SECTIONS.into_iter().chain(MAIN_SECTIONS).filter(|name| *name != "auth");
+            return names.filter_map(|name| Some(SharedSection { name, at: find(name, self != Self::Own)? })).collect();
+        }
+        for name in NODE_SECTIONS {
+            let Some(at) = find(name, true) else { continue };
+            let problem = r.problems.warning(codes::NODE_SECTION, at, format!("[{name}] has no effect in a document"));
+            problem.help("write it into the file of each node, and take it away here");
+        }
+        if matches!(self, Self::Document(name) if name != MAIN_DOCUMENT) {
+            for name in MAIN_SECTIONS {
+                let Some(at) = find(name, true) else { continue };
+                let problem = r.problems.error(codes::MAIN_SECTION, at, format!("only the document `{MAIN_DOCUMENT}` may have [{name}]"));
+                problem.help(format!("move it there, or apply this file with `--name {MAIN_DOCUMENT}`"));
+            }
+        }
+        Vec::new()
+    }
+}
+
+impl SharedSection {
+    /// Reports the section in the file of a node that takes it from the cluster.
+    pub(crate) fn report(&self, r: &mut ConfigReader<'_>) {
+        let header = if self.name == "route" { "[[route]]".to_string() } else { format!("[{}]", self.name) };
+        let message = format!("{header} cannot be in the file of a node with source = \"cluster\"");
+        let help = match self.name {
+            "auth" => "move the provider to the document `main`; only those that [[admin.operators]] name stay here",
+            _ => "move it to a document, with `shoal apply FILE`, and take it away here",
+        };
+        r.problems.error(codes::SHARED_SECTION, self.at, message).help(help);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::file::{ConfigValue, Root};
+
+    #[test]
+    fn every_section_is_either_of_a_node_or_shared() {
+        let schema = Root::schema();
+        let mut keys: Vec<&str> = (schema.table().expect("a table").keys)().iter().map(|key| key.name).collect();
+        let mut known = [&NODE_SECTIONS[..], &MAIN_SECTIONS, &DOCUMENT_SECTIONS, &["version", "include"]].concat();
+        keys.sort_unstable();
+        known.sort_unstable();
+        assert_eq!(keys, known);
+    }
+}

@@ -1,6 +1,6 @@
 //! Checks `[node]`, `[listen.NAME]`, `[admin]` and `[telemetry]`.
 
-use super::{Definitions, otlp, place};
+use super::{Definitions, operators, otlp, place};
 use crate::{
     AccessLogConfig, AccessLogTarget, AdminConfig, AdminToken, CertificateFiles, ClientAuth, ListenerBounds, ListenerConfig, ListenerName,
     ListenerTls, NodeConfig, RecentRequestsConfig, RoutingTable, TelemetryConfig,
@@ -228,8 +228,9 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
         if roles.value.0.is_empty() {
             r.problems.error(codes::EMPTY, roles.at, "a token without a role has no rights").help("write roles = \"viewer\"");
         }
-        let roles = roles.value.0.iter().map(|role| role.value).collect();
-        tokens.push(AdminToken { name: name.value.clone(), token: secret.value.clone(), roles });
+        let roles: Vec<_> = roles.value.0.iter().map(|role| role.value).collect();
+        let documents = operators::confinement(token.documents.as_ref(), &roles, &token.meta, r);
+        tokens.push(AdminToken { name: name.value.clone(), token: secret.value.clone(), roles, documents });
     }
     let secrets: Vec<_> = table.token.iter().chain(table.tokens.value.0.iter().filter_map(|(_, token)| token.token.as_ref())).collect();
     for (at, token) in secrets.iter().enumerate() {

@@ -1,12 +1,17 @@
-//! Checks `[[admin.operators]]`, after the providers that its entries name.
+//! Checks `[[admin.operators]]`, after the providers that its entries name, and the `documents` of operators and tokens.
 
 use super::Definitions;
 use crate::{
-    AuthMethod, AuthProvider, OperatorRule, TokenKeySource,
+    AdminRole, AuthMethod, AuthProvider, OperatorRule, TokenKeySource, check_confinement,
     document::Spanned,
-    file::{ConfigReader, OperatorTable, value::SpannedList},
+    file::{
+        ConfigReader, OperatorTable,
+        reader::TableMeta,
+        value::{OneOrMany, SpannedList},
+    },
     problem::codes,
 };
+use std::sync::Arc;
 
 pub(super) fn rules(
     written: &SpannedList<OperatorTable>,
@@ -48,9 +53,26 @@ fn rule(table: &Spanned<OperatorTable>, providers: &mut Definitions<AuthProvider
         let problem = r.problems.error(codes::CONTRADICTION, auth.at, "tokens from `/auth` are for routes, not for the admin API");
         problem.help("give users an `--admin-role`: shoal users change NAME --admin-role viewer");
     }
+    let roles: Vec<_> = table.roles.as_ref()?.0.iter().map(|role| role.value).collect();
     Some(OperatorRule {
         auth: provider.name.clone(),
         claims: table.claims.as_ref()?.0.iter().map(|(name, values)| (name.value.clone(), values.0.clone())).collect(),
-        roles: table.roles.as_ref()?.0.iter().map(|role| role.value).collect(),
+        documents: confinement(table.documents.as_ref(), &roles, &table.meta, r),
+        roles,
     })
+}
+
+/// Returns the patterns of `documents`, and reports if they cannot confine these roles.
+pub(super) fn confinement(
+    written: Option<&Spanned<OneOrMany<Arc<str>>>>,
+    roles: &[AdminRole],
+    table: &TableMeta,
+    r: &mut ConfigReader<'_>,
+) -> Option<Vec<Arc<str>>> {
+    let written = written?;
+    let patterns: Vec<_> = written.0.iter().map(|pattern| Arc::clone(&pattern.value)).collect();
+    if let Some(why) = check_confinement(roles, &patterns).err().filter(|_| table.has_valid(&["roles", "documents"])) {
+        r.problems.error(codes::BAD_CONFINEMENT, written.at, why).help("write roles = \"config-admin\" and documents = [\"orders*\"]");
+    }
+    Some(patterns)
 }

@@ -82,9 +82,11 @@ section! {
     AdminTokenTable {
         /// Bearer token; use 32 random characters.
         token: Secret = required,
-        /// `metrics` reads `/metrics`, `viewer` reads everything, `client-admin` manages clients and their keys, `operator` reads
-        /// everything and controls nodes, `admin` has all rights.
+        /// `metrics` reads `/metrics`, `viewer` reads everything, `client-admin` manages clients and their keys, `config-admin` reads
+        /// everything and changes the cluster's configuration, `operator` reads everything and controls nodes, `admin` has all rights.
         roles: OneOrMany<AdminRole> = required,
+        /// Confines `config-admin` to these documents, such as `["orders*"]`; `*` stands for any characters. Default: all documents.
+        documents: OneOrMany<SharedStr>,
     }
 }
 
@@ -97,6 +99,8 @@ section! {
         claims: SpannedMap<ClaimChoice> = required,
         /// Roles, as for `tokens`.
         roles: OneOrMany<AdminRole> = required,
+        /// Confines the `config-admin` of this entry to these documents, as for `tokens`.
+        documents: OneOrMany<SharedStr>,
     }
 }
 

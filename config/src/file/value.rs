@@ -172,7 +172,14 @@ pub(crate) enum MetricsAccess {
     Open,
 }
 words!(MetricsAccess { Token = "token", Open = "open" });
-words!(AdminRole { Metrics = "metrics", Viewer = "viewer", ClientAdmin = "client-admin", Operator = "operator", Admin = "admin" });
+words!(AdminRole {
+    Metrics = "metrics",
+    Viewer = "viewer",
+    ClientAdmin = "client-admin",
+    ConfigAdmin = "config-admin",
+    Operator = "operator",
+    Admin = "admin",
+});
 
 /// What happens to a request with an unusual path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -26,6 +26,9 @@ pub struct AdminToken {
     pub name: Arc<str>,
     pub token: Secret,
     pub roles: Vec<AdminRole>,
+    /// Patterns of the documents to which `config-admin` is confined. `None` means all documents.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub documents: Option<Vec<Arc<str>>>,
 }
 
 /// Gives roles to operators whose token has these claims.
@@ -36,6 +39,9 @@ pub struct OperatorRule {
     /// By the claim's name.
     pub claims: BTreeMap<Arc<str>, RequiredValues>,
     pub roles: Vec<AdminRole>,
+    /// Patterns of the documents to which `config-admin` is confined. `None` means all documents.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub documents: Option<Vec<Arc<str>>>,
 }
 
 /// What an operator may do.
@@ -48,6 +54,8 @@ pub enum AdminRole {
     Viewer,
     /// Manages clients and API keys.
     ClientAdmin,
+    /// Changes the documents of the cluster's configuration, and reads all pages.
+    ConfigAdmin,
     /// Controls nodes and reads all pages.
     Operator,
     /// Has all rights.
@@ -55,13 +63,14 @@ pub enum AdminRole {
 }
 
 impl AdminRole {
-    pub const ALL: [Self; 5] = [Self::Metrics, Self::Viewer, Self::ClientAdmin, Self::Operator, Self::Admin];
+    pub const ALL: [Self; 6] = [Self::Metrics, Self::Viewer, Self::ClientAdmin, Self::ConfigAdmin, Self::Operator, Self::Admin];
 
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Metrics => "metrics",
             Self::Viewer => "viewer",
             Self::ClientAdmin => "client-admin",
+            Self::ConfigAdmin => "config-admin",
             Self::Operator => "operator",
             Self::Admin => "admin",
         }
@@ -76,6 +85,7 @@ impl AdminRole {
         match self {
             Self::Admin => true,
             Self::Operator => matches!(other, Self::Operator | Self::Viewer | Self::Metrics),
+            Self::ConfigAdmin => matches!(other, Self::ConfigAdmin | Self::Viewer | Self::Metrics),
             Self::Viewer => matches!(other, Self::Viewer | Self::Metrics),
             Self::ClientAdmin | Self::Metrics => self == other,
         }
@@ -86,4 +96,39 @@ impl fmt::Display for AdminRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
+}
+
+/// Patterns of one token or operator.
+const PATTERNS_MAX: usize = 32;
+
+/// Longest pattern, in bytes.
+const PATTERN_LENGTH_MAX: usize = 200;
+
+/// Checks a pattern for names of documents, such as `orders*`. The error says what would be right.
+pub(crate) fn check_document_pattern(pattern: &str) -> Result<(), String> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~/*".contains(&byte);
+    if (1..=PATTERN_LENGTH_MAX).contains(&pattern.len()) && pattern.bytes().all(is_plain) {
+        return Ok(());
+    }
+    Err(format!("an entry of `documents` is a name in which `*` stands for any characters, as in \"orders*\", not {pattern:?}"))
+}
+
+/// Checks that an operator with these roles can be confined to these documents. The error says what would be right.
+pub fn check_confinement(roles: &[AdminRole], documents: &[Arc<str>]) -> Result<(), String> {
+    if roles.contains(&AdminRole::Admin) {
+        return Err("`documents` cannot confine the role `admin`, which makes tokens; use `config-admin` in its place".into());
+    }
+    if !roles.contains(&AdminRole::ConfigAdmin) {
+        return Err("`documents` confines the role `config-admin`; add that role, or leave `documents` out".into());
+    }
+    if !(1..=PATTERNS_MAX).contains(&documents.len()) {
+        return Err(format!("`documents` has 1 to {PATTERNS_MAX} entries; leave it out to allow all documents"));
+    }
+    documents.iter().try_for_each(|pattern| check_document_pattern(pattern))
+}
+
+/// Returns whether the name of a document matches a pattern in which `*` stands for any characters.
+pub fn matches_document(pattern: &str, name: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
+    name.strip_prefix(first).is_some_and(|left| (0..=left.len()).filter_map(|at| left.get(at..)).any(|left| matches_document(rest, left)))
 }

@@ -159,6 +159,9 @@ codes! {
     NAMELESS_NODE = "E2053";
     /// Two tokens of the admin API are equal, so the node could not tell their owners and rights apart. Generate one for each.
     SAME_TOKEN = "E2054";
+    /// `documents` of a token or an operator names the documents that its role `config-admin` may change; `*` stands for any characters.
+    /// It needs that role, and cannot stand beside `admin`, which could make itself another token.
+    BAD_CONFINEMENT = "E2055";
 
     /// A file that the configuration needs cannot be read. Relative paths start at the folder of the file that contains them.
     UNREADABLE_FILE = "E3001";

@@ -34,3 +34,21 @@ fn a_claim_that_a_word_of_a_text_would_fit_is_warned_of() {
     check("", "auth = \"staff\"\nclaims = { groups = { any = [\"a\", \"b\"] } }\nroles = \"viewer\"", &["shoal.toml:7:21 W4021"]);
     check("", "auth = \"staff\"\nclaims = { groups = { is = { any = [\"a\", \"b\"] } } }\nroles = \"viewer\"", &[]);
 }
+
+#[test]
+fn only_a_config_admin_is_confined_to_documents() {
+    let confined =
+        |rest: &str, problems| check("", &format!("auth = \"staff\"\nclaims = {{ groups = {{ is = \"a\" }} }}\n{rest}"), problems);
+    confined("roles = \"config-admin\"\ndocuments = [\"orders*\", \"route/orders-*\"]", &[]);
+    confined("roles = \"operator\"\ndocuments = \"orders*\"", &["shoal.toml:9:13 E2055"]);
+    confined("roles = [\"config-admin\", \"admin\"]\ndocuments = \"orders*\"", &["shoal.toml:9:13 E2055"]);
+    confined("roles = \"config-admin\"\ndocuments = []", &["shoal.toml:9:13 E2055"]);
+    confined("roles = \"config-admin\"\ndocuments = \"orders, carts\"", &["shoal.toml:9:13 E2055"]);
+}
+
+#[test]
+fn a_token_of_the_file_keeps_its_documents() {
+    let text = format!("[admin.tokens.shop]\ntoken = {{ env = \"T\" }}\nroles = \"config-admin\"\ndocuments = \"orders*\"\n{BASE}");
+    let loaded = Files::new(&[("shoal.toml", &text)]).env("T", &"t".repeat(32)).load("shoal.toml");
+    assert_eq!(loaded.gateway.expect("no error").admin.tokens[0].documents, Some(vec!["orders*".into()]));
+}

@@ -153,7 +153,12 @@ mod tests {
     fn policy(bound: &str) -> AccessPolicy {
         AccessPolicy {
             token: Secret::new("right"),
-            tokens: vec![AdminToken { name: "grafana".into(), token: Secret::new("theirs"), roles: vec![config::AdminRole::Metrics] }],
+            tokens: vec![AdminToken {
+                name: "grafana".into(),
+                token: Secret::new("theirs"),
+                roles: vec![config::AdminRole::Metrics],
+                documents: None,
+            }],
             operators: Vec::new(),
             is_metrics_public: false,
             hosts: AdminHosts {

@@ -181,6 +181,7 @@ fn schemas() -> Value {
         "NewToken": object(&["name", "roles"], json!({
             "name": text(),
             "roles": { "type": "array", "minItems": 1, "items": { "type": "string", "enum": AdminRole::ALL.map(AdminRole::as_str) } },
+            "documents": { "type": "array", "minItems": 1, "items": text(), "example": ["orders*"], "description": "Confines `config-admin` to these documents." },
             "expires_in": { "type": "string", "nullable": true, "example": "90d" },
         })),
         "Drill": object(&["actor", "do"], json!({

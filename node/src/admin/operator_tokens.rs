@@ -23,8 +23,7 @@ impl AccessPolicy {
             match backend.verify_token(provider, token) {
                 Some(Ok(identity)) => {
                     let fitting = self.operators.iter().filter(|rule| rule.auth == *provider && fits(rule, &identity));
-                    let roles = fitting.flat_map(|rule| rule.roles.iter().copied()).collect();
-                    return Ok(Operator::new(audit_name(provider, &identity), roles));
+                    return Ok(Operator::from_rules(audit_name(provider, &identity), fitting));
                 }
                 Some(Err(TokenRefusal::Expired { seconds_ago })) => error = AdminError::ExpiredToken { seconds_ago },
                 Some(Err(_)) | None => {}

@@ -5,9 +5,12 @@
 //! replicated in the same way. Tokens of a provider are in `operator_tokens`, users with a password in `sign_in`.
 
 use super::{AdminError, is_read, page_table::AdminPage};
-use crate::records::{clients::PEER, passwords::PasswordUser};
+use crate::records::{
+    clients::{CONFINED_SCOPE, PEER},
+    passwords::PasswordUser,
+};
 use actors::credentials::identity::Identity;
-use config::{AdminRole, AdminToken};
+use config::{AdminRole, AdminToken, OperatorRule};
 use http::Method;
 use std::sync::Arc;
 
@@ -16,6 +19,8 @@ use std::sync::Arc;
 pub(super) struct Operator {
     pub(super) name: Arc<str>,
     roles: Vec<AdminRole>,
+    /// Patterns of the documents to which `config-admin` is confined. `None` if it is not.
+    pub(super) documents: Option<Arc<[Arc<str>]>>,
     /// The user, if the request has a name and a password.
     pub(super) user: Option<PasswordUser>,
 }
@@ -32,12 +37,31 @@ impl Operator {
     }
 
     pub(super) fn new(name: Arc<str>, roles: Vec<AdminRole>) -> Self {
-        Self { name, roles, user: None }
+        Self { name, roles, documents: None, user: None }
+    }
+
+    /// An operator whose rights add up from several grants, each with its roles and the documents that confine them. Only a grant that
+    /// itself allows all documents lifts the confinement of another.
+    fn with_grants<'a>(name: Arc<str>, grants: impl IntoIterator<Item = (&'a [AdminRole], Option<&'a [Arc<str>]>)>) -> Self {
+        let (mut roles, mut patterns) = (Vec::new(), Vec::new());
+        let (mut is_confined, mut has_all) = (false, false);
+        for (granted, documents) in grants {
+            roles.extend(granted);
+            patterns.extend(documents.into_iter().flatten().cloned());
+            is_confined |= documents.is_some();
+            has_all |= documents.is_none() && granted.iter().any(|role| role.covers(AdminRole::ConfigAdmin));
+        }
+        Self { documents: (is_confined && !has_all).then(|| patterns.into()), ..Self::new(name, roles) }
+    }
+
+    /// The operator whom these entries of `[[admin.operators]]` fit.
+    pub(super) fn from_rules<'a>(name: Arc<str>, rules: impl Iterator<Item = &'a OperatorRule>) -> Self {
+        Self::with_grants(name, rules.map(|rule| (&rule.roles[..], rule.documents.as_deref())))
     }
 
     /// The operator of a named token of the configuration file.
     pub(super) fn from_file_token(token: &AdminToken) -> Self {
-        Self::new(token.name.clone(), token.roles.clone())
+        Self::with_grants(token.name.clone(), [(&token.roles[..], token.documents.as_deref())])
     }
 
     pub(super) fn is_root(&self) -> bool {
@@ -56,12 +80,24 @@ impl Operator {
         let user = client.is_active().then(|| client.user());
         let has =
             |role: &Arc<str>| user.as_ref().is_none_or(|user| user.as_ref().is_some_and(|user| user.terms.admin_roles.contains(role)));
-        Self::new(client.name.clone(), parse_roles(identity.scopes.iter().filter(|role| has(role))))
+        Self::from_scopes(client.name.clone(), identity.scopes.iter().filter(|role| has(role)))
+    }
+
+    fn from_scopes<'a>(name: Arc<str>, scopes: impl Iterator<Item = &'a Arc<str>> + Clone) -> Self {
+        let patterns: Vec<Arc<str>> = scopes.clone().filter_map(|scope| scope.strip_prefix(CONFINED_SCOPE)).map(Arc::from).collect();
+        let confined = (!patterns.is_empty()).then_some((&[AdminRole::ConfigAdmin][..], Some(&patterns[..])));
+        Self::with_grants(name, [(&parse_roles(scopes)[..], None)].into_iter().chain(confined))
     }
 
     pub(super) fn from_user(user: PasswordUser) -> Self {
         let roles = parse_roles(&user.user.terms.admin_roles);
         Self { user: Some(user.clone()), ..Self::new(user.client.name.clone(), roles) }
+    }
+
+    /// Whether the operator may apply, change or remove this document.
+    pub(super) fn may_change(&self, document: &str) -> bool {
+        self.roles.iter().any(|role| role.covers(AdminRole::ConfigAdmin))
+            && self.documents.as_ref().is_none_or(|patterns| patterns.iter().any(|pattern| config::matches_document(pattern, document)))
     }
 
     /// Checks that the operator has one of the roles that the page needs for this method.
@@ -100,6 +136,7 @@ mod tests {
             (&[AdminRole::Metrics], "x------"),
             (&[AdminRole::Viewer], "xxxx---"),
             (&[AdminRole::ClientAdmin], "---xx--"),
+            (&[AdminRole::ConfigAdmin], "xxxx---"),
             (&[AdminRole::Operator], "xxxx-x-"),
             (&[AdminRole::Viewer, AdminRole::ClientAdmin], "xxxxx--"),
             (&[AdminRole::Admin], "xxxxxxx"),
@@ -111,5 +148,41 @@ mod tests {
             let may: String = may.collect();
             assert_eq!(may, expected, "{roles:?}");
         }
+    }
+
+    /// Which of the documents `orders`, `orders/v2`, `carts` and `main` the operator may change.
+    fn changes(operator: &Operator) -> String {
+        ["orders", "orders/v2", "carts", "main"].iter().map(|name| if operator.may_change(name) { 'x' } else { '-' }).collect()
+    }
+
+    #[test]
+    fn only_an_entry_for_all_documents_lifts_a_confinement() {
+        let rule = |role, pattern: Option<&str>| OperatorRule {
+            auth: config::ProviderName::new("staff"),
+            claims: [].into(),
+            roles: vec![role],
+            documents: pattern.map(|pattern| vec![pattern.into()]),
+        };
+        let orders = || rule(AdminRole::ConfigAdmin, Some("orders*"));
+        for (rules, expected) in [
+            (vec![], "----"),
+            (vec![rule(AdminRole::Operator, None)], "----"),
+            (vec![orders()], "xx--"),
+            (vec![rule(AdminRole::Viewer, None), orders(), rule(AdminRole::Operator, None)], "xx--"),
+            (vec![orders(), rule(AdminRole::ConfigAdmin, Some("carts"))], "xxx-"),
+            (vec![orders(), rule(AdminRole::ConfigAdmin, None)], "xxxx"),
+            (vec![rule(AdminRole::Admin, None), orders()], "xxxx"),
+        ] {
+            assert_eq!(changes(&Operator::from_rules("a".into(), rules.iter())), expected, "{rules:?}");
+        }
+    }
+
+    #[test]
+    fn a_stored_token_is_confined_by_scopes_that_are_no_roles() {
+        let stored = |scopes: &str| Operator::from_scopes("a".into(), scopes.split(' ').map(Arc::from).collect::<Vec<_>>().iter());
+        assert_eq!(changes(&stored("config-admin")), "xxxx");
+        assert_eq!(changes(&stored("operator config-admin:orders config-admin:carts")), "x-x-");
+        assert_eq!(changes(&stored("viewer")), "----");
+        assert_eq!(AdminRole::parse("config-admin:orders"), None);
     }
 }

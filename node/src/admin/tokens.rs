@@ -5,12 +5,13 @@ use super::{
     pages::{json_response_of, list_page},
 };
 use crate::records::{audit, clients};
-use config::AdminRole;
+use config::{AdminRole, check_confinement};
 use http::{StatusCode, header};
-use serde_json::{Value, json};
+use serde_json::json;
+use std::sync::Arc;
 
 impl AdminRequest<'_> {
-    /// The body is `{"name": "grafana", "roles": ["metrics"], "expires_in": "90d"}`.
+    /// The body is `{"name": "grafana", "roles": ["metrics"], "expires_in": "90d"}`, and may have `"documents": ["orders*"]`.
     pub(super) fn create_token(self) -> AdminResult {
         let mut question = self.json()?;
         let body = question.to_string();
@@ -19,13 +20,20 @@ impl AdminRequest<'_> {
         let name = members.remove("name").and_then(|name| name.as_str().map(String::from));
         let name = name.ok_or_else(|| wrong("`name` is missing: the person or program that will use the token".into()))?;
         let roles = members.remove("roles").unwrap_or_default();
-        let known = |role: &Value| role.as_str().and_then(AdminRole::parse).is_some();
-        if !roles.as_array().is_some_and(|roles| !roles.is_empty() && roles.iter().all(known)) {
+        let roles: Option<Vec<AdminRole>> =
+            roles.as_array().and_then(|roles| roles.iter().map(|role| role.as_str().and_then(AdminRole::parse)).collect());
+        let Some(roles) = roles.filter(|roles| !roles.is_empty()) else {
             return Err(wrong(format!("`roles` needs at least one of {}", AdminRole::ALL.map(AdminRole::as_str).join(", "))));
-        }
-        members.insert("scopes".into(), roles);
+        };
+        // `null` is refused: a script that has lost its list must not make a token for all documents.
+        let documents: Option<Vec<Arc<str>>> = (members.remove("documents").map(serde_json::from_value).transpose())
+            .map_err(|_| wrong("`documents` is a list of names, as in [\"orders*\"]".into()))?;
+        documents.as_ref().map_or(Ok(()), |documents| check_confinement(&roles, documents)).map_err(wrong)?;
+        members.insert("scopes".into(), json!(roles));
         let change = serde_json::from_value(question).map_err(|error| wrong(error.to_string()))?;
-        self.apply_change(StatusCode::CREATED, |given| clients::create_token(self.backend.records(), &name, change, body.as_bytes(), given))
+        self.apply_change(StatusCode::CREATED, |given| {
+            clients::create_token(self.backend.records(), &name, change, documents.as_deref(), body.as_bytes(), given)
+        })
     }
 
     pub(super) fn tokens(self) -> AdminResult {

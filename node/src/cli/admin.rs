@@ -14,9 +14,12 @@ pub(super) enum Verb {
     Token {
         /// The name of the person or program that will use it.
         name: String,
-        /// A role: viewer, operator, admin, client-admin or metrics. May be repeated.
+        /// A role: viewer, operator, admin, client-admin, config-admin or metrics. May be repeated.
         #[arg(long = "role", value_name = "ROLE", required = true)]
         roles: Vec<String>,
+        /// Confines config-admin to documents with this name, in which * stands for any characters. May be repeated.
+        #[arg(long = "document", value_name = "PATTERN")]
+        documents: Vec<String>,
         /// How long it is valid, such as 90d; forever if not set.
         #[arg(long, value_name = "DURATION")]
         expires: Option<String>,
@@ -53,8 +56,11 @@ pub(super) enum Verb {
 
 pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     match verb {
-        Verb::Token { name, roles, expires, admin } => {
+        Verb::Token { name, roles, documents, expires, admin } => {
             let mut order = json!({ "name": name, "roles": roles });
+            if !documents.is_empty() {
+                order["documents"] = json!(documents);
+            }
             if let Some(expires) = expires {
                 order["expires_in"] = json!(expires);
             }

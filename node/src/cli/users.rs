@@ -75,7 +75,7 @@ pub(super) struct UserTermsArgs {
     /// A role that the user's tokens have. May be repeated; an empty one removes all.
     #[arg(long = "role", value_name = "ROLE")]
     roles: Vec<String>,
-    /// A role in the admin API: viewer, operator, admin, client-admin or metrics. May be repeated; an empty one removes all.
+    /// A role in the admin API: viewer, operator, admin, client-admin, config-admin or metrics. May be repeated; an empty one removes all.
     #[arg(long = "admin-role", value_name = "ROLE")]
     admin_roles: Vec<String>,
 }

@@ -21,7 +21,7 @@ pub(crate) use self::{
     record_json::{client_json, conflicts, format_date, key_json, record_json, user_json},
     secrets::renew_secret,
     sessions::sign_in,
-    tokens::{create_token, revoke_token, tokens},
+    tokens::{CONFINED_SCOPE, create_token, revoke_token, tokens},
     verify::verify_key,
 };
 

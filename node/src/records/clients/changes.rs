@@ -137,7 +137,7 @@ pub(super) fn list<T>(what: &str, written: Option<Vec<String>>, read: fn(&str) -
         "networks" => "a network is written 10.0.0.0/8 or 192.0.2.7",
         "methods" => "a method is written in capitals, as in GET",
         "roles" => "a role is up to 64 visible characters without spaces and quotation marks",
-        "admin_roles" => "a role in the admin API is viewer, operator, admin, client-admin or metrics",
+        "admin_roles" => "a role in the admin API is viewer, operator, admin, client-admin, config-admin or metrics",
         _ => "a scope is up to 64 visible characters without spaces and quotation marks",
     };
     written.iter().map(|entry| read(entry).ok_or_else(|| ChangeError::Invalid(format!("`{what}`: {expected}")))).collect()

@@ -10,20 +10,30 @@ use actors::credentials::{
     record_content::{API_KEY_PROOF_GROUP, ApiKeyProof, ApiKeyTerms, from_json},
 };
 use cluster::replica::{Record, RecordId, RecordKind};
+use config::AdminRole;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Creates a token for an operator, whose roles are the scopes of the token.
+/// A confined token has this scope with each of its patterns, in place of `config-admin`. A release that does not know confinement grants
+/// nothing for it.
+pub(crate) const CONFINED_SCOPE: &str = "config-admin:";
+
+/// Creates a token for an operator, whose roles are the scopes of the token. With `documents`, it may change only those.
 pub(crate) fn create_token(
     records: &ReplicatedRecords,
     name: &str,
     change: ApiKeyChange,
+    documents: Option<&[Arc<str>]>,
     body: &[u8],
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange, ChangeError> {
     let wall = records.wall();
     let name: Arc<str> = super::name("name", name)?.into();
-    let terms = change.applied(ApiKeyTerms::default(), wall)?;
+    let mut terms = change.applied(ApiKeyTerms::default(), wall)?;
+    if let Some(documents) = documents {
+        terms.scopes.retain(|role| **role != *AdminRole::ConfigAdmin.as_str());
+        terms.scopes.extend(documents.iter().map(|pattern| Arc::from(format!("{CONFINED_SCOPE}{pattern}"))));
+    }
     let (id, wish) = new_key_id(records, &[b"token ", body].concat(), context)?;
     if let Some(before) = made_before(records, id, wish.as_ref())? {
         return Ok(before);

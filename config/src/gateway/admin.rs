@@ -126,9 +126,3 @@ pub fn check_confinement(roles: &[AdminRole], documents: &[Arc<str>]) -> Result<
     }
     documents.iter().try_for_each(|pattern| check_document_pattern(pattern))
 }
-
-/// Returns whether the name of a document matches a pattern in which `*` stands for any characters.
-pub fn matches_document(pattern: &str, name: &str) -> bool {
-    let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
-    name.strip_prefix(first).is_some_and(|left| (0..=left.len()).filter_map(|at| left.get(at..)).any(|left| matches_document(rest, left)))
-}

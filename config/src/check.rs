@@ -150,6 +150,7 @@ pub(crate) fn build_gateway(own: NodeSections, shared: SharedTables, r: &mut Con
         listeners: known.listeners.into_values(),
         services: known.services.into_values(),
         limits: known.limits.into_values(),
+        default_limits: defaults.iter().flat_map(|table| &table.limit).flat_map(|names| &names.0).map(|name| Arc::clone(name)).collect(),
         providers,
         apis: known.apis.into_values().iter().map(|api| api.config.clone()).collect(),
         tokens,

@@ -67,6 +67,8 @@ pub struct GatewayConfig {
     pub services: Vec<Arc<ServiceConfig>>,
     /// Limits from `[limit.NAME]`. Inline limits are in their route.
     pub limits: Vec<Arc<Limit>>,
+    /// The entries of `limit` in `[defaults]`, as they are written.
+    pub default_limits: Vec<Arc<str>>,
     /// Ways to authenticate callers, from `[auth.NAME]`. Those that are only for operators come last.
     pub providers: Vec<Arc<AuthProvider>>,
     /// APIs with several versions.

@@ -25,6 +25,7 @@ mod revision;
 mod routing_table;
 mod secret;
 mod sections;
+mod trespass;
 mod units;
 
 pub use assembly::{Assembler, load, load_text};
@@ -43,4 +44,5 @@ pub use problem::{ConfigProblem, Severity, SourceLocation, explain_code};
 pub use quota::{Quota, QuotaWindow, TimeZone};
 pub use routing_table::*;
 pub use secret::*;
+pub use trespass::trespasses;
 pub use units::*;

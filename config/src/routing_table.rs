@@ -12,7 +12,7 @@ mod precedence;
 mod trie;
 
 pub use precedence::{PrecedenceReason, RouteAlternative};
-pub(crate) use precedence::{predicate_precedence, specificity};
+pub(crate) use precedence::{precedence_order, predicate_precedence, specificity};
 
 use crate::{HostPattern, ListenerName, PathPattern, PathSegment, Route, RouteId};
 use http::{HeaderMap, Method};

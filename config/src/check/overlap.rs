@@ -175,17 +175,5 @@ fn covers(a: &RouteMatcher, b: &RouteMatcher) -> bool {
 
 /// Returns whether the conditions of `b` imply those of `a`.
 fn are_implied<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool {
-    use ValueMatch::{Absent, Exact, Present, Regex};
-    a.iter().all(|(name, wanted)| {
-        b.iter().any(|(other_name, given)| {
-            name == other_name
-                && match (wanted, given) {
-                    (Present, Present | Exact(_) | Regex(_)) | (Absent, Absent) => true,
-                    (Exact(wanted), Exact(given)) => wanted == given,
-                    (Regex(wanted), Exact(given)) => wanted.is_match(given),
-                    (Regex(wanted), Regex(given)) => wanted.as_str() == given.as_str(),
-                    _ => false,
-                }
-        })
-    })
+    a.iter().all(|(name, wanted)| b.iter().any(|(other_name, given)| name == other_name && given.implies(wanted)))
 }

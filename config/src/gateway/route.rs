@@ -155,6 +155,20 @@ pub enum ValueMatch {
     Absent,
 }
 
+impl ValueMatch {
+    /// Whether a request that meets this condition is known to meet `wanted`, for the same name.
+    pub(crate) fn implies(&self, wanted: &Self) -> bool {
+        use ValueMatch::{Absent, Exact, Present, Regex};
+        match (wanted, self) {
+            (Present, Present | Exact(_) | Regex(_)) | (Absent, Absent) => true,
+            (Exact(wanted), Exact(given)) => wanted == given,
+            (Regex(wanted), Exact(given)) => wanted.is_match(given),
+            (Regex(wanted), Regex(given)) => wanted.as_str() == given.as_str(),
+            _ => false,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub enum RouteAction {
     Forward(ForwardAction),

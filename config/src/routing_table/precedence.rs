@@ -2,7 +2,11 @@
 //! decided by the search in `routing_table.rs`, that of paths in `trie.rs`.
 
 use crate::{HostPattern, PathPattern, PathSegment, Route, RouteMatcher};
-use std::{cmp::Reverse, fmt, sync::Arc};
+use std::{
+    cmp::{Ordering, Reverse},
+    fmt,
+    sync::Arc,
+};
 
 /// A route that also matches a request but has lower precedence than the chosen one.
 #[derive(Clone, Debug)]
@@ -73,6 +77,15 @@ fn segment(path: &PathPattern, index: usize) -> u8 {
         None if path.catch_all.is_some() => 2,
         None => 0,
     }
+}
+
+/// Compares two routes that match the same request, except for their order in the file. Less comes first.
+pub(crate) fn precedence_order(a: &RouteMatcher, b: &RouteMatcher) -> Ordering {
+    let length = a.path.segments.len().max(b.path.segments.len());
+    let segments = |path| (0..=length).map(move |index| segment(path, index));
+    (host(&a.host).cmp(&host(&b.host)))
+        .then_with(|| segments(&a.path).cmp(segments(&b.path)))
+        .then_with(|| predicate_precedence(a).cmp(&predicate_precedence(b)))
 }
 
 /// Returns the first difference between two routes that match the same request.

@@ -22,6 +22,7 @@ mod providers;
 mod routing;
 mod secrets;
 mod tokens;
+mod trespasses;
 mod values;
 
 use shoal_config::{ConfigProblem, ConfigSource, Document, DocumentContent, GatewayConfig, LoadResult, load};

@@ -1,0 +1,169 @@
+//! Finds what a change by a confined operator takes from documents that are not the operator's own: requests, services and limits.
+//!
+//! Requests are not enumerated. Each new or changed route is compared with the routes of others over which it has precedence, and the
+//! requests that both match must have belonged to one of the operator's routes before. Where that cannot be shown, as with two different
+//! regular expressions, the route trespasses.
+
+mod common_requests;
+mod route_index;
+
+use self::{common_requests::CommonRequests, route_index::RouteIndex};
+use crate::{GatewayConfig, Route, RouteAction, RouteMatcher, SourceLocation, routing_table::precedence_order};
+use http::Method;
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::Path,
+    sync::Arc,
+};
+
+/// Most pairs of routes that are compared for one change, which takes about a second. A change that needs more is refused.
+const COMPARISONS_MAX: usize = 20_000_000;
+
+/// Returns what a change takes from other documents, a sentence each, if its author is confined to the documents for which `is_own` holds.
+/// `old` and `new` differ only in those documents.
+pub fn trespasses(old: &GatewayConfig, new: &GatewayConfig, is_own: &dyn Fn(&str) -> bool) -> Vec<String> {
+    let is_own = |place: &SourceLocation| place.document().is_some_and(is_own);
+    let mut found = taken_requests(old, new, &is_own);
+    let before = foreign_parts(old, &is_own);
+    let named = foreign_parts(new, &is_own).into_iter().filter(|(part, _)| !before.contains_key(part));
+    found.extend(named.map(|((kind, name), (user, place))| format!("{user} names the {kind} `{name}` of {}", owner(place))));
+    found
+}
+
+type IsOwn<'a> = &'a dyn Fn(&SourceLocation) -> bool;
+
+fn owner(place: &SourceLocation) -> String {
+    place.document().map_or("the node's file".to_string(), |name| format!("document `{name}`"))
+}
+
+fn taken_requests(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) -> Vec<String> {
+    let (own_before, others_before): (Vec<&Route>, Vec<&Route>) = old.routes.iter().map(|route| &**route).partition(|it| is_own(&it.place));
+    let (own, others): (Vec<&Route>, Vec<&Route>) = new.routes.iter().map(|route| &**route).partition(|it| is_own(&it.place));
+    let others_now: HashMap<_, _> = others.into_iter().map(|route| (position(route), route)).collect();
+    let mut search =
+        Search { others: RouteIndex::new(&others_before), own: RouteIndex::new(&own_before), others_now: &others_now, comparisons: 0 };
+    let mut found: Vec<String> =
+        others_before.iter().filter_map(|before| lost_requests(before, others_now.get(&position(before))?)).collect();
+    // Between equally specific routes the order of their documents decides, so a route that has moved counts as changed.
+    let is_unchanged = |route: &Route| {
+        let before = old.routes.get(route.id.as_str());
+        before.is_some_and(|before| before.place.document() == route.place.document() && is_same(&before.matcher, &route.matcher))
+    };
+    for route in own.into_iter().filter(|route| !is_unchanged(route)) {
+        if let Some(other) = search.overridden_by(route) {
+            found.push(format!("{} takes requests from {} of {}", named(route), named(other), owner(&other.place)));
+        }
+        if search.comparisons > COMPARISONS_MAX {
+            found.push("the change has too many routes that overlap with those of other documents; apply it in smaller steps".to_string());
+            break;
+        }
+    }
+    found
+}
+
+/// Identifies the route of an unchanged document. Its id may depend on other documents.
+fn position(route: &Route) -> (&Path, u32, u32) {
+    (&route.place.file, route.place.line, route.place.column)
+}
+
+fn named(route: &Route) -> String {
+    format!("route `{}` ({})", route.id, route.matcher.match_text)
+}
+
+/// A route of an unchanged document loses `HEAD` to a route that names it for the same path, and may get other listeners from `[defaults]`.
+fn lost_requests(before: &Route, now: &Route) -> Option<String> {
+    let has_head = |route: &Route| route.matcher.methods.contains(&Method::HEAD);
+    let lost = if has_head(before) && !has_head(now) {
+        "HEAD, because another route names it for the same path"
+    } else if before.matcher.listeners != now.matcher.listeners {
+        "on the same listeners"
+    } else {
+        return None;
+    };
+    Some(format!("{} of {} would no longer answer {lost}", named(before), owner(&before.place)))
+}
+
+fn is_same(a: &RouteMatcher, b: &RouteMatcher) -> bool {
+    (&a.host, &a.path, &a.methods, &a.listeners, a.priority) == (&b.host, &b.path, &b.methods, &b.listeners, b.priority)
+        && a.http_only_hosts == b.http_only_hosts
+        && a.path_regex.as_ref().map(regex::Regex::as_str) == b.path_regex.as_ref().map(regex::Regex::as_str)
+        && common_requests::are_same(&a.headers, &b.headers)
+        && common_requests::are_same(&a.query, &b.query)
+}
+
+struct Search<'a> {
+    /// The routes of other documents before the change.
+    others: RouteIndex<'a>,
+    /// The operator's routes before the change.
+    own: RouteIndex<'a>,
+    /// The routes of other documents after the change, by [`position`].
+    others_now: &'a HashMap<(&'a Path, u32, u32), &'a Route>,
+    comparisons: usize,
+}
+
+impl<'a> Search<'a> {
+    /// Returns a route of another document that may lose requests to this one.
+    fn overridden_by(&mut self, route: &Route) -> Option<&'a Route> {
+        let candidates = self.others.overlapping(&route.matcher.host, &route.matcher.path, &mut self.comparisons);
+        for other in candidates {
+            if self.comparisons > COMPARISONS_MAX {
+                return None;
+            }
+            let now = self.others_now.get(&position(other));
+            if now.is_some_and(|now| precedes(now, route)) {
+                continue;
+            }
+            let Some(common) = CommonRequests::of(&route.matcher, &other.matcher) else { continue };
+            let mut earlier = self.own.overlapping(&route.matcher.host, &common.path, &mut self.comparisons);
+            earlier.retain(|own| precedes(own, other));
+            if !common.are_matched_by(earlier.iter().map(|own| &own.matcher)) {
+                return Some(other);
+            }
+        }
+        None
+    }
+}
+
+/// Whether the first route gets a request that both match. They are routes of the same table.
+fn precedes(a: &Route, b: &Route) -> bool {
+    precedence_order(&a.matcher, &b.matcher).then(a.index.cmp(&b.index)).is_lt()
+}
+
+/// The kind and name of a part, with the first route or API that names it and the place where it is defined.
+type NamedParts<'a> = BTreeMap<(&'static str, &'a str), (String, &'a SourceLocation)>;
+
+/// Returns the services and limits of other documents that the operator's documents name. The limits of `[defaults]` are for all routes.
+fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedParts<'a> {
+    let services = gateway.services.iter().map(|service| (("service", service.name.as_str()), &service.place));
+    let limits = gateway.limits.iter().filter(|limit| !gateway.default_limits.iter().any(|name| **name == *limit.name.as_str()));
+    let limits = limits.map(|limit| (("limit", limit.name.as_str()), &limit.place));
+    let foreign: HashMap<_, _> = services.chain(limits).filter(|(_, place)| !is_own(place)).collect();
+
+    let mut parts = NamedParts::new();
+    let mut add = |part, user: &dyn Fn() -> String| {
+        if let Some(place) = foreign.get(&part) {
+            parts.entry(part).or_insert_with(|| (user(), *place));
+        }
+    };
+    for route in gateway.routes.iter().filter(|route| is_own(&route.place)) {
+        let versions = route.versions.iter().flat_map(|versions| &versions.routes);
+        for part in std::iter::once(route).chain(versions).flat_map(parts_of) {
+            add(part, &|| named(route));
+        }
+    }
+    for api in gateway.apis.iter().filter(|api| is_own(&api.place)) {
+        for version in &api.versions {
+            add(("service", &*version.service), &|| format!("api `{}`", api.name));
+        }
+    }
+    parts
+}
+
+fn parts_of(route: &Arc<Route>) -> impl Iterator<Item = (&'static str, &str)> {
+    let split = match &route.action {
+        RouteAction::Forward(forward) => &forward.split[..],
+        RouteAction::Redirect(_) | RouteAction::Respond(_) => &[],
+    };
+    let services = split.iter().map(|(service, _)| ("service", service.name.as_str()));
+    services.chain(route.limits.iter().map(|limit| ("limit", limit.name.as_str())))
+}

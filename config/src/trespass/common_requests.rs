@@ -1,0 +1,120 @@
+//! The requests that two routes both match, and whether other routes match all of them. Hosts are left to the caller.
+//!
+//! Both answers err on one side only: requests may be taken to be common that are not, and to be unmatched although they are matched.
+
+use super::route_index::literal;
+use crate::{ListenerName, PathPattern, PathSegment, RouteMatcher, ValueMatch};
+use http::Method;
+
+pub(super) struct CommonRequests<'a> {
+    both: [&'a RouteMatcher; 2],
+    pub(super) path: PathPattern,
+    /// The only path, if `path` has only literals.
+    only_path: Option<String>,
+    /// Empty means any.
+    methods: Vec<&'a Method>,
+    /// Empty means any.
+    listeners: Vec<&'a ListenerName>,
+}
+
+impl<'a> CommonRequests<'a> {
+    /// Returns `None` if no request matches both.
+    pub(super) fn of(a: &'a RouteMatcher, b: &'a RouteMatcher) -> Option<Self> {
+        if are_exclusive(&a.headers, &b.headers) || are_exclusive(&a.query, &b.query) {
+            return None;
+        }
+        let (methods, listeners) = (common(&a.methods, &b.methods)?, common(&a.listeners, &b.listeners)?);
+        let path = common_path(&a.path, &b.path)?;
+        let literals = path.segments.iter().map(|segment| literal(segment).map(|text| format!("/{text}")));
+        let only_path = literals.collect::<Option<String>>().filter(|_| path.catch_all.is_none());
+        let mut regexes = a.path_regex.iter().chain(&b.path_regex);
+        if only_path.as_ref().is_some_and(|path| regexes.any(|regex| !regex.is_match(path))) {
+            return None;
+        }
+        Some(Self { both: [a, b], path, only_path, methods, listeners })
+    }
+
+    /// Whether each of the requests matches one of these routes. Different routes may do so for different methods.
+    pub(super) fn are_matched_by<'m>(&self, routes: impl Iterator<Item = &'m RouteMatcher>) -> bool {
+        let routes: Vec<_> = routes.filter(|route| self.meet_all_but_methods(route)).collect();
+        let is_matched = |method: &&Method| routes.iter().any(|route| route.methods.contains(method));
+        routes.iter().any(|route| route.methods.is_empty()) || !self.methods.is_empty() && self.methods.iter().all(is_matched)
+    }
+
+    fn meet_all_but_methods(&self, route: &RouteMatcher) -> bool {
+        let either = |holds: &dyn Fn(&RouteMatcher) -> bool| self.both.iter().any(|one| holds(one));
+        // A listener that redirects serves only the routes that name it, so naming none does not include naming some.
+        let listeners = if route.listeners.is_empty() {
+            either(&|one| one.listeners.is_empty())
+        } else {
+            !self.listeners.is_empty() && self.listeners.iter().all(|listener| route.listeners.contains(listener))
+        };
+        let regex = route.path_regex.as_ref().is_none_or(|regex| {
+            either(&|one| one.path_regex.as_ref().is_some_and(|own| own.as_str() == regex.as_str()))
+                || self.only_path.as_ref().is_some_and(|path| regex.is_match(path))
+        });
+        listeners
+            && regex
+            && includes(&route.path, &self.path)
+            && (route.http_only_hosts.is_none() || either(&|one| one.http_only_hosts == route.http_only_hosts))
+            && route.headers.iter().all(|wanted| either(&|one| is_implied(wanted, &one.headers)))
+            && route.query.iter().all(|wanted| either(&|one| is_implied(wanted, &one.query)))
+    }
+}
+
+/// What is in both lists, of which an empty one means everything. `None` if that is nothing.
+fn common<'a, T: PartialEq>(a: &'a [T], b: &'a [T]) -> Option<Vec<&'a T>> {
+    if a.is_empty() || b.is_empty() {
+        return Some(a.iter().chain(b).collect());
+    }
+    Some(a.iter().filter(|one| b.contains(one)).collect::<Vec<_>>()).filter(|both| !both.is_empty())
+}
+
+fn common_path(a: &PathPattern, b: &PathPattern) -> Option<PathPattern> {
+    let (short, long) = if a.segments.len() <= b.segments.len() { (a, b) } else { (b, a) };
+    let is_longer = long.segments.len() > short.segments.len();
+    if is_longer && short.catch_all.is_none() {
+        return None;
+    }
+    let mut segments = long.segments.clone();
+    for (kept, other) in segments.iter_mut().zip(&short.segments) {
+        if segment_includes(kept, other) {
+            kept.clone_from(other);
+        } else if !segment_includes(other, kept) {
+            return None;
+        }
+    }
+    Some(PathPattern { segments, catch_all: long.catch_all.clone().filter(|_| short.catch_all.is_some()) })
+}
+
+/// Whether `outer` matches every path that `inner` matches.
+fn includes(outer: &PathPattern, inner: &PathPattern) -> bool {
+    let length = match outer.catch_all {
+        Some(_) => outer.segments.len() <= inner.segments.len(),
+        None => outer.segments.len() == inner.segments.len() && inner.catch_all.is_none(),
+    };
+    length && outer.segments.iter().zip(&inner.segments).all(|(outer, inner)| segment_includes(outer, inner))
+}
+
+/// A capture matches every segment but the empty one.
+fn segment_includes(outer: &PathSegment, inner: &PathSegment) -> bool {
+    match literal(outer) {
+        Some(text) => literal(inner) == Some(text),
+        None => literal(inner) != Some(""),
+    }
+}
+
+/// Two different values do not exclude each other, because a request may have a header or a parameter twice.
+fn are_exclusive<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool {
+    let is_absent = |value: &ValueMatch| matches!(value, ValueMatch::Absent);
+    a.iter().any(|(name, one)| b.iter().any(|(other_name, other)| name == other_name && is_absent(one) != is_absent(other)))
+}
+
+/// Whether a request that meets all of `given` meets `wanted`.
+fn is_implied<N: PartialEq>((name, wanted): &(N, ValueMatch), given: &[(N, ValueMatch)]) -> bool {
+    given.iter().any(|(other, given)| name == other && given.implies(wanted))
+}
+
+pub(super) fn are_same<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool {
+    a.len() == b.len() && a.iter().all(|one| is_implied(one, b)) && b.iter().all(|one| is_implied(one, a))
+}

@@ -1,0 +1,78 @@
+//! Finds the routes whose host and path can match the same request as a pattern. The routing table answers that only for one request.
+
+use crate::{HostPattern, PathPattern, PathSegment, Route};
+use std::collections::{BTreeMap, HashMap};
+
+/// A tree of path segments for each host.
+pub(super) struct RouteIndex<'a> {
+    /// The root of each tree, as an index into `nodes`.
+    hosts: HashMap<&'a HostPattern, usize>,
+    nodes: Vec<IndexNode<'a>>,
+}
+
+#[derive(Default)]
+struct IndexNode<'a> {
+    /// By literal; `None` is a capture.
+    children: BTreeMap<Option<&'a str>, usize>,
+    ends: Vec<&'a Route>,
+    catch_alls: Vec<&'a Route>,
+}
+
+impl<'a> RouteIndex<'a> {
+    pub(super) fn new(routes: &[&'a Route]) -> Self {
+        let (mut hosts, mut nodes) = (HashMap::new(), Vec::<IndexNode<'a>>::new());
+        for route in routes {
+            let mut at = *hosts.entry(&route.matcher.host).or_insert(nodes.len());
+            nodes.resize_with(nodes.len().max(at + 1), IndexNode::default);
+            for segment in &route.matcher.path.segments {
+                let next = nodes.len();
+                at = *nodes[at].children.entry(literal(segment)).or_insert(next);
+                nodes.resize_with(next.max(at + 1), IndexNode::default);
+            }
+            if route.matcher.path.catch_all.is_some() { &mut nodes[at].catch_alls } else { &mut nodes[at].ends }.push(route);
+        }
+        Self { hosts, nodes }
+    }
+
+    /// Returns the routes that match every host of `host` and may match a path of `path`. Adds the work that this took to `steps`.
+    pub(super) fn overlapping(&self, host: &HostPattern, path: &PathPattern, steps: &mut usize) -> Vec<&'a Route> {
+        let mut found = Vec::new();
+        let mut waiting: Vec<(usize, usize)> = covering(host).filter_map(|host| Some((*self.hosts.get(&host)?, 0))).collect();
+        while let Some((at, depth)) = waiting.pop() {
+            *steps += 1;
+            let node = &self.nodes[at];
+            let below = |child: &usize| (*child, depth + 1);
+            found.extend(&node.catch_alls);
+            match path.segments.get(depth).map(literal) {
+                Some(Some(text)) => {
+                    let children: &BTreeMap<Option<&str>, usize> = &node.children;
+                    waiting.extend([Some(text), None].iter().filter_map(|key| children.get(key)).map(below));
+                }
+                Some(None) => waiting.extend(node.children.values().map(below)),
+                None => {
+                    found.extend(&node.ends);
+                    waiting.extend(node.children.values().filter(|_| path.catch_all.is_some()).map(below));
+                }
+            }
+        }
+        *steps += found.len();
+        found
+    }
+}
+
+pub(super) fn literal(segment: &PathSegment) -> Option<&str> {
+    match segment {
+        PathSegment::Literal(text) => Some(text),
+        PathSegment::Capture(_) => None,
+    }
+}
+
+/// The patterns that match every host that this one matches, itself included.
+fn covering(host: &HostPattern) -> impl Iterator<Item = HostPattern> {
+    std::iter::successors(Some(host.clone()), |host| match host {
+        HostPattern::Exact(name) | HostPattern::Wildcard(name) => {
+            Some(name.split_once('.').map_or(HostPattern::Any, |(_, parent)| HostPattern::Wildcard(parent.into())))
+        }
+        HostPattern::Any => None,
+    })
+}

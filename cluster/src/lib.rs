@@ -6,6 +6,7 @@
 
 pub mod backoff;
 pub mod dns;
+pub mod documents;
 pub mod gossip;
 pub mod health;
 pub mod hybrid_clock;

@@ -10,12 +10,14 @@
 
 mod backup;
 mod credentials;
+mod document_store;
 mod known_peers;
 mod record_store;
 mod redb;
 
 pub use backup::{BACKUP_MAX, Backup, BackupError, BackupLabel, PASSPHRASE_MIN};
 pub use credentials::{Credentials, RegionAuthority};
+pub use document_store::{DOCUMENTS_FILE, DocumentStore};
 pub use known_peers::{KnownPeer, PEERS_MAX, select_peers};
 pub use record_store::{LoadedExtras, RECORDS_FILE, RecordStore};
 

@@ -50,6 +50,8 @@ pub enum WorkQueue {
     Records,
     /// Writes records to disk, and may hang with the disk.
     RecordStore,
+    /// Writes documents to disk, and may hang with the disk.
+    Documents,
 }
 
 pub trait World: Send + Sync + 'static {

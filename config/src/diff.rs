@@ -2,7 +2,7 @@
 
 mod opened_routes;
 
-pub use opened_routes::opened_routes;
+pub use opened_routes::{opened_by_change, opened_routes};
 
 use crate::{
     AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, Route, RouteAction, ServiceConfig,

@@ -29,7 +29,7 @@ mod trespass;
 mod units;
 
 pub use assembly::{Assembler, load, load_text};
-pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_routes};
+pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_by_change, opened_routes};
 pub use documents::{
     CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, PackedDocument, check_document_name, matches_document,
     pack_document,

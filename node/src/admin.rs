@@ -14,6 +14,7 @@ mod backend;
 mod clients;
 mod connections;
 mod console;
+mod documents;
 mod error;
 mod etag;
 mod events;
@@ -21,7 +22,6 @@ pub mod explain;
 #[doc(hidden)]
 pub mod fuzzing;
 mod health;
-#[allow(dead_code, reason = "nothing calls it yet")]
 pub(crate) mod impact;
 mod limits;
 pub(crate) mod members;
@@ -49,6 +49,7 @@ pub use access::{AccessPolicy, AdminHosts};
 pub(crate) use backend::NodeBackend;
 pub use clients::PendingChange;
 pub use console::{Console, DemoControl};
+pub use documents::DocumentWork;
 pub use events::EventFilter;
 pub use limits::{KeyLookupError, PendingKeyReset};
 pub use members::MembersQuestion;
@@ -66,6 +67,7 @@ use self::{
     roles::Operator,
 };
 use crate::{
+    documents::Documents,
     membership::{
         limit_usage::KeyUsageReport,
         member_pages::{ClusterBackend, MemberPageRequest},
@@ -171,6 +173,11 @@ pub trait AdminBackend: Send + Sync {
     /// `None` if the node is in no cluster.
     fn cluster(&self) -> Option<&dyn ClusterBackend>;
 
+    /// The configuration that the cluster holds. `None` where there is no node.
+    fn documents(&self) -> Option<&Arc<Documents>> {
+        None
+    }
+
     /// The sessions of the page for browsers.
     fn console(&self) -> &Console;
 
@@ -241,6 +248,8 @@ pub enum AdminReply {
     QuotaAccount(LimitKey),
     /// Wait until other members hold the change.
     AwaitMembers(Box<PendingChange>),
+    /// Try and make a change of a document, or ask the members what they serve.
+    Documents(DocumentWork),
 }
 
 impl From<Response<Bytes>> for AdminReply {
@@ -326,10 +335,17 @@ impl AdminApi {
         }
         let who = operator.name.clone();
         let answer = request(operator).dispatch(&target)?;
-        if changes {
+        // A change of a document is recorded once its result is known.
+        if changes && target.page.changes != PageChanges::Documents {
             backend.record_audit(audit_event(who, head, &answer));
         }
         Ok(answer)
+    }
+
+    /// The longest body that is read for a request of an operator with a valid token.
+    pub fn body_max(head: &Parts) -> usize {
+        let takes_document = |target: AdminTarget| target.page.operation(&head.method).is_some_and(|it| it.body == Some("Document"));
+        if AdminTarget::of(head.uri.path()).is_ok_and(takes_document) { documents::DOCUMENT_BODY_MAX } else { BODY_MAX }
     }
 
     /// Whether an operator with a valid token wants to change records. Only such requests have to wait for the disk.

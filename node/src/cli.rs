@@ -15,6 +15,7 @@ mod completions;
 mod config;
 mod console;
 mod demo;
+mod documents;
 mod drill;
 mod error;
 mod events;
@@ -79,7 +80,15 @@ enum Verb {
     /// Check a configuration file without starting a node.
     #[command(visible_alias = "validate")]
     Check(check::Args),
-    /// Show the configuration in effect, its JSON Schema, or the stored records.
+    /// Show what a document would change, and what would become of recent requests.
+    Diff(documents::DiffArgs),
+    /// Check a document, try it on one node, and have the whole cluster serve it.
+    Apply(documents::ApplyArgs),
+    /// Show who has changed which document, when and why.
+    History(documents::HistoryArgs),
+    /// Have the cluster serve an earlier revision of a document, at once.
+    Rollback(documents::RollbackArgs),
+    /// Show the documents of the cluster, the configuration in effect, its JSON Schema, or the stored records.
     #[command(subcommand)]
     Config(config::Verb),
     /// Make a node read its configuration again, and show what changed.
@@ -261,6 +270,10 @@ impl Verb {
         match self {
             Self::Run(args) => run::run(args, context, terminal),
             Self::Check(args) => check::check(&args, context, terminal),
+            Self::Diff(args) => documents::diff(&args, context, terminal),
+            Self::Apply(args) => documents::apply(&args, context, terminal),
+            Self::History(args) => documents::history(&args, context, terminal),
+            Self::Rollback(args) => documents::rollback(&args, context, terminal),
             Self::Config(verb) => config::perform(verb, context, terminal),
             Self::Reload(args) => reload::reload(&args, context, terminal),
             Self::Routes(args) => routes::routes(&args, context, terminal),

@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod cli;
+mod documents;
 pub mod lifecycle;
 pub mod listener;
 pub mod live;

@@ -10,6 +10,7 @@ pub(crate) mod running_node;
 pub(crate) mod saved_configuration;
 pub(crate) mod shutdown;
 pub mod startup;
+mod switch;
 mod tasks;
 #[cfg(test)]
 mod tests;

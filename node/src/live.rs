@@ -1,6 +1,5 @@
 //! What a revision of the configuration is while it serves: routes, services, providers and listeners, and the actors that maintain them.
 
-#[allow(dead_code, reason = "nothing calls it yet")]
 pub(crate) mod answer_counts;
 pub(crate) mod auth;
 pub(crate) mod connection_counts;

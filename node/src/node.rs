@@ -2,6 +2,7 @@
 //! parts that they use.
 
 use crate::{
+    documents::Documents,
     live::{
         current_snapshot::CurrentSnapshot,
         drain::{DrainStage, ShutdownMode},
@@ -42,6 +43,8 @@ pub(crate) struct Node {
     pub(crate) supervision: Arc<Supervision>,
     /// `None` without a `[cluster]`.
     pub(crate) cluster_node: Option<Arc<ClusterNode>>,
+    /// The configuration that the cluster holds.
+    pub(crate) documents: Arc<Documents>,
     pub(crate) quotas: Arc<QuotaTask>,
     pub(crate) limit_usage: Arc<LimitUsage>,
     pub(crate) requests: Arc<RequestEnvironment>,

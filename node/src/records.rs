@@ -15,13 +15,14 @@ pub(crate) use self::record_writer::RecordWriter;
 use actors::credentials::api_keys::ApiKeyRegistry;
 use cluster::{
     World,
+    documents::ChangeRecord,
     hybrid_clock::Hlc,
     planted,
     replica::{LOST_MAX, LostEdit, Record, RecordEdit, RecordId, RecordRefusal, Replica, read_batch},
     store::{LoadedExtras, RECORDS_FILE, RecordStore, StoreError},
 };
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -59,6 +60,10 @@ pub struct ReplicatedRecords {
     /// Whether there was no space for the latest entry of the audit log.
     is_audit_full: AtomicBool,
     pub(crate) keys: Arc<ApiKeyRegistry>,
+    /// The records of documents, decoded.
+    documents: Mutex<BTreeMap<RecordId, ChangeRecord>>,
+    /// Wakes the task that follows them.
+    pub(crate) document_changed: Notify,
     change_lock: Mutex<()>,
     /// Whether nothing was on the disk at the start. Other nodes may have records of this node all the same.
     is_blank: bool,
@@ -154,7 +159,8 @@ impl ReplicatedRecords {
             let forgotten: Vec<LostEdit> = loaded.lost.into_iter().filter_map(|lost| state.replica.keep_lost(lost, wall)).collect();
             state.add_dropped_edits(forgotten);
         }
-        keys.apply_records(state.replica.iter());
+        let mut documents = BTreeMap::new();
+        keys.apply_records(state.replica.iter().inspect(|record| documents.extend(ChangeRecord::of(record).map(|it| (record.id, it)))));
         state.audit_tail = audit::find_tail(&state.replica, &origin, wall);
         if loaded.damaged > 0 {
             log(&format!("{} damaged records on the disk were skipped; other nodes may have copies", loaded.damaged));
@@ -176,6 +182,8 @@ impl ReplicatedRecords {
             audit_number_on_disk: AtomicU64::new(0),
             is_audit_full: AtomicBool::new(false),
             keys,
+            documents: Mutex::new(documents),
+            document_changed: Notify::new(),
             change_lock: Mutex::default(),
             is_blank: false,
             catching_up: Mutex::default(),
@@ -310,6 +318,10 @@ impl ReplicatedRecords {
 
     fn publish(&self, state: &RecordState, records: &[Record]) {
         self.keys.apply_records(records);
+        for change in records.iter().filter_map(ChangeRecord::of) {
+            self.documents.lock().unwrap_or_else(PoisonError::into_inner).insert(change.id(), change);
+            self.document_changed.notify_one();
+        }
         self.update_counts(state);
         *self.root.lock().unwrap_or_else(PoisonError::into_inner) = state.replica.root();
         let fill = (state.replica.fill() * 1_000.0) as u32;
@@ -339,6 +351,10 @@ impl ReplicatedRecords {
             some.copy_from_slice(&self.world.random_u64().to_le_bytes()[..some.len()]);
         }
         bytes
+    }
+
+    pub(crate) fn with_document_records<T>(&self, look: impl FnOnce(&BTreeMap<RecordId, ChangeRecord>) -> T) -> T {
+        look(&self.documents.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn with_replica<T>(&self, look: impl FnOnce(&Replica) -> T) -> T {

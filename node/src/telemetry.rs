@@ -9,7 +9,6 @@ pub(crate) mod answer_counts;
 pub(crate) mod descriptor_shortage;
 pub(crate) mod events;
 pub mod histogram;
-#[allow(dead_code, reason = "nothing calls it yet")]
 pub(crate) mod impact_report;
 pub(crate) mod log;
 pub mod metrics;
@@ -18,7 +17,6 @@ pub(crate) mod otlp;
 pub(crate) mod recent_requests;
 pub(crate) mod refused_callers;
 pub mod request_id;
-#[allow(dead_code, reason = "nothing calls it yet")]
 pub(crate) mod request_sample;
 pub mod traces;
 pub(crate) mod unreadable_requests;

@@ -46,7 +46,7 @@ type BlockingJob = Box<dyn FnOnce() + Send>;
 pub struct RealWorld {
     disk: Arc<RealDisk>,
     /// One thread for each [`WorkQueue`]. `None` if the system could not start it.
-    serial_threads: [OnceLock<Option<mpsc::Sender<BlockingJob>>>; 2],
+    serial_threads: [OnceLock<Option<mpsc::Sender<BlockingJob>>>; 3],
 }
 
 impl RealWorld {
@@ -114,6 +114,7 @@ impl World for RealWorld {
         let thread = match kind {
             WorkQueue::Records => &self.serial_threads[0],
             WorkQueue::RecordStore => &self.serial_threads[1],
+            WorkQueue::Documents => &self.serial_threads[2],
         };
         Box::pin(async move {
             let Some(thread) = thread.get_or_init(start_serial_thread) else { return self.offload(work).await };

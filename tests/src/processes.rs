@@ -90,6 +90,20 @@ impl ProcessNode {
         printed(&output).trim().to_string()
     }
 
+    /// What a command for its admin API prints on both outputs, and its exit code. It runs in the folder above those of the nodes.
+    pub async fn ask(&self, release: &Release, arguments: &[&str]) -> (i32, String) {
+        let mut command = Command::new(&release.0);
+        command.args(arguments).current_dir(self.folder.join("..")).env_clear().stdin(Stdio::null()).kill_on_drop(true);
+        command.env("SHOAL_TOKEN", TOKEN).env("SHOAL_ADMIN", format!("{}:9901", self.ip));
+        let output = tokio::time::timeout(Duration::from_secs(60), command.output()).await.expect("it ends").expect("it can be started");
+        (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+
+    /// Its `state_dir`, which also has its file.
+    pub fn folder(&self) -> &std::path::Path {
+        &self.folder
+    }
+
     /// Starts it, with a join token if it needs one, and waits until it is ready.
     pub async fn start(&mut self, release: &Release, join_token: Option<&str>) {
         self.launch(release, join_token);

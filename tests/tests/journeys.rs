@@ -28,6 +28,7 @@ mod journeys {
     mod deadlines;
     mod described;
     mod discovery;
+    mod documents;
     mod drain;
     mod drained;
     mod edits;

@@ -33,6 +33,8 @@ impl RecordKind {
     pub const SIGNING_KEY: Self = Self(4);
     /// A token of this cluster that was revoked before its end.
     pub const REVOKED_TOKEN: Self = Self(5);
+    /// The latest change that one node has made of one document of the configuration.
+    pub const DOCUMENT: Self = Self(6);
 
     /// How long records of this kind are kept if they do not end; `None` means for ever.
     pub(super) fn lasts(self) -> Option<Duration> {

@@ -5,8 +5,8 @@
 //! 8018). The line is authenticated, too, so that any change is detected.
 
 use super::{
-    KeyValueStore, LOCK, NODE_FILE, QUOTAS, RECORDS_FILE, RUN, SIGNER, StoreError, StoredRecords, add_checksum, redb::RedbFile,
-    verify_checksum,
+    DOCUMENTS_FILE, KeyValueStore, LOCK, NODE_FILE, QUOTAS, RECORDS_FILE, RUN, SIGNER, StoreError, StoredRecords, add_checksum,
+    redb::RedbFile, verify_checksum,
 };
 use crate::{
     Disk,
@@ -48,6 +48,9 @@ pub struct Backup {
     /// The replicated records: [`RECORDS_FILE`].
     #[prost(btree_map = "string, bytes", tag = "2")]
     records: StoredRecords,
+    /// The documents of the configuration with their history: [`DOCUMENTS_FILE`].
+    #[prost(btree_map = "string, bytes", tag = "3")]
+    documents: StoredRecords,
 }
 
 /// The readable description of a backup.
@@ -92,10 +95,14 @@ impl Backup {
         // The records are read first. An API key created between the two reads is then missing. The other way around,
         // its pepper might be missing.
         let records = read(&disk, folder, RECORDS_FILE)?;
+        // A document is stored before its record.
+        let mut documents = read(&disk, folder, DOCUMENTS_FILE)?;
+        // What has crashed this node says nothing about the next one.
+        documents.remove(crate::documents::GUARD);
         let mut node = read(&disk, folder, NODE_FILE)?;
         // A node that starts from the backup of a running one has no unclean end to report.
         node.remove(RUN);
-        Ok(Self { records, node })
+        Ok(Self { records, documents, node })
     }
 
     /// Adapts the backup for a node called `name`: quota usage of the node that made it is assigned to that node, not
@@ -119,7 +126,8 @@ impl Backup {
         let lock = folder.join(LOCK);
         let held = disk.open(&lock).map_err(|error| StoreError::io(&lock, &error))?;
         let files = [(NODE_FILE, &self.node), (RECORDS_FILE, &self.records)];
-        let files = files.map(|(name, content)| (folder.join(name), content));
+        let documents = (!self.documents.is_empty()).then_some((DOCUMENTS_FILE, &self.documents));
+        let files: Vec<_> = files.into_iter().chain(documents).map(|(name, content)| (folder.join(name), content)).collect();
         for (file, _) in &files {
             // Files that cannot be read are not overwritten: they may still be recovered.
             if !matches!(RedbFile::new(disk.clone(), file.clone()).read(), Ok(records) if records.is_empty()) {
@@ -246,7 +254,7 @@ mod tests {
 
     fn backup() -> Backup {
         let records = |name: &str| StoredRecords::from([(name.to_string(), vec![7; 3_000])]);
-        Backup { node: records("keyring"), records: records("record/1") }
+        Backup { node: records("keyring"), records: records("record/1"), documents: records("blob/1") }
     }
 
     fn label() -> BackupLabel {
@@ -268,7 +276,7 @@ mod tests {
         let record = format!("{QUOTAS}01");
         let backup = Backup {
             node: StoredRecords::from([(record.clone(), add_checksum(&record, &QuotaRow::write_all(&rows)))]),
-            records: StoredRecords::new(),
+            ..Backup::default()
         };
         let read = |backup: &Backup| verify_checksum(&record, &backup.node[&record]).and_then(QuotaRow::read_all).expect("rows");
         assert_eq!(read(&backup.clone().for_node("eu-1", "eu-1")), rows);

@@ -2,7 +2,7 @@
 //!
 //! One missing file can do that: without any `[auth.NAME]`, routes that name no provider ask for nothing.
 
-use crate::{GatewayConfig, HostPattern, PathSegment, Route, RouteAction, RoutingRequest};
+use crate::{GatewayConfig, HostPattern, ListenerName, PathSegment, Route, RouteAction, RoutingRequest, ValueMatch};
 use http::{HeaderMap, Method};
 use std::{collections::HashMap, sync::Arc};
 
@@ -19,11 +19,24 @@ pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> 
     old.routes.iter().filter(|was| was.is_protected()).filter_map(opened).collect()
 }
 
+/// As [`opened_routes`], and with the open routes that are new or match more, and so take requests of a protected one.
+pub fn opened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
+    let takes_protected = |is: &Arc<Route>| {
+        let was = successor(is, old).filter(|was| was.id != is.id && was.is_protected() && has_lost_protection(was, is))?;
+        // An example may not meet a regular expression, so a route that the old configuration has as it is takes nothing.
+        let is_new = old.routes.get(is.id.as_str()).is_none_or(|before| !before.eq_ignoring_place(is));
+        (is_new && new.routes.get(was.id.as_str()).is_some()).then(|| format!("{} (by {})", was.id, is.id).into())
+    };
+    let open = new.routes.iter().filter(|is| matches!(is.action, RouteAction::Forward(_)) && !is.requires_credentials());
+    let has_protected = old.routes.iter().any(|was| was.is_protected());
+    opened_routes(old, new).into_iter().chain(open.filter(|_| has_protected).filter_map(takes_protected)).collect()
+}
+
 fn has_lost_protection(was: &Route, is: &Route) -> bool {
     !is.requires_credentials() && (was.requires_credentials() || is.networks.allow.is_empty())
 }
 
-/// The route of the new configuration that takes a typical request of one that is gone.
+/// The route of a configuration that takes a typical request of another route.
 fn successor<'g>(gone: &Route, new: &'g GatewayConfig) -> Option<&'g Arc<Route>> {
     let matcher = &gone.matcher;
     let segments = matcher.path.segments.iter().map(|segment| match segment {
@@ -36,13 +49,21 @@ fn successor<'g>(gone: &Route, new: &'g GatewayConfig) -> Option<&'g Arc<Route>>
         HostPattern::Exact(host) => host.to_string(),
         HostPattern::Wildcard(suffix) => format!("0.{suffix}"),
     };
+    let example = |wanted: &ValueMatch| match wanted {
+        ValueMatch::Exact(value) => Some(value.to_string()),
+        ValueMatch::Present | ValueMatch::Regex(_) => Some("0".to_string()),
+        ValueMatch::Absent => None,
+    };
+    let headers = matcher.headers.iter().filter_map(|(name, wanted)| Some((name.clone(), example(wanted)?.parse().ok()?)));
+    let query = matcher.query.iter().filter_map(|(name, wanted)| Some(format!("{name}={}", example(wanted)?)));
+    let any_listener = ListenerName::new("");
     let request = RoutingRequest {
-        listener: matcher.listeners.first().or_else(|| new.listeners.first().map(|listener| &listener.name))?,
+        listener: matcher.listeners.first().or_else(|| new.listeners.first().map(|listener| &listener.name)).unwrap_or(&any_listener),
         method: matcher.methods.first().unwrap_or(&Method::GET),
         host: &host,
         path: &format!("/{path}"),
-        query: "",
-        headers: &HeaderMap::new(),
+        query: &query.collect::<Vec<_>>().join("&"),
+        headers: &headers.collect::<HeaderMap>(),
         https: true,
         explicit_listener_only: false,
     };

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     admin::explain,
+    documents::Documents,
     live::{auth::LiveAuthMethod, drain::ShutdownMode, snapshot::LiveService},
     membership::{limit_usage::KeyUsageReport, member_pages::ClusterBackend},
     node::Node,
@@ -161,6 +162,10 @@ impl AdminBackend for NodeBackend {
 
     fn cluster(&self) -> Option<&dyn ClusterBackend> {
         self.node.cluster_node.as_deref().map(|part| part as &dyn ClusterBackend)
+    }
+
+    fn documents(&self) -> Option<&Arc<Documents>> {
+        Some(&self.node.documents)
     }
 
     fn console(&self) -> &Console {

@@ -2,7 +2,10 @@
 //!
 //! Before the token is checked, an error reveals nothing about the node.
 
-use crate::protocol::problem_document::{self, ProblemDocument, ProblemValue};
+use crate::{
+    documents::{ChangeError, problems_json},
+    protocol::problem_document::{self, ProblemDocument, ProblemValue},
+};
 use bytes::Bytes;
 use config::AdminRole;
 use http::{HeaderValue, Method, Response, StatusCode, header};
@@ -145,6 +148,16 @@ pub(super) enum AdminError {
     DrainedByFile {
         endpoint: String,
     },
+    /// No such document, or no such revision of it.
+    NoDocument {
+        detail: String,
+    },
+    DocumentTooLarge,
+    /// The part is defined in a file or in a document with other parts.
+    Owned {
+        detail: String,
+    },
+    Change(ChangeError),
 }
 
 /// An actor that is not running, so that all actors below it are stopped too.
@@ -157,7 +170,7 @@ pub(super) struct StoppedAncestor {
 }
 
 impl AdminError {
-    fn code(&self) -> (StatusCode, &'static str) {
+    pub(super) fn code(&self) -> (StatusCode, &'static str) {
         match self {
             Self::MissingHost => (StatusCode::BAD_REQUEST, "E9001"),
             Self::UnknownHost => (StatusCode::MISDIRECTED_REQUEST, "E9002"),
@@ -173,7 +186,7 @@ impl AdminError {
             Self::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "E9010"),
             Self::Parameter { .. } => (StatusCode::BAD_REQUEST, "E9011"),
             Self::MediaType => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "E9012"),
-            Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "E9013"),
+            Self::TooLarge | Self::DocumentTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "E9013"),
             Self::NotJson { .. } => (StatusCode::BAD_REQUEST, "E9014"),
             Self::InvalidBody { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "E9015"),
             Self::DrillsDisabled => (StatusCode::FORBIDDEN, "E9016"),
@@ -194,12 +207,21 @@ impl AdminError {
             Self::NoApiKey { .. } => (StatusCode::NOT_FOUND, "E9041"),
             Self::Revoked { .. } => (StatusCode::CONFLICT, "E9042"),
             Self::IdempotencyKeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "E9043"),
-            Self::PreconditionFailed => (StatusCode::PRECONDITION_FAILED, "E9044"),
-            Self::NotWritten { .. } => (StatusCode::SERVICE_UNAVAILABLE, "E9045"),
+            Self::PreconditionFailed | Self::Change(ChangeError::Outdated) => (StatusCode::PRECONDITION_FAILED, "E9044"),
+            Self::NotWritten { .. } | Self::Change(ChangeError::NotWritten(_)) => (StatusCode::SERVICE_UNAVAILABLE, "E9045"),
             Self::NoUser { .. } => (StatusCode::NOT_FOUND, "E9049"),
             Self::MissingPassword | Self::WrongPassword => (StatusCode::UNAUTHORIZED, "E9050"),
             Self::TooManyPasswords { .. } => (StatusCode::TOO_MANY_REQUESTS, "E9051"),
             Self::WrongCode => (StatusCode::UNAUTHORIZED, "E9052"),
+            Self::Change(ChangeError::Invalid(_)) => (StatusCode::UNPROCESSABLE_ENTITY, "E9053"),
+            Self::Change(ChangeError::InUse(_)) => (StatusCode::CONFLICT, "E9054"),
+            Self::Change(ChangeError::Opens(_)) => (StatusCode::CONFLICT, "E9055"),
+            Self::Change(ChangeError::Confined(_)) => (StatusCode::FORBIDDEN, "E9056"),
+            Self::Change(ChangeError::Concurrent(_)) => (StatusCode::CONFLICT, "E9057"),
+            Self::Change(ChangeError::TakenBack(_)) => (StatusCode::CONFLICT, "E9058"),
+            Self::Change(ChangeError::Members(_)) => (StatusCode::CONFLICT, "E9059"),
+            Self::NoDocument { .. } => (StatusCode::NOT_FOUND, "E9060"),
+            Self::Owned { .. } => (StatusCode::CONFLICT, "E9061"),
         }
     }
 
@@ -224,7 +246,7 @@ impl AdminError {
             Self::Method { .. } => "the page does not support this method",
             Self::Parameter { .. } => "a parameter is wrong",
             Self::MediaType => "the body must be application/json",
-            Self::TooLarge => "the body is too large",
+            Self::TooLarge | Self::DocumentTooLarge => "the body is too large",
             Self::NotJson { .. } => "the body is not JSON",
             Self::InvalidBody { .. } => "the body is not valid for this page",
             Self::DrillsDisabled => "this node allows no drills",
@@ -241,13 +263,22 @@ impl AdminError {
             Self::NoApiKey { .. } => "there is no such key",
             Self::Revoked { .. } => "it was revoked for good",
             Self::IdempotencyKeyReused => "another request had this Idempotency-Key",
-            Self::PreconditionFailed => "it has changed, or exists already",
-            Self::NotWritten { .. } => "nothing was changed",
+            Self::PreconditionFailed | Self::Change(ChangeError::Outdated) => "it has changed, or exists already",
+            Self::NotWritten { .. } | Self::Change(ChangeError::NotWritten(_)) => "nothing was changed",
             Self::NotReloaded { .. } => "the configuration was not changed",
             Self::NoService { .. } => "there is no such service",
             Self::NoEndpoint { .. } => "the service has no such endpoint",
             Self::LastEndpoint { .. } => "no other endpoint is healthy",
             Self::DrainedByFile { .. } => "the configuration drains this endpoint",
+            Self::Change(ChangeError::Invalid(_)) => "the draft has errors",
+            Self::Change(ChangeError::InUse(_)) => "other documents need what the change takes away",
+            Self::Change(ChangeError::Opens(_)) => "the change opens a protected route",
+            Self::Change(ChangeError::Confined(_)) => "the token is confined to other documents",
+            Self::Change(ChangeError::Concurrent(_)) => "somebody else changes the document",
+            Self::Change(ChangeError::TakenBack(_)) => "the change was tried and taken back",
+            Self::Change(ChangeError::Members(_)) => "not all members can serve the change",
+            Self::NoDocument { .. } => "there is no such document or revision",
+            Self::Owned { .. } => "the part belongs to a document or a file",
         }
     }
 
@@ -304,6 +335,9 @@ impl AdminError {
                  draining too; wait until another one is healthy, or use `force`"
             )),
             Self::DrainedByFile { endpoint } => Some(format!("remove `drain = true` of `{endpoint}` from the file and reload")),
+            Self::NoDocument { detail } | Self::Owned { detail } => Some(detail.clone()),
+            Self::Change(error) => Some(error.to_string()),
+            Self::DocumentTooLarge => Some(format!("the files of a document have at most {} MiB; split it", config::DOCUMENT_MAX >> 20)),
             Self::TooLarge => Some(format!("the limit is {} bytes", super::BODY_MAX)),
             Self::MissingHost
             | Self::Origin
@@ -339,6 +373,11 @@ impl AdminError {
             extra: extra.as_slice(),
         };
         let mut response = Response::new(problem.to_json());
+        if let Self::Change(ChangeError::Invalid(problems) | ChangeError::InUse(problems)) = self {
+            let mut document: serde_json::Value = serde_json::from_slice(response.body()).expect("a problem document is JSON");
+            document["problems"] = problems_json(problems);
+            *response.body_mut() = super::pages::json_body(&document);
+        }
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(problem_document::CONTENT_TYPE));

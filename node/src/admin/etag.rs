@@ -14,6 +14,11 @@ impl EntityTag {
         Self(format!("\"{hash:032x}\""))
     }
 
+    /// For content that has a name of its own, in digits.
+    pub(super) fn named(name: &str) -> Self {
+        Self(format!("\"{name}\""))
+    }
+
     pub(super) fn header(&self) -> HeaderValue {
         HeaderValue::from_str(&self.0).expect("digits and quotes are a value")
     }

@@ -186,7 +186,10 @@ pub fn peer_page_status(path: &str, query: &str, now: Instant) -> Option<u16> {
         | admin::AdminReply::CollectViews
         | admin::AdminReply::KeyUsage(_)
         | admin::AdminReply::QuotaAccount(_) => None,
-        admin::AdminReply::KeyReset(_) | admin::AdminReply::Reload { .. } | admin::AdminReply::AwaitMembers(_) => {
+        admin::AdminReply::KeyReset(_)
+        | admin::AdminReply::Reload { .. }
+        | admin::AdminReply::AwaitMembers(_)
+        | admin::AdminReply::Documents(_) => {
             unreachable!("a peer changes nothing")
         }
     }

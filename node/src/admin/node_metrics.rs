@@ -30,6 +30,7 @@ pub(crate) fn update_metrics(node: &Node) {
         update_service_metrics(node, live, &snapshot.gateway.node.region);
     }
     update_actor_metrics(node);
+    node.documents.update_metrics();
     node.telemetry.metrics.gauge(&API_KEYS, &[]).set(node.records.keys.len() as f64);
     node.telemetry.metrics.gauge(&API_KEYS_UNPROVABLE, &[]).set(node.records.keys.count_unverifiable(node.world.wall_time()) as f64);
     node.telemetry

@@ -2,7 +2,7 @@
 
 use super::{
     AdminRequest, AdminResult, is_read,
-    page_table::{AdminOperation, AdminPage, PAGES, PageScope},
+    page_table::{AdminOperation, AdminPage, PageScope, pages},
     query::PageRequest,
 };
 use crate::records::clients::import::IMPORTED_AT_ONCE;
@@ -17,7 +17,7 @@ impl AdminRequest<'_> {
 }
 
 pub(super) fn document() -> Value {
-    let documented = PAGES.iter().filter(|page| ![PageScope::Internal, PageScope::Browser].contains(&page.scope));
+    let documented = pages().filter(|page| ![PageScope::Internal, PageScope::Browser].contains(&page.scope));
     let paths: Map<String, Value> = documented.map(|page| (page.path.replace('*', ""), operations(page))).collect();
     json!({
         "openapi": "3.0.3",
@@ -71,6 +71,14 @@ fn operation_json(page: &AdminPage, operation: &AdminOperation) -> Value {
         let reference = json!({ "$ref": format!("#/components/schemas/{schema}") });
         shown["requestBody"] = json!({ "required": true, "content": { "application/json": { "schema": reference } } });
     }
+    if operation.body == Some("Document") {
+        shown["requestBody"]["content"]["application/toml"] = json!({ "schema": { "type": "string" } });
+    }
+    if operation.parameters.contains(&"dry_run") {
+        let answer = |says: &str| json!({ "description": says, "content": { media: { "schema": {} } } });
+        shown["responses"]["201"] = answer("Created, and served by all members.");
+        shown["responses"]["202"] = answer("Stored. `missing` and `serving_files` name the members that do not serve it.");
+    }
     if page.scope == PageScope::Health {
         shown["security"] = json!([]);
     } else {
@@ -106,6 +114,15 @@ fn parameter(name: &str) -> Value {
             ("query", json!({ "type": "string", "enum": ["region", "cluster"] }), "Respond only when these members have the change too.")
         }
         "timeout" => ("query", json!({ "type": "string", "example": "5s" }), "How long to wait for them."),
+        "message" => ("query", json!({ "type": "string" }), "Why the change is made, for the history."),
+        "dry_run" => ("query", json!({ "type": "boolean" }), "Only check the change, and say what it would do."),
+        "impact" => ("query", json!({ "type": "boolean" }), "In a dry run, also say what would become of recent requests."),
+        "now" => ("query", json!({ "type": "boolean" }), "Without a trial."),
+        "allow_open" => ("query", json!({ "type": "boolean" }), "Accept that protected requests become open to every caller."),
+        "skip" => {
+            ("query", json!({ "type": "array", "items": { "type": "string" } }), "Members that need not be able to serve the change.")
+        }
+        "if-none-match" => ("header", json!({ "type": "string" }), "With `*`, nothing is changed if the object exists."),
         "if-match" => ("header", json!({ "type": "string" }), "An `ETag`. Nothing is changed if the object has another one by now."),
         _ => (
             "header",
@@ -189,6 +206,16 @@ fn schemas() -> Value {
             "do": { "type": "string", "enum": ["kill", "stall", "release"] },
             "for": { "type": "string", "example": "1s" },
         })),
+        "Document": {
+            "type": "object",
+            "required": ["main", "files"],
+            "properties": {
+                "main": { "type": "string", "example": "orders.toml", "description": "The file that includes the others." },
+                "files": { "type": "object", "additionalProperties": { "oneOf": [text(), object(&["base64"], json!({ "base64": text() }))] } },
+            },
+        },
+        "Spec": { "type": "object", "description": "The keys of the part's table in a configuration file. A GET has them as `spec`." },
+        "Rollback": object(&[], json!({ "revision": word() })),
         "Reload": object(&[], json!({ "allow_empty": { "type": "boolean" } })),
         "Address": object(&["address"], json!({ "address": { "type": "string", "example": "192.0.2.7:7900" } })),
         "Gone": object(&[], json!({ "name": text(), "region": text() })),
@@ -198,7 +225,7 @@ fn schemas() -> Value {
         "Problem": {
             "type": "object",
             "required": ["status", "code", "title"],
-            "properties": { "type": text(), "status": { "type": "integer" }, "code": text(), "title": text(), "detail": text(), "request_id": text() },
+            "properties": { "type": text(), "status": { "type": "integer" }, "code": text(), "title": text(), "detail": text(), "request_id": text(), "problems": { "type": "array", "items": { "type": "object" } } },
         },
     })
 }

@@ -4,7 +4,7 @@
 
 use super::{
     error::AdminError,
-    page_table::{AdminPage, PAGES},
+    page_table::{AdminPage, pages},
 };
 use config::percent::decode_strictly;
 
@@ -17,7 +17,7 @@ pub(super) struct AdminTarget {
 impl AdminTarget {
     /// If several pages match, the one with the fewest parameters wins: `/v1/members/join` is not a member's name.
     pub(super) fn of(path: &str) -> Result<Self, AdminError> {
-        let templates = PAGES.iter().flat_map(|page| [Some(page.path), page.alias].into_iter().flatten().map(move |path| (page, path)));
+        let templates = pages().flat_map(|page| [Some(page.path), page.alias].into_iter().flatten().map(move |path| (page, path)));
         let matches = templates.filter_map(|(page, template)| Some((page, match_template(template, path)?)));
         let (page, PathMatch { segments, rest }) = matches.min_by_key(|(_, found)| found.segments.len()).ok_or(AdminError::UnknownPage)?;
         let mut values = segments.into_iter().map(decode_strictly).collect::<Option<Vec<String>>>().ok_or(AdminError::Encoding)?;

@@ -2,6 +2,8 @@
 //!
 //! A new page is one entry in [`PAGES`] and one method of [`AdminRequest`] for each operation.
 
+mod documents;
+
 use super::{AdminRequest, AdminResult, health::HealthProbe};
 use config::AdminRole;
 use http::Method;
@@ -42,6 +44,8 @@ pub(super) enum PageChanges {
     Node,
     /// Records that all nodes hold. Such changes wait for the disk, one after the other.
     Records,
+    /// Documents of the configuration. Such changes are tried first.
+    Documents,
 }
 
 /// One method of a page.
@@ -155,7 +159,11 @@ const CLIENTS: AdminPage = AdminPage {
 const ADMINS: AdminPage = AdminPage { read_roles: &[AdminRole::Admin], write_roles: &[AdminRole::Admin], ..NODE };
 const TOKENS: AdminPage = AdminPage { changes: PageChanges::Records, ..ADMINS };
 
-pub(super) static PAGES: &[AdminPage] = &[
+pub(super) fn pages() -> impl Iterator<Item = &'static AdminPage> {
+    PAGES.iter().chain(documents::PAGES)
+}
+
+static PAGES: &[AdminPage] = &[
     AdminPage {
         path: "/livez",
         operations: &[
@@ -247,12 +255,6 @@ pub(super) static PAGES: &[AdminPage] = &[
     AdminPage {
         path: "/v1/routes",
         operations: &[get("listRoutes", "All routes.", |request, _| request.routes()).parameters(LIST)],
-        ..NODE
-    },
-    AdminPage {
-        path: "/v1/routes/{id}",
-        alias: Some("/routes/{id}"),
-        operations: &[get("showRoute", "One route.", |request, path| request.route(&path[0]))],
         ..NODE
     },
     AdminPage {

@@ -40,12 +40,6 @@ impl AdminRequest<'_> {
         Ok(response.into())
     }
 
-    pub(super) fn route(self, id: &str) -> AdminResult {
-        self.query.expect_empty()?;
-        let route = self.backend.route(id).ok_or_else(|| AdminError::NoRoute { id: id.into() })?;
-        Ok(self.response_with_etag(&route).into())
-    }
-
     pub(super) fn config(self) -> AdminResult {
         self.query.expect_empty()?;
         Ok(self.response_with_etag(&self.backend.config()).into())
@@ -69,29 +63,36 @@ impl AdminRequest<'_> {
 
     /// Parses the body.
     pub(super) fn json(&self) -> Result<Value, AdminError> {
-        if !self.is_json() {
+        self.json_within(BODY_MAX)
+    }
+
+    pub(super) fn json_within(&self, bytes_max: usize) -> Result<Value, AdminError> {
+        if !self.has_media_type("application/json") {
             return Err(AdminError::MediaType);
         }
         let body = match self.body {
-            AdminBody::Whole(body) if body.len() <= BODY_MAX => body,
+            AdminBody::Whole(body) if body.len() <= bytes_max => body,
             AdminBody::Whole(_) | AdminBody::TooLarge => return Err(AdminError::TooLarge),
         };
         serde_json::from_slice(body).map_err(|error| AdminError::NotJson { detail: error.to_string() })
     }
 
-    /// A web page of another site can send other media types without a CORS preflight, so only `application/json` is accepted.
-    fn is_json(&self) -> bool {
+    /// A web page of another site can send some media types without a CORS preflight, so each page names the one that it takes.
+    pub(super) fn has_media_type(&self, media_type: &str) -> bool {
         let mut types = self.head.headers.get_all(header::CONTENT_TYPE).iter();
         let (Some(value), None) = (types.next(), types.next()) else { return false };
         let essence = value.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
-        essence.trim_ascii().eq_ignore_ascii_case(b"application/json")
+        essence.trim_ascii().eq_ignore_ascii_case(media_type.as_bytes())
     }
 
     /// The content with its `ETag`, or 304 if the caller has it already.
     pub(super) fn response_with_etag(&self, content: &Value) -> Response<Bytes> {
         let body = json_body(content);
         let tag = EntityTag::of(&body);
-        let mut response = json_response(body);
+        self.tagged_response(json_response(body), &tag)
+    }
+
+    pub(super) fn tagged_response(&self, mut response: Response<Bytes>, tag: &EntityTag) -> Response<Bytes> {
         if tag.matches_if_none_match(&self.head.headers) {
             response = Response::new(Bytes::new());
             *response.status_mut() = StatusCode::NOT_MODIFIED;

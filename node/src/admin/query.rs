@@ -232,7 +232,7 @@ impl<'a> AdminQuery<'a> {
         Ok(region.map(|region| ReplicationWait { region, within: within.unwrap_or(WAIT) }))
     }
 
-    fn pairs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+    pub(super) fn pairs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.0.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")))
     }
 }
@@ -266,11 +266,11 @@ impl PageParameters {
     }
 }
 
-fn refused(detail: String) -> AdminError {
+pub(super) fn refused(detail: String) -> AdminError {
     AdminError::Parameter { detail }
 }
 
-fn unknown(name: &str, known: &str) -> AdminError {
+pub(super) fn unknown(name: &str, known: &str) -> AdminError {
     refused(format!("`{}` is not known here; {known}", shortened(name)))
 }
 

@@ -43,6 +43,9 @@ use tokio_rustls::TlsAcceptor;
 /// For the TLS handshake, the head, and the body, each.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// For the body with a document, which may have megabytes.
+const DOCUMENT_READ_TIMEOUT: Duration = Duration::from_secs(60);
+
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// What all connections of an admin listener share.
@@ -141,7 +144,9 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
         })
         .await;
     }
-    let body = match tokio::time::timeout(READ_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await {
+    let body_max = if connection.is_authenticated() { AdminApi::body_max(&head) } else { BODY_MAX };
+    let within = if body_max > BODY_MAX { DOCUMENT_READ_TIMEOUT } else { READ_TIMEOUT };
+    let body = match tokio::time::timeout(within, Limited::new(body, body_max).collect()).await {
         Ok(Ok(body)) => AdminBody::Whole(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => AdminBody::TooLarge,
         // The body is incomplete. An empty one makes every page that needs a body refuse the request.
@@ -199,6 +204,10 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
         }
         AdminReply::AwaitMembers(written) => {
             let response = written.wait_for_members(&server.backend.node).await;
+            server.api.add_common_headers(&head, response, request_id.as_str())
+        }
+        AdminReply::Documents(work) => {
+            let response = work.finish(&server.backend.node).await.unwrap_or_else(|error| error.response(request_id.as_str()));
             server.api.add_common_headers(&head, response, request_id.as_str())
         }
         AdminReply::AskMember(asked) => {
@@ -266,6 +275,7 @@ async fn serve_peer_page(backend: Arc<NodeBackend>, path: String, query: String,
         | AdminReply::CollectViews
         | AdminReply::KeyReset(_)
         | AdminReply::Reload { .. }
+        | AdminReply::Documents(_)
         | AdminReply::AwaitMembers(_) => {
             unreachable!("other members cannot use pages that need the cluster")
         }

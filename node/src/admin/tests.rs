@@ -203,6 +203,7 @@ fn whole(reply: AdminReply) -> Response<Bytes> {
         AdminReply::AskAllMembers(_) | AdminReply::CollectViews => panic!("this needs all members"),
         AdminReply::KeyUsage(usage) => panic!("this needs the owner of {}", usage.local),
         AdminReply::KeyReset(reset) => panic!("this needs other nodes: {reset:?}"),
+        AdminReply::Documents(_) => panic!("this needs a node"),
         AdminReply::Reload { .. } => panic!("this reads the files"),
         AdminReply::QuotaAccount(subject) => panic!("this needs the account of {subject:?}"),
         AdminReply::AwaitMembers(_) => panic!("this waits for other members"),

@@ -2,7 +2,7 @@
 
 pub(super) use crate::outbound::http_client::HostAddress;
 
-use super::{CliContext, CliError, Exit, block_on, error, local_node};
+use super::{CliContext, CliError, Exit, Terminal, block_on, error, local_node};
 use crate::{
     outbound::{
         http_client::{BodyLimit, HttpClientError, HttpResponse, HttpTarget},
@@ -15,7 +15,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use cluster::World;
 use config::{EndpointProtocol, EndpointTls};
-use http::{Method, Request, StatusCode, header};
+use http::{HeaderName, Method, Request, StatusCode, header};
 use http_body_util::Full;
 use serde_json::Value;
 use std::{
@@ -30,6 +30,9 @@ const RESPONSE_MAX: usize = 64 * 1024 * 1024;
 
 /// How long a node may take to respond. It is longer than the node itself waits for other nodes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same for a change of a document, which the node answers after its trial.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// The node that receives the command, how it is reached, and the operator's token.
 #[derive(clap::Args, Debug)]
@@ -97,7 +100,7 @@ impl AdminClient {
 
     /// The body of a page that is not JSON, whatever its status.
     pub(super) fn get_text(&self, path: &str, surroundings: &CliContext) -> Result<String, CliError> {
-        let answer = self.node.exchange(self.authorization(surroundings), Method::GET, path, None, surroundings)?;
+        let answer = self.node.exchange(self.authorization(surroundings), Request::get(path), None, RESPONSE_TIMEOUT, surroundings)?;
         Ok(String::from_utf8_lossy(&answer.body).into_owned())
     }
 
@@ -107,7 +110,36 @@ impl AdminClient {
     }
 
     fn send(&self, method: Method, path: &str, json: Option<&Value>, surroundings: &CliContext) -> Result<Value, CliError> {
-        let mut result = self.node.send(self.authorization(surroundings), method, path, json, surroundings);
+        self.with_token_help(self.node.send(self.authorization(surroundings), method, path, json, surroundings), surroundings)
+    }
+
+    /// Sends a change of a document or its dry run, and prints the errors that the node has found in the draft.
+    pub(super) fn send_change(
+        &self,
+        (method, path): (Method, &str),
+        precondition: Option<(HeaderName, String)>,
+        json: Option<&Value>,
+        surroundings: &CliContext,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Value, CliError> {
+        let may_change = precondition.is_some();
+        let request =
+            precondition.into_iter().fold(Request::builder().method(method).uri(path), |it, (name, value)| it.header(name, value));
+        let answer =
+            self.node.exchange(self.authorization(surroundings), request, json, CHANGE_TIMEOUT, surroundings).map_err(|error| {
+                let help =
+                    "a trial ends by itself within five seconds; `shoal history` at another node shows whether the change was stored";
+                CliError { help: if may_change { Some(help.into()) } else { error.help.clone() }, ..error }
+            })?;
+        let problem: Value =
+            if answer.status.is_success() { Value::Null } else { serde_json::from_slice(&answer.body).unwrap_or_default() };
+        for text in problem["problems"].as_array().into_iter().flatten().filter_map(|problem| problem["text"].as_str()) {
+            write!(terminal.err, "{text}")?;
+        }
+        self.with_token_help(self.node.read_answer(&answer), surroundings)
+    }
+
+    fn with_token_help(&self, mut result: Result<Value, CliError>, surroundings: &CliContext) -> Result<Value, CliError> {
         if let (Err(CliError { code: error::TOKEN, help, .. }), None) = (&mut result, &self.token) {
             *help = Some(local_node::token_help(self.node.address(surroundings), surroundings));
         }
@@ -143,7 +175,16 @@ impl AdminNode {
         json: Option<&Value>,
         surroundings: &CliContext,
     ) -> Result<Value, CliError> {
-        let answer = self.exchange(authorization, method, path, json, surroundings)?;
+        self.read_answer(&self.exchange(
+            authorization,
+            Request::builder().method(method).uri(path),
+            json,
+            RESPONSE_TIMEOUT,
+            surroundings,
+        )?)
+    }
+
+    fn read_answer(&self, answer: &HttpResponse) -> Result<Value, CliError> {
         if answer.status.is_success() {
             return serde_json::from_slice(&answer.body).map_err(|error| self.version_mismatch(&error.to_string()));
         }
@@ -153,12 +194,11 @@ impl AdminNode {
     fn exchange(
         &self,
         authorization: Option<String>,
-        method: Method,
-        path: &str,
+        mut request: http::request::Builder,
         json: Option<&Value>,
+        within: Duration,
         surroundings: &CliContext,
     ) -> Result<HttpResponse, CliError> {
-        let mut request = Request::builder().method(method).uri(path);
         if let Some(authorization) = authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
@@ -171,7 +211,7 @@ impl AdminNode {
             .body(Full::new(body))
             .map_err(|_| CliError::usage("the token is not one that a header can have", "copy it from what the node printed"))?;
         let trust = CertificateTrust::Authorities(self.ca.as_deref());
-        block_on(send_request(&*surroundings.world, self.address(surroundings), trust, request, RESPONSE_TIMEOUT))?
+        block_on(send_request(&*surroundings.world, self.address(surroundings), trust, request, within))?
     }
 
     fn version_mismatch(&self, why: &str) -> CliError {
@@ -209,6 +249,25 @@ impl AdminNode {
                 message: format!("{}: {}", self.name(), words("title").unwrap_or(said)),
                 help: problem["retry_after_s"].as_u64().map(|seconds| format!("try again in {seconds} s")),
             },
+            code @ ("E9053" | "E9054") => CliError {
+                exit: Exit::Errors,
+                code: error::known_code(code),
+                message: format!("{}; nothing was changed", words("title").unwrap_or_default()),
+                help: None,
+            },
+            code @ ("E9055" | "E9056" | "E9057" | "E9058" | "E9059") => CliError {
+                exit: if code == "E9056" { Exit::Refused } else { Exit::Failed },
+                code: error::known_code(code),
+                message: format!("nothing was changed: {said}"),
+                help: match code {
+                    "E9055" => Some("if that is intended, use --allow-open"),
+                    "E9057" => Some("look at it with `shoal history` and `shoal diff`, and apply again"),
+                    "E9058" => Some("every node serves what it had; if the change is right, --now applies it without a trial"),
+                    "E9059" => Some("correct that, or go on without a member by --skip NODE"),
+                    _ => None,
+                }
+                .map(String::from),
+            },
             "E9015" => CliError::usage(said, "see --help of the verb"),
             "E9016" => CliError {
                 exit: Exit::Refused,
@@ -217,9 +276,8 @@ impl AdminNode {
                 help: Some(said),
             },
             code @ ("E9017" | "E9018" | "E9019" | "E9020" | "E9021" | "E9022" | "E9023" | "E9024" | "E9030" | "E9031" | "E9032"
-            | "E9033" | "E9040" | "E9041" | "E9042" | "E9043" | "E9044" | "E9045" | "E9046" | "E9047" | "E9048" | "E9049") => {
-                CliError { exit: Exit::Failed, code: error::known_code(code), message: said, help: None }
-            }
+            | "E9033" | "E9040" | "E9041" | "E9042" | "E9043" | "E9044" | "E9045" | "E9046" | "E9047" | "E9048" | "E9049"
+            | "E9013" | "E9060" | "E9061") => CliError { exit: Exit::Failed, code: error::known_code(code), message: said, help: None },
             _ => CliError {
                 exit: Exit::Failed,
                 code: error::UNREACHABLE,

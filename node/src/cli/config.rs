@@ -1,9 +1,10 @@
-//! `shoal config`: the JSON Schema of configuration files, the configuration in effect with all defaults, and the stored records.
+//! `shoal config`: the documents of the cluster, the JSON Schema of configuration files, the configuration in effect with all defaults, and the stored records.
 
 use super::{
     CliContext, CliError, Exit, Terminal,
     admin_client::{AdminClient, CONNECTION_REFUSED},
     cluster::{ConfiguredNode, memory_error},
+    documents,
 };
 use crate::records::clients;
 use ::cluster::store::{RECORDS_FILE, RecordStore};
@@ -11,6 +12,14 @@ use std::path::PathBuf;
 
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Verb {
+    /// List the documents of the cluster.
+    List(documents::ReadArgs),
+    /// Print a document as it was applied.
+    Get(documents::GetArgs),
+    /// Remove a document from the cluster, after a trial.
+    Remove(documents::RemoveArgs),
+    /// Show changes that were acknowledged and are not served, and members that do not serve the documents.
+    Conflicts(documents::ReadArgs),
     /// Print the JSON Schema of configuration files, for editors.
     Schema,
     /// Print the configuration in effect as JSON, with all defaults, the position of each part, and no secrets.
@@ -30,6 +39,10 @@ pub(super) enum Verb {
 
 pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let shown = match verb {
+        Verb::List(args) => return documents::list(&args, context, terminal),
+        Verb::Get(args) => return documents::get(&args, context, terminal),
+        Verb::Remove(args) => return documents::remove(&args, context, terminal),
+        Verb::Conflicts(args) => return documents::conflicts(&args, context, terminal),
         Verb::Schema => ::config::json_schema(),
         Verb::Show { file, admin } => {
             let path = match file {

@@ -326,6 +326,52 @@ const TABLE: &[(&str, &str)] = &[
         "The link to the console works once and for a limited time. `shoal console` prints a new one, and the page also takes a token, or the \
          name and password of a user.",
     ),
+    (
+        "E9053",
+        "The draft has errors, by itself or together with the other documents of the cluster. `problems` has each with its document, \
+         file and line. Nothing was changed on any node.",
+    ),
+    (
+        "E9054",
+        "The change takes away a service, limit, provider or API that another document names; `problems` says where. Change that \
+         document first. Nothing was changed.",
+    ),
+    (
+        "E9055",
+        "Requests that need credentials or an allowed network now would be open to every caller after this change. Removing the last \
+         `[auth.NAME]` does that to all routes. If it is intended, use `--allow-open`, or `?allow_open=true`.",
+    ),
+    (
+        "E9056",
+        "The token may change only some documents, and may not take requests, services or limits of other documents. An operator \
+         whose token is not confined can apply the first version; what a document has then stays its own.",
+    ),
+    (
+        "E9057",
+        "Another change of the same document is under way, or was stored during the trial of this one. This one was not stored, so \
+         that it does not undo the other unseen. `shoal history NAME` shows the other one.",
+    ),
+    (
+        "E9058",
+        "One node has served the change on trial. It has stopped answering or panicked, a new endpoint has accepted no connection, or \
+         errors have risen that the impact did not foretell. The node serves the previous configuration again, and the change was not \
+         stored. `--now` applies a change without a trial.",
+    ),
+    (
+        "E9059",
+        "A member cannot serve the change: it lacks a secret, a listener or an allowance, its release is too old, or it has stopped \
+         answering. Nothing was changed. With `--skip NODE` the others go on, and that member keeps its whole last configuration.",
+    ),
+    (
+        "E9060",
+        "There is no document of this name, or no such revision. `shoal config list` lists the documents and `shoal history` their \
+         revisions, of which the last 20 are kept.",
+    ),
+    (
+        "E9061",
+        "PUT and DELETE of one route, service or limit work only for parts that such a PUT has made. This one is in a document or in the \
+         node's files, which would overwrite the change the next time that they are applied. Change it there.",
+    ),
 ];
 
 #[cfg(test)]

@@ -123,7 +123,10 @@ fn members_text(args: &Args, context: &CliContext) -> Result<String, CliError> {
     }
     Ok(match args.output {
         OutputFormat::Json => format!("{:#}\n", json!(members)),
-        OutputFormat::Text => table(&members),
+        // An older release does not have the page, and has nothing to add.
+        OutputFormat::Text => {
+            table(&members) + &super::documents::member_notes(&args.admin.get("/v1/config/conflicts", context).unwrap_or_default())
+        }
     })
 }
 

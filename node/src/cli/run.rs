@@ -52,6 +52,7 @@ fn start(
         insecure_dev: args.insecure_dev,
         token: args.join_token.clone().map(Secret::new),
         proxy: ProxySettings::from_environment(&context.environment),
+        environment: context.environment.clone(),
         demo: None,
     };
     serve(gateway, Some(files), given, context, terminal)

@@ -2,6 +2,7 @@
 
 use crate::{
     admin::node_metrics::update_metrics,
+    documents::{Composer, DocumentEnvironment, Documents, Serving},
     live::{current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, status::NodeStatus, supervision::Supervision},
     membership::{cluster_node::ClusterNode, limit_usage::LimitUsage, quotas::QuotaTask},
     node::Node,
@@ -24,17 +25,30 @@ pub(super) struct OpenedParts {
     pub(super) limiter: Arc<Limiter>,
     pub(super) cluster_node: Option<Arc<ClusterNode>>,
     pub(super) node_store: Option<Arc<NodeStore>>,
+    pub(super) composer: Arc<Composer>,
+    pub(super) serving: Serving,
 }
 
 /// Nothing runs yet.
 pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
-    let OpenedParts { telemetry, outbound, records, limiter, cluster_node, node_store } = opened;
+    let OpenedParts { telemetry, outbound, records, limiter, cluster_node, node_store, composer, serving } = opened;
     let world = outbound.world.clone();
     let startup_settings = StartupSettings::new(&first.gateway);
     let snapshot = Arc::new(CurrentSnapshot::new(first));
     let (listeners, logins) = (Arc::<Listeners>::default(), Arc::<Logins>::default());
     let status = Arc::new(NodeStatus::new(records.clone(), limiter.clone()));
     let supervision = Supervision::new(snapshot.clone(), outbound.clone(), &limiter, cluster_node.clone().map(|member| member as _));
+    let environment = DocumentEnvironment {
+        records: records.clone(),
+        cluster_node: cluster_node.clone(),
+        snapshot: snapshot.clone(),
+        status: status.clone(),
+        supervision: supervision.clone(),
+        connections: listeners.connections.clone(),
+        outbound: outbound.clone(),
+        telemetry: telemetry.clone(),
+    };
+    let documents = Documents::new(environment, composer, serving);
     let quotas = Arc::new(QuotaTask {
         world: world.clone(),
         limiter: limiter.clone(),
@@ -82,6 +96,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             status,
             supervision,
             cluster_node,
+            documents,
             quotas,
             limit_usage,
             requests: Arc::new(requests),

@@ -7,6 +7,7 @@
 //! and a configuration that has lost all its listeners or all its routes is applied only with `--allow-empty`.
 
 use crate::{
+    documents::Unusable,
     lifecycle::{problem_counts::ProblemCounts, reload_audit, running_node::RunningNode},
     live::reload_request::{ReloadRequest, ReloadResult},
     telemetry::events::{Event, EventKind},
@@ -100,13 +101,28 @@ impl ConfigFiles {
             running.count_rejected_revision();
             return (ReloadOutcome::Rejected { problems: loaded.problems, error: None }, watched(running, files));
         };
+        let reload = match running.node.documents.begin_reload(gateway).await {
+            Ok(reload) => reload,
+            Err(unusable) => {
+                running.count_rejected_revision();
+                let outcome = match unusable {
+                    Unusable::Problems(problems) => ReloadOutcome::Rejected { problems, error: None },
+                    Unusable::Other(why) => ReloadOutcome::Rejected { problems: loaded.problems, error: Some(why) },
+                };
+                return (outcome, watched(running, files));
+            }
+        };
+        let gateway = reload.gateway.clone();
         if let Some(error) = missing_section(&running.gateway(), &gateway).filter(|_| !allow_empty) {
             running.count_rejected_revision();
             return (ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error) }, watched(running, files));
         }
         let revision = gateway.revision.clone();
-        let outcome = match running.apply(gateway).await {
-            Ok(diff) => ReloadOutcome::Applied { revision, diff: Box::new(diff) },
+        let outcome = match running.switch.apply(gateway).await {
+            Ok(diff) => {
+                running.node.documents.finish_reload(reload);
+                ReloadOutcome::Applied { revision, diff: Box::new(diff) }
+            }
             Err(error) => ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error.to_string()) },
         };
         (outcome, watched(running, files))
@@ -132,6 +148,10 @@ impl ConfigFiles {
                 Some(request) = requests.recv() => Some(request),
                 () = tokio::time::sleep(CHECK_INTERVAL) => None,
             };
+            // A change of documents may have named other secrets. They are read once more, because they may have changed since.
+            if running.gateway().files.iter().any(|file| watched.binary_search(file).is_err()) {
+                watched = self::watched(running, watched);
+            }
             let now = stamps(&world, &watched).await;
             if now != seen {
                 wait_until_unchanged(&world, &watched, now).await;
@@ -219,6 +239,9 @@ impl ReloadOutcome {
 fn missing_section(current: &config::GatewayConfig, new: &config::GatewayConfig) -> Option<String> {
     let parts = [("listener", current.listeners.len(), new.listeners.len()), ("route", current.routes.len(), new.routes.len())];
     let (part, served, _) = parts.into_iter().find(|(_, served, new)| *served > 0 && *new == 0)?;
+    if part == "route" && new.config.source == config::ConfigOrigin::Cluster {
+        return Some(format!("the documents of the cluster have no route, and {served} are served now; `shoal apply` them first"));
+    }
     Some(format!("it has no {part}, and {served} are served now; if that is intended, use `shoal reload --allow-empty`"))
 }
 

@@ -1,34 +1,26 @@
 //! A node that serves, as the program sees it that has started it: what it listens on, reloads, and requests of operators to end it.
 //! How it ends is in `shutdown.rs`.
 
-use super::tasks::NodeTasks;
+use super::{switch::ConfigurationSwitch, tasks::NodeTasks};
 use crate::{
     admin::NodeBackend,
-    lifecycle::{
-        rollout::{HeldAddresses, Preparation},
-        saved_configuration,
-    },
     live::{drain::ShutdownMode, reload_request::ReloadRequest, start_error::StartError},
     node::Node,
 };
 use actors::runtime::root_watchdog::RootWatchdog;
-use cluster::{World, offload, planted};
-use config::{ConfigDiff, GatewayConfig, ListenerName, ListenerTls, Secret};
+use cluster::World;
+use config::{ConfigDiff, GatewayConfig, ListenerName, Secret};
 use std::{net::SocketAddr, sync::Arc};
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::mpsc;
 
 pub struct RunningNode {
     pub(crate) node: Arc<Node>,
     /// Other members read pages of the admin API through it, also where the node has no admin listener.
     pub(crate) _backend: Arc<NodeBackend>,
-    pub(crate) admin: Option<SocketAddr>,
+    pub(super) switch: Arc<ConfigurationSwitch>,
     pub(crate) admin_token: Secret,
-    /// As at the start.
-    pub(crate) admin_tls_settings: Option<ListenerTls>,
     pub(crate) tasks: NodeTasks,
     pub(crate) root_watchdog: RootWatchdog,
-    /// Two reloads at once would both bind the new listeners.
-    pub(crate) reload_lock: Mutex<()>,
 }
 
 impl RunningNode {
@@ -46,7 +38,7 @@ impl RunningNode {
     }
 
     pub fn admin_address(&self) -> Option<SocketAddr> {
-        self.admin
+        self.switch.admin
     }
 
     /// The token that the admin listener asks for: the configured one, or the one made at the start.
@@ -88,38 +80,6 @@ impl RunningNode {
     ///
     /// Connections stay open. Those on a listener that is gone are drained.
     pub async fn apply(&self, gateway: GatewayConfig) -> Result<ConfigDiff, StartError> {
-        let _one_at_a_time = self.reload_lock.lock().await;
-        let applied = self.apply_locked(Arc::new(gateway)).await;
-        match &applied {
-            Ok(diff) if diff.kept.is_some() => self.node.telemetry.stats.node.config_partly.add(1),
-            Ok(_) => self.node.telemetry.stats.node.config_applied.add(1),
-            Err(_) => self.count_rejected_revision(),
-        }
-        applied
-    }
-
-    async fn apply_locked(&self, gateway: Arc<GatewayConfig>) -> Result<ConfigDiff, StartError> {
-        let node = &self.node;
-        let previous = node.snapshot.load_full();
-        let mut diff = config::diff(&previous.gateway, &gateway);
-        diff.later = node.startup_settings.pending_changes(&gateway);
-        node.outbound.pods.begin(&gateway).await;
-        // Thousands of routes take too long for a thread that serves.
-        let mut rollout = offload(&*node.world, {
-            let (node, gateway) = (node.clone(), gateway.clone());
-            move || Preparation::new(&gateway, &node.shared_state(&previous), &node.listeners.settings()).into_rollout()
-        })
-        .await?;
-        if self.admin_tls_settings != gateway.admin.tls {
-            // Renewed certificates are taken over. All other changes of [admin] need a restart.
-            rollout.admin_tls = Ok(node.listeners.admin_tls.load_full());
-        }
-        diff.kept = rollout.admin_tls.as_ref().err().map(ToString::to_string);
-        rollout.bind(&*node.world, &HeldAddresses::of(node, self.admin)).await?;
-        rollout.commit(node).await;
-        if !planted("only-the-first-is-kept") {
-            saved_configuration::save(&*node.world, node.node_store.as_ref(), &gateway).await;
-        }
-        Ok(diff)
+        self.switch.apply(Arc::new(gateway)).await
     }
 }

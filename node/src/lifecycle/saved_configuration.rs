@@ -2,7 +2,7 @@
 //!
 //! The texts of its files are saved. Secrets and certificates are not: a start reads them from where the texts refer to.
 
-use crate::telemetry::log;
+use crate::{documents::OwnSource, telemetry::log};
 use cluster::{
     Disk, World, offload,
     store::{NodeStore, StoreError},
@@ -66,6 +66,14 @@ pub fn load_saved_configuration(
     let store = NodeStore::open_shared(disk.clone(), Some(folder)).ok()?;
     let saved = SavedConfiguration::read(&store)?;
     Some((saved.main.clone(), saved.load(disk.clone(), environment.clone())))
+}
+
+/// Documents are put together with the texts that the node serves, so that a file with errors on its disk keeps no change from it.
+pub(crate) fn own_source(disk: Arc<dyn Disk>, environment: Arc<HashMap<String, String>>) -> OwnSource {
+    Box::new(move |gateway| {
+        let saved = SavedConfiguration::from_gateway(gateway)?;
+        Some((saved.main.clone(), Box::new(SavedSource { saved, disk: disk.clone(), environment: environment.clone() })))
+    })
 }
 
 /// Reads the configuration's files from `saved`, and all other files from the disk.

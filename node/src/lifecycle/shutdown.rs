@@ -72,6 +72,7 @@ impl RunningNode {
         if !planted("last-lines-lost") {
             let _ = timeout(LOG_FLUSH_TIMEOUT, node.telemetry.access_log.flush(&*node.world)).await;
         }
+        node.documents.stop().await;
         if let Some(store) = node.node_store.clone() {
             // If this fails, the next start reports an unclean end.
             let _ = timeout(STORE_TIMEOUT, offload(&*node.world, move || store.end_run())).await;

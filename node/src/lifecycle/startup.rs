@@ -5,10 +5,12 @@
 
 use super::{
     assembly::{OpenedParts, assemble},
+    switch::ConfigurationSwitch,
     tasks::{NodeTasks, start_actors},
 };
 use crate::{
     admin::{Console, DemoControl, NodeBackend, server},
+    documents::Composer,
     lifecycle::{
         rollout::{self, HeldAddresses, Preparation},
         running_node::RunningNode,
@@ -35,12 +37,13 @@ use actors::{
 };
 use cluster::{
     WorkQueue, World,
+    documents::Library,
     keyring::{Keyring, SecretKey},
     offload, offload_in_order,
-    store::NodeStore,
+    store::{DocumentStore, NodeStore},
 };
 use config::{GatewayConfig, Secret};
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 /// How many keys of limits have a bucket of their own at the same time: about 90 MB if all of them are used.
 const LIMIT_KEYS: usize = 1_000_000;
@@ -54,6 +57,8 @@ pub struct StartOptions {
     pub token: Option<Secret>,
     /// For requests to issuers and token endpoints.
     pub proxy: ProxySettings,
+    /// The variables that documents of the cluster may refer to, as far as the node's file allows it.
+    pub environment: Arc<HashMap<String, String>>,
     /// The buttons of the console in `shoal demo`.
     pub demo: Option<Arc<dyn DemoControl>>,
 }
@@ -80,7 +85,8 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let keys = Arc::new(ApiKeyRegistry::default());
     outbound.pods.begin(&gateway).await;
     let shared = SharedState::new(&outbound, &limiter, &metrics, &keys);
-    let mut rollout = Preparation::new(&gateway, &shared, &[]).into_rollout()?.require_admin_tls()?;
+    let prepare = |gateway: &Arc<GatewayConfig>| Preparation::new(gateway, &shared, &[]).into_rollout()?.require_admin_tls();
+    let mut rollout = prepare(&gateway)?;
     rollout.bind(&*world, &HeldAddresses::default()).await?;
     let admin_token = gateway.admin.token.clone().unwrap_or_else(|| random_token(&*world));
     let admin_socket = match gateway.admin.bind {
@@ -89,12 +95,29 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     };
 
     let node_store = open_node_store(&world, &gateway).await?;
+    let library = Library::open(DocumentStore::new(world.disk(), gateway.node.state_dir.as_deref()), world.now());
+    let composer = Arc::new(Composer::new(library, saved_configuration::own_source(world.disk(), options.environment)));
+    // Only now, because the addresses and the folder are known to be this node's: a start that fails at those is no crash.
+    let (with_documents, serving) = composer.first(&gateway, &*world, prepare);
+    if let Some(with_documents) = with_documents {
+        rollout.snapshot = with_documents.snapshot;
+        let gateway = rollout.snapshot.gateway.clone();
+        if gateway.kubernetes.is_some() {
+            // Once more, so that the first requests find the pods.
+            outbound.pods.begin(&gateway).await;
+            rollout.snapshot = prepare(&gateway).map_or(rollout.snapshot, |again| again.snapshot);
+        }
+    }
+    let gateway = rollout.snapshot.gateway.clone();
     let join = JoinOptions { insecure_dev: options.insecure_dev, token: options.token };
     let cluster_node = ClusterNode::open(&world, &gateway, &join, node_store.as_ref(), &limiter, &keys).await;
     let cluster_node = cluster_node.map_err(|error| StartError::Cluster(Box::new(error)))?;
     let records = Arc::new(open_records(&world, &gateway, node_store.clone(), cluster_node.is_none(), keys).await);
     let telemetry = Arc::new(Telemetry::new(metrics, events, gateway.node.workers.unwrap_or(8), &*world));
-    let node = assemble(OpenedParts { telemetry, outbound, records, limiter, cluster_node, node_store }, rollout.snapshot.clone());
+    let node = assemble(
+        OpenedParts { telemetry, outbound, records, limiter, cluster_node, node_store, composer, serving },
+        rollout.snapshot.clone(),
+    );
     let console = Console::new(world.clone(), &gateway.node.name, &gateway.node.region, gateway.admin.tls.is_some(), options.demo);
     let backend = Arc::new(NodeBackend { node: node.clone(), console });
     restore_quotas(&node, &rollout.snapshot).await;
@@ -102,6 +125,9 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     rollout.commit(&node).await;
 
     let admin = admin_socket.as_ref().map(|socket| socket.address());
+    let admin_tls_settings = gateway.admin.tls.clone();
+    let switch = Arc::new(ConfigurationSwitch { node: node.clone(), admin, admin_tls_settings, turn: Default::default() });
+    node.documents.start(Arc::<ConfigurationSwitch>::downgrade(&switch)).await;
     let mut tasks = NodeTasks::start(&node);
     if let Some(socket) = admin_socket {
         tasks.add(server::accept(backend.clone(), admin_token.clone(), socket));
@@ -111,17 +137,7 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     node.status.set_started();
     let text = format!("{} has started: shoal {}, revision {}", gateway.node.name, env!("CARGO_PKG_VERSION"), gateway.revision);
     node.telemetry.events.add(Event::new(EventKind::Node, "started", &*gateway.node.name, text, world.wall_time()));
-    let admin_tls_settings = gateway.admin.tls.clone();
-    Ok(RunningNode {
-        node,
-        _backend: backend,
-        admin,
-        admin_token,
-        admin_tls_settings,
-        tasks,
-        root_watchdog,
-        reload_lock: Default::default(),
-    })
+    Ok(RunningNode { node, _backend: backend, switch, admin_token, tasks, root_watchdog })
 }
 
 /// `None` for a node that has neither a `state_dir` nor a cluster.

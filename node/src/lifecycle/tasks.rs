@@ -5,6 +5,7 @@ use crate::{
         NodeBackend,
         watch::{self, WatchedParts},
     },
+    documents::{Documents, Follower},
     live::{auth::IssuerKeysTask, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
     membership::{cluster_node::MemberEnvironment, load_task::LoadTask},
     node::Node,
@@ -32,6 +33,8 @@ impl NodeTasks {
             (node.outbound.clone(), node.telemetry.clone(), node.world.clone(), node.requests.clone());
         tasks.add(async move { outbound.upstreams.count_ticks().await });
         tasks.add(async move { telemetry.access_log.run(&*world, report_access_log_error).await });
+        let (telemetry, world) = (node.telemetry.clone(), node.world.clone());
+        tasks.add(async move { telemetry.request_sample.run(&*world).await });
         tasks.add(tasks.log_exporter.clone().run());
         tasks.add(tasks.span_exporter.clone().run());
         tasks.add(async move { requests.telemetry.stats.unread_requests.run(|| requests.log_unread_counts(false)).await });
@@ -77,6 +80,7 @@ pub(super) fn start_actors(backend: &Arc<NodeBackend>) -> RootWatchdog {
     log_unsupervised(&supervision.add_task("quotas", backend.node.quotas.clone()));
     log_unsupervised(&supervision.add_task("issuers", Arc::new(issuers)));
     log_unsupervised(&supervision.add_task("archive", Arc::new(RecordWriter(records.clone()))));
+    log_unsupervised(&supervision.add_task("documents", Arc::new(Follower(backend.node.documents.clone()))));
     let load = Arc::<Mutex<RegionLoad>>::default();
     let task =
         LoadTask { world: outbound.world.clone(), snapshot: snapshot.clone(), region: load.clone(), cluster_node: cluster_node.clone() };
@@ -92,6 +96,7 @@ pub(super) fn start_actors(backend: &Arc<NodeBackend>) -> RootWatchdog {
             load,
             supervision: Arc::downgrade(supervision),
             admin_pages: Arc::<NodeBackend>::downgrade(backend),
+            document_pages: Arc::<Documents>::downgrade(&backend.node.documents),
         };
         log_unsupervised(&supervision.add_branch("cluster", |branch| cluster_node.start(environment, branch)));
     }

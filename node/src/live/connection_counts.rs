@@ -9,7 +9,7 @@ use std::{
     net::IpAddr,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -29,6 +29,8 @@ pub(crate) struct ConnectionCounts {
     /// Only addresses with open connections, so it has at most `total` entries.
     addresses: Mutex<HashMap<AddressKey, usize>>,
     full_addresses: FullAddressLog,
+    /// Requests that a panic has ended.
+    panics: AtomicU64,
 }
 
 /// A counted connection. Dropping it decreases the counts.
@@ -39,6 +41,16 @@ pub(crate) struct CountedConnection {
 }
 
 impl ConnectionCounts {
+    /// For a request that ends without a response.
+    #[cold]
+    pub(crate) fn count_if_panicking(&self) {
+        self.panics.fetch_add(std::thread::panicking().into(), Relaxed);
+    }
+
+    pub(crate) fn panics(&self) -> u64 {
+        self.panics.load(Relaxed)
+    }
+
     pub(crate) fn admit(
         self: &Arc<Self>,
         listener: &Arc<LiveListener>,

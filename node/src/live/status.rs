@@ -9,6 +9,8 @@ use std::sync::{
 
 pub(crate) struct NodeStatus {
     is_started: AtomicBool,
+    /// Whether the node is to serve the documents of the cluster, and has none that it can serve.
+    awaits_configuration: AtomicBool,
     pub(crate) drain: DrainState,
     records: Arc<ReplicatedRecords>,
     limiter: Arc<Limiter>,
@@ -16,11 +18,21 @@ pub(crate) struct NodeStatus {
 
 impl NodeStatus {
     pub(crate) fn new(records: Arc<ReplicatedRecords>, limiter: Arc<Limiter>) -> Self {
-        Self { is_started: AtomicBool::new(false), drain: DrainState::default(), records, limiter }
+        Self {
+            is_started: AtomicBool::new(false),
+            awaits_configuration: AtomicBool::new(false),
+            drain: DrainState::default(),
+            records,
+            limiter,
+        }
     }
 
     pub(crate) fn set_started(&self) {
         self.is_started.store(true, SeqCst);
+    }
+
+    pub(crate) fn set_awaits_configuration(&self, awaits: bool) {
+        self.awaits_configuration.store(awaits, SeqCst);
     }
 
     pub(crate) fn is_started(&self) -> bool {
@@ -38,6 +50,7 @@ impl NodeStatus {
             (!self.is_started(), "starting"),
             (self.drain.is_announced(), "draining"),
             (self.records.catching_up().is_some(), "catching up with other nodes"),
+            (self.awaits_configuration.load(SeqCst), "no configuration from the cluster yet"),
             (self.limiter.is_awaiting_peer_quotas(), "waiting for the usage of quotas from other nodes"),
         ];
         all.into_iter().filter_map(|(holds, phrase)| holds.then_some(phrase))

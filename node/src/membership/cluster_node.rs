@@ -21,6 +21,7 @@ mod admin_backend;
 mod background_tasks;
 mod certificate;
 mod departed_peers;
+mod document_pages;
 mod gossip_run;
 mod issuer_keys;
 mod known_peers;
@@ -46,7 +47,7 @@ use super::{
 };
 use crate::{
     live::{connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision},
-    membership::member_pages::AdminPages,
+    membership::member_pages::{AdminPages, DocumentPages},
     outbound::Outbound,
     protocol::tls::ReadFile,
     records::{CatchUpReason, ReplicatedRecords},
@@ -122,6 +123,15 @@ pub(crate) struct MemberEnvironment {
     /// This and the pages are weak, because they hold the [`ClusterNode`].
     pub(crate) supervision: Weak<Supervision>,
     pub(crate) admin_pages: Weak<dyn AdminPages>,
+    pub(crate) document_pages: Weak<dyn DocumentPages>,
+}
+
+impl MemberEnvironment {
+    /// Whether the node would answer requests wrongly without the records of its peers.
+    fn needs_records(&self) -> bool {
+        let gateway = &self.snapshot.load().gateway;
+        !gateway.providers.is_empty() || gateway.config.source == config::ConfigOrigin::Cluster
+    }
 }
 
 /// Why a node with a `[cluster]` does not start.
@@ -312,7 +322,7 @@ impl ClusterNode {
         let (other_nodes, _) = self.known_at_start;
         if matches!(*self.certificate_source(), CertificateSource::Token(_)) || other_nodes > 0 && environment.records.is_blank() {
             environment.records.start_catching_up(CatchUpReason::Joined);
-        } else if other_nodes > 0 && !environment.snapshot.load().gateway.providers.is_empty() {
+        } else if other_nodes > 0 && environment.needs_records() {
             environment.records.start_catching_up(CatchUpReason::Restarted);
         }
         // A missing `state_dir` is reported by the check of the configuration.

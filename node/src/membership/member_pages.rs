@@ -77,3 +77,15 @@ pub struct MemberAnswer {
 pub(crate) trait AdminPages: Send + Sync {
     fn page(self: Arc<Self>, path: String, query: String, request_id: RequestId) -> BoxFuture<'static, Response<Bytes>>;
 }
+
+/// The pages with which members pass documents on and try drafts. `None` if there is no such page.
+pub(crate) trait DocumentPages: Send + Sync {
+    fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>>;
+}
+
+/// Why a member has not given one of the [`DocumentPages`].
+pub(crate) enum PageFailure {
+    /// Its release does not have the page.
+    Unknown,
+    Unreachable(String),
+}

@@ -163,6 +163,7 @@ impl Drop for RequestContext {
         }
         // Without a status no response was begun: the caller closed its connection first.
         let status = report.status.unwrap_or_else(|| {
+            connection.environment.connections.count_if_panicking();
             report.error_code = Some(rejection::CALLER_GONE);
             rejection::caller_gone_status()
         });

@@ -115,7 +115,7 @@ impl NodeHost {
         let gateway =
             gateway.ok_or_else(|| format!("the file of a node has mistakes, and it remembers no other: {:?}", loaded.problems))?;
         self.starts().push(NodeStart { at: shim::elapsed(), is_sound, serves: gateway.revision.clone() });
-        let given = StartOptions { insecure_dev: true, ..StartOptions::default() };
+        let given = StartOptions { insecure_dev: true, environment: Arc::clone(&self.environment), ..StartOptions::default() };
         let running = start_with_options(Arc::new(self.world.clone()), gateway, given).await?;
         self.up.store(true, Relaxed);
         let admin = running.admin_address().ok_or("this gateway has an admin listener")?;

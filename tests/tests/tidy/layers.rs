@@ -13,6 +13,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "node",
             "listener",
             "request",
+            "documents",
             "membership",
             "live",
             "records",

@@ -1,6 +1,6 @@
 //! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
 
-use super::{ClusterNode, issuer_keys, quota_fetch, record_sync};
+use super::{ClusterNode, document_pages, issuer_keys, quota_fetch, record_sync};
 use crate::{
     membership::{
         enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
@@ -195,6 +195,10 @@ impl ClusterNode {
         let Some(environment) = self.environment() else { return unreachable("the node is starting") };
         if let Some(page) = ask.path.strip_prefix(record_sync::PAGE_PREFIX) {
             return reply_with(record_sync::page(&environment.records, &*self.world, page, &ask.query).await);
+        }
+        if let Some(page) = ask.path.strip_prefix(document_pages::PAGE_PREFIX) {
+            let Some(pages) = environment.document_pages.upgrade() else { return unreachable("the node ends") };
+            return reply_with(pages.page(page.into(), ask.query).await);
         }
         if ask.path == issuer_keys::PAGE_PATH {
             return reply_with(issuer_keys::page(&environment.snapshot, &*self.world, &ask.query).await);

@@ -196,9 +196,7 @@ impl ClusterNode {
                     // A node that has not joined has no keys yet, and no peer to get them from.
                     let has_joined = !matches!(*self.certificate_source(), CertificateSource::Token(_));
                     let gives_up = match reason {
-                        CatchUpReason::Joined => {
-                            elapsed >= JOINED_MAX && (has_joined || environment.snapshot.load().gateway.providers.is_empty())
-                        }
+                        CatchUpReason::Joined => elapsed >= JOINED_MAX && (has_joined || !environment.needs_records()),
                         CatchUpReason::Restarted => elapsed >= RESTARTED_MAX,
                     };
                     if differing.is_settled(now) || gives_up {

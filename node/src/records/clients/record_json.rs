@@ -123,6 +123,7 @@ pub(crate) fn record_json(record: &Record) -> Value {
         RecordKind::AUDIT => json!("audit"),
         RecordKind::SIGNING_KEY => json!("signing_key"),
         RecordKind::REVOKED_TOKEN => json!("revoked_token"),
+        RecordKind::DOCUMENT => json!("document"),
         RecordKind(other) => json!(other),
     };
     let key = ApiKeyId::from_record_id(record.id).filter(|_| record.kind == RecordKind::API_KEY);

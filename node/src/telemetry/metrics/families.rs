@@ -214,6 +214,14 @@ families! {
     CONFIG_INFO: Gauge, Count, "shoal_config_info" { version: Fixed, hash: Fixed };
     /// Reloads by result: `applied`; `partly`, where the new certificate of `[admin]` is invalid and the old one stays in use; `rejected`, where the last good configuration stays.
     CONFIG_APPLY: Counter, Count, "shoal_config_apply_total" { result: Fixed };
+    /// Changes of documents through this node, by result: `applied`; `taken_back` after their trial; `refused`.
+    CONFIG_CHANGES: Counter, Count, "shoal_config_changes_total" { result: Fixed };
+    /// Documents that the cluster holds.
+    CONFIG_DOCUMENTS: Gauge, Count, "shoal_config_documents" {};
+    /// Changes of documents that were acknowledged and are not served; `shoal config conflicts` says why.
+    CONFIG_CONFLICTS: Gauge, Count, "shoal_config_conflicts" {};
+    /// 1 while the node cannot serve the current documents and keeps its last configuration; `shoal members` says why.
+    CONFIG_HELD: Gauge, Count, "shoal_config_held" {};
 
     /// Members of the cluster, including this node: `alive`, `gone` without notice, or `left`.
     CLUSTER_MEMBERS: Gauge, Count, "shoal_cluster_members" { seen: Fixed };

@@ -1,0 +1,82 @@
+//! Blobs are named by their SHA-256, so any node may supply one, and equal contents are stored once.
+
+use aws_lc_rs::digest;
+use bytes::Bytes;
+use config::DocumentContent;
+use prost::Message;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+use std::{collections::BTreeMap, fmt};
+
+/// Digits of a hash that operators see.
+const SHORT: usize = 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct BlobId(pub [u8; 32]);
+
+impl BlobId {
+    pub fn of(bytes: &[u8]) -> Self {
+        Self(*digest::digest(&digest::SHA256, bytes).as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    }
+
+    pub fn parse(text: &str) -> Option<Self> {
+        if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return None;
+        }
+        let half = |digits: &str| u128::from_str_radix(digits, 16).ok().map(u128::to_be_bytes);
+        [half(&text[..32])?, half(&text[32..])?].as_flattened().try_into().ok().map(Self)
+    }
+
+    /// The name of a revision for operators.
+    pub fn short(self) -> String {
+        self.to_string()[..SHORT].into()
+    }
+}
+
+impl fmt::Display for BlobId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.as_chunks::<16>().0.iter().try_for_each(|half| write!(f, "{:032x}", u128::from_be_bytes(*half)))
+    }
+}
+
+impl fmt::Debug for BlobId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.short())
+    }
+}
+
+impl Serialize for BlobId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for BlobId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::parse(&String::deserialize(deserializer)?).ok_or_else(|| D::Error::custom("a hash has 64 hexadecimal digits"))
+    }
+}
+
+/// The files of a document as they were written. Text is replicated, so that no release drops a key that it does not know.
+#[derive(Clone, PartialEq, Message)]
+struct StoredContent {
+    #[prost(string, tag = "1")]
+    main: String,
+    #[prost(btree_map = "string, bytes", tag = "2")]
+    files: BTreeMap<String, Vec<u8>>,
+}
+
+pub fn encode_content(content: &DocumentContent) -> Bytes {
+    let files = content.files.iter().map(|(path, bytes)| (path.to_string(), bytes.to_vec())).collect();
+    StoredContent { main: content.main.to_string(), files }.encode_to_vec().into()
+}
+
+pub fn decode_content(bytes: &[u8]) -> Option<DocumentContent> {
+    let StoredContent { main, files } = StoredContent::decode(bytes).ok()?;
+    let content =
+        DocumentContent { main: main.into(), files: files.into_iter().map(|(path, bytes)| (path.into(), bytes.into())).collect() };
+    content.validate().is_ok().then_some(content)
+}
+
+pub(super) fn to_json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("names, numbers and hashes are JSON").into()
+}

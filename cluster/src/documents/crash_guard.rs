@@ -1,0 +1,190 @@
+//! Keeps a node from crashing with the same configuration for ever. A trial misses a crash that comes late, or with rare requests.
+//!
+//! The node notes on its disk what it is about to load, and calls that good once it has run for [`GOOD_AFTER`]. After
+//! [`UNCLEAN_ENDS_MAX`] ends before that, it starts with an earlier configuration, and tries the current one again from time to time.
+
+use super::BlobId;
+use crate::{backoff::backoff, planted};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+pub const GOOD_AFTER: Duration = Duration::from_secs(10 * 60);
+const UNCLEAN_ENDS_MAX: u32 = 3;
+
+/// Bounds of the time until the current configuration is tried again.
+const RETRY_MIN: Duration = Duration::from_secs(2 * 60);
+const RETRY_MAX: Duration = Duration::from_secs(2 * 60 * 60);
+
+/// Of configurations that follow each other faster, only some can become good. This bounds what has to be kept.
+const CANDIDATE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Configurations are named by the hash of their list.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CrashGuard {
+    pub good: Option<BlobId>,
+    /// What was served last, apart from trials and fallbacks.
+    pub last: Option<BlobId>,
+    /// What was loaded last, and is the suspect after a crash.
+    pub attempt: Option<BlobId>,
+    /// What an unclean end would count against.
+    at_risk: Option<Risk>,
+    unclean_ends: u32,
+    /// Unclean ends while the earlier configuration was loaded.
+    failed_fallbacks: u32,
+    /// Configurations that are not good yet, and since when they were served.
+    #[serde(skip)]
+    candidates: VecDeque<(Instant, BlobId)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum Risk {
+    Current,
+    Fallback,
+}
+
+/// What a node starts with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StartChoice {
+    Current,
+    /// The last good configuration, or else the one before the latest change.
+    Fallback,
+    /// No documents, so that at least the admin API and the links to peers come up.
+    Nothing,
+}
+
+impl CrashGuard {
+    /// Counts the end of the previous run, if that has left a risk noted.
+    pub fn start(&mut self) -> StartChoice {
+        match self.at_risk.take().filter(|_| !planted("crashes-uncounted")) {
+            Some(Risk::Current) => self.unclean_ends = self.unclean_ends.saturating_add(1),
+            Some(Risk::Fallback) => self.failed_fallbacks = self.failed_fallbacks.saturating_add(1),
+            None => {}
+        }
+        match (self.unclean_ends, self.failed_fallbacks) {
+            (..UNCLEAN_ENDS_MAX, _) => StartChoice::Current,
+            (_, ..UNCLEAN_ENDS_MAX) => StartChoice::Fallback,
+            _ => StartChoice::Nothing,
+        }
+    }
+
+    pub fn unclean_ends(&self) -> u32 {
+        self.unclean_ends
+    }
+
+    /// Random, so that nodes that have crashed together do not try together.
+    pub fn retry_delay(&self, chance: u64) -> Duration {
+        backoff(self.unclean_ends.saturating_sub(UNCLEAN_ENDS_MAX) + 1, chance, RETRY_MIN, RETRY_MAX)
+    }
+
+    /// To be stored before the configuration is loaded.
+    pub fn before_loading(&mut self, list: BlobId) {
+        (self.attempt, self.at_risk) = (Some(list), Some(Risk::Current));
+    }
+
+    pub fn before_fallback(&mut self) {
+        self.at_risk = Some(Risk::Fallback);
+    }
+
+    /// An end from now on says nothing about the cluster's configuration: the node stops, serves a fallback, or loads a draft.
+    pub fn suspend(&mut self) {
+        self.at_risk = None;
+    }
+
+    /// The node is back at what it has served last.
+    pub fn resume(&mut self) {
+        self.at_risk = (!self.candidates.is_empty()).then_some(Risk::Current);
+    }
+
+    pub fn serves(&mut self, list: BlobId, now: Instant) {
+        if self.candidates.back().is_none_or(|(_, newest)| *newest != list) {
+            if let [.., (before, _), (newest, _)] = self.candidates.make_contiguous()
+                && newest.saturating_duration_since(*before) < CANDIDATE_INTERVAL
+                && now.saturating_duration_since(*newest) < CANDIDATE_INTERVAL
+            {
+                self.candidates.pop_back();
+            }
+            self.candidates.push_back((now, list));
+        }
+        (self.last, self.attempt, self.at_risk) = (Some(list), Some(list), Some(Risk::Current));
+    }
+
+    /// When [`CrashGuard::advance`] has something to do.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.candidates.front().map(|(since, _)| *since + GOOD_AFTER)
+    }
+
+    /// Calls good what the node has survived for long enough.
+    pub fn advance(&mut self, now: Instant) {
+        while self.deadline().is_some_and(|deadline| deadline <= now) {
+            self.good = self.candidates.pop_front().map(|(_, list)| list);
+            (self.unclean_ends, self.failed_fallbacks) = (0, 0);
+            if self.candidates.is_empty() {
+                self.at_risk = None;
+            }
+        }
+    }
+
+    /// The lists whose blobs have to be kept.
+    pub(super) fn lists(&self) -> impl Iterator<Item = BlobId> {
+        [self.good, self.last, self.attempt].into_iter().flatten().chain(self.candidates.iter().map(|(_, list)| *list))
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "any instant will do")]
+mod tests {
+    use super::*;
+
+    fn restarted(guard: &mut CrashGuard) -> StartChoice {
+        *guard = serde_json::from_slice(&serde_json::to_vec(guard).expect("JSON")).expect("what was stored");
+        guard.start()
+    }
+
+    #[test]
+    fn three_early_crashes_lead_to_the_last_good_configuration_and_three_more_to_none() {
+        let (now, good, bad, mut guard) = (Instant::now(), BlobId::of(b"good"), BlobId::of(b"bad"), CrashGuard::default());
+        guard.serves(good, now);
+        guard.advance(now + GOOD_AFTER);
+        assert_eq!(restarted(&mut guard), StartChoice::Current);
+        for expected in [StartChoice::Current, StartChoice::Current, StartChoice::Fallback] {
+            guard.before_loading(bad);
+            guard.serves(bad, now);
+            guard.advance(now + GOOD_AFTER / 2);
+            assert_eq!((restarted(&mut guard), guard.good), (expected, Some(good)));
+        }
+        for expected in [StartChoice::Fallback, StartChoice::Fallback, StartChoice::Nothing] {
+            guard.before_fallback();
+            assert_eq!(restarted(&mut guard), expected);
+        }
+        guard.serves(good, now);
+        guard.advance(now + GOOD_AFTER);
+        assert_eq!(restarted(&mut guard), StartChoice::Current, "ten good minutes clear the count");
+    }
+
+    #[test]
+    fn clean_ends_and_ends_in_a_trial_do_not_count() {
+        let mut guard = CrashGuard::default();
+        for _ in 0..10 {
+            guard.serves(BlobId::of(b"a"), Instant::now());
+            guard.suspend();
+            assert_eq!(restarted(&mut guard), StartChoice::Current);
+        }
+    }
+
+    #[test]
+    fn with_a_change_every_second_a_recent_one_is_good_and_few_are_kept() {
+        let (start, mut guard) = (Instant::now(), CrashGuard::default());
+        let list = |second: u64| BlobId::of(&second.to_le_bytes());
+        for second in 0..3_600 {
+            let now = start + Duration::from_secs(second);
+            guard.serves(list(second), now);
+            guard.advance(now);
+            assert!(guard.lists().count() <= 15);
+        }
+        assert!((2_900..3_000).any(|second| guard.good == Some(list(second))));
+    }
+}

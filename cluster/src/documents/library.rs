@@ -1,0 +1,355 @@
+//! The blobs and changes that a node has, in memory and on its disk, and which of them it keeps.
+//!
+//! A change is admitted only with all blobs that serving it needs, so the library always gives a whole configuration. Other blobs, such
+//! as those of drafts, stay in memory for [`UNUSED_KEPT`].
+
+use super::{BlobId, Contents, CrashGuard, DocumentList, Head, Heads, blob::to_json, decode_content};
+use crate::store::{DocumentStore, StoreError};
+use bytes::Bytes;
+use config::{Document, DocumentContent};
+use std::{
+    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+/// Revisions that are kept of each document.
+pub const HISTORY_KEPT: usize = 20;
+
+/// The size of all earlier revisions together. The oldest go first.
+const HISTORY_BYTES: usize = 64 << 20;
+
+/// The size of all blobs.
+const BYTES_MAX: usize = 512 << 20;
+
+const UNUSED_KEPT: Duration = Duration::from_secs(2 * 60);
+
+const BLOB: &str = "blob/";
+const HEAD: &str = "head/";
+pub(crate) const GUARD: &str = "guard";
+
+pub struct Library {
+    store: DocumentStore,
+    /// Held while the disk is written, which may take any time. Taken before `state`.
+    disk_access: Mutex<()>,
+    state: Mutex<LibraryState>,
+}
+
+#[derive(Default)]
+struct LibraryState {
+    blobs: BTreeMap<BlobId, Blob>,
+    bytes: usize,
+    heads: Heads,
+    /// Counts the changes of `heads`.
+    generation: u64,
+    guard: CrashGuard,
+    stored_guard: Bytes,
+    /// What the next write changes; `None` deletes.
+    unwritten: BTreeMap<String, Option<Bytes>>,
+    trouble: Option<StoreError>,
+}
+
+struct Blob {
+    bytes: Bytes,
+    used: Instant,
+    /// Whether it is on the disk, or waits to be written.
+    is_kept: bool,
+    /// Decoded once, so that an unchanged document is known by its address.
+    content: Option<Arc<DocumentContent>>,
+}
+
+/// There is no room for another blob.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LibraryFull;
+
+impl fmt::Display for LibraryFull {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "documents, their history and the drafts of the last two minutes take {} MiB, which is the limit", BYTES_MAX >> 20)
+    }
+}
+
+impl Library {
+    /// Blocks. What is damaged is left out, and fetched from peers again.
+    pub fn open(store: DocumentStore, now: Instant) -> Self {
+        let mut state = LibraryState::default();
+        let mut heads = Vec::new();
+        let read = store.each(|name, bytes| {
+            if name.starts_with(BLOB) {
+                state.bytes += bytes.len();
+                state
+                    .blobs
+                    .insert(BlobId::of(bytes), Blob { bytes: Bytes::copy_from_slice(bytes), used: now, is_kept: true, content: None });
+            } else if name.starts_with(HEAD) {
+                heads.extend(bytes.try_into().ok().map(BlobId));
+            } else if name == GUARD {
+                state.guard = serde_json::from_slice(bytes).unwrap_or_default();
+            }
+        });
+        state.trouble = read.err();
+        state.stored_guard = to_json(&state.guard);
+        for id in heads {
+            if let Some(head) = state.head(id).filter(|_| state.missing(id, false).is_empty()) {
+                state.heads.insert(head);
+            }
+        }
+        if state.heads.latest().is_some_and(|latest| !state.missing(latest.id, true).is_empty()) {
+            state.heads = Heads::default();
+        }
+        Self { store, disk_access: Mutex::default(), state: Mutex::new(state) }
+    }
+
+    pub fn add(&self, bytes: Bytes, now: Instant) -> Result<BlobId, LibraryFull> {
+        let id = BlobId::of(&bytes);
+        self.state().add(id, bytes, now).map(|()| id)
+    }
+
+    pub fn add_list(&self, list: &DocumentList, now: Instant) -> Result<BlobId, LibraryFull> {
+        let (id, blobs) = list.encode();
+        let mut state = self.state();
+        blobs.into_iter().try_for_each(|(id, bytes)| state.add(id, bytes, now)).map(|()| id)
+    }
+
+    pub fn blob(&self, id: BlobId) -> Option<Bytes> {
+        self.state().blob(id).cloned()
+    }
+
+    pub fn head(&self, id: BlobId) -> Option<Arc<Head>> {
+        self.state().head(id)
+    }
+
+    pub fn list(&self, id: BlobId) -> Option<DocumentList> {
+        self.state().list(id)
+    }
+
+    pub fn content(&self, id: BlobId) -> Option<Arc<DocumentContent>> {
+        let mut state = self.state();
+        let blob = state.blobs.get_mut(&id)?;
+        if blob.content.is_none() {
+            blob.content = decode_content(&blob.bytes).map(Arc::new);
+        }
+        blob.content.clone()
+    }
+
+    /// `Err` has the name of a document whose content is missing or cannot be read.
+    pub fn documents(&self, contents: &Contents) -> Result<Vec<Document>, Arc<str>> {
+        let document =
+            |(name, id): (&Arc<str>, &BlobId)| Ok(Document { name: name.clone(), content: self.content(*id).ok_or(name.clone())? });
+        contents.iter().map(document).collect()
+    }
+
+    /// The blobs to fetch next for a revision; those may name further ones. `with_list` is for the latest change, whose list is served.
+    pub fn missing(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
+        self.state().missing(revision, with_list)
+    }
+
+    /// Keeps the blobs of a draft for another [`UNUSED_KEPT`].
+    pub fn touch(&self, revision: BlobId, now: Instant) {
+        let mut state = self.state();
+        for id in state.needed(revision, true) {
+            state.blobs.entry(id).and_modify(|blob| blob.used = now);
+        }
+    }
+
+    /// Has the next write store what a revision needs.
+    pub fn keep(&self, revision: BlobId) {
+        let mut state = self.state();
+        let needed = state.needed(revision, true);
+        state.keep(needed);
+    }
+
+    /// Takes over those of the revisions whose blobs are here, up to the latest one whose list is here, too. Returns the new ones.
+    pub fn admit(&self, revisions: &[BlobId]) -> Vec<Arc<Head>> {
+        let mut state = self.state();
+        let whole = revisions.iter().filter(|id| state.missing(**id, false).is_empty());
+        let mut whole: Vec<Arc<Head>> = whole.filter_map(|id| state.head(*id)).collect();
+        whole.sort_by(|a, b| a.order().cmp(&b.order()));
+        let latest = state.heads.latest().cloned();
+        while let Some(last) = whole.last().filter(|last| latest.as_ref().is_none_or(|latest| last.order() > latest.order())) {
+            if state.missing(last.id, true).is_empty() {
+                let needed = state.needed(last.id, true);
+                state.keep(needed);
+                break;
+            }
+            whole.pop();
+        }
+        whole.retain(|head| state.heads.insert(head.clone()));
+        for head in &whole {
+            state.keep([head.id].into_iter().chain(head.revision.content));
+            state.unwritten.insert(format!("{HEAD}{}", head.record().id()), Some(Bytes::copy_from_slice(&head.id.0)));
+            state.generation += 1;
+        }
+        whole
+    }
+
+    pub fn generation(&self) -> u64 {
+        self.state().generation
+    }
+
+    pub fn with_heads<T>(&self, look: impl FnOnce(&Heads) -> T) -> T {
+        look(&self.state().heads)
+    }
+
+    /// Reads or changes the guard. [`Library::write`] stores it, with the lists that it names.
+    pub fn guard<T>(&self, act: impl FnOnce(&mut CrashGuard) -> T) -> T {
+        act(&mut self.state().guard)
+    }
+
+    /// The revisions of a document that are here, the latest first.
+    pub fn history(&self, document: &str) -> Vec<Arc<Head>> {
+        self.state().history(document).0
+    }
+
+    /// Forgets what nothing needs. Returns the blobs of the history that are missing, which peers may have.
+    pub fn tidy(&self, now: Instant) -> Vec<BlobId> {
+        let mut state = self.state();
+        let mut kept: BTreeSet<BlobId> = state.heads.iter().flat_map(|head| state.needed(head.id, false)).collect();
+        kept.extend(state.heads.latest().into_iter().flat_map(|latest| state.needed(latest.id, true)));
+        kept.extend(state.guard.lists().flat_map(|list| state.needed_by_list(list, None)));
+        let (mut earlier, mut missing) = (Vec::new(), Vec::new());
+        for document in state.heads.documents() {
+            let (history, lacking) = state.history(document);
+            missing.extend(lacking);
+            earlier.extend(history);
+        }
+        earlier.sort_by(|a, b| b.order().cmp(&a.order()));
+        let mut room = HISTORY_BYTES;
+        for id in earlier.iter().flat_map(|head| [head.id].into_iter().chain(head.revision.content)) {
+            match state.blob(id) {
+                Some(_) if kept.contains(&id) => {}
+                Some(bytes) if bytes.len() <= room => _ = (room -= bytes.len(), kept.insert(id)),
+                Some(_) => room = 0,
+                None => missing.push(id),
+            }
+        }
+        for (id, blob) in std::mem::take(&mut state.blobs) {
+            if kept.contains(&id) || now.saturating_duration_since(blob.used) < UNUSED_KEPT {
+                state.blobs.insert(id, blob);
+                continue;
+            }
+            state.bytes -= blob.bytes.len();
+            if blob.is_kept {
+                state.unwritten.insert(format!("{BLOB}{id}"), None);
+            }
+        }
+        state.keep(kept);
+        // With little room, what is fetched would be forgotten again.
+        if room < HISTORY_BYTES / 2 { Vec::new() } else { missing }
+    }
+
+    /// Stores all that has changed, or nothing. Blocks. After an error, the next write tries again.
+    pub fn write(&self) -> Result<(), StoreError> {
+        let _writing = self.disk_access.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changes = {
+            let mut state = self.state();
+            let guard = to_json(&state.guard);
+            if guard != state.stored_guard {
+                let lists: BTreeSet<BlobId> = [state.guard.good, state.guard.last, state.guard.attempt].into_iter().flatten().collect();
+                let needed: Vec<BlobId> = lists.into_iter().flat_map(|list| state.needed_by_list(list, None)).collect();
+                state.keep(needed);
+                state.stored_guard = guard.clone();
+                state.unwritten.insert(GUARD.into(), Some(guard));
+            }
+            std::mem::take(&mut state.unwritten)
+        };
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let written = self.store.write(&changes);
+        let mut state = self.state();
+        if written.is_err() {
+            changes.append(&mut state.unwritten);
+            state.unwritten = changes;
+        }
+        state.trouble = written.clone().err();
+        written
+    }
+
+    /// Why the last access to the disk has failed.
+    pub fn trouble(&self) -> Option<StoreError> {
+        self.state().trouble.clone()
+    }
+
+    fn state(&self) -> MutexGuard<'_, LibraryState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LibraryState {
+    fn add(&mut self, id: BlobId, bytes: Bytes, now: Instant) -> Result<(), LibraryFull> {
+        if let Some(blob) = self.blobs.get_mut(&id) {
+            blob.used = now;
+        } else if self.bytes + bytes.len() > BYTES_MAX {
+            return Err(LibraryFull);
+        } else {
+            self.bytes += bytes.len();
+            self.blobs.insert(id, Blob { bytes, used: now, is_kept: false, content: None });
+        }
+        Ok(())
+    }
+
+    fn keep(&mut self, ids: impl IntoIterator<Item = BlobId>) {
+        for id in ids {
+            if let Some(blob) = self.blobs.get_mut(&id).filter(|blob| !blob.is_kept) {
+                blob.is_kept = true;
+                self.unwritten.insert(format!("{BLOB}{id}"), Some(blob.bytes.clone()));
+            }
+        }
+    }
+
+    fn blob(&self, id: BlobId) -> Option<&Bytes> {
+        self.blobs.get(&id).map(|blob| &blob.bytes)
+    }
+
+    fn head(&self, id: BlobId) -> Option<Arc<Head>> {
+        Some(Arc::new(Head { id, revision: serde_json::from_slice(self.blob(id)?).ok()? }))
+    }
+
+    fn list(&self, id: BlobId) -> Option<DocumentList> {
+        DocumentList::decode(id, |part| self.blob(part))
+    }
+
+    fn missing(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
+        let mut needed = self.needed(revision, with_list);
+        needed.retain(|id| !self.blobs.contains_key(id));
+        needed
+    }
+
+    /// The blobs that a revision needs, as far as those that are here tell.
+    fn needed(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
+        let Some(head) = self.head(revision) else { return vec![revision] };
+        let mut needed: Vec<BlobId> = [revision].into_iter().chain(head.revision.content).collect();
+        if with_list {
+            needed.extend(self.needed_by_list(head.revision.list, Some(&head.revision.document)));
+        }
+        needed
+    }
+
+    /// The content of `replaced` is not needed.
+    fn needed_by_list(&self, id: BlobId, replaced: Option<&str>) -> Vec<BlobId> {
+        let parts = self.blob(id).and_then(|index| DocumentList::parts(index)).unwrap_or_default();
+        let contents = self.list(id).unwrap_or_default().contents();
+        let contents = contents.into_iter().filter(|(name, _)| Some(&**name) != replaced).map(|(_, content)| content);
+        [id].into_iter().chain(parts).chain(contents).collect()
+    }
+
+    /// Also returns the revisions that would belong to it and are not here.
+    fn history(&self, document: &str) -> (Vec<Arc<Head>>, Vec<BlobId>) {
+        let mut next: BinaryHeap<(u64, BlobId)> = self.heads.of(document).map(|head| (head.revision.stamp, head.id)).collect();
+        let mut seen: BTreeSet<BlobId> = next.iter().map(|(_, id)| *id).collect();
+        let (mut history, mut missing) = (Vec::new(), Vec::new());
+        while let Some(head) = next.pop().and_then(|(_, id)| self.head(id)) {
+            history.push(head.clone());
+            if history.len() == HISTORY_KEPT {
+                break;
+            }
+            for id in head.revision.predecessors().filter(|id| seen.insert(*id)) {
+                match self.head(id) {
+                    Some(earlier) => next.push((earlier.revision.stamp, id)),
+                    None => missing.push(id),
+                }
+            }
+        }
+        (history, missing)
+    }
+}

@@ -1,0 +1,158 @@
+//! Decides which version of each document is served. The result depends on the changes alone, not on the order in which they arrived.
+//!
+//! The latest change was checked with its list, so both together are a valid configuration. Changes that its author did not know are
+//! added if they fit. The others are set aside, and stay so until their document is changed again.
+
+use super::{BlobId, Contents, DocumentList, DocumentRevision, Head};
+use crate::{hybrid_clock::Hlc, planted};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// For each document, the latest change of each node.
+#[derive(Clone, Default, Debug)]
+pub struct Heads(BTreeMap<Arc<str>, BTreeMap<Arc<str>, Arc<Head>>>);
+
+/// What follows from a set of changes.
+#[derive(Clone, Default, Debug)]
+pub struct Merged {
+    pub heads: Heads,
+    pub list: DocumentList,
+}
+
+/// A change that is neither served nor replaced by somebody who knew it.
+#[derive(Clone, Debug)]
+pub struct Conflict {
+    pub change: Arc<Head>,
+    pub reason: ConflictReason,
+}
+
+#[derive(Clone, Debug)]
+pub enum ConflictReason {
+    /// It does not fit changes of other documents that were made at the same time.
+    SetAside(String),
+    /// This change of the same document was made at the same time, and has the later stamp.
+    Lost(Arc<Head>),
+}
+
+impl Heads {
+    /// Returns whether the change is later than the one that its node had made before.
+    pub fn insert(&mut self, head: Arc<Head>) -> bool {
+        let is_new = !self.has(&head.revision.document, &head.revision.node, head.revision.stamp);
+        if is_new {
+            self.0.entry(head.revision.document.clone()).or_default().insert(head.revision.node.clone(), head);
+        }
+        is_new
+    }
+
+    /// Whether this change or a later one of the same node is here.
+    pub fn has(&self, document: &str, node: &str, stamp: u64) -> bool {
+        self.0.get(document).and_then(|heads| heads.get(node)).is_some_and(|head| head.revision.stamp >= stamp)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Head>> {
+        self.0.values().flat_map(BTreeMap::values)
+    }
+
+    pub fn of(&self, document: &str) -> impl Iterator<Item = &Arc<Head>> {
+        self.0.get(document).into_iter().flat_map(BTreeMap::values)
+    }
+
+    pub fn documents(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.0.keys()
+    }
+
+    pub fn latest(&self) -> Option<&Arc<Head>> {
+        self.iter().max_by_key(|head| head.order())
+    }
+
+    /// The changes of a document that no other has replaced.
+    fn open(&self, document: &str) -> impl Iterator<Item = &Arc<Head>> {
+        self.of(document).filter(|head| !self.of(document).any(|other| other.knew(head)))
+    }
+
+    /// `list` is that of the latest change. `fits` gets what is served so far, the same with some changes, and those changes; it has to
+    /// answer alike on all nodes.
+    pub fn merge(self, mut list: DocumentList, mut fits: impl FnMut(&Contents, &Contents, &[Arc<Head>]) -> Result<(), String>) -> Merged {
+        self.latest().into_iter().for_each(|latest| list.serve(latest));
+        let mut waiting: Vec<Arc<Head>> = self.documents().filter_map(|document| self.successor(document, &list).cloned()).collect();
+        waiting.sort_by(|a, b| a.order().cmp(&b.order()));
+        let mut add = |list: &mut DocumentList, changes: &[Arc<Head>]| {
+            let mut next = list.clone();
+            changes.iter().for_each(|change| next.serve(change));
+            if !planted("merge-unchecked") {
+                fits(&list.contents(), &next.contents(), changes)?;
+            }
+            *list = next;
+            Ok(())
+        };
+        if waiting.len() > 1 && add(&mut list, &waiting).is_ok() {
+            waiting.clear();
+        }
+        // Each round but the last adds at least one.
+        while !waiting.is_empty() {
+            let before = waiting.len();
+            waiting.retain(|change| {
+                let added: Result<(), String> = add(&mut list, std::slice::from_ref(change));
+                added.map_err(|why| list.note(change).aside = Some((change.id, why))).is_err()
+            });
+            if waiting.len() == before {
+                break;
+            }
+        }
+        self.iter().for_each(|head| _ = list.note(head));
+        Merged { heads: self, list }
+    }
+
+    /// The change of a document that the list does not know and that is later than its version.
+    fn successor(&self, document: &str, list: &DocumentList) -> Option<&Arc<Head>> {
+        let served = list.version(document).map(|version| (version.stamp, &version.node, version.revision));
+        let unknown = self.open(document).filter(|head| !list.knows(document, &head.revision.node, head.revision.stamp));
+        unknown.max_by_key(|head| head.order()).filter(|head| Some(head.order()) > served)
+    }
+}
+
+impl Merged {
+    pub fn conflicts(&self) -> Vec<Conflict> {
+        self.heads.documents().flat_map(|document| self.conflicts_of(document)).collect()
+    }
+
+    pub fn conflicts_of(&self, document: &str) -> Vec<Conflict> {
+        let Some(entry) = self.list.0.get(document) else { return Vec::new() };
+        let served: Option<BlobId> = entry.served.as_ref().map(|version| version.revision);
+        let conflict = |change: &Arc<Head>| {
+            let reason = match &entry.aside {
+                Some((aside, why)) if *aside == change.id => ConflictReason::SetAside(why.clone()),
+                // Without a later one, the list has a version whose record is still under way.
+                _ => {
+                    let later = self.heads.of(document).filter(|other| other.order() > change.order());
+                    ConflictReason::Lost(later.max_by_key(|other| other.order())?.clone())
+                }
+            };
+            Some(Conflict { change: change.clone(), reason })
+        };
+        self.heads.open(document).filter(|head| Some(head.id) != served).filter_map(conflict).collect()
+    }
+
+    /// A change that follows all that are known, whatever the clock says. It has no content and no author yet. `list` is the hash of
+    /// [`Merged::list`].
+    pub fn next_revision(&self, document: &str, node: &Arc<str>, list: BlobId, wall: SystemTime) -> DocumentRevision {
+        DocumentRevision {
+            document: document.into(),
+            node: node.clone(),
+            stamp: Hlc::after(self.heads.latest().map(|latest| Hlc::from_bits(latest.revision.stamp)), wall).to_bits(),
+            at_ms: wall.duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
+            author: "".into(),
+            message: String::new(),
+            content: None,
+            parent: self.list.version(document).map(|version| version.revision),
+            settles: self.conflicts_of(document).iter().map(|conflict| conflict.change.id).collect(),
+            knew: self.list.0.get(document).map(|entry| entry.known.clone()).unwrap_or_default(),
+            list,
+            protected: Vec::new(),
+            opened: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! One change of a document, and the record that announces it.
+
+use super::{BlobId, blob::to_json};
+use crate::replica::{Record, RecordEdit, RecordId, RecordKind};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Number of the only group of a [`ChangeRecord`].
+const CHANGE_GROUP: u32 = 1;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DocumentRevision {
+    pub document: Arc<str>,
+    /// The node that took the change.
+    pub node: Arc<str>,
+    /// By the hybrid clock: later than every change that this node knew.
+    pub stamp: u64,
+    /// By the clock of that node, in milliseconds since 1970.
+    pub at_ms: u64,
+    pub author: Arc<str>,
+    pub message: String,
+    /// `None` removes the document.
+    pub content: Option<BlobId>,
+    /// The revision of this document that was served before.
+    pub parent: Option<BlobId>,
+    /// Revisions of this document that were not served, and that the author could see as conflicts.
+    pub settles: Vec<BlobId>,
+    /// For each node, the stamp of its latest change of this document that was known.
+    pub knew: BTreeMap<Arc<str>, u64>,
+    /// What was served before. The change was checked together with the other documents in it.
+    pub list: BlobId,
+    /// Routes of this document that the author saw protected.
+    pub protected: Vec<Arc<str>>,
+    /// Routes that the change opens with the author's consent.
+    pub opened: Vec<Arc<str>>,
+}
+
+/// A revision with its hash.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Head {
+    pub id: BlobId,
+    pub revision: DocumentRevision,
+}
+
+/// Says which revision a node has made last of a document.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ChangeRecord {
+    pub document: Arc<str>,
+    pub node: Arc<str>,
+    pub stamp: u64,
+    pub revision: BlobId,
+}
+
+impl DocumentRevision {
+    pub fn encode(&self) -> Bytes {
+        to_json(self)
+    }
+
+    /// The revisions of the document that this one follows.
+    pub fn predecessors(&self) -> impl Iterator<Item = BlobId> {
+        self.parent.into_iter().chain(self.settles.iter().copied())
+    }
+}
+
+impl Head {
+    /// Decides between concurrent changes, alike on all nodes.
+    pub fn order(&self) -> (u64, &Arc<str>, BlobId) {
+        (self.revision.stamp, &self.revision.node, self.id)
+    }
+
+    /// Whether the author knew another change of the same document.
+    pub fn knew(&self, other: &Self) -> bool {
+        self.revision.knew.get(&other.revision.node).is_some_and(|known| *known >= other.revision.stamp)
+    }
+
+    pub fn record(&self) -> ChangeRecord {
+        let DocumentRevision { document, node, stamp, .. } = &self.revision;
+        ChangeRecord { document: document.clone(), node: node.clone(), stamp: *stamp, revision: self.id }
+    }
+}
+
+impl ChangeRecord {
+    /// `None` for a record of another kind.
+    pub fn of(record: &Record) -> Option<Self> {
+        let content = record.content(CHANGE_GROUP).filter(|_| record.kind == RecordKind::DOCUMENT)?;
+        serde_json::from_slice(content).ok().filter(|change: &Self| change.id() == record.id)
+    }
+
+    pub fn id(&self) -> RecordId {
+        RecordId::of(RecordKind::DOCUMENT, format!("{}\n{}", self.document, self.node).as_bytes())
+    }
+
+    pub fn edit(&self, author: Arc<str>) -> RecordEdit {
+        RecordEdit { id: self.id(), kind: RecordKind::DOCUMENT, author, groups: vec![(CHANGE_GROUP, to_json(self))], end: false }
+    }
+}

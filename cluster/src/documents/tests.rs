@@ -1,0 +1,205 @@
+//! Nodes are libraries here, and a document is a line of words: `+a` defines `a`, and `a` uses it.
+
+use super::*;
+use crate::store::{DocumentStore, KeyValueStore, StoreError, StoredRecords};
+use config::DocumentContent;
+use proptest::prelude::*;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+#[derive(Clone, Default)]
+struct MemoryStore(Arc<Mutex<StoredRecords>>);
+
+impl KeyValueStore for MemoryStore {
+    fn read(&self) -> Result<StoredRecords, StoreError> {
+        Ok(self.0.lock().expect("no test panics with the lock").clone())
+    }
+
+    fn write(&self, changes: &[(&str, Option<&[u8]>)]) -> Result<(), StoreError> {
+        let mut stored = self.0.lock().expect("no test panics with the lock");
+        for (name, content) in changes {
+            match content {
+                Some(content) => stored.insert((*name).into(), content.to_vec()),
+                None => stored.remove(*name),
+            };
+        }
+        Ok(())
+    }
+}
+
+struct TestNode {
+    name: Arc<str>,
+    disk: MemoryStore,
+    library: Library,
+    now: Instant,
+}
+
+impl TestNode {
+    #[expect(clippy::disallowed_methods, reason = "any instant will do")]
+    fn new(name: &str, disk: MemoryStore) -> Self {
+        let now = Instant::now();
+        Self { name: name.into(), library: Library::open(DocumentStore::from_store(Box::new(disk.clone())), now), disk, now }
+    }
+
+    fn texts(&self, contents: &Contents) -> BTreeMap<String, String> {
+        let documents = self.library.documents(contents).expect("all contents are here");
+        documents.iter().map(|it| (it.name.to_string(), String::from_utf8_lossy(&it.content.files["a.toml"]).into_owned())).collect()
+    }
+
+    fn check(&self, contents: &Contents) -> Result<(), String> {
+        let texts = self.texts(contents);
+        let words = || texts.values().flat_map(|text| text.split(' '));
+        let mut defined = BTreeSet::new();
+        if let Some(twice) = words().filter_map(|word| word.strip_prefix('+')).find(|name| !defined.insert(*name)) {
+            return Err(format!("{twice} is defined twice"));
+        }
+        words().find(|word| word.len() == 1 && !defined.contains(word)).map_or(Ok(()), |word| Err(format!("there is no {word}")))
+    }
+
+    fn merged(&self) -> Merged {
+        let heads = self.library.with_heads(Clone::clone);
+        let list = heads.latest().map(|latest| self.library.list(latest.revision.list).expect("its list is here")).unwrap_or_default();
+        heads.merge(list, |_, contents, _| self.check(contents))
+    }
+
+    fn served(&self) -> String {
+        self.texts(&self.merged().list.contents()).iter().map(|(name, text)| format!("{name}={text}")).collect::<Vec<_>>().join(", ")
+    }
+
+    /// An empty text removes the document.
+    fn apply(&self, document: &str, text: &str, clock: u64) -> Option<BlobId> {
+        let add = |bytes| self.library.add(bytes, self.now).expect("there is room");
+        let files = [("a.toml".into(), text.as_bytes().into())].into();
+        let content = (!text.is_empty()).then(|| add(encode_content(&DocumentContent { main: "a.toml".into(), files })));
+        let merged = self.merged();
+        let list = self.library.add_list(&merged.list, self.now).expect("there is room");
+        let id =
+            add(DocumentRevision { content, ..merged.next_revision(document, &self.name, list, UNIX_EPOCH + Duration::from_secs(clock)) }
+                .encode());
+        let mut next = merged.list;
+        next.serve(&*self.library.head(id)?);
+        self.check(&next.contents()).ok()?;
+        assert_eq!(self.library.admit(&[id]).len(), 1);
+        Some(id)
+    }
+
+    /// Gets those records of another node that the bits of `some` select, and their blobs.
+    fn hear(&self, other: &Self, some: u32) {
+        let ids: Vec<BlobId> = other.library.with_heads(|heads| heads.iter().map(|head| head.id).collect());
+        let ids: Vec<BlobId> = (0..).zip(ids).filter(|(at, _)| some >> (at % 32) & 1 == 1).map(|(_, id)| id).collect();
+        for id in ids.iter().cycle().take(4 * ids.len()) {
+            self.copy(other, self.library.missing(*id, true));
+        }
+        self.library.admit(&ids);
+    }
+
+    fn copy(&self, other: &Self, ids: Vec<BlobId>) {
+        ids.into_iter().filter_map(|id| other.library.blob(id)).for_each(|blob| _ = self.library.add(blob, self.now));
+    }
+
+    fn tidy_and_restart(&mut self) {
+        self.library.tidy(self.now + Duration::from_secs(3_600));
+        self.library.write().expect("there is room");
+        *self = Self::new(&self.name, self.disk.clone());
+    }
+}
+
+fn nodes<const N: usize>() -> [TestNode; N] {
+    std::array::from_fn(|number| TestNode::new(&format!("n{number}"), MemoryStore::default()))
+}
+
+fn heal(nodes: &[TestNode]) {
+    for _ in 0..2 {
+        nodes.iter().for_each(|node| nodes.iter().for_each(|other| node.hear(other, u32::MAX)));
+    }
+}
+
+#[test]
+fn a_change_that_does_not_fit_is_set_aside_and_never_revives_by_itself() {
+    for (removed_at, added_at, served, aside) in [(20, 30, "routes=s, services=+s", "services"), (30, 20, "", "routes")] {
+        let both = nodes::<2>();
+        both[0].apply("services", "+s", 10);
+        heal(&both);
+        both[0].apply("services", "", removed_at).and(both[1].apply("routes", "s", added_at)).expect("each side can apply");
+        heal(&both);
+        assert_eq!([both[0].served(), both[1].served()], [served; 2]);
+        both[0].apply(if aside == "routes" { "services" } else { "routes" }, if aside == "routes" { "+s" } else { "" }, 40);
+        heal(&both);
+        let conflicts = both[1].merged().conflicts();
+        let [Conflict { change, reason: ConflictReason::SetAside(why) }] = &conflicts[..] else { panic!("{conflicts:?}") };
+        assert_eq!((&*change.revision.document, &**why, &*both[1].served()), (aside, "there is no s", "services=+s"));
+    }
+}
+
+#[test]
+fn the_loser_of_two_changes_of_a_document_is_listed_everywhere_until_the_document_changes() {
+    let all = nodes::<3>();
+    let (lost, won) = (all[0].apply("a", "+x", 10), all[1].apply("a", "+y", 20));
+    heal(&all);
+    let conflicts = all[2].merged().conflicts();
+    assert!(
+        matches!(&conflicts[..], [Conflict { change, reason: ConflictReason::Lost(by) }] if (Some(change.id), Some(by.id)) == (lost, won))
+    );
+    let next = all[2].apply("a", "+z", 1);
+    assert_eq!((all[2].served(), all[2].merged().conflicts().len()), ("a=+z".into(), 0), "a clock that is behind does no harm");
+    assert_eq!(all[2].library.history("a").iter().map(|head| Some(head.id)).collect::<Vec<_>>(), [next, won, lost]);
+}
+
+#[test]
+fn a_record_before_its_blobs_changes_nothing() {
+    let [author, node] = nodes();
+    author.apply("a", "+x", 1);
+    let id = author.apply("b", "x", 2).expect("it fits");
+    while !node.library.missing(id, true).is_empty() {
+        assert!(node.library.admit(&[id]).is_empty());
+        node.copy(&author, node.library.missing(id, true));
+    }
+    node.library.admit(&[id]);
+    assert_eq!(node.served(), "a=+x, b=x", "the list brings the document whose record is missing");
+}
+
+#[test]
+fn the_history_and_the_disk_are_bounded_and_a_new_node_gets_the_history() {
+    let [mut author, new] = nodes();
+    (0..100).for_each(|number| _ = author.apply("a", &format!("+x{number}"), number));
+    author.tidy_and_restart();
+    assert_eq!(
+        (author.library.history("a").len(), author.disk.read().map(|stored| stored.len())),
+        (HISTORY_KEPT, Ok(2 * HISTORY_KEPT + 3))
+    );
+    new.hear(&author, u32::MAX);
+    (0..=HISTORY_KEPT).for_each(|_| new.copy(&author, new.library.tidy(new.now)));
+    assert_eq!((new.library.history("a"), new.library.tidy(new.now)), (author.library.history("a"), Vec::new()));
+}
+
+proptest! {
+    #[test]
+    fn nodes_with_the_same_records_serve_the_same_whole_configuration_and_no_change_vanishes(
+        steps in prop::collection::vec((0..10, 0..3_usize, 0..3_usize, 0..7_usize, 0..100_u64, any::<u32>()), 0..30),
+    ) {
+        let mut all = nodes::<4>();
+        let mut acknowledged = Vec::new();
+        for (kind, node, other, text, clock, some) in steps {
+            let (document, text) = (["a", "b", "c"][other], ["", "+x", "+y", "x", "y", "+x y", "x y"][text]);
+            match kind {
+                0..6 => acknowledged.extend(all[node].apply(document, text, clock).and_then(|id| all[node].library.head(id))),
+                6..9 => all[node].hear(&all[other], some),
+                _ => all[node].tidy_and_restart(),
+            }
+            prop_assert_eq!(all[node].check(&all[node].merged().list.contents()), Ok(()));
+        }
+        heal(&all);
+        let merged = all[3].merged();
+        prop_assert!(all.iter().all(|node| node.merged().list == merged.list));
+        for change in acknowledged {
+            let document = &change.revision.document;
+            let is_served = merged.list.version(document).is_some_and(|version| version.revision == change.id);
+            let is_replaced = merged.heads.of(document).any(|later| later.knew(&change));
+            let is_listed = merged.conflicts().iter().any(|conflict| conflict.change.id == change.id);
+            prop_assert!(is_served || is_replaced || is_listed, "{change:?} in {merged:?}");
+        }
+    }
+}

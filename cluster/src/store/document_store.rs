@@ -1,0 +1,51 @@
+//! Stores the documents of the cluster's configuration. The file is made by the first write, so a node that has only files has none.
+
+use super::{KeyValueStore, StoreError, add_checksum, redb::RedbFile, verify_checksum};
+use crate::Disk;
+use bytes::Bytes;
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+/// The file in `[node] state_dir`.
+pub const DOCUMENTS_FILE: &str = "documents.redb";
+
+/// How many times to try while a backup reads the file. Each attempt waits for a while by itself.
+const TRIES: usize = 20;
+
+/// Every call may block.
+pub struct DocumentStore {
+    /// `None` without a `state_dir`.
+    store: Option<Box<dyn KeyValueStore>>,
+    exists: bool,
+}
+
+impl DocumentStore {
+    pub fn new(disk: Arc<dyn Disk>, folder: Option<&Path>) -> Self {
+        let file = folder.map(|folder| folder.join(DOCUMENTS_FILE));
+        let exists = file.as_ref().is_some_and(|file| disk.stamp(file).is_ok());
+        Self { store: file.map(|file| Box::new(RedbFile::sole_writer(disk, file)) as _), exists }
+    }
+
+    pub fn from_store(store: Box<dyn KeyValueStore>) -> Self {
+        Self { store: Some(store), exists: true }
+    }
+
+    /// Passes on all entries that are not damaged.
+    pub fn each(&self, mut take: impl FnMut(&str, &[u8])) -> Result<(), StoreError> {
+        let Some(store) = self.store.as_ref().filter(|_| self.exists) else { return Ok(()) };
+        with_retry(|| store.each(&mut |name, encoded| verify_checksum(name, encoded).into_iter().for_each(|content| take(name, content))))
+    }
+
+    /// Writes all of the changes or none; `None` deletes an entry.
+    pub fn write(&self, changes: &BTreeMap<String, Option<Bytes>>) -> Result<(), StoreError> {
+        let store = self.store.as_ref().ok_or(StoreError::NoStateDir)?;
+        let encoded: Vec<_> =
+            changes.iter().map(|(name, content)| (name, content.as_ref().map(|content| add_checksum(name, content)))).collect();
+        let changes: Vec<_> = encoded.iter().map(|(name, content)| (name.as_str(), content.as_deref())).collect();
+        with_retry(|| store.write(&changes))
+    }
+}
+
+fn with_retry(mut access: impl FnMut() -> Result<(), StoreError>) -> Result<(), StoreError> {
+    let is_free = |result: &Result<(), StoreError>| !matches!(result, Err(StoreError::InUse { .. }));
+    (0..TRIES).map(|_| access()).find(is_free).unwrap_or_else(access)
+}

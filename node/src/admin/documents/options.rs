@@ -1,0 +1,47 @@
+//! Reads the query of a request that changes a document.
+
+use crate::{
+    admin::{
+        AdminError,
+        query::{AdminQuery, refused, unknown},
+    },
+    documents::ChangeRequest,
+};
+use config::percent::decode_form;
+
+pub(super) const ALL: &[&str] = &["message", "dry_run", "impact", "now", "allow_open", "skip"];
+
+/// In characters. Every node keeps the message, and shows it in a line.
+const MESSAGE_MAX: usize = 200;
+
+pub(super) fn read(query: AdminQuery<'_>, known: &[&str]) -> Result<ChangeRequest, AdminError> {
+    let mut request = ChangeRequest::default();
+    for (name, value) in query.pairs() {
+        let text = || String::from_utf8(decode_form(value).collect()).map_err(|_| refused(format!("`{name}` is not UTF-8 text")));
+        let flag = || match value {
+            "" | "1" | "true" => Ok(true),
+            "0" | "false" => Ok(false),
+            _ => Err(refused(format!("`{name}` is true or false"))),
+        };
+        match Some(name).filter(|name| known.contains(name)) {
+            Some("message") => request.message = one_line(&text()?),
+            Some("skip") => request.skip.push(text()?),
+            Some("dry_run") => request.dry_run = flag()?,
+            Some("impact") => request.impact = flag()?,
+            Some("now") => request.without_trial = flag()?,
+            Some("allow_open") => request.allow_open = flag()?,
+            _ => return Err(unknown(name, &format!("this page takes {}", known.join(", ")))),
+        }
+    }
+    Ok(request)
+}
+
+/// The message of a commit, which pipelines pass on, may have several lines and any length.
+fn one_line(text: &str) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
+    let mut line = words.collect::<Vec<_>>().join(" ");
+    if let Some((end, _)) = line.char_indices().nth(MESSAGE_MAX) {
+        line.replace_range(end.., "…");
+    }
+    line
+}

@@ -1,0 +1,270 @@
+//! `shoal diff`, `apply`, `history`, `rollback`, and the verbs of `shoal config` for the documents that a cluster holds.
+
+mod text;
+
+pub(super) use text::member_notes;
+
+use super::{
+    CliContext, CliError, Exit, OutputFormat, Terminal,
+    admin_client::{AdminClient, percent_encoded},
+    error,
+    table::COUNT_MAX,
+};
+use crate::documents::content_json;
+use ::config::{MAIN_DOCUMENT, OsSource, pack_document};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use http::{HeaderName, Method, header};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Args, Debug)]
+struct DraftArgs {
+    /// The document, with the files that it includes and the public files that it names.
+    file: PathBuf,
+    /// The name of the document. If not set, that of the file without its ending, and `main` for shoal.toml.
+    #[arg(long)]
+    name: Option<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct ReadArgs {
+    #[command(flatten)]
+    admin: AdminClient,
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+#[derive(clap::Args, Debug)]
+struct ChangeArgs {
+    /// Why the change is made, for the history.
+    #[arg(short, long)]
+    message: Option<String>,
+    /// Go on although requests that are protected now become open to every caller.
+    #[arg(long)]
+    allow_open: bool,
+    /// Go on although this member cannot serve the change. It keeps what it serves.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    skip: Vec<String>,
+    #[command(flatten)]
+    node: ReadArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct DiffArgs {
+    #[command(flatten)]
+    draft: DraftArgs,
+    /// Also say what would become of recent requests of all nodes.
+    #[arg(long)]
+    impact: bool,
+    /// End with 1 if there is a difference.
+    #[arg(long)]
+    exit_code: bool,
+    #[command(flatten)]
+    node: ReadArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct ApplyArgs {
+    #[command(flatten)]
+    draft: DraftArgs,
+    /// Without a trial.
+    #[arg(long)]
+    now: bool,
+    #[command(flatten)]
+    change: ChangeArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct RemoveArgs {
+    /// The document.
+    name: String,
+    /// Without a trial.
+    #[arg(long)]
+    now: bool,
+    #[command(flatten)]
+    change: ChangeArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct RollbackArgs {
+    /// The document.
+    name: String,
+    /// One that `shoal history` shows. If not set, the one before the revision that is served.
+    revision: Option<String>,
+    #[command(flatten)]
+    change: ChangeArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct HistoryArgs {
+    /// Only this document.
+    name: Option<String>,
+    /// How many revisions to show.
+    #[arg(short = 'n', long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=i64::from(COUNT_MAX)))]
+    count: u16,
+    #[command(flatten)]
+    node: ReadArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct GetArgs {
+    /// The document.
+    name: String,
+    /// One that `shoal history` shows. If not set, the one that is served.
+    revision: Option<String>,
+    /// Write all files of the document into this folder, in place of printing its main file.
+    #[arg(long, value_name = "FOLDER")]
+    to: Option<PathBuf>,
+    #[command(flatten)]
+    node: ReadArgs,
+}
+
+fn document_path(name: &str) -> String {
+    format!("/v1/documents/{}", percent_encoded(name))
+}
+
+impl DraftArgs {
+    /// The path of the document in the admin API, and its files.
+    fn pack(&self, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(String, Value), CliError> {
+        let stem = self.file.file_stem().unwrap_or_default().to_string_lossy();
+        let name = self.name.as_deref().unwrap_or(if stem == "shoal" { MAIN_DOCUMENT } else { &stem });
+        ::config::check_document_name(name).map_err(|why| CliError::usage(why, "give the document another name with --name"))?;
+        let packed = pack_document(&self.file, &OsSource::new((*context.environment).clone())).or_else(|problems| {
+            problems.iter().try_for_each(|problem| write!(terminal.err, "{problem}"))?;
+            Err(CliError::problems(&problems))
+        })?;
+        if !packed.skipped.is_empty() {
+            writeln!(terminal.err, "left out, because each node has them in its own file: {}", packed.skipped.join(", "))?;
+        }
+        Ok((document_path(name), content_json(&packed.content)))
+    }
+}
+
+impl ReadArgs {
+    fn show(&self, value: &Value, text: impl FnOnce(&Value) -> String, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+        match self.output {
+            OutputFormat::Json => writeln!(terminal.out, "{value:#}")?,
+            OutputFormat::Text => write!(terminal.out, "{}", text(value))?,
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+impl ChangeArgs {
+    fn query(&self, now: bool) -> String {
+        let mut query = format!("?now={now}&allow_open={}", self.allow_open);
+        let texts = self.message.iter().map(|message| ("message", message)).chain(self.skip.iter().map(|node| ("skip", node)));
+        texts.for_each(|(name, text)| query += &format!("&{name}={}", percent_encoded(text)));
+        query
+    }
+
+    /// Shows what the change would do, and then makes it, unless somebody else has changed the document in between.
+    fn make(&self, change: Change<'_>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+        let Change { method, path, body, now } = change;
+        let (admin, path, is_text) = (&self.node.admin, path + &self.query(now), self.node.output == OutputFormat::Text);
+        let dry_run = format!("{path}&dry_run=1&impact={}", is_text && !now);
+        let draft = admin.send_change((method.clone(), &dry_run), None, body, context, terminal)?;
+        if is_text {
+            write!(terminal.out, "{}", text::draft(&draft))?;
+            if draft["same"] == true && draft["settles"].as_array().is_none_or(Vec::is_empty) {
+                return Ok(Exit::Ok);
+            }
+            let is_refused = !self.allow_open && draft["diff"]["opened"].as_array().is_some_and(|opened| !opened.is_empty());
+            write!(terminal.out, "{}", if now || is_refused { String::new() } else { text::plan(&draft) })?;
+            terminal.out.flush()?;
+        }
+        let report = admin.send_change((method, &path), Some(precondition(&draft)), body, context, terminal)?;
+        self.node.show(&report, text::report, terminal)?;
+        Ok(if report["conflict"].is_object() { Exit::Failed } else { Exit::Ok })
+    }
+}
+
+struct Change<'a> {
+    method: Method,
+    path: String,
+    body: Option<&'a Value>,
+    now: bool,
+}
+
+fn precondition(draft: &Value) -> (HeaderName, String) {
+    match draft["previous"].as_str().filter(|_| draft["exists"] == true) {
+        Some(revision) => (header::IF_MATCH, format!("\"{revision}\"")),
+        None => (header::IF_NONE_MATCH, "*".into()),
+    }
+}
+
+pub(super) fn diff(args: &DiffArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let (path, content) = args.draft.pack(context, terminal)?;
+    let path = format!("{path}/diff?impact={}", args.impact);
+    let draft = args.node.admin.send_change((Method::POST, &path), None, Some(&content), context, terminal)?;
+    args.node.show(&draft, text::draft, terminal)?;
+    Ok(if args.exit_code && draft["same"] != true { Exit::Failed } else { Exit::Ok })
+}
+
+pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let (path, content) = args.draft.pack(context, terminal)?;
+    args.change.make(Change { method: Method::PUT, path, body: Some(&content), now: args.now }, context, terminal)
+}
+
+pub(super) fn remove(args: &RemoveArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    args.change.make(Change { method: Method::DELETE, path: document_path(&args.name), body: None, now: args.now }, context, terminal)
+}
+
+pub(super) fn rollback(args: &RollbackArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let (path, body) = (document_path(&args.name) + "/rollback", json!({ "revision": args.revision }));
+    args.change.make(Change { method: Method::POST, path, body: Some(&body), now: true }, context, terminal)
+}
+
+pub(super) fn history(args: &HistoryArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let path = args.name.as_deref().map_or("/v1".into(), document_path);
+    let page = args.node.admin.get(&format!("{path}/revisions?limit={}", args.count), context)?;
+    args.node.show(&page["items"], text::history, terminal)?;
+    if page["next"].is_string() {
+        writeln!(terminal.err, "{}", super::table::cut_note("revisions", args.count.into(), ""))?;
+    }
+    Ok(Exit::Ok)
+}
+
+pub(super) fn list(args: &ReadArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    args.show(&args.admin.list("/v1/documents?limit=500", context)?.into(), text::documents, terminal)
+}
+
+pub(super) fn conflicts(args: &ReadArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    args.show(&args.admin.get("/v1/config/conflicts", context)?, text::conflicts, terminal)
+}
+
+pub(super) fn get(args: &GetArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let revision = args.revision.as_ref().map(|revision| format!("/revisions/{}", percent_encoded(revision))).unwrap_or_default();
+    let document = args.node.admin.get(&(document_path(&args.name) + &revision), context)?;
+    let (main, files) = (document["main"].as_str().unwrap_or_default(), document["files"].as_object().cloned().unwrap_or_default());
+    if document["removed"] == true {
+        writeln!(terminal.err, "this revision has removed the document")?;
+    }
+    let Some(folder) = &args.to else {
+        if files.len() > 1 && args.node.output == OutputFormat::Text {
+            writeln!(terminal.err, "this is {main}, one of {} files; --to FOLDER writes all", files.len())?;
+        }
+        return args.node.show(&document, |document| document["files"][main].as_str().unwrap_or_default().into(), terminal);
+    };
+    let bytes = |file: &Value| {
+        file.as_str().map(|text| text.as_bytes().into()).or_else(|| STANDARD.decode(file["base64"].as_str()?).ok().map(Into::into))
+    };
+    let files = files.iter().map(|(path, file)| Some((path.as_str().into(), bytes(file)?))).collect::<Option<_>>();
+    let content = files.map(|files| ::config::DocumentContent { main: main.into(), files }).filter(|content| content.validate().is_ok());
+    for (path, bytes) in content.ok_or_else(|| args.node.admin.version_mismatch("no files with relative paths"))?.files {
+        let path = folder.join(&*path);
+        write_file(&path, &bytes, context)?;
+        writeln!(terminal.out, "{}", path.display())?;
+    }
+    Ok(Exit::Ok)
+}
+
+fn write_file(path: &Path, bytes: &[u8], context: &CliContext) -> Result<(), CliError> {
+    let written = path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| context.world.disk().replace(path, bytes));
+    written.map_err(|error| CliError {
+        exit: Exit::Failed,
+        code: error::OUTPUT,
+        message: format!("{} cannot be written: {error}", path.display()),
+        help: None,
+    })
+}

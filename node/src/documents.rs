@@ -1,0 +1,132 @@
+//! The configuration that the cluster holds: follows its changes, serves it, and tries and makes changes for operators.
+//!
+//! `cluster::documents` decides what is served. Every node follows the changes and takes new ones, also a node that serves its own files,
+//! so that a cluster can get its documents before the first node switches to them.
+
+mod apply;
+mod change;
+mod composer;
+mod draft;
+mod follower;
+mod jobs;
+mod member_side;
+mod members;
+mod reports;
+mod serving;
+pub(crate) mod spec;
+mod transfer;
+mod trial;
+mod verdict;
+
+pub(crate) use change::{ChangeError, ChangeRequest, Expectation};
+pub(crate) use composer::{Composer, OwnSource, Unusable};
+pub(crate) use follower::Follower;
+pub(crate) use reports::{content_json, problems_json};
+pub(crate) use serving::Serving;
+
+use crate::{
+    live::{connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision},
+    membership::cluster_node::ClusterNode,
+    outbound::Outbound,
+    records::ReplicatedRecords,
+    telemetry::{
+        Telemetry,
+        events::{Event, EventKind},
+        impact_report::ImpactReport,
+    },
+};
+use cluster::{BoxFuture, World, documents::Library, offload};
+use config::{ConfigDiff, ConfigOrigin, GatewayConfig};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+};
+
+/// What only the whole node can do with a configuration. `Err` says why it cannot be served.
+pub(crate) trait ConfigurationHost: Send + Sync {
+    fn serve(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<ConfigDiff, String>>;
+
+    /// Does all that can fail, and changes nothing.
+    fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), String>>;
+
+    /// What it would do with the recent requests of this node.
+    fn impact(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<ImpactReport, String>>;
+}
+
+/// The parts of the node that [`Documents`] uses.
+pub(crate) struct DocumentEnvironment {
+    pub(crate) records: Arc<ReplicatedRecords>,
+    pub(crate) cluster_node: Option<Arc<ClusterNode>>,
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    pub(crate) status: Arc<NodeStatus>,
+    pub(crate) supervision: Arc<Supervision>,
+    pub(crate) connections: Arc<ConnectionCounts>,
+    pub(crate) outbound: Arc<Outbound>,
+    pub(crate) telemetry: Arc<Telemetry>,
+}
+
+pub struct Documents {
+    world: Arc<dyn World>,
+    name: Arc<str>,
+    node: DocumentEnvironment,
+    library: Arc<Library>,
+    composer: Arc<Composer>,
+    serving: Serving,
+    jobs: jobs::Jobs,
+    /// Documents that operators are changing through this node.
+    changing: Mutex<BTreeSet<Arc<str>>>,
+    /// Changes through this node are tried side by side, and stored one after the other.
+    commit_turn: tokio::sync::Mutex<()>,
+    /// Weak, because it holds the node. Unset until the node has started.
+    host: OnceLock<Weak<dyn ConfigurationHost>>,
+}
+
+impl Documents {
+    pub(crate) fn new(node: DocumentEnvironment, composer: Arc<Composer>, serving: Serving) -> Arc<Self> {
+        let documents = Arc::new(Self {
+            world: node.outbound.world.clone(),
+            name: node.records.origin.clone(),
+            node,
+            library: composer.library.clone(),
+            composer,
+            serving,
+            jobs: jobs::Jobs::default(),
+            changing: Mutex::default(),
+            commit_turn: tokio::sync::Mutex::default(),
+            host: OnceLock::new(),
+        });
+        documents.publish_readiness();
+        documents
+    }
+
+    pub(crate) fn library(&self) -> &Library {
+        &self.library
+    }
+
+    fn host(&self) -> Result<Arc<dyn ConfigurationHost>, String> {
+        self.host.get().and_then(Weak::upgrade).ok_or_else(|| "the node is starting or ending".into())
+    }
+
+    fn gateway(&self) -> Arc<GatewayConfig> {
+        self.node.snapshot.load().gateway.clone()
+    }
+
+    /// Whether the node serves the documents, and not its own files.
+    pub(crate) fn is_source(&self) -> bool {
+        self.node.snapshot.load().gateway.config.source == ConfigOrigin::Cluster
+    }
+
+    /// Runs work that takes too long for a thread that serves requests.
+    async fn offload<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+        let documents = self.clone();
+        offload(&*self.world, move || work(&documents)).await
+    }
+
+    fn log(&self, what: &'static str, about: impl Into<String>, text: String) {
+        self.node.telemetry.events.log("config", Event::new(EventKind::Config, what, about, text, self.world.wall_time()));
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,279 @@
+//! Takes a change from an operator to all nodes.
+//!
+//! 1. This node checks it with all other documents.
+//! 2. Members judge it by their recent requests, and one serves it on trial.
+//! 3. Every member that answers fetches and prepares it. One refusal ends the change.
+//! 4. This node stores it and sends its record. Only now has anything changed for good.
+
+use super::{
+    ChangeError, ChangeRequest, Documents, Expectation,
+    draft::Draft,
+    lock,
+    member_side::{Call, Task, Uptake},
+    members::{CallError, MemberNote, Survey, notes_json},
+    reports::{describe, problems_json},
+    trial::Trial,
+};
+use crate::{
+    records::{CatchUpReason, RecordWriteError},
+    telemetry::metrics::CONFIG_CHANGES,
+};
+use cluster::{WorkQueue, documents::Head, offload_in_order, store::StoreError};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+/// How long the answer waits for members to serve a change that is stored.
+const UPTAKE_WAIT: Duration = Duration::from_secs(5);
+
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Marks a document as being changed through this node.
+struct Claim(Arc<Documents>, Arc<str>);
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        lock(&self.0.changing).remove(&self.1);
+    }
+}
+
+impl Documents {
+    /// Returns the report of the change. If the caller stops waiting, the trial ends with its lease and nothing is changed; `stored` is
+    /// called once it is too late for that.
+    pub(crate) async fn change(
+        self: &Arc<Self>,
+        request: ChangeRequest,
+        stored: impl FnOnce(&Head) + Send + 'static,
+    ) -> Result<Value, ChangeError> {
+        let request = Arc::new(request);
+        if request.dry_run {
+            return self.dry_run(&request).await;
+        }
+        let changed = self.apply(&request, stored).await;
+        let result = match &changed {
+            Ok(report) if report["stored"] == false => return changed,
+            Ok(_) => "applied",
+            Err(error @ ChangeError::TakenBack(_)) => {
+                self.log(
+                    "taken_back",
+                    &*request.document,
+                    format!("a change of {} by {} is taken back: {error}", request.document, request.author),
+                );
+                "taken_back"
+            }
+            Err(_) => "refused",
+        };
+        self.node.telemetry.metrics.counter(&CONFIG_CHANGES, &[result]).add(1);
+        changed
+    }
+
+    async fn draft_offloaded(self: &Arc<Self>, request: &Arc<ChangeRequest>) -> Result<Draft, ChangeError> {
+        let request = request.clone();
+        self.offload(move |it| it.draft(&request)).await
+    }
+
+    async fn dry_run(self: &Arc<Self>, request: &Arc<ChangeRequest>) -> Result<Value, ChangeError> {
+        let draft = self.draft_offloaded(request).await?;
+        let mut report = self.report(&draft);
+        report["against_files"] = request.replaces_files.into();
+        report["stages"] = self.gateway().config.trial.iter().map(ToString::to_string).collect();
+        if request.impact && !draft.is_same {
+            let survey = self.survey().await;
+            report["impact"] = self.impact(&survey.present, draft.head.id).await.to_json(&survey);
+        }
+        let (before, after) = (draft.base.contents.get(&request.document).copied(), request.clone());
+        report["text_diff"] = json!(self.offload(move |it| it.text_diff(before, &after)).await);
+        Ok(report)
+    }
+
+    async fn apply(
+        self: &Arc<Self>,
+        request: &Arc<ChangeRequest>,
+        stored: impl FnOnce(&Head) + Send + 'static,
+    ) -> Result<Value, ChangeError> {
+        if matches!(self.node.records.catching_up(), Some((CatchUpReason::Joined, _))) {
+            return Err(ChangeError::NotWritten(RecordWriteError::NotCaughtUp.to_string()));
+        }
+        if !lock(&self.changing).insert(request.document.clone()) {
+            return Err(ChangeError::Concurrent(format!("another change of `{}` is under way at this node", request.document)));
+        }
+        let claim = Claim(self.clone(), request.document.clone());
+        let draft = self.draft_offloaded(request).await?;
+        if !draft.is_needed() {
+            return Ok(self.report(&draft));
+        }
+        if !draft.diff.opened.is_empty() && !request.allow_open {
+            return Err(ChangeError::Opens(draft.diff.opened));
+        }
+        let mut survey = self.survey().await;
+        let skipped = leave_out(&mut survey, request)?;
+        let mut trial = Trial::new(self, &draft.head);
+        let tried = async {
+            if !request.without_trial && !draft.is_same {
+                trial.run(&survey).await?;
+            }
+            trial.during(self.commit(request, &draft, &survey, (claim, stored))).await
+        };
+        let committed = tried.await;
+        let (draft, silent) = match committed {
+            Ok(committed) => committed,
+            Err(error) => {
+                trial.take_back().await;
+                return Err(error);
+            }
+        };
+        survey.present.retain(|member| !silent.iter().any(|(name, _)| *name == member.name));
+        survey.away.extend(silent);
+        let mut report = self.report(&draft);
+        report["stored"] = true.into();
+        report["revision"] = draft.head.id.short().into();
+        (report["trial"], report["impact"]) = trial.report(&survey);
+        self.add_uptake(&mut report, &draft.head, survey, skipped).await;
+        Ok(report)
+    }
+
+    /// Returns the revision that was stored, and the members that a rollback has gone on without.
+    async fn commit(
+        self: &Arc<Self>,
+        request: &Arc<ChangeRequest>,
+        tried: &Draft,
+        survey: &Survey,
+        (claim, stored): (Claim, impl FnOnce(&Head) + Send + 'static),
+    ) -> Result<(Draft, Vec<MemberNote>), ChangeError> {
+        let _turn = self.commit_turn.lock().await;
+        // Other documents may have changed meanwhile, and the change has to fit them. This one must not have.
+        let again = Arc::new(ChangeRequest { expected: Expectation::Revision(tried.head.revision.parent), ..(**request).clone() });
+        let is_current = self.offload(|it| it.composer.current(it.world.now()).id).await == tried.base.id;
+        let draft = match is_current {
+            true => tried.clone(),
+            false => self.draft_offloaded(&again).await.map_err(|error| self.overtaken(error, &request.document))?,
+        };
+        if !draft.diff.opened.is_empty() && !request.allow_open {
+            return Err(ChangeError::Opens(draft.diff.opened));
+        }
+        let silent = self.prepare_everywhere(request, &draft.head, survey).await?;
+        let (documents, head) = (self.clone(), draft.head.clone());
+        let storing = tokio::spawn(async move {
+            let _claim = claim;
+            documents.store_change(&head).await?;
+            documents.offload(move |_| stored(&head)).await;
+            Ok(())
+        });
+        storing.await.unwrap_or_else(|_| Err(ChangeError::NotWritten("the node ends".into()))).map(|()| (draft, silent))
+    }
+
+    fn overtaken(&self, error: ChangeError, document: &str) -> ChangeError {
+        let latest = self.library.with_heads(|heads| heads.of(document).max_by_key(|head| head.order()).cloned());
+        match (error, latest) {
+            (ChangeError::Outdated, Some(latest)) => {
+                ChangeError::Concurrent(format!("another change has come first: {}", describe(&latest)))
+            }
+            (error, _) => error,
+        }
+    }
+
+    async fn prepare_everywhere(
+        self: &Arc<Self>,
+        request: &ChangeRequest,
+        head: &Head,
+        survey: &Survey,
+    ) -> Result<Vec<MemberNote>, ChangeError> {
+        let (mut refusals, mut silent) = (Vec::new(), Vec::new());
+        for (member, result) in self.run_everywhere(&survey.present, Task::Prepare, head.id).await {
+            match result {
+                Ok(_) => {}
+                Err(error @ CallError::Silent(_)) if request.is_rollback => silent.push((member, error.sentence())),
+                Err(error) => refusals.push((member, error.sentence())),
+            }
+        }
+        if refusals.is_empty() { Ok(silent) } else { Err(ChangeError::Members(refusals)) }
+    }
+
+    /// The blobs are on the disk before the record that names them.
+    async fn store_change(self: &Arc<Self>, head: &Arc<Head>) -> Result<(), ChangeError> {
+        let id = head.id;
+        self.offload(move |it| it.library.keep(id)).await;
+        match timeout(DISK_TIMEOUT, self.store()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(StoreError::NoStateDir)) => {
+                return Err(ChangeError::NotWritten("this node has no `state_dir` in [node], so it could not store the change".into()));
+            }
+            Ok(Err(error)) => return Err(ChangeError::NotWritten(format!("{error}; another node can take the change"))),
+            Err(_) => {
+                return Err(ChangeError::NotWritten("the disk of this node does not respond; another node can take the change".into()));
+            }
+        }
+        self.write_record(head).await.map_err(|error| ChangeError::NotWritten(error.to_string()))?;
+        self.offload(move |it| it.library.admit(&[id])).await;
+        self.serving.work_available.notify_one();
+        self.log("applied", id.short(), format!("applied: {}", describe(head)));
+        Ok(())
+    }
+
+    pub(super) async fn write_record(&self, head: &Head) -> Result<(), RecordWriteError> {
+        let (records, edit) = (self.node.records.clone(), head.record().edit(head.revision.author.clone()));
+        let written = offload_in_order(&*self.world, WorkQueue::RecordStore, move || records.write(vec![edit])).await?;
+        self.node.cluster_node.iter().for_each(|cluster_node| cluster_node.send_records(&written));
+        Ok(())
+    }
+
+    /// Adds who serves the change, and what has become of it if another one was made at the same time.
+    async fn add_uptake(self: &Arc<Self>, report: &mut Value, head: &Head, survey: Survey, skipped: Vec<MemberNote>) {
+        let begun = self.world.now();
+        let wait = |name: Arc<str>| async move {
+            loop {
+                let uptake = self.call(&name, Call::Await { change: head.record() }).await;
+                if !matches!(uptake, Ok(Uptake::NotYet)) || self.world.now().saturating_duration_since(begun) >= UPTAKE_WAIT {
+                    return (name, uptake);
+                }
+            }
+        };
+        let (mut serving, mut with_files, mut missing) = (Vec::new(), Vec::new(), [survey.away, skipped].concat());
+        for (name, uptake) in join_all(survey.present.into_iter().map(|member| wait(member.name))).await {
+            match uptake {
+                Ok(Uptake::Serves) => serving.push(name),
+                Ok(Uptake::ServesFiles) => with_files.push(name),
+                Ok(Uptake::Holds(why)) => missing.push((name, format!("it holds its last configuration: {why}"))),
+                Ok(Uptake::NotYet) => missing.push((name, "it does not serve the change yet".into())),
+                Err(error) => missing.push((name, error.sentence())),
+            }
+        }
+        serving.sort();
+        with_files.sort();
+        missing.sort();
+        (report["served_by"], report["serving_files"], report["missing"]) = (json!(serving), json!(with_files), notes_json(&missing));
+        let (id, document) = (head.id, head.revision.document.clone());
+        report["conflict"] = self.offload(move |it| it.conflict_of(&document, id)).await;
+    }
+
+    /// What a draft would change. `revision` is the one that is served.
+    fn report(&self, draft: &Draft) -> Value {
+        let revision = &draft.head.revision;
+        json!({
+            "document": revision.document,
+            "stored": false,
+            "same": draft.is_same,
+            "exists": draft.base.contents.contains_key(&revision.document),
+            "created": !draft.base.contents.contains_key(&revision.document) && revision.content.is_some(),
+            "revision": revision.parent.map(|parent| parent.short()),
+            "previous": revision.parent.map(|parent| parent.short()),
+            "settles": revision.settles.iter().map(|id| id.short()).collect::<Vec<_>>(),
+            "summary": draft.diff.to_string(),
+            "diff": draft.diff,
+            "problems": problems_json(&draft.warnings),
+        })
+    }
+}
+
+/// Takes the members out that the operator skips, and returns them. Members of an older release have to be among them.
+fn leave_out(survey: &mut Survey, request: &ChangeRequest) -> Result<Vec<MemberNote>, ChangeError> {
+    let is_skipped = |name: &str| request.skip.iter().any(|skipped| skipped == name);
+    let older = survey.older.iter().map(|name| (name.clone(), CallError::OlderRelease.sentence()));
+    let (mut skipped, stopping): (Vec<MemberNote>, Vec<MemberNote>) = older.partition(|(name, _)| request.is_rollback || is_skipped(name));
+    if !stopping.is_empty() {
+        return Err(ChangeError::Members(stopping));
+    }
+    skipped.extend(survey.present.extract_if(.., |member| is_skipped(&member.name)).map(|member| (member.name, "it was skipped".into())));
+    Ok(skipped)
+}

@@ -1,0 +1,168 @@
+//! Turns the changes in the library into a list of documents, and a list into a configuration. Every call may block.
+
+use super::lock;
+use cluster::documents::{BlobId, Contents, DocumentList, Head, Heads, Library, Merged};
+use config::{Assembler, ConfigProblem, ConfigSource, GatewayConfig, LoadResult};
+use std::{
+    collections::BTreeSet,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+/// How long a configuration that was assembled for a change is used again. Its secrets may change meanwhile.
+const ASSEMBLED_FRESH: Duration = Duration::from_secs(5);
+
+/// Codes of problems in one value or table, which no other document can cause.
+const WITHIN_A_DOCUMENT: &str = "E1";
+
+/// Gives the node's own file as a configuration was read from it, and access to the node's secrets.
+pub(crate) type OwnSource = Box<dyn Fn(&GatewayConfig) -> Option<(PathBuf, Box<dyn ConfigSource>)> + Send + Sync>;
+
+pub(crate) struct Composer {
+    pub(super) library: Arc<Library>,
+    own_source: OwnSource,
+    assembler: Mutex<Assembler>,
+    /// With the generation of the library that it follows from. Held during a merge.
+    current: Mutex<Option<(u64, Arc<Version>)>>,
+    assembled: Mutex<Option<(Contents, Instant, Assembled)>>,
+}
+
+/// One state of the cluster's configuration.
+#[derive(Debug)]
+pub(crate) struct Version {
+    /// The hash of its list.
+    pub(crate) id: BlobId,
+    pub(crate) merged: Merged,
+    pub(crate) contents: Contents,
+}
+
+#[derive(Clone)]
+pub(super) struct Assembled {
+    pub(super) gateway: Arc<GatewayConfig>,
+    pub(super) warnings: Vec<ConfigProblem>,
+}
+
+/// Why documents make no configuration.
+#[derive(Clone, Debug)]
+pub(crate) enum Unusable {
+    Problems(Vec<ConfigProblem>),
+    Other(String),
+}
+
+impl Unusable {
+    /// The first error, in a line.
+    pub(crate) fn summary(&self) -> String {
+        match self {
+            Self::Other(why) => why.clone(),
+            Self::Problems(problems) => {
+                let mut errors = problems.iter().filter(|problem| problem.is_error());
+                let first = errors.next().map(|problem| format!("{} {} {}", problem.place, problem.code, problem.message));
+                let more = Some(errors.count()).filter(|more| *more > 0).map(|more| format!(" (and {more} more)"));
+                first.unwrap_or_default() + &more.unwrap_or_default()
+            }
+        }
+    }
+}
+
+impl Composer {
+    pub(crate) fn new(library: Library, own_source: OwnSource) -> Self {
+        Self { library: Arc::new(library), own_source, assembler: Mutex::default(), current: Mutex::default(), assembled: Mutex::default() }
+    }
+
+    /// What follows from the changes that this node has.
+    pub(crate) fn current(&self, now: Instant) -> Arc<Version> {
+        let mut current = lock(&self.current);
+        let generation = self.library.generation();
+        if let Some((_, version)) = current.as_ref().filter(|(of, _)| *of == generation) {
+            return version.clone();
+        }
+        let version = self.merge(self.library.with_heads(Heads::clone), now);
+        current.insert((generation, version)).1.clone()
+    }
+
+    /// What would follow if these changes were stored, too.
+    pub(super) fn with_drafts(&self, drafts: &[Arc<Head>], now: Instant) -> Arc<Version> {
+        let mut heads = self.library.with_heads(Heads::clone);
+        let added = drafts.iter().filter(|draft| heads.insert(Arc::clone(draft))).count();
+        if added == 0 { self.current(now) } else { self.merge(heads, now) }
+    }
+
+    fn merge(&self, heads: Heads, now: Instant) -> Arc<Version> {
+        let list = heads.latest().and_then(|latest| self.library.list(latest.revision.list)).unwrap_or_default();
+        Arc::new(self.version(heads.merge(list, |before, after, changes| self.fits(before, after, changes)), now))
+    }
+
+    /// A configuration that was served earlier.
+    pub(super) fn earlier(&self, list: DocumentList, now: Instant) -> Arc<Version> {
+        Arc::new(self.version(Merged { heads: Heads::default(), list }, now))
+    }
+
+    fn version(&self, merged: Merged, now: Instant) -> Version {
+        // Without room the list is served all the same, but the node cannot return to it.
+        let id = self.library.add_list(&merged.list, now).unwrap_or_else(|_| merged.list.encode().0);
+        Version { id, contents: merged.list.contents(), merged }
+    }
+
+    /// Whether changes fit documents that their authors did not know. Nothing here depends on the node.
+    fn fits(&self, before: &Contents, after: &Contents, changes: &[Arc<Head>]) -> Result<(), String> {
+        let after = match self.check(after) {
+            Ok(after) => after.gateway,
+            // A later release has written it. This node holds, rather than serve something else than the others.
+            Err(Unusable::Problems(problems)) if problems.iter().any(|it| it.is_error() && it.code.starts_with(WITHIN_A_DOCUMENT)) => {
+                return Ok(());
+            }
+            Err(unusable) => return Err(unusable.summary()),
+        };
+        let consented: BTreeSet<&Arc<str>> = changes.iter().flat_map(|change| &change.revision.opened).collect();
+        let seen_protected = changes.iter().flat_map(|change| &change.revision.protected);
+        let now_open = seen_protected.filter(|id| after.routes.get(id).is_some_and(|route| !route.is_protected())).cloned();
+        let opened = self.check(before).map(|before| config::opened_by_change(&before.gateway, &after)).unwrap_or_default();
+        match now_open.chain(opened).find(|id| !consented.contains(id)) {
+            Some(id) => Err(format!("route `{id}` was protected, and would be open to every caller")),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks documents against each other, without this node's file and secrets.
+    pub(super) fn check(&self, contents: &Contents) -> Result<Assembled, Unusable> {
+        let documents = self.documents(contents)?;
+        assembled(lock(&self.assembler).check_documents(&documents))
+    }
+
+    /// Puts documents together with the node's own file, as `own` was read from it.
+    pub(super) fn assemble(&self, own: &GatewayConfig, contents: &Contents) -> Result<Assembled, Unusable> {
+        let documents = self.documents(contents)?;
+        let (path, source) = (self.own_source)(own).ok_or_else(|| Unusable::Other("this node was started without a file".into()))?;
+        assembled(lock(&self.assembler).assemble(&path, &*source, &documents))
+    }
+
+    /// As [`Composer::assemble`]. A change is checked, prepared and served within moments, and is assembled once for all of that.
+    pub(super) fn assemble_once(&self, own: &GatewayConfig, contents: &Contents, now: Instant) -> Result<Assembled, Unusable> {
+        let is_same = |(of, at, it): &&(Contents, Instant, Assembled)| {
+            of == contents && now.saturating_duration_since(*at) < ASSEMBLED_FRESH && it.gateway.sources == own.sources
+        };
+        if let Some((_, _, assembled)) = lock(&self.assembled).as_ref().filter(is_same) {
+            return Ok(assembled.clone());
+        }
+        let assembled = self.assemble(own, contents)?;
+        let _earlier = lock(&self.assembled).replace((contents.clone(), now, assembled.clone()));
+        Ok(assembled)
+    }
+
+    /// Frees the memory of a draft, and has secrets read again.
+    pub(super) fn forget_assembled(&self) {
+        let _earlier = lock(&self.assembled).take();
+    }
+
+    fn documents(&self, contents: &Contents) -> Result<Vec<config::Document>, Unusable> {
+        self.library.documents(contents).map_err(|name| Unusable::Other(format!("the document `{name}` cannot be read by this release")))
+    }
+}
+
+fn assembled(loaded: LoadResult) -> Result<Assembled, Unusable> {
+    match loaded.gateway {
+        Some(gateway) => Ok(Assembled { gateway: Arc::new(gateway), warnings: loaded.problems }),
+        None => Err(Unusable::Problems(loaded.problems)),
+    }
+}

@@ -1,0 +1,120 @@
+//! Checks a change together with all other documents, and makes a revision of it that is not stored yet. Blocks.
+
+use super::{
+    ChangeError, ChangeRequest, Documents, Expectation,
+    composer::{Assembled, Unusable, Version},
+};
+use cluster::documents::{BlobId, Contents, DocumentList, DocumentRevision, Head, encode_content};
+use config::{ConfigDiff, ConfigProblem, GatewayConfig, matches_document};
+use std::sync::Arc;
+
+const DOCUMENTS_MAX: usize = 10_000;
+
+/// Removed documents are remembered, so that a node that was away cannot bring them back.
+const NAMES_MAX: usize = 50_000;
+
+#[derive(Clone)]
+pub(super) struct Draft {
+    pub(super) head: Arc<Head>,
+    /// What the change follows.
+    pub(super) base: Arc<Version>,
+    pub(super) diff: ConfigDiff,
+    pub(super) warnings: Vec<ConfigProblem>,
+    /// Whether the document has this content already.
+    pub(super) is_same: bool,
+}
+
+impl Draft {
+    /// Equal content makes a revision only to end a conflict.
+    pub(super) fn is_needed(&self) -> bool {
+        !self.is_same || !self.head.revision.settles.is_empty()
+    }
+}
+
+impl Documents {
+    pub(super) fn draft(&self, request: &ChangeRequest) -> Result<Draft, ChangeError> {
+        let (now, name) = (self.world.now(), &request.document);
+        let not_written = |full: cluster::documents::LibraryFull| ChangeError::NotWritten(full.to_string());
+        let base = if request.replaces_files { self.composer.earlier(DocumentList::default(), now) } else { self.composer.current(now) };
+        let served = base.merged.list.version(name);
+        if request.expected != Expectation::Any && request.expected != Expectation::Revision(served.map(|version| version.revision)) {
+            return Err(ChangeError::Outdated);
+        }
+        let content =
+            request.content.as_ref().map(|content| self.library.add(encode_content(content), now)).transpose().map_err(not_written)?;
+        let contents = with_content(&base, name, content)?;
+        let (old, new) = self.old_and_new(request, &base, &contents)?;
+        let mut diff = config::diff(&old, &new.gateway);
+        diff.opened = config::opened_by_change(&old, &new.gateway);
+        let is_same = if request.replaces_files { diff.is_empty() } else { served.and_then(|version| version.content) == content };
+        if let Some(patterns) = &request.confinement {
+            let taken = config::trespasses(&old, &new.gateway, &|document| patterns.iter().any(|it| matches_document(it, document)));
+            if !taken.is_empty() {
+                return Err(ChangeError::Confined(taken[..taken.len().min(5)].join("; ")));
+            }
+        }
+        let own_routes = new.gateway.routes.iter().filter(|route| route.place.document() == Some(name));
+        let list = self.library.add_list(&base.merged.list, now).map_err(not_written)?;
+        let revision = DocumentRevision {
+            author: request.author.clone(),
+            message: request.message.clone(),
+            content,
+            protected: own_routes.filter(|route| route.is_protected()).map(|route| route.id.as_str().into()).collect(),
+            opened: diff.opened.clone(),
+            ..base.merged.next_revision(name, &self.name, list, self.world.wall_time())
+        };
+        let head = Arc::new(Head { id: self.library.add(revision.encode(), now).map_err(not_written)?, revision });
+        let mut warnings = new.warnings;
+        warnings.retain(|warning| [&warning.place].into_iter().chain(&warning.also).any(|place| place.document() == Some(name)));
+        Ok(Draft { head, base, diff, warnings, is_same })
+    }
+
+    /// The configurations before and after the change, made in the same way so that they can be compared.
+    fn old_and_new(
+        &self,
+        request: &ChangeRequest,
+        base: &Version,
+        contents: &Contents,
+    ) -> Result<(Arc<GatewayConfig>, Assembled), ChangeError> {
+        let refused = |unusable| refusal(unusable, &request.document);
+        let own = self.gateway();
+        if self.is_source() && !request.skip.iter().any(|name| **name == *self.name) || request.replaces_files {
+            let new = self.composer.assemble_once(&own, contents, self.world.now()).map_err(refused)?;
+            if let Some(served) = if request.replaces_files { Some(own.clone()) } else { self.served_gateway(&base.contents) } {
+                return Ok((served, new));
+            }
+            if let Ok(old) = self.composer.assemble(&own, &base.contents) {
+                return Ok((old.gateway, new));
+            }
+        }
+        let new = self.composer.check(contents).map_err(refused)?;
+        let old = self.composer.check(&base.contents).map_err(|unusable| {
+            ChangeError::NotWritten(format!("this release cannot read the current documents ({}); use a newer node", unusable.summary()))
+        })?;
+        Ok((old.gateway, new))
+    }
+}
+
+fn with_content(base: &Version, name: &Arc<str>, content: Option<BlobId>) -> Result<Contents, ChangeError> {
+    let mut contents = base.contents.clone();
+    let Some(content) = content else {
+        contents.remove(name);
+        return Ok(contents);
+    };
+    let is_new = contents.insert(name.clone(), content).is_none();
+    if is_new && (contents.len() > DOCUMENTS_MAX || base.merged.list.0.len() >= NAMES_MAX && !base.merged.list.0.contains_key(name)) {
+        let limit = format!("a cluster has at most {DOCUMENTS_MAX} documents, and {NAMES_MAX} names with those that were removed");
+        return Err(ChangeError::NotWritten(format!("{limit}; put several routes into one document, or use a name again")));
+    }
+    Ok(contents)
+}
+
+fn refusal(unusable: Unusable, document: &str) -> ChangeError {
+    let is_elsewhere = |problem: &ConfigProblem| {
+        [&problem.place].into_iter().chain(&problem.also).all(|at| at.document().is_some_and(|it| it != document))
+    };
+    match unusable {
+        Unusable::Problems(problems) if problems.iter().filter(|it| it.is_error()).all(is_elsewhere) => ChangeError::InUse(problems),
+        other => other.into(),
+    }
+}

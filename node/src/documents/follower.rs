@@ -1,0 +1,166 @@
+//! The task that follows the changes of the cluster: fetches the blobs that records name, has the result served, and stores it.
+
+use super::{ConfigurationHost, Documents};
+use actors::runtime::background_task::BackgroundTask;
+use cluster::{
+    BoxFuture, WorkQueue,
+    backoff::Backoff,
+    documents::{BlobId, ChangeRecord, CrashGuard, HISTORY_KEPT},
+    offload_in_order, planted,
+    store::StoreError,
+};
+use serde_json::Value;
+use std::{
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+use tokio::time::{sleep, timeout};
+
+const TIDY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Bounds of the time until blobs that no peer had are asked for again.
+const FETCH_AGAIN_MIN: Duration = Duration::from_millis(100);
+const FETCH_AGAIN_MAX: Duration = Duration::from_secs(5);
+
+/// If no peer has the list of the latest change, those of so many changes before it are tried.
+const LISTS_TRIED: usize = 3;
+
+pub(crate) struct Follower(pub(crate) Arc<Documents>);
+
+impl BackgroundTask for Follower {
+    fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
+        // Side by side, so that a peer or a disk that hangs does not keep a trial from ending.
+        Box::pin(async move { tokio::join!(self.0.follow_records(), self.0.keep_serving(), self.0.keep_stored(), self.0.keep_tidy()).0 })
+    }
+
+    fn inspect(&self, _now: Instant) -> Value {
+        serde_json::json!(self.0.member_status())
+    }
+}
+
+impl Documents {
+    /// To be called when the node serves the configuration of its start.
+    pub(crate) async fn start(self: &Arc<Self>, host: Weak<dyn ConfigurationHost>) {
+        let _ = self.host.set(host);
+        let (hold, served) = {
+            let state = self.serving.state();
+            (state.hold.clone(), state.served.clone())
+        };
+        let Some(hold) = hold else { return };
+        self.note(CrashGuard::suspend).await;
+        // A node whose last good documents are the current ones has nothing to hold back.
+        if served.is_none_or(|served| served.contents != self.current().contents) {
+            self.log_hold(&hold.why);
+        } else {
+            self.serving.state().hold = None;
+        }
+    }
+
+    async fn follow_records(self: &Arc<Self>) -> String {
+        let mut backoff = Backoff::new(FETCH_AGAIN_MIN, FETCH_AGAIN_MAX);
+        loop {
+            let mut pending = self.pending_changes();
+            if !pending.is_empty() {
+                pending.sort_by_key(|change| std::cmp::Reverse(change.stamp));
+                self.fetch_changes(&pending).await;
+            }
+            let changed = self.node.records.document_changed.notified();
+            if self.pending_changes().is_empty() {
+                backoff.reset();
+                changed.await;
+            } else {
+                let _ = timeout(backoff.next_delay(), changed).await;
+            }
+        }
+    }
+
+    /// Records whose change is not in the library.
+    pub(super) fn pending_changes(&self) -> Vec<ChangeRecord> {
+        self.node.records.with_document_records(|records| {
+            self.library.with_heads(|heads| records.values().filter(|it| !heads.has(&it.document, &it.node, it.stamp)).cloned().collect())
+        })
+    }
+
+    /// `pending` has the latest first.
+    async fn fetch_changes(self: &Arc<Self>, pending: &[ChangeRecord]) {
+        let ids: Vec<BlobId> = pending.iter().map(|change| change.revision).collect();
+        let latest = self.library.with_heads(|heads| heads.latest().map(|latest| latest.revision.stamp));
+        for change in pending.iter().take(LISTS_TRIED).filter(|change| Some(change.stamp) >= latest) {
+            if self.fetch_revisions(&[change.revision], true, &change.node).await.is_ok() {
+                break;
+            }
+        }
+        // What is missing is asked for again.
+        let _ = self.fetch_revisions(&ids, false, &pending[0].node).await;
+        if !self.offload(move |it| it.library.admit(&ids)).await.is_empty() {
+            self.serving.work_available.notify_one();
+        }
+    }
+
+    async fn keep_serving(self: &Arc<Self>) {
+        loop {
+            self.refresh().await;
+            let woken = self.serving.work_available.notified();
+            match self.serving.deadline().into_iter().chain(self.library.guard(|guard| guard.deadline())).min() {
+                Some(deadline) => _ = timeout(deadline.saturating_duration_since(self.world.now()).max(FETCH_AGAIN_MIN), woken).await,
+                None => woken.await,
+            }
+            self.library.guard(|guard| guard.advance(self.world.now()));
+        }
+    }
+
+    async fn keep_stored(self: &Arc<Self>) {
+        let mut attempts = self.serving.attempts.subscribe();
+        loop {
+            if self.store().await.is_ok() {
+                // The sender lives as long as this task.
+                let _ = attempts.changed().await;
+            } else {
+                sleep(FETCH_AGAIN_MAX).await;
+            }
+        }
+    }
+
+    /// Writes what is not on the disk yet.
+    pub(super) async fn store(self: &Arc<Self>) -> Result<(), StoreError> {
+        let (library, before) = (self.library.clone(), self.library.trouble());
+        let write = move || if planted("documents-unwritten") { Ok(()) } else { library.write() };
+        let stored = offload_in_order(&*self.world, WorkQueue::Documents, write).await;
+        if let Some(error) = stored.as_ref().err().filter(|error| before.as_ref() != Some(error) && **error != StoreError::NoStateDir) {
+            self.log("not_stored", &*self.name, format!("{error}; changes of other nodes are served, and this node takes none"));
+        }
+        stored
+    }
+
+    async fn keep_tidy(self: &Arc<Self>) {
+        let mut wait = FETCH_AGAIN_MAX;
+        loop {
+            sleep(std::mem::replace(&mut wait, TIDY_INTERVAL)).await;
+            self.composer.forget_assembled();
+            self.jobs.forget_unclaimed(self.world.now());
+            self.announce_own_changes().await;
+            // Each round goes one revision further back in the history.
+            for _ in 0..=HISTORY_KEPT {
+                let now = self.world.now();
+                let missing = self.offload(move |it| it.library.tidy(now)).await;
+                if missing.is_empty() || self.fetch_blobs(&missing, "").await == 0 {
+                    break;
+                }
+            }
+            // An error is logged, and the next write tries again.
+            let _ = self.store().await;
+        }
+    }
+
+    /// Writes the records of this node's changes again if they were lost with the file of records.
+    async fn announce_own_changes(self: &Arc<Self>) {
+        let own = self.library.with_heads(|heads| heads.iter().filter(|head| head.revision.node == self.name).cloned().collect::<Vec<_>>());
+        for head in own {
+            let record = head.record();
+            if self.node.records.with_document_records(|records| records.get(&record.id()).is_none_or(|held| held.stamp < record.stamp)) {
+                // If this fails, it is tried again in the next round.
+                let _ = self.write_record(&head).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Work for another member that may take longer than a call between nodes may. The member asks again until there is a result.
+
+use super::lock;
+use serde_json::Value;
+use std::{
+    collections::BTreeMap,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+use tokio::sync::watch;
+
+/// How long one call waits for the result.
+pub(super) const CALL_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a result waits for the member that has asked for it.
+const UNCLAIMED_KEPT: Duration = Duration::from_secs(60);
+
+const JOBS_MAX: usize = 256;
+
+pub(super) const RESTARTED: &str = "it has restarted while it loaded the change";
+pub(super) const PANICKED: &str = "it has panicked while it loaded the change";
+
+pub(super) type JobResult = Result<Value, String>;
+
+#[derive(Default)]
+pub(super) struct Jobs(Mutex<BTreeMap<u64, Job>>);
+
+struct Job {
+    result: watch::Receiver<Option<JobResult>>,
+    asked: Instant,
+}
+
+impl Jobs {
+    pub(super) fn start(&self, id: u64, now: Instant, work: impl Future<Output = JobResult> + Send + 'static) -> Result<(), String> {
+        let mut jobs = lock(&self.0);
+        if jobs.contains_key(&id) {
+            return Ok(());
+        }
+        if jobs.len() >= JOBS_MAX {
+            return Err(format!("it works on {JOBS_MAX} drafts already"));
+        }
+        let (sender, result) = watch::channel(None);
+        jobs.insert(id, Job { result, asked: now });
+        tokio::spawn(async move { sender.send_replace(Some(work.await)) });
+        Ok(())
+    }
+
+    /// `None` if the job goes on.
+    pub(super) async fn result(&self, id: u64, now: Instant) -> Option<JobResult> {
+        let job = lock(&self.0).get_mut(&id).map(|job| {
+            job.asked = now;
+            job.result.clone()
+        });
+        let Some(mut result) = job else { return Some(Err(RESTARTED.into())) };
+        let ended = tokio::time::timeout(CALL_WAIT, result.wait_for(Option::is_some)).await.ok()?.ok().and_then(|ended| ended.clone());
+        lock(&self.0).remove(&id);
+        ended.or_else(|| Some(Err(PANICKED.into())))
+    }
+
+    pub(super) fn forget_unclaimed(&self, now: Instant) {
+        lock(&self.0).retain(|_, job| now.saturating_duration_since(job.asked) < UNCLAIMED_KEPT);
+    }
+}

@@ -1,0 +1,292 @@
+//! What a member does for the node through which an operator makes a change: it judges a draft, prepares it, or serves it on trial.
+
+use super::{
+    Documents,
+    jobs::{CALL_WAIT, JobResult},
+    serving::Hold,
+    transfer::{BLOBS_PAGE, blobs_page},
+};
+use crate::{
+    live::answer_counts::answer_counts,
+    membership::member_pages::DocumentPages,
+    outbound::upstream::{ConnectTarget, ConnectionPurpose},
+    telemetry::answer_counts::AnswerCounts,
+};
+use actors::service::endpoint_list::LocatedEndpoint;
+use bytes::Bytes;
+use cluster::{
+    BoxFuture,
+    documents::{BlobId, ChangeRecord, CrashGuard, Head},
+    hybrid_clock::Hlc,
+    planted,
+};
+use config::{Endpoint, GatewayConfig, ServiceConfig};
+use futures_util::StreamExt;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::{sync::Arc, time::Duration};
+
+pub(super) const CALL_PAGE: &str = "call";
+
+/// A trial ends by itself if the node that runs it is silent for so long.
+pub(super) const LEASE: Duration = Duration::from_secs(5);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECTS_AT_ONCE: usize = 64;
+
+/// The reply to each is a `Result` of JSON and a sentence.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Call {
+    Status,
+    /// The reply is `{"done": …}`, or `null` while the job goes on.
+    Start {
+        job: u64,
+        task: Task,
+        revision: BlobId,
+        from: Arc<str>,
+    },
+    Continue {
+        job: u64,
+    },
+    /// Renews the lease of a trial, if one is named, and asks for [`Observation`].
+    Observe {
+        trial: Option<BlobId>,
+    },
+    Renew {
+        trial: BlobId,
+    },
+    EndTrial {
+        trial: BlobId,
+    },
+    /// Waits a moment until the member has looked at a change. The reply is a [`Uptake`].
+    Await {
+        change: ChangeRecord,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Task {
+    Impact,
+    Trial,
+    Prepare,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct MemberStatus {
+    /// Whether it serves the documents, and not its own files.
+    pub(super) follows: bool,
+    pub(super) revision: String,
+    pub(super) hold: Option<String>,
+    pub(super) disk: Option<String>,
+    /// Drafts on trial there.
+    pub(super) trials: Vec<String>,
+    /// Changes whose blobs it lacks.
+    pub(super) fetching: usize,
+    pub(super) is_ready: bool,
+    pub(super) connections: usize,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Observation {
+    pub(super) answers: AnswerCounts,
+    pub(super) panics: u64,
+}
+
+/// What a member has made of a change.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Uptake {
+    NotYet,
+    /// It serves the change, or what has followed from it.
+    Serves,
+    ServesFiles,
+    Holds(String),
+}
+
+impl DocumentPages for Documents {
+    fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>> {
+        Box::pin(async move {
+            match &*page {
+                BLOBS_PAGE => blobs_page(&self.library, &query),
+                CALL_PAGE => serde_json::to_vec(&self.answer(serde_json::from_str(&query).ok()?).await).ok().map(Bytes::from),
+                _ => None,
+            }
+        })
+    }
+}
+
+impl Documents {
+    pub(super) async fn answer(self: &Arc<Self>, call: Call) -> JobResult {
+        match call {
+            Call::Status => Ok(json!(self.member_status())),
+            Call::Start { job, task, revision, from } => {
+                self.jobs.start(job, self.world.now(), self.clone().work(task, revision, from))?;
+                self.job_reply(job).await
+            }
+            Call::Continue { job } => self.job_reply(job).await,
+            Call::Observe { trial } => {
+                trial.map_or(Ok(()), |trial| self.renew_trial(trial))?;
+                Ok(self.offload(|it| json!(it.observation())).await)
+            }
+            Call::Renew { trial } => self.renew_trial(trial).map(|()| Value::Null),
+            Call::EndTrial { trial } => {
+                let (documents, job) = (self.clone(), self.world.random_u64());
+                self.jobs.start(job, self.world.now(), async move { Ok(json!(documents.end_trial(trial).await)) })?;
+                self.job_reply(job).await
+            }
+            Call::Await { change } => {
+                let mut attempts = self.serving.attempts.subscribe();
+                let looked = attempts.wait_for(|()| self.uptake(&change) != Uptake::NotYet);
+                let _ = tokio::time::timeout(CALL_WAIT, looked).await;
+                Ok(json!(self.uptake(&change)))
+            }
+        }
+    }
+
+    async fn job_reply(&self, job: u64) -> JobResult {
+        self.jobs.result(job, self.world.now()).await.map_or(Ok(Value::Null), |result| result.map(|done| json!({ "done": done })))
+    }
+
+    pub(super) fn member_status(&self) -> MemberStatus {
+        let fetching = self.pending_changes().len();
+        let state = self.serving.state();
+        MemberStatus {
+            follows: self.is_source(),
+            revision: self.gateway().revision.to_string(),
+            hold: state.hold.as_ref().map(|hold| hold.why.clone()),
+            disk: self.library.trouble().map(|trouble| trouble.to_string()),
+            trials: state.trials.values().map(|(head, _)| format!("{} {}", head.revision.document, head.id.short())).collect(),
+            fetching,
+            is_ready: self.node.status.is_ready(),
+            connections: self.node.connections.total(),
+        }
+    }
+
+    fn uptake(&self, change: &ChangeRecord) -> Uptake {
+        let state = self.serving.state();
+        match (&state.seen, &state.hold) {
+            (Some(seen), _) if !seen.merged.list.knows(&change.document, &change.node, change.stamp) => Uptake::NotYet,
+            (None, _) => Uptake::NotYet,
+            _ if !self.is_source() => Uptake::ServesFiles,
+            (_, Some(hold)) => Uptake::Holds(hold.why.clone()),
+            (_, None) => Uptake::Serves,
+        }
+    }
+
+    fn observation(&self) -> Observation {
+        let restarts = self.node.supervision.tree().restarts().into_iter().filter(|(_, reason, _)| *reason == "panicked");
+        let panics = restarts.map(|(_, _, count)| count).sum::<u64>() + self.node.connections.panics();
+        Observation { answers: answer_counts(&self.node.snapshot.load(), &self.node.telemetry), panics }
+    }
+
+    async fn work(self: Arc<Self>, task: Task, revision: BlobId, from: Arc<str>) -> JobResult {
+        self.fetch_revisions(&[revision], true, &from).await?;
+        let head = self.library.head(revision).ok_or("it cannot read the change")?;
+        if Hlc::from_bits(head.revision.stamp).is_ahead(self.world.wall_time()) {
+            return Err(format!("its clock is more than a day behind the stamp of the change; set its clock, or that of {from}"));
+        }
+        // A node that has crashed with the current documents loads them again only when it chooses to.
+        let has_crashed = self.serving.state().hold.as_ref().is_some_and(Hold::is_after_crashes);
+        if task == Task::Prepare && !self.is_source() || task != Task::Trial && has_crashed {
+            return Ok(Value::Null);
+        }
+        if task == Task::Prepare {
+            return self.prepare(&head).await.map(|_| Value::Null);
+        }
+        // A crash with a draft says nothing about the configuration that is served.
+        self.note(CrashGuard::suspend).await;
+        let result = match task {
+            Task::Trial => self.begin_trial(head).await,
+            _ => async { Ok(json!(self.host()?.impact(self.draft_gateway(&head).await?).await?)) }.await,
+        };
+        if self.serving.state().trials.is_empty() {
+            self.note(CrashGuard::resume).await;
+        }
+        result
+    }
+
+    /// What this node would serve with the change and the documents that it was checked with.
+    async fn draft_gateway(self: &Arc<Self>, head: &Arc<Head>) -> Result<Arc<GatewayConfig>, String> {
+        let (head, now) = (head.clone(), self.world.now());
+        self.offload(move |it| {
+            it.library.touch(head.id, now);
+            let mut list = it.library.list(head.revision.list).ok_or("it cannot read the list of the change")?;
+            list.serve(&head);
+            it.composer.assemble_once(&it.gateway(), &list.contents(), now).map(|it| it.gateway).map_err(|unusable| unusable.summary())
+        })
+        .await
+    }
+
+    async fn prepare(self: &Arc<Self>, head: &Arc<Head>) -> Result<Arc<GatewayConfig>, String> {
+        let gateway = self.draft_gateway(head).await?;
+        self.host()?.prepare(gateway.clone()).await.map(|()| gateway)
+    }
+
+    /// Returns the [`Observation`] from before the draft was served, or `{"refused": …}` for an endpoint that accepts no connection.
+    async fn begin_trial(self: &Arc<Self>, head: Arc<Head>) -> JobResult {
+        let (served, draft) = (self.gateway(), self.prepare(&head).await?);
+        let groups = self.offload(move |_| super::verdict::endpoints_to_try(&served, &draft)).await;
+        if let Some(why) = self.first_dead_endpoint(groups).await.filter(|_| !planted("dead-endpoints-pass")) {
+            return Ok(json!({ "refused": why }));
+        }
+        let before = self.offload(Self::observation).await;
+        // Loading may take longer than a lease.
+        self.serving.state().trials.insert(head.id, (head.clone(), self.world.now() + 12 * LEASE));
+        self.refresh().await;
+        self.serving.work_available.notify_one();
+        if let Err(why) = self.renew_trial(head.id) {
+            self.end_trial(head.id).await;
+            return Err(why);
+        }
+        Ok(json!(before))
+    }
+
+    /// Returns whether there was such a trial.
+    async fn end_trial(self: &Arc<Self>, trial: BlobId) -> bool {
+        let ended = self.serving.state().trials.remove(&trial).is_some();
+        self.refresh().await;
+        ended
+    }
+
+    fn renew_trial(&self, trial: BlobId) -> Result<(), String> {
+        let now = self.world.now();
+        let mut state = self.serving.state();
+        let (head, until) = state.trials.get_mut(&trial).ok_or("it has restarted, or has not heard from this node for five seconds")?;
+        *until = now + LEASE;
+        let document = head.revision.document.clone();
+        let version = state.served.as_ref().and_then(|served| served.merged.list.version(&document));
+        if version.is_none_or(|version| version.revision != trial) {
+            return Err(state.hold.as_ref().map_or("another change has come between".into(), |hold| hold.why.clone()));
+        }
+        drop(state);
+        self.library.touch(trial, now);
+        Ok(())
+    }
+
+    /// Of each group, one endpoint has to accept a connection.
+    async fn first_dead_endpoint(self: &Arc<Self>, groups: Vec<(Arc<ServiceConfig>, Vec<Endpoint>)>) -> Option<String> {
+        let tries = groups.into_iter().map(|(service, endpoints)| self.clone().try_endpoints(service, endpoints));
+        let mut results = futures_util::stream::iter(tries.collect::<Vec<_>>()).buffered(CONNECTS_AT_ONCE);
+        while let Some(result) = results.next().await {
+            if result.is_some() {
+                return result;
+            }
+        }
+        None
+    }
+
+    async fn try_endpoints(self: Arc<Self>, service: Arc<ServiceConfig>, endpoints: Vec<Endpoint>) -> Option<String> {
+        let mut failure = None;
+        for endpoint in endpoints {
+            let located = LocatedEndpoint::from_configuration(Endpoint { tls: false, ..endpoint });
+            let target = ConnectTarget::new(&located, service.protocol, self.node.outbound.upstreams.name_servers.clone());
+            let error = target.dial(&*self.world, None, ConnectionPurpose::Requests, CONNECT_TIMEOUT).await.err()?;
+            failure = Some(format!("{} of service `{}` accepts no connection: {error}", located.endpoint.authority(), service.name));
+        }
+        failure
+    }
+}

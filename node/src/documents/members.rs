@@ -1,0 +1,184 @@
+//! Asks members, this node among them, about their configuration, and has them work on a draft.
+
+use super::{
+    Documents,
+    member_side::{CALL_PAGE, Call, MemberStatus, Task},
+};
+use crate::{membership::member_pages::PageFailure, telemetry::impact_report::ImpactReport};
+use bytes::Bytes;
+use cluster::{documents::BlobId, member::MemberLiveness};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::{sync::Arc, time::Duration};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a member may take to fetch and load a draft.
+const JOB_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Debug)]
+pub(super) struct OtherMember {
+    pub(super) name: Arc<str>,
+    pub(super) region: Arc<str>,
+    pub(super) is_alive: bool,
+}
+
+/// A member that has answered.
+#[derive(Clone, Debug)]
+pub(super) struct Participant {
+    pub(super) name: Arc<str>,
+    pub(super) region: Arc<str>,
+    pub(super) status: MemberStatus,
+}
+
+/// A member and a sentence about it.
+pub(crate) type MemberNote = (Arc<str>, String);
+
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// This node is the last.
+    pub(super) present: Vec<Participant>,
+    pub(super) away: Vec<MemberNote>,
+    /// Members whose release has no documents.
+    pub(super) older: Vec<Arc<str>>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum CallError {
+    Silent(String),
+    Refused(String),
+    OlderRelease,
+}
+
+impl CallError {
+    /// Whether the member may have crashed.
+    pub(super) fn is_fatal(&self) -> bool {
+        match self {
+            Self::Silent(_) => true,
+            Self::Refused(why) => [super::jobs::RESTARTED, super::jobs::PANICKED].contains(&&**why),
+            Self::OlderRelease => false,
+        }
+    }
+
+    pub(super) fn sentence(&self) -> String {
+        match self {
+            Self::Silent(why) => format!("it has stopped answering ({why})"),
+            Self::Refused(why) => why.clone(),
+            Self::OlderRelease => "its release has no documents, so it would go on with its own file".into(),
+        }
+    }
+}
+
+/// What a draft would do with the recent requests of all members.
+#[derive(Default)]
+pub(super) struct Impact {
+    pub(super) report: ImpactReport,
+    pub(super) failures: Vec<(Arc<str>, CallError)>,
+}
+
+impl Impact {
+    pub(super) fn to_json(&self, survey: &Survey) -> Value {
+        let failed = self.failures.iter().map(|(name, error)| (name.clone(), error.sentence()));
+        let older = survey.older.iter().map(|name| (name.clone(), "its release keeps no sample".to_string()));
+        let missing: Vec<MemberNote> = failed.chain(older).chain(survey.away.iter().cloned()).collect();
+        json!({ "text": self.report.text(), "report": self.report, "missing": notes_json(&missing) })
+    }
+}
+
+pub(crate) fn notes_json(notes: &[MemberNote]) -> Value {
+    notes.iter().map(|(name, why)| json!({ "name": name, "why": why })).collect()
+}
+
+impl Documents {
+    /// All that have not left.
+    pub(super) fn other_members(&self) -> Vec<OtherMember> {
+        let Some(view) = self.node.cluster_node.as_ref().map(|node| node.membership().view()) else { return Vec::new() };
+        let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
+        others.map(|it| OtherMember { name: it.name.clone(), region: it.info.region.clone(), is_alive: it.is_alive() }).collect()
+    }
+
+    pub(super) async fn ask(&self, member: &str, page: &str, query: &str, within: Duration) -> Result<Bytes, CallError> {
+        let cluster_node = self.node.cluster_node.as_ref().ok_or(CallError::Silent("this node is in no cluster".into()))?;
+        cluster_node.document_page(member, page, query, within).await.map_err(|failure| match failure {
+            PageFailure::Unknown => CallError::OlderRelease,
+            PageFailure::Unreachable(why) => CallError::Silent(why),
+        })
+    }
+
+    pub(super) async fn call<T: DeserializeOwned>(self: &Arc<Self>, member: &str, call: Call) -> Result<T, CallError> {
+        let unreadable = |_| CallError::Refused("its answer cannot be read by this release".into());
+        let reply = match *member == *self.name {
+            true => self.answer(call).await,
+            false => {
+                serde_json::from_slice(&self.ask(member, CALL_PAGE, &json!(call).to_string(), CALL_TIMEOUT).await?).map_err(unreadable)?
+            }
+        };
+        serde_json::from_value(reply.map_err(CallError::Refused)?).map_err(unreadable)
+    }
+
+    /// Has a member work on a revision of this node, and waits for the result.
+    pub(super) async fn run_task(self: &Arc<Self>, member: &str, task: Task, revision: BlobId) -> Result<Value, CallError> {
+        let (job, begun) = (self.world.random_u64(), self.world.now());
+        let mut call = Call::Start { job, task, revision, from: self.name.clone() };
+        while self.world.now().saturating_duration_since(begun) < JOB_TIMEOUT {
+            let mut reply: Value = self.call(member, std::mem::replace(&mut call, Call::Continue { job })).await?;
+            if let Some(done) = reply.get_mut("done") {
+                return Ok(done.take());
+            }
+        }
+        Err(CallError::Refused(format!("it has not loaded the change in {} s", JOB_TIMEOUT.as_secs())))
+    }
+
+    /// Loading a draft may crash a node. So the first member does it alone, and the others only if that one still answers.
+    pub(super) async fn run_everywhere(
+        self: &Arc<Self>,
+        members: &[Participant],
+        task: Task,
+        revision: BlobId,
+    ) -> Vec<(Arc<str>, Result<Value, CallError>)> {
+        let run = |member: &Participant| {
+            let name = member.name.clone();
+            async move { (name.clone(), self.run_task(&name, task, revision).await) }
+        };
+        let Some((first, others)) = members.split_first() else { return Vec::new() };
+        let mut results = vec![run(first).await];
+        if !matches!(&results[0].1, Err(error) if error.is_fatal()) {
+            results.extend(join_all(others.iter().map(run).collect::<Vec<_>>()).await);
+        }
+        results
+    }
+
+    pub(super) async fn impact(self: &Arc<Self>, members: &[Participant], revision: BlobId) -> Impact {
+        let mut impact = Impact::default();
+        for (name, result) in self.run_everywhere(members, Task::Impact, revision).await {
+            match result {
+                Ok(report) => impact.report.merge(serde_json::from_value(report).unwrap_or_default()),
+                Err(error) => impact.failures.push((name, error)),
+            }
+        }
+        impact
+    }
+
+    /// Asks all members for their state. The first of those that are present is the best one for a trial.
+    pub(super) async fn survey(self: &Arc<Self>) -> Survey {
+        let region = self.gateway().node.region.clone();
+        let ask = |member: OtherMember| async move {
+            let status = if member.is_alive { self.call(&member.name, Call::Status).await } else { Err(CallError::Silent(String::new())) };
+            (member, status)
+        };
+        let mut survey = Survey::default();
+        for (OtherMember { name, region, is_alive }, status) in join_all(self.other_members().into_iter().map(ask)).await {
+            match status {
+                Ok(status) => survey.present.push(Participant { name, region, status }),
+                Err(CallError::OlderRelease) => survey.older.push(name),
+                Err(error) => survey.away.push((name, if is_alive { error.sentence() } else { "it is gone".into() })),
+            }
+        }
+        survey.present.sort_by_key(|Participant { status, region: its, .. }| {
+            (!status.follows, status.hold.is_some(), !status.is_ready, status.connections == 0, *its != region)
+        });
+        survey.present.push(Participant { name: self.name.clone(), region, status: self.member_status() });
+        survey
+    }
+}

@@ -1,0 +1,96 @@
+//! Chooses the configuration with which a node starts: the current documents, or earlier ones if it cannot serve those or has crashed with
+//! them.
+
+use super::{Hold, HoldCause, Serving, ServingState};
+use crate::documents::composer::{Composer, Version};
+use cluster::{
+    World,
+    documents::{BlobId, CrashGuard, StartChoice},
+};
+use config::{ConfigOrigin, GatewayConfig};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+    time::Instant,
+};
+
+impl Composer {
+    /// `prepare` makes a configuration ready to serve. Returns nothing of it if the node starts with its own file alone. Blocks.
+    pub(crate) fn first<T, E: ToString>(
+        &self,
+        own: &Arc<GatewayConfig>,
+        world: &dyn World,
+        mut prepare: impl FnMut(&Arc<GatewayConfig>) -> Result<T, E>,
+    ) -> (Option<T>, Serving) {
+        let mut state = ServingState::default();
+        let mut prepared = None;
+        if own.config.source == ConfigOrigin::Cluster {
+            let load = |version: &Version| {
+                let assembled = self.assemble(own, &version.contents).map_err(|unusable| unusable.summary())?;
+                prepared = Some(prepare(&assembled.gateway).map_err(|error| error.to_string())?);
+                Ok(())
+            };
+            state = self.choose(world, load);
+        }
+        (prepared, Serving { state: Mutex::new(state), ..Serving::default() })
+    }
+
+    fn choose(&self, world: &dyn World, mut load: impl FnMut(&Version) -> Result<(), String>) -> ServingState {
+        let (now, choice) = (world.now(), self.library.guard(CrashGuard::start));
+        let (current, guard) = (self.current(now), self.library.guard(|guard| guard.clone()));
+        let stored = |list: Option<BlobId>| Some(self.earlier(self.library.list(list?)?, now));
+        let mut why = None;
+        if choice == StartChoice::Current && current.merged.heads.latest().is_some() {
+            self.note(|guard| guard.before_loading(current.id));
+            match load(&current) {
+                Ok(()) => {
+                    self.library.guard(|guard| guard.serves(current.id, now));
+                    return ServingState { guarded: Some(current.id), served: Some(current), ..ServingState::default() };
+                }
+                Err(failure) => why = Some(failure),
+            }
+        }
+        let earlier = match choice {
+            StartChoice::Current => [stored(guard.last), stored(guard.good)],
+            StartChoice::Fallback => [stored(guard.good), self.before_latest_change(&current, now)],
+            StartChoice::Nothing => [None, None],
+        };
+        self.note(if earlier.iter().any(Option::is_some) { CrashGuard::before_fallback } else { CrashGuard::suspend });
+        let served = earlier.into_iter().flatten().find(|version| load(version).is_ok());
+        let hold = match choice {
+            StartChoice::Current => why.map(|why| Hold::unusable(&current, why, now)),
+            StartChoice::Fallback | StartChoice::Nothing => {
+                let crashed = stored(guard.attempt).unwrap_or(current);
+                Some(after_crashes(&guard, &crashed, served.as_deref(), now + guard.retry_delay(world.random_u64())))
+            }
+        };
+        ServingState { served, hold, ..ServingState::default() }
+    }
+
+    /// What the author of the latest change had served.
+    fn before_latest_change(&self, current: &Version, now: Instant) -> Option<Arc<Version>> {
+        let list = self.library.list(current.merged.heads.latest()?.revision.list)?;
+        (!list.0.is_empty()).then(|| self.earlier(list, now))
+    }
+
+    fn note(&self, change: impl FnOnce(&mut CrashGuard)) {
+        self.library.guard(change);
+        // A disk that is full keeps no node from starting. The node reports it once it runs.
+        let _ = self.library.write();
+    }
+}
+
+fn after_crashes(guard: &CrashGuard, crashed: &Version, served: Option<&Version>, retry_at: Instant) -> Hold {
+    let content = |version: Option<&Version>, name: &str| version.and_then(|version| version.contents.get(name).copied());
+    let names: BTreeSet<&Arc<str>> = crashed.contents.keys().chain(served.into_iter().flat_map(|served| served.contents.keys())).collect();
+    let differing = names.into_iter().filter(|name| content(Some(crashed), name) != content(served, name));
+    let suspects: Vec<_> = differing.map(|name| (name.clone(), content(Some(crashed), name))).collect();
+    let named: Vec<&str> = suspects.iter().take(5).map(|(name, _)| &**name).collect();
+    let more = if suspects.len() > named.len() { " and others" } else { "" };
+    let why = format!(
+        "it has ended uncleanly {} times soon after it had loaded the current version of {}{more}; `shoal rollback` takes a change back",
+        guard.unclean_ends(),
+        named.join(", ")
+    );
+    Hold { why, retry_at, cause: HoldCause::Crashes(suspects) }
+}

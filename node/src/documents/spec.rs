@@ -1,0 +1,93 @@
+//! One route, service or limit as JSON with the keys of the configuration file, and the document that holds only that part.
+
+use super::Documents;
+use config::{DocumentContent, SourceLocation, strip_bom};
+use serde_json::{Map, Value, json};
+use std::sync::Arc;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PartKind {
+    Route,
+    Service,
+    Limit,
+}
+
+impl PartKind {
+    /// Its table in a file.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Route => "route",
+            Self::Service => "service",
+            Self::Limit => "limit",
+        }
+    }
+
+    /// The name of the document that a PUT of this part makes.
+    pub(crate) fn document(self, name: &str) -> String {
+        format!("{}/{name}", self.word())
+    }
+
+    /// Reads the part that is defined at `place` from its document.
+    pub(crate) fn spec(self, name: &str, place: &SourceLocation, content: &DocumentContent) -> Option<Value> {
+        #[derive(serde::Deserialize)]
+        struct Routes {
+            route: Vec<toml::Spanned<toml::Table>>,
+        }
+        let text = strip_bom(std::str::from_utf8(content.files.get(place.file_in_document()?)?).ok()?);
+        if self != Self::Route {
+            return Some(json!(toml::from_str::<toml::Table>(text).ok()?.get(self.word())?.get(name)?));
+        }
+        let line: usize = text.split_inclusive('\n').take(place.line.saturating_sub(1) as usize).map(str::len).sum();
+        let offset = line + text[line..].chars().take(place.column.saturating_sub(1) as usize).map(char::len_utf8).sum::<usize>();
+        let routes = toml::from_str::<Routes>(text).ok()?.route;
+        routes.into_iter().rev().find(|route| route.span().start <= offset).map(|route| json!(route.into_inner()))
+    }
+
+    /// `Err` says what is wrong with `spec` as TOML. Its keys are checked with the other documents.
+    pub(crate) fn content(self, name: &str, mut spec: Map<String, Value>) -> Result<DocumentContent, String> {
+        spec.values_mut().for_each(remove_nulls);
+        spec.retain(|_, value| !value.is_null());
+        let file = match self {
+            Self::Route if spec.get("id").is_some_and(|id| id != name) => {
+                return Err(format!("`id` is `{name}` in the path; leave it out"));
+            }
+            Self::Route => {
+                spec.insert("id".into(), name.into());
+                json!({ "route": [spec] })
+            }
+            Self::Service | Self::Limit => json!({ self.word(): { name: spec } }),
+        };
+        let text = toml::to_string(&file).map_err(|error| format!("`spec` has a value that no configuration file can have: {error}"))?;
+        let main: Arc<str> = format!("{}.toml", self.word()).into();
+        Ok(DocumentContent { files: [(main.clone(), text.into_bytes().into())].into(), main })
+    }
+}
+
+/// Clients that are generated from a schema send `null` for what is not set.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(members) => {
+            members.retain(|_, value| !value.is_null());
+            members.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
+impl Documents {
+    /// A part as it is served, with `document` and `spec`. Both are `null` for a part of the node's files, whose text may have secrets.
+    pub(crate) fn part(&self, kind: PartKind, name: &str) -> Option<Value> {
+        let gateway = self.gateway();
+        let (mut shown, place) = match kind {
+            PartKind::Route => gateway.routes.get(name).map(|route| (route.describe(), &route.place))?,
+            PartKind::Service => gateway.services.iter().find(|it| it.name.as_str() == name).map(|it| (json!(it), &it.place))?,
+            PartKind::Limit => gateway.limits.iter().find(|it| it.name.as_str() == name).map(|it| (json!(it), &it.place))?,
+        };
+        let served = self.serving.state().served.clone();
+        let content = place.document().and_then(|document| self.library.content(*served?.contents.get(document)?));
+        shown["document"] = json!(place.document());
+        shown["spec"] = json!(content.and_then(|content| kind.spec(name, place, &content)));
+        Some(shown)
+    }
+}

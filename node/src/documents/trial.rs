@@ -1,0 +1,171 @@
+//! Runs the trial of a draft: has some members serve it, watches them beside the others, and takes it back. `verdict.rs` judges.
+
+use super::{
+    ChangeError, Documents,
+    member_side::{Call, Observation, Task},
+    members::{CallError, Impact, Participant, Survey},
+    verdict::{self, Evidence, REQUESTS_MIN},
+};
+use cluster::documents::{BlobId, Head};
+use config::{TrialScope, TrialStage};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::time::sleep;
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A long trial asks for the counters only so often.
+const LOOKS_MAX: u32 = 120;
+
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Members that are watched for comparison.
+const CONTROLS_MAX: usize = 3;
+
+pub(super) struct Trial {
+    documents: Arc<Documents>,
+    revision: BlobId,
+    /// Members that have been asked to serve the draft.
+    members: Arc<Mutex<Vec<Arc<str>>>>,
+    impact: Option<Impact>,
+    stages: Vec<Value>,
+}
+
+/// A member with its counters from before the stage.
+type Watched = (Arc<str>, Observation);
+
+impl Trial {
+    pub(super) fn new(documents: &Arc<Documents>, draft: &Head) -> Self {
+        Self { documents: documents.clone(), revision: draft.id, members: Arc::default(), impact: None, stages: Vec::new() }
+    }
+
+    /// Does nothing if no stage is configured, or no member serves documents.
+    pub(super) async fn run(&mut self, survey: &Survey) -> Result<(), ChangeError> {
+        let stages = self.documents.gateway().config.trial.clone();
+        let following: Vec<Participant> = survey.present.iter().filter(|member| member.status.follows).cloned().collect();
+        let Some(first) = following.first().filter(|_| !stages.is_empty()) else { return Ok(()) };
+        let impact = self.documents.impact(&following, self.revision).await;
+        match impact.failures.first() {
+            Some((name, error)) if error.is_fatal() && *name == first.name => return Err(taken_back(name, error)),
+            Some(_) => {
+                return Err(ChangeError::Members(impact.failures.iter().map(|(name, error)| (name.clone(), error.sentence())).collect()));
+            }
+            None => self.impact = Some(impact),
+        }
+        for stage in stages {
+            // This node has to outlive the trial, unless it is the only one.
+            let is_in_region = |member: &Participant| member.region == first.region && member.name != self.documents.name;
+            let is_tried = |member: &&Participant| member.name == first.name || stage.scope == TrialScope::Region && is_in_region(member);
+            let (tried, others): (Vec<&Participant>, Vec<&Participant>) = following.iter().partition(is_tried);
+            let report = self.during(self.stage(&stage, &tried, &others)).await?;
+            self.stages.push(report);
+        }
+        Ok(())
+    }
+
+    async fn stage(&self, stage: &TrialStage, tried: &[&Participant], others: &[&Participant]) -> Result<Value, ChangeError> {
+        let world = &self.documents.world;
+        let on_trial = super::lock(&self.members).clone();
+        let others = others.iter().map(|member| member.name.clone()).filter(|name| !on_trial.contains(name)).take(CONTROLS_MAX);
+        let controls = self.observe(others.collect(), None).await;
+        let controls: Vec<Watched> = controls.into_iter().filter_map(|(name, seen)| Some((name, seen.ok()?))).collect();
+        let watched = join_all(tried.iter().map(|member| self.begin(member.name.clone())).collect::<Vec<_>>()).await;
+        let watched = watched.into_iter().collect::<Result<Vec<Watched>, ChangeError>>()?;
+        let (ends, interval) = (world.now() + stage.duration, LOOK_INTERVAL.max(stage.duration / LOOKS_MAX));
+        loop {
+            sleep(interval.min(ends.saturating_duration_since(world.now()))).await;
+            let is_last = world.now() >= ends;
+            let requests = self.look(&watched, &controls).await?;
+            if is_last {
+                let names: Vec<&Arc<str>> = watched.iter().map(|(name, _)| name).collect();
+                return Ok(
+                    json!({ "stage": stage.to_string(), "members": names, "requests": requests, "judged": requests >= REQUESTS_MIN }),
+                );
+            }
+        }
+    }
+
+    async fn begin(&self, member: Arc<str>) -> Result<Watched, ChangeError> {
+        if super::lock(&self.members).contains(&member) {
+            let seen = self.documents.call(&member, Call::Observe { trial: Some(self.revision) }).await;
+            return seen.map_err(|error| taken_back(&member, &error)).map(|seen| (member, seen));
+        }
+        super::lock(&self.members).push(member.clone());
+        let begun = self.documents.run_task(&member, Task::Trial, self.revision).await.map_err(|error| match error {
+            CallError::Refused(why) if !error.is_fatal() => ChangeError::Members(vec![(member.clone(), why)]),
+            error => taken_back(&member, &error),
+        })?;
+        match begun["refused"].as_str() {
+            Some(why) => Err(ChangeError::TakenBack((member, why.into()))),
+            None => Ok((member, serde_json::from_value(begun).unwrap_or_default())),
+        }
+    }
+
+    /// Returns how many requests the draft has answered so far.
+    async fn look(&self, watched: &[Watched], controls: &[Watched]) -> Result<u64, ChangeError> {
+        let names = |members: &[Watched]| members.iter().map(|(name, _)| name.clone()).collect();
+        let (tried, others) = tokio::join!(self.observe(names(watched), Some(self.revision)), self.observe(names(controls), None));
+        let mut evidence = Evidence::default();
+        for ((name, before), (_, now)) in watched.iter().zip(tried) {
+            let now = now.map_err(|error| taken_back(name, &error))?;
+            if now.panics > before.panics {
+                return Err(ChangeError::TakenBack((name.clone(), "it has panicked; its log says where".into())));
+            }
+            evidence.add_tried(&before.answers, &now.answers);
+        }
+        for ((_, before), (_, now)) in controls.iter().zip(others) {
+            now.iter().for_each(|now| evidence.add_other(&before.answers, &now.answers));
+        }
+        let impact = self.impact.as_ref().map(|impact| &impact.report);
+        match verdict::rise(&evidence, |route, statuses| impact.map_or(0.0, |report| report.foretold_share(route, statuses))) {
+            Some(why) => Err(ChangeError::TakenBack((names(watched).into_iter().collect::<Vec<Arc<str>>>().join(", ").into(), why))),
+            None => Ok(evidence.requests()),
+        }
+    }
+
+    async fn observe(&self, members: Vec<Arc<str>>, trial: Option<BlobId>) -> Vec<(Arc<str>, Result<Observation, CallError>)> {
+        join_all(members.into_iter().map(|name| async move { (name.clone(), self.documents.call(&name, Call::Observe { trial }).await) }))
+            .await
+    }
+
+    /// Renews the leases while `work` runs.
+    pub(super) async fn during<T>(&self, work: impl Future<Output = T>) -> T {
+        let renew = async {
+            loop {
+                sleep(RENEW_INTERVAL).await;
+                let (documents, revision) = (&self.documents, self.revision);
+                documents.offload(move |it| it.library.touch(revision, it.world.now())).await;
+                // A trial that has ended is noticed at the next look.
+                self.tell_members(Call::Renew { trial: revision }).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = renew => never,
+        }
+    }
+
+    /// A member that is not reached ends the trial with its lease.
+    pub(super) async fn take_back(&self) {
+        self.tell_members(Call::EndTrial { trial: self.revision }).await;
+    }
+
+    async fn tell_members(&self, call: Call) {
+        let (members, call) = (super::lock(&self.members).clone(), &call);
+        join_all(members.into_iter().map(|name| async move { self.documents.call::<Value>(&name, call.clone()).await })).await;
+    }
+
+    /// The stages and the impact.
+    pub(super) fn report(&self, survey: &Survey) -> (Value, Value) {
+        (json!(self.stages), json!(self.impact.as_ref().map(|impact| impact.to_json(survey))))
+    }
+}
+
+fn taken_back(member: &Arc<str>, error: &CallError) -> ChangeError {
+    ChangeError::TakenBack((member.clone(), error.sentence()))
+}

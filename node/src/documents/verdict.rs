@@ -1,0 +1,220 @@
+//! Judges a draft on trial: which endpoints have to accept a connection, and whether errors have risen.
+
+use crate::telemetry::answer_counts::{AnswerCounts, RouteAnswers};
+use config::{Endpoint, GatewayConfig, Route, RouteAction, ServiceConfig};
+use std::{
+    collections::{BTreeMap, HashSet},
+    ops::RangeInclusive,
+    sync::Arc,
+};
+
+/// With fewer requests, a trial that has found nothing says that it is not judged.
+pub(super) const REQUESTS_MIN: u64 = 20;
+
+/// Fewer errors than this are never a rise.
+const ERRORS_MIN: u64 = 5;
+
+/// The least rise of a share that counts.
+const RISE_MIN: f64 = 0.02;
+
+/// In standard deviations. It is high because every route is judged twice a second.
+const CLEAR: f64 = 4.5;
+
+/// The sample that foretells a share is not the traffic of the trial.
+const FORETOLD_MARGIN: f64 = 1.5;
+
+struct ErrorClass {
+    name: &'static str,
+    statuses: RangeInclusive<u16>,
+    count: fn(&RouteAnswers) -> u64,
+    /// Whether it counts on a route that has no earlier requests to compare with. A new route may well refuse, or answer 404.
+    counts_on_new_routes: bool,
+}
+
+const CLASSES: [ErrorClass; 4] = [
+    ErrorClass { name: "5xx", statuses: 500..=599, count: |it| it.failed, counts_on_new_routes: true },
+    ErrorClass { name: "401 or 403", statuses: 401..=403, count: |it| it.refused, counts_on_new_routes: false },
+    ErrorClass { name: "404", statuses: 404..=404, count: |it| it.not_found, counts_on_new_routes: false },
+    ErrorClass { name: "429", statuses: 429..=429, count: |it| it.limited, counts_on_new_routes: false },
+];
+
+#[derive(Default)]
+pub(super) struct Evidence {
+    /// What the draft has answered.
+    tried: AnswerCounts,
+    /// What the same members had answered before.
+    earlier: AnswerCounts,
+    /// What other members have answered meanwhile.
+    others: AnswerCounts,
+}
+
+impl Evidence {
+    pub(super) fn add_tried(&mut self, before: &AnswerCounts, now: &AnswerCounts) {
+        add_growth(&mut self.tried, before, now);
+        add_growth(&mut self.earlier, &AnswerCounts::new(), before);
+    }
+
+    pub(super) fn add_other(&mut self, before: &AnswerCounts, now: &AnswerCounts) {
+        add_growth(&mut self.others, before, now);
+    }
+
+    pub(super) fn requests(&self) -> u64 {
+        self.tried.values().map(|answers| answers.total).sum()
+    }
+}
+
+fn add_growth(sum: &mut AnswerCounts, before: &AnswerCounts, now: &AnswerCounts) {
+    for (route, now) in now {
+        let (before, sum) = (before.get(route).copied().unwrap_or_default(), sum.entry(route.clone()).or_default());
+        sum.total += now.total.saturating_sub(before.total);
+        sum.refused += now.refused.saturating_sub(before.refused);
+        sum.not_found += now.not_found.saturating_sub(before.not_found);
+        sum.limited += now.limited.saturating_sub(before.limited);
+        sum.failed += now.failed.saturating_sub(before.failed);
+    }
+}
+
+/// Errors among requests.
+#[derive(Clone, Copy)]
+struct Share(u64, u64);
+
+impl Share {
+    fn of(counts: &AnswerCounts, route: Option<&str>, class: &ErrorClass) -> Self {
+        let add = |sum: Self, answers: &RouteAnswers| Self(sum.0 + (class.count)(answers), sum.1 + answers.total);
+        match route {
+            Some(route) => counts.get(route).into_iter().fold(Self(0, 0), add),
+            None => counts.values().fold(Self(0, 0), add),
+        }
+    }
+
+    fn ratio(self) -> f64 {
+        self.0 as f64 / self.1.max(1) as f64
+    }
+
+    /// The test of two proportions. Without requests to compare with, no errors are expected.
+    fn exceeds(self, usual: Self, foretold: f64) -> bool {
+        let usual = if usual.1 == 0 { Self(0, 1_000) } else { usual };
+        let expected = (usual.ratio() + foretold * FORETOLD_MARGIN).min(1.0);
+        let (ours, theirs) = (self.1 as f64, usual.1 as f64);
+        let pooled = (self.0 as f64 + expected * theirs) / (ours + theirs);
+        let deviation = (pooled * (1.0 - pooled) * (1.0 / ours + 1.0 / theirs)).sqrt();
+        self.0 >= ERRORS_MIN && self.ratio() - expected > RISE_MIN.max(CLEAR * deviation)
+    }
+}
+
+/// Says which errors have risen clearly, both beyond the other members and beyond what was usual before. `foretold` gives the share of
+/// such answers that the draft is known to cause, on a route or on all.
+pub(super) fn rise(evidence: &Evidence, foretold: impl Fn(Option<&str>, &RangeInclusive<u16>) -> f64) -> Option<String> {
+    let routes = evidence.tried.keys().filter(|route| !route.is_empty()).map(|route| Some(route.as_str()));
+    routes.chain([None]).find_map(|route| {
+        CLASSES.iter().find_map(|class| {
+            let tried = Some(Share::of(&evidence.tried, route, class)).filter(|tried| tried.0 >= ERRORS_MIN)?;
+            let usual = |route| [&evidence.others, &evidence.earlier].map(|counts| Share::of(counts, route, class));
+            let mut usual = match usual(route) {
+                [Share(_, 0), Share(_, 0)] if !class.counts_on_new_routes => return None,
+                [Share(_, 0), Share(_, 0)] => usual(None).to_vec(),
+                known => known.to_vec(),
+            };
+            usual.sort_by_key(|share| share.1 == 0);
+            let compared = 1 + usize::from(usual[1].1 > 0);
+            let foretold = foretold(route, &class.statuses);
+            usual[..compared].iter().all(|usual| tried.exceeds(*usual, foretold)).then(|| {
+                let of = route.map_or(String::new(), |route| format!(" of route `{route}`"));
+                let usual = 100.0 * usual[0].ratio();
+                format!("{} of {} answers{of} were {}, against {usual:.1} % without the change", tried.0, tried.1, class.name)
+            })
+        })
+    })
+}
+
+/// Groups of endpoints of which one has to accept a connection: each endpoint that gets requests for the first time, and the endpoints
+/// of each service that a route has newly.
+pub(super) fn endpoints_to_try(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<(Arc<ServiceConfig>, Vec<Endpoint>)> {
+    fn active(service: &ServiceConfig) -> impl Iterator<Item = &Endpoint> {
+        service.endpoints.iter().filter(|endpoint| !endpoint.drain && endpoint.weight > 0)
+    }
+    let used = |gateway: &GatewayConfig| -> BTreeMap<_, _> {
+        gateway.routes.iter().flat_map(|route| services(route)).map(|service| (service.name.clone(), service.clone())).collect()
+    };
+    let before = used(served);
+    let mut known: HashSet<(Arc<str>, u16)> = before.values().flat_map(|it| active(it)).map(|it| (it.host.clone(), it.port)).collect();
+    let mut groups = Vec::new();
+    for service in used(draft).into_values() {
+        let new = active(&service).filter(|endpoint| known.insert((endpoint.host.clone(), endpoint.port)));
+        groups.extend(new.map(|endpoint| (service.clone(), vec![endpoint.clone()])));
+    }
+    let mut gained = HashSet::new();
+    for route in draft.routes.iter() {
+        let had = served.routes.get(route.id.as_str()).map(|route| services(route)).unwrap_or_default();
+        for service in services(route).into_iter().filter(|service| !had.iter().any(|had| had.name == service.name)) {
+            if before.contains_key(&service.name) && gained.insert(&service.name) {
+                groups.push((service.clone(), active(service).take(8).cloned().collect()));
+            }
+        }
+    }
+    groups
+}
+
+fn services(route: &Route) -> Vec<&Arc<ServiceConfig>> {
+    match (&route.versions, &route.action) {
+        (Some(versions), _) => versions.routes.iter().flat_map(|route| services(route)).collect(),
+        (None, RouteAction::Forward(forward)) => {
+            forward.split.iter().filter(|(_, weight)| *weight > 0).map(|(service, _)| service).collect()
+        }
+        (None, _) => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Route, requests, answers 5xx, answers 403.
+    type Row = (&'static str, u64, u64, u64);
+
+    fn judged(tried: &[Row], earlier: &[Row], others: &[Row], foretold: f64) -> Option<String> {
+        let counts = |rows: &[Row]| -> AnswerCounts {
+            rows.iter()
+                .map(|&(route, total, failed, refused)| (route.into(), RouteAnswers { total, failed, refused, ..RouteAnswers::default() }))
+                .collect()
+        };
+        rise(&Evidence { tried: counts(tried), earlier: counts(earlier), others: counts(others) }, |_, _| foretold)
+    }
+
+    #[test]
+    fn a_small_route_that_breaks_is_found_beside_a_large_one() {
+        let usual = [("large", 100_000, 500, 0), ("small", 60, 0, 0)];
+        let why = judged(&[("large", 30_000, 150, 0), ("small", 20, 20, 0)], &usual, &usual, 0.0);
+        assert_eq!(why.as_deref(), Some("20 of 20 answers of route `small` were 5xx, against 0.0 % without the change"));
+        assert!(judged(&[("new", 8, 8, 0)], &[], &[], 0.0).is_some(), "also the first route of a single node");
+    }
+
+    #[test]
+    fn errors_that_the_change_does_not_cause_or_that_were_foretold_do_not_count() {
+        let (calm, failing) = ([("a", 1_000, 0, 0)], [("a", 1_000, 300, 0)]);
+        assert_eq!(judged(&failing, &calm, &failing, 0.0), None, "the service fails for all nodes");
+        assert_eq!(judged(&failing, &failing, &calm, 0.0), None, "it has failed for this node before");
+        assert_eq!(judged(&[("a", 1_000, 0, 250)], &calm, &calm, 0.2), None);
+        assert!(judged(&[("a", 1_000, 0, 900)], &calm, &calm, 0.2).is_some(), "far more than foretold");
+        assert_eq!(judged(&[("a", 4, 4, 0)], &calm, &calm, 0.0), None, "too few");
+        assert_eq!(judged(&[("a", 1_000, 62, 0)], &[("a", 900, 45, 0)], &[("a", 3_000, 150, 0)], 0.0), None, "chance");
+    }
+
+    #[test]
+    fn only_endpoints_that_get_new_requests_are_tried() {
+        let gateway = |shop: &str, routes: &[(&str, &str)]| {
+            let mut text = format!("[service.shop]\nendpoints = [{shop}]\n[service.spare]\nendpoints = [\"http://127.0.0.1:9\"]\n");
+            routes.iter().for_each(|(path, service)| text += &format!("[[route]]\nmatch = \"/{path}\"\nservice = \"{service}\"\n"));
+            config::load_text("a.toml".as_ref(), &text, &config::OsSource::default()).gateway.expect("it is valid")
+        };
+        let (one, two) = ("\"http://127.0.0.1:1\"", "\"http://127.0.0.1:1\", \"http://127.0.0.1:2\"");
+        let ports = |before, after| -> Vec<Vec<u16>> {
+            endpoints_to_try(&before, &after).iter().map(|(_, group)| group.iter().map(|endpoint| endpoint.port).collect()).collect()
+        };
+        let shop = [("a", "shop")];
+        assert!(ports(gateway(two, &shop), gateway(one, &shop)).is_empty());
+        assert_eq!(ports(gateway(one, &shop), gateway(two, &shop)), [[2]]);
+        assert_eq!(ports(gateway(one, &shop), gateway(one, &[("a", "spare")])), [[9]]);
+        assert_eq!(ports(gateway(two, &shop), gateway(two, &[("a", "shop"), ("b", "shop")])), [[1, 2]]);
+    }
+}

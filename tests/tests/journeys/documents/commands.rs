@@ -1,0 +1,117 @@
+//! The commands for documents, with nodes that are processes.
+
+#![expect(clippy::disallowed_methods, reason = "the tests write the files of an operator")]
+
+use super::saying;
+use shoal_tests::{
+    get,
+    processes::{ProcessNode, Release, is_ready},
+    wait::within,
+};
+use std::{fs, path::Path};
+
+const FROM_CLUSTER: &str = "[config]\nsource = \"cluster\"\ntrial = [\"node 1s\"]\n";
+
+async fn says(node: &ProcessNode, release: &Release, command: &str, code: i32, parts: &[&str]) -> String {
+    let (ended, said) = node.ask(release, &command.split(' ').collect::<Vec<_>>()).await;
+    assert!(ended == code && parts.iter().all(|part| said.contains(part)), "shoal {command}: {ended}\n{said}\n{}", node.logged());
+    said
+}
+
+async fn until_says(node: &ProcessNode, body: &str) {
+    within(body, async { while !is_ready(node.main()).await || get(node.main(), "/a").await.text() != body {} }).await;
+}
+
+/// A cluster of one node that serves the route `/a` from its file.
+async fn founder(release: &Release, folder: &Path, number: u8) -> ProcessNode {
+    let mut node = ProcessNode::new(folder, number, "a", &saying("a", "file"));
+    node.run(release, &["cluster", "init"]).await;
+    node.start(release, None).await;
+    node
+}
+
+fn switch_to_cluster(node: &ProcessNode) {
+    let file = node.folder().join("shoal.toml");
+    fs::write(&file, fs::read_to_string(&file).expect("its file").replace(&saying("a", "file"), FROM_CLUSTER)).expect("a file");
+}
+
+#[tokio::test]
+async fn a_node_moves_from_its_file_to_documents_which_are_changed_rolled_back_and_restored() {
+    let Some(shoal) = Release::current() else { return };
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut node = founder(&shoal, folder.path(), 101).await;
+    assert!(!node.folder().join("documents.redb").exists());
+    get(node.main(), "/a").await;
+    fs::write(folder.path().join("main.toml"), saying("b", "1")).expect("a file");
+    says(&node, &shoal, "diff main.toml --impact --exit-code", 1, &["the files of the node: routes +1 -1", "/a"]).await;
+    says(&node, &shoal, "apply a/shoal.toml -m first", 0, &["left out", "[listen]", "no member serves it yet"]).await;
+    switch_to_cluster(&node);
+    says(&node, &shoal, "reload", 0, &[]).await;
+    says(&node, &shoal, "config list", 0, &["main", "first"]).await;
+
+    let second = format!("\u{feff}{}", saying("a", "second").replace('\n', "\r\n"));
+    fs::write(folder.path().join("main.toml"), &second).expect("a file");
+    says(&node, &shoal, "apply main.toml", 0, &["+respond = { body = \"second\" }", "~ route a", "not judged", "served by a"]).await;
+    says(&node, &shoal, "apply main.toml", 0, &["no difference"]).await;
+    says(&node, &shoal, "config get main", 0, &["second"]).await;
+    fs::write(folder.path().join("other.toml"), "[[route]]\nmatch = \"/x\"\nservice = \"none\"\n").expect("a file");
+    says(&node, &shoal, "apply other.toml", 3, &["other.toml:3", "E2001", "nothing was changed"]).await;
+    says(&node, &shoal, "rollback main", 0, &["served by a"]).await;
+    assert_eq!(get(node.main(), "/a").await.text(), "file");
+    let history = says(&node, &shoal, "history main", 0, &["rollback to"]).await;
+    let second = history.lines().nth(2).and_then(|line| line.split(' ').next()).expect("three revisions");
+    says(&node, &shoal, &format!("rollback main {second}"), 0, &[]).await;
+    says(&node, &shoal, "config conflicts", 0, &["no conflicts"]).await;
+    says(&node, &shoal, "config remove none", 1, &["E9060"]).await;
+
+    let [backup, passphrase] = ["backup", "passphrase"].map(|name| folder.path().join(name).display().to_string());
+    fs::write(&passphrase, "a passphrase that is long enough").expect("a file");
+    node.run(&shoal, &["backup", "--to", &backup, "--passphrase-file", &passphrase]).await;
+    node.stop().await;
+    ["node", "records", "documents"].iter().for_each(|name| fs::remove_file(node.folder().join(format!("{name}.redb"))).expect("its file"));
+    node.run(&shoal, &["restore", &backup, "--passphrase-file", &passphrase]).await;
+    node.start(&shoal, None).await;
+    assert_eq!(get(node.main(), "/a").await.text(), "second");
+    says(&node, &shoal, "history", 0, &["first", second]).await;
+}
+
+#[tokio::test]
+async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_a_rollback() {
+    let Some(shoal) = Release::current() else { return };
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut node = founder(&shoal, folder.path(), 111).await;
+    for body in ["good", "bad"] {
+        fs::write(folder.path().join("a.toml"), saying("a", body)).expect("a file");
+        says(&node, &shoal, "apply a.toml", 0, &[]).await;
+    }
+    switch_to_cluster(&node);
+    node.stop().await;
+    for served in ["bad", "bad", "bad"] {
+        node.start(&shoal, None).await;
+        assert_eq!(get(node.main(), "/a").await.text(), served);
+        node.kill().await;
+    }
+    node.start(&shoal, None).await;
+    assert_eq!(get(node.main(), "/a").await.text(), "good");
+    says(&node, &shoal, "members", 0, &["a holds its last configuration: it has ended uncleanly 3 times"]).await;
+    says(&node, &shoal, "rollback a", 0, &["served by a"]).await;
+    assert!(!says(&node, &shoal, "members", 0, &[]).await.contains("holds"));
+}
+
+#[tokio::test]
+async fn a_member_of_the_previous_release_stops_a_change_unless_it_is_skipped_and_follows_after_its_upgrade() {
+    let (Some(previous), Some(shoal)) = (Release::previous(), Release::current()) else { return };
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = founder(&shoal, folder.path(), 121).await;
+    let mut older = ProcessNode::new(folder.path(), 122, "b", &saying("a", "file"));
+    older.start(&previous, Some(&node.run(&shoal, &["cluster", "token"]).await)).await;
+    within("the member", async { while node.order("GET /v1/config/conflicts", "").await.json()["older"][0] != "b" {} }).await;
+    fs::write(folder.path().join("a.toml"), saying("a", "cluster")).expect("a file");
+    says(&node, &shoal, "apply a.toml", 1, &["E9059", "b: its release has no documents", "--skip"]).await;
+    says(&node, &shoal, "apply a.toml --skip b", 0, &["not by b"]).await;
+    assert_eq!(get(older.main(), "/a").await.text(), "file");
+    older.stop().await;
+    switch_to_cluster(&older);
+    older.launch(&shoal, None);
+    until_says(&older, "cluster").await;
+}

@@ -113,6 +113,12 @@ pub trait Disk: Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Returns the absolute path without symbolic links, whether or not there is such a file. With a disk that cannot tell, documents of the
+    /// configuration can name no file of the node.
+    fn real_path(&self, _path: &Path) -> io::Result<PathBuf> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Returns a value that changes whenever the file does, without reading the file.
     fn stamp(&self, path: &Path) -> io::Result<FileStamp>;
 }

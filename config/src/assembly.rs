@@ -8,7 +8,7 @@ use crate::{
     check_document_name,
     document::Span,
     documents::{CarriedFiles, document_path},
-    file::{ConfigReader, Root},
+    file::{ConfigReader, Root, permission::OwnResource},
     loader::{FileLoader, LoadedFiles, WithoutExternalValues},
     problem::codes,
     sections::FileRole,
@@ -71,9 +71,13 @@ fn build(sources: Sources<'_>, r: &mut ConfigReader<'_>) -> Option<GatewayConfig
         None => no_own_file(r),
     };
     let own_texts = sources.own.map(|_| r.documents.sources()).unwrap_or_default();
-    let (node, own_tables) = NodeSections::new(own, role, r)?;
+    let (mut node, own_tables) = NodeSections::new(own, role, r)?;
     let documents = sources.documents.unwrap_or_default();
     let has_documents = own_tables.is_none();
+    if has_documents && sources.own.is_some() {
+        let served = if node.is_served_from_file() { named_by_own_file(sources, r.source()) } else { Vec::new() };
+        node.set_allowances(served, r);
+    }
     let shared = own_tables.unwrap_or_else(|| read_documents(documents, r));
     let mut gateway = check::build_gateway(node, shared, r).filter(|_| r.problems.errors() == 0)?;
     gateway.revision =
@@ -81,6 +85,13 @@ fn build(sources: Sources<'_>, r: &mut ConfigReader<'_>) -> Option<GatewayConfig
     gateway.files = r.referenced_files.iter().cloned().collect();
     gateway.sources = own_texts;
     Some(gateway)
+}
+
+/// Returns what the own file names when it is served as a whole. A draft of the same may name that, too.
+fn named_by_own_file(sources: Sources<'_>, source: &dyn ConfigSource) -> Vec<OwnResource> {
+    let mut r = ConfigReader::new(source);
+    build(Sources { documents: None, ..sources }, &mut r);
+    r.permissions.own
 }
 
 /// Stands for the file of any node of a cluster.

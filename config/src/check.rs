@@ -3,6 +3,7 @@
 //! A part with errors still counts as defined, so that routes that name it are not reported too. Functions here return `None` after
 //! reporting a problem, and go on with the rest.
 
+mod allowances;
 mod api;
 mod auth;
 mod cluster;
@@ -82,7 +83,7 @@ impl SharedTables {
 
 /// Builds the configuration. It may be used only if no error was reported.
 pub(crate) fn build_gateway(own: NodeSections, shared: SharedTables, r: &mut ConfigReader<'_>) -> Option<GatewayConfig> {
-    let NodeSections { at: main, node, config, cluster, listeners, mut admin, operators, telemetry, drills, kubernetes } = own;
+    let NodeSections { at: main, node, config, cluster, listeners, mut admin, operators, telemetry, drills, kubernetes, allowed: _ } = own;
     let has_documents = matches!(operators, Operators::Own(_));
     let defaults = first(shared.defaults, "[defaults]", r);
     let tokens = tokens::tokens(first(shared.tokens, "[tokens]", r), r);

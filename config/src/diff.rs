@@ -60,7 +60,7 @@ pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
         auth: changes(old.providers.iter(), new.providers.iter(), |it| it.name.as_str(), AuthProvider::eq_ignoring_place),
         node: old.node != new.node,
         cluster: old.cluster != new.cluster,
-        config: old.config != new.config,
+        config: old.config.differs_in_effect(&new.config),
         admin: old.admin != new.admin,
         telemetry: old.telemetry != new.telemetry,
         drills: old.drills != new.drills,

@@ -3,6 +3,7 @@
 //! `docs/configuration.md` and the JSON Schema are generated from the doc comments of the keys, so these are written for
 //! operators. A value that is wrong by itself is reported while it is read; `check` reports values that contradict each other.
 
+pub(crate) mod allowance;
 pub(crate) mod api;
 pub(crate) mod auth;
 pub(crate) mod choice;
@@ -22,6 +23,7 @@ pub(crate) mod manual;
 mod node;
 pub(crate) mod otlp;
 pub(crate) mod overload;
+pub(crate) mod permission;
 pub(crate) mod quantity;
 pub(crate) mod reader;
 pub(crate) mod reference;

@@ -6,6 +6,7 @@
 //!
 //! This crate never opens a socket, reads the clock or waits. Only `loader.rs` opens files.
 
+mod allowances;
 mod assembly;
 mod check;
 mod diff;
@@ -28,6 +29,7 @@ mod sections;
 mod trespass;
 mod units;
 
+pub use allowances::{Allowances, NotAllowed, RealPath, TOKEN_FOLDERS, without_dots};
 pub use assembly::{Assembler, load, load_text};
 pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_routes};
 pub use documents::{

@@ -4,6 +4,7 @@
 
 use crate::{
     ConfigProblem, GatewayConfig,
+    allowances::follow_links,
     document::{RecoveredToml, Span, Spanned},
     file::{ConfigReader, Root, io_error_text},
     problem::codes,
@@ -24,6 +25,11 @@ pub trait ConfigSource {
     /// Lists the files in a folder, in any order. The paths include the folder.
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
     fn env(&self, name: &str) -> Option<String>;
+    /// Returns the absolute path without symbolic links, whether or not there is such a file. A source that cannot tell lets documents name
+    /// none of its files.
+    fn real_path(&self, _path: &Path) -> io::Result<PathBuf> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Whether variables, secrets and certificates are available. If not, as in a build, references to them are assumed to be correct.
     fn has_external_values(&self) -> bool {
         true
@@ -67,6 +73,10 @@ impl ConfigSource for OsSource {
 
     fn env(&self, name: &str) -> Option<String> {
         self.env.get(name).cloned()
+    }
+
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        follow_links(&std::path::absolute(Path::new(".").join(path))?, |path| std::fs::read_link(path).ok())
     }
 }
 

@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "this is the one place that uses the operating system")]
 
+pub(crate) mod address_guard;
 mod random;
 pub(crate) mod resolve;
 
@@ -358,6 +359,10 @@ impl Disk for RealDisk {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is larger than 64 MiB"));
         }
         Ok(content)
+    }
+
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        config::ConfigSource::real_path(&config::OsSource::default(), path)
     }
 
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {

@@ -246,6 +246,10 @@ impl ConfigSource for SimWorld {
         self.0.disk.read(path)
     }
 
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        self.0.disk.real_path(path)
+    }
+
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         self.0.disk.list(folder)
     }

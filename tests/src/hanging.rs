@@ -92,6 +92,10 @@ impl Disk for HangingDisk {
         self.real.read(path)
     }
 
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        self.real.real_path(path)
+    }
+
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.answers.wait();
         self.real.replace(path, content)

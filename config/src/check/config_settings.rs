@@ -11,5 +11,9 @@ pub(super) fn settings(table: &ConfigTable, r: &mut ConfigReader<'_>) -> ConfigS
         let message = "source = \"cluster\" needs a `state_dir`, in which the node keeps the documents";
         r.problems.error(codes::MISSING_KEY, table.source.at, message).help("add `state_dir = \"/var/lib/shoal\"` to [node]");
     }
-    ConfigSettings { source: table.source.value, trial: table.trial.iter().map(|stage| stage.value).collect() }
+    ConfigSettings {
+        source: table.source.value,
+        trial: table.trial.iter().map(|stage| stage.value).collect(),
+        allowances: Default::default(),
+    }
 }

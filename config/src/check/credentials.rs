@@ -2,7 +2,8 @@
 
 use super::header_edits;
 use crate::{
-    ManagedIdentity, OAuthClient, Secret, SecretPlace, TokenParameter, UpstreamCredentials, WorkloadEnvironment, WorkloadIdentity,
+    AZURE_METADATA_SERVICE, ManagedIdentity, OAuthClient, Secret, SecretPlace, TokenParameter, UpstreamCredentials, WorkloadEnvironment,
+    WorkloadIdentity,
     document::{Span, Spanned},
     file::{
         ConfigReader,
@@ -14,8 +15,6 @@ use CredentialsKind::{Basic, Header, ManagedIdentity as Managed, OAuth2, Workloa
 use http::HeaderValue;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The metadata service of a virtual machine in Azure.
-const METADATA_SERVICE: &str = "http://169.254.169.254/metadata/identity/oauth2/token";
 const ENTRA_ID: &str = "https://login.microsoftonline.com";
 /// Where Azure's webhook for Kubernetes mounts the token of a pod before its version 1.6.
 const TOKEN_FILE: &str = "/var/run/secrets/azure/tokens/azure-identity-token";
@@ -41,7 +40,7 @@ pub(super) fn credentials(table: &Spanned<CredentialsTable>, r: &mut ConfigReade
         Managed => UpstreamCredentials::AzureManagedIdentity(ManagedIdentity {
             resource: Arc::clone(&table.resource.as_ref()?.value),
             client_id: table.client_id.as_ref().map(text),
-            endpoint: table.endpoint.as_ref().map_or_else(|| METADATA_SERVICE.into(), |url| Arc::clone(&url.value.0)),
+            endpoint: table.endpoint.as_ref().map_or_else(|| AZURE_METADATA_SERVICE.into(), |url| Arc::clone(&url.value.0)),
             identity_header: header_value("identity_header", table.identity_header.as_ref(), r),
         }),
         Workload => UpstreamCredentials::AzureWorkloadIdentity(WorkloadIdentity {
@@ -69,7 +68,7 @@ pub(super) fn credentials(table: &Spanned<CredentialsTable>, r: &mut ConfigReade
 
 /// Reads the variables that Azure's webhook sets in a pod, for the keys that are not written.
 fn workload_environment(table: &Spanned<CredentialsTable>, r: &mut ConfigReader<'_>) -> WorkloadEnvironment {
-    let variable = |name: &str| r.env(name).filter(|value| r.has_external_values() && !value.is_empty());
+    let variable = |name: &str| r.implied_variable(name).filter(|value| r.has_external_values() && !value.is_empty());
     let token_file = variable("AZURE_FEDERATED_TOKEN_FILE").filter(|_| table.token_file.is_none());
     let host = variable("AZURE_AUTHORITY_HOST").filter(|_| table.authority.is_none());
     // Microsoft's libraries take a bare host, too.

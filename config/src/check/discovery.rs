@@ -2,6 +2,7 @@
 
 use crate::{
     DiscoveryPolicy, Endpoint, KubernetesServicePort, PodEndpoints, SrvLookup,
+    allowances::NodeIdentity,
     document::{Span, Spanned},
     file::{
         ConfigReader, DiscoveryTable, ServiceTable,
@@ -63,6 +64,7 @@ pub(super) fn sources(service: &str, table: &ServiceTable, r: &mut ConfigReader<
     let port = discovery.port.as_ref();
     match (discovery.kind.as_ref().map_or(LookupKind::Dns, |kind| kind.value), port.map(|port| &port.value.0)) {
         (LookupKind::Dns, Some(KubernetesServicePort::Number(port))) => {
+            r.permit_address(&name.value.0, *port, name.at)?;
             found.endpoints.push(Endpoint::new(tls, Arc::clone(&name.value.0), *port));
         }
         (LookupKind::Dns, Some(KubernetesServicePort::Name(_))) => {
@@ -95,6 +97,7 @@ pub(super) fn sources(service: &str, table: &ServiceTable, r: &mut ConfigReader<
                 }
                 return None;
             };
+            r.permit_identity(NodeIdentity::Kubernetes, name.at)?;
             found.pods.push(PodEndpoints::new(service, port.clone(), tls));
         }
     }

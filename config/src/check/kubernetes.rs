@@ -76,7 +76,7 @@ fn server_of_pod(user: Span, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     if !r.has_external_values() {
         return Some("https://kubernetes.default.svc".into());
     }
-    let (host, port) = (r.env("KUBERNETES_SERVICE_HOST"), r.env("KUBERNETES_SERVICE_PORT"));
+    let (host, port) = (r.implied_variable("KUBERNETES_SERVICE_HOST"), r.implied_variable("KUBERNETES_SERVICE_PORT"));
     let Some(host) = host.filter(|host| !host.is_empty()) else {
         let message = "the pods of this service are unknown outside of Kubernetes: `KUBERNETES_SERVICE_HOST` is not set";
         let problem = r.problems.error(codes::MISSING_ENV, user, message);

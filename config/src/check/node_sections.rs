@@ -1,8 +1,9 @@
 //! Checks the sections of the node's own file that no document can have, and decides what becomes of its shared ones.
 
-use super::{Definitions, SharedTables, cluster, config_settings, first, node, operators, single};
+use super::{Definitions, SharedTables, allowances, cluster, config_settings, first, node, operators, single};
 use crate::{
     AdminConfig, AuthProvider, ClusterConfig, ConfigOrigin, ConfigSettings, DrillsConfig, ListenerConfig, NodeConfig, TelemetryConfig,
+    allowances::Allowance,
     document::{Span, Spanned},
     file::{ConfigReader, OperatorTable, Root, kubernetes::KubernetesTable, value::SpannedList},
     loader::LoadedFiles,
@@ -16,6 +17,8 @@ pub(crate) struct NodeSections {
     pub(super) at: Span,
     pub(super) node: NodeConfig,
     pub(super) config: ConfigSettings,
+    /// The entries of `[[config.allow]]`.
+    pub(super) allowed: Vec<Allowance>,
     /// The inner option is `None` without `[cluster]`.
     pub(super) cluster: Option<Option<ClusterConfig>>,
     pub(super) listeners: Definitions<ListenerConfig>,
@@ -56,6 +59,7 @@ impl NodeSections {
         r.has_cluster = cluster.is_some() || r.is_for_any_node;
         r.has_state_dir = node.state_dir.is_some() || !node.meta.has_valid(&["state_dir"]) || r.is_for_any_node;
 
+        let allowed = config.allow.iter().map(|table| allowances::allowance(table, r)).collect();
         let config = config_settings::settings(&config, r);
         let cluster = cluster.map(|cluster| cluster::cluster(cluster, &node, r));
         let written_operators = admin.operators.value.clone();
@@ -81,6 +85,7 @@ impl NodeSections {
             at,
             node: node::node(node),
             config,
+            allowed,
             cluster: cluster.map_or(Some(None), |(cluster, _)| cluster.map(Some)),
             listeners,
             admin,

@@ -147,7 +147,7 @@ struct Variables<'a, 'r> {
 
 impl Variables<'_, '_> {
     fn get(&self, name: &str) -> Option<String> {
-        let value = self.r.env(name)?;
+        let value = self.r.implied_variable(name)?;
         Some(value.trim().to_string()).filter(|value| !value.is_empty())
     }
 

@@ -335,6 +335,7 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
     };
     // Requests with the same cookies go to endpoints on the same network, so http:// is nothing to warn of.
     let url = address(written, r)?;
+    r.permit_url(written, written.at)?;
     Some(ExternalAuthPolicy {
         protocol,
         url: url.0,
@@ -382,6 +383,7 @@ fn key_set(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Toke
 /// An address of an issuer.
 fn url(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     let (url, is_exposed) = address(written, r)?;
+    r.permit_url(&url, written.at)?;
     if is_exposed {
         r.problems
             .warning(codes::PLAINTEXT_ISSUER, written.at, format!("`{url}` is reached without TLS"))

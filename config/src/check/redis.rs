@@ -24,7 +24,10 @@ fn server(address: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> RedisServer 
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().unwrap_or(PORT)),
         _ => (written, PORT),
     };
-    RedisServer { host: host.trim_matches(['[', ']']).into(), port }
+    let host = host.trim_matches(['[', ']']).into();
+    // A refusal is among the errors that the caller counts.
+    let _ = r.permit_address(&host, port, address.at);
+    RedisServer { host, port }
 }
 
 /// Returns the credentials with which tokens are fetched.

@@ -50,6 +50,9 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
     let spread = spread(&table);
     let EndpointSources { endpoints, pods, discovery } = sources?;
     let health = table.health.as_ref().and_then(|health| health::health(health, r));
+    if let Some(port) = table.health.as_ref().and_then(|health| health.port) {
+        endpoints.iter().try_for_each(|endpoint| r.permit_address(&endpoint.host, port.get(), port.at))?;
+    }
     let outlier = health::outlier(&table.outlier, r);
     let breaker = health::breaker(&table.breaker, r);
     if table.overload.0.and_then(|policy| policy.latency).is_some_and(|latency| latency >= table.deadlines.first_byte.value) {

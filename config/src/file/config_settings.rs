@@ -1,6 +1,7 @@
 //! The table `[config]`.
 
 use super::{
+    allowance::AllowTable,
     reader::{ConfigReader, ConfigValue, TomlNode},
     section::section,
     value::SpannedList,
@@ -21,6 +22,9 @@ section! {
         /// Which nodes serve a change of a document before all do, and for how long (1s to 1h), as in `["node 1m", "region 10m"]`. Too short
         /// sees too few requests to judge; `[]` tries nothing.
         trial: SpannedList<TrialStage> = ["node 10s"],
+        /// The files, variables, identities and addresses of this node that documents may name. Never allowed are `state_dir`, this file
+        /// with its includes, and the secrets of `[admin]` and `[cluster]`.
+        allow: SpannedList<AllowTable> = [],
     }
 }
 

@@ -7,7 +7,7 @@ use super::{
     value::{OneOrMany, SpannedMap, unknown_word},
     value_schema::ValueSchema,
 };
-use crate::{Secret, SecretPlace, problem::codes};
+use crate::{AZURE_METADATA_SERVICE, Secret, SecretPlace, allowances::NodeIdentity, problem::codes};
 use std::{path::PathBuf, sync::Arc};
 
 section! {
@@ -88,8 +88,8 @@ impl ConfigValue for CredentialsKind {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match r.text(node, &Self::schema())? {
             "oauth2" => Some(Self::OAuth2),
-            "azure_managed_identity" => Some(Self::ManagedIdentity),
-            "azure_workload_identity" => Some(Self::WorkloadIdentity),
+            "azure_managed_identity" => r.permit_identity(NodeIdentity::Azure, node.at).map(|()| Self::ManagedIdentity),
+            "azure_workload_identity" => r.permit_identity(NodeIdentity::Azure, node.at).map(|()| Self::WorkloadIdentity),
             "basic" => Some(Self::Basic),
             "header" => Some(Self::Header),
             text => unknown_word(text, Self::WORDS, node.at, r),
@@ -133,10 +133,14 @@ impl ConfigValue for HttpUrl {
         if is_external && !r.has_external_values() {
             return Some(Self(format!("https://{text}").into()));
         }
+        let key = r.current_key();
         if Self::is_valid(&text) {
+            // The default of a managed identity is allowed with that identity.
+            if key != "endpoint" || *text != *AZURE_METADATA_SERVICE {
+                r.permit_url(&text, node.at)?;
+            }
             return Some(Self(text));
         }
-        let key = r.current_key();
         // An address may contain a password, and one from the environment may be anything.
         if text.contains('@') {
             r.documents.mark_secret(node.at);
@@ -159,6 +163,6 @@ impl ConfigValue for TokenFile {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let path = ExternalText::read(node, r)?.text;
-        Some(Self(r.resolve(&path)))
+        r.node_path(&path, node.at).map(Self)
     }
 }

@@ -6,7 +6,7 @@ use super::{
     reader::{ConfigReader, ConfigValue, TomlNode},
     value_schema::{TextSchema, ValueSchema},
 };
-use crate::{KubernetesService, KubernetesServicePort, document::Spanned, pattern, problem::codes};
+use crate::{KubernetesService, KubernetesServicePort, allowances::NodeIdentity, document::Spanned, pattern, problem::codes};
 use http::HeaderValue;
 use std::{ops::Range, sync::Arc};
 use toml::de::DeValue;
@@ -106,7 +106,8 @@ impl ConfigValue for EndpointTarget {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         match Self::parse(text) {
-            Ok(url) => Some(url),
+            Ok(Self::Url(url)) => r.permit_address(&url.host, url.port, node.at).map(|()| Self::Url(url)),
+            Ok(pods @ Self::Pods(..)) => r.permit_identity(NodeIdentity::Kubernetes, node.at).map(|()| pods),
             Err((range, right)) => {
                 let at = r.documents.subspan(node.at, text, range.clone());
                 let message = if text[range.clone()].contains('@') {

@@ -35,7 +35,7 @@ impl ConfigValue for AccountFile {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let path = SharedStr::read(node, r)?;
-        Some(Self(r.resolve(&path)))
+        r.node_path(&path, node.at).map(Self)
     }
 }
 

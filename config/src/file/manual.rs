@@ -114,7 +114,7 @@ fn nested_prefix(name: &str, schema: &ValueSchema) -> String {
 
 fn is_reference(table: &TableSchema) -> bool {
     let keys = (table.keys)();
-    keys.iter().any(|key| key.name == "env") || (keys.len() == 1 && keys[0].name == "file")
+    keys.iter().any(|key| key.name == "file") && keys.iter().all(|key| ["env", "default", "file"].contains(&key.name))
 }
 
 fn row(key: &KeySchema, name: String) -> ManualRow {

@@ -1,6 +1,6 @@
 //! Reads TOML tables into structs. Every value keeps its place in the file, and reading continues after each problem.
 
-use super::value_schema::ValueSchema;
+use super::{permission::Permissions, value_schema::ValueSchema};
 use crate::{
     CarriedFiles, ConfigSource,
     document::{Documents, Span, Spanned},
@@ -44,6 +44,7 @@ pub(crate) struct ConfigReader<'s> {
     /// Folders in which includes with `*` were searched.
     pub(crate) searched_folders: BTreeSet<PathBuf>,
     pub(crate) carried: CarriedFiles,
+    pub(crate) permissions: Permissions,
     /// The public files and folders that files on a disk name by a relative path. They travel if a document is made of these files.
     pub(crate) relative_public_paths: Vec<Spanned<PathBuf>>,
     /// Whether documents are checked without the own file of any node.
@@ -80,6 +81,7 @@ impl<'s> ConfigReader<'s> {
             referenced_files: BTreeSet::new(),
             searched_folders: BTreeSet::new(),
             carried: CarriedFiles::default(),
+            permissions: Permissions::default(),
             relative_public_paths: Vec::new(),
             is_for_any_node: false,
             lost_header: false,
@@ -139,6 +141,11 @@ impl<'s> ConfigReader<'s> {
         self.path.last().cloned().unwrap_or_default()
     }
 
+    /// Returns the keys that lead to the value that is being read.
+    pub(super) fn current_keys(&self) -> &[String] {
+        &self.path
+    }
+
     /// Returns the name of the table that is being read, for messages: `[service.hello]`, or the key of a nested table and its section.
     fn table_name(&self) -> String {
         let named = |len: usize| self.path.len() >= len;
@@ -179,16 +186,16 @@ impl<'s> ConfigReader<'s> {
         self.source.has_external_values()
     }
 
-    pub(crate) fn env(&self, name: &str) -> Option<String> {
+    pub(crate) fn source(&self) -> &'s dyn ConfigSource {
+        self.source
+    }
+
+    /// Returns a variable whose name shoal itself knows. For one that a key names, use [`Self::variable`].
+    pub(crate) fn implied_variable(&self, name: &str) -> Option<String> {
         self.source.env(name)
     }
 
-    /// Resolves the path of a file on the node. It starts at the folder of the file that is being read; in a document, at that of the node's
-    /// own file.
-    pub(crate) fn resolve(&self, path: &str) -> PathBuf {
-        self.resolve_from(self.file, path)
-    }
-
+    /// Only joins paths. For one that a key names, use [`Self::node_path`] or [`Self::resolve_public`].
     pub(crate) fn resolve_from(&self, file: u32, path: &str) -> PathBuf {
         let file = if self.documents.document_of(file).is_some() { 0 } else { file };
         self.documents.path(file).parent().unwrap_or(Path::new("")).join(path)
@@ -197,12 +204,12 @@ impl<'s> ConfigReader<'s> {
     /// Resolves the path of a public file or folder, written `at`. In a document, a relative one is among the files of the document.
     pub(crate) fn resolve_public(&mut self, path: &str, at: Span) -> Option<PathBuf> {
         if Path::new(path).is_absolute() {
-            return Some(path.into());
+            return self.node_path(path, at);
         }
         if self.documents.document_of(at.file).is_some() {
             return self.resolve_in_document(path, at);
         }
-        let path = self.resolve(path);
+        let path = self.resolve_from(at.file, path);
         self.relative_public_paths.push(Spanned { value: path.clone(), at });
         Some(path)
     }

@@ -28,7 +28,7 @@ impl Reference {
             (Some(name), None) => {
                 let placeholder = (!r.has_external_values()).then(|| placeholder(&name));
                 // Kubernetes sets a variable to nothing where the label that it comes from is missing.
-                let value = r.env(&name).filter(|value| !value.is_empty() || self.default.is_none());
+                let value = r.variable(&name, name.at)?.filter(|value| !value.is_empty() || self.default.is_none());
                 let value = value.or_else(|| self.default.map(|default| default.to_string())).or(placeholder);
                 if value.is_none() {
                     r.problems
@@ -37,9 +37,12 @@ impl Reference {
                 }
                 value
             }
-            (None, Some(file)) if !r.has_external_values() => Some(placeholder(&file)),
             (None, Some(file)) => {
-                let content = r.read_file(&r.resolve(&file), file.at)?;
+                let path = r.node_path(&file, file.at)?;
+                if !r.has_external_values() {
+                    return Some(placeholder(&file));
+                }
+                let content = r.read_file(&path, file.at)?;
                 match String::from_utf8(content) {
                     Ok(text) => Some(strip_bom(&text).trim_end_matches(['\n', '\r']).to_string()),
                     Err(_) => {
@@ -112,6 +115,11 @@ impl ConfigValue for Secret {
         let reference = Reference::read(node, r)?;
         if let Some(default) = &reference.default {
             r.documents.mark_secret(default.at);
+            if r.is_in_document(default.at) {
+                let message = "a secret cannot have a `default` in a document, which all viewers can read";
+                r.problems.error(codes::SECRET_IN_FILE, default.at, message).help("take it away, and set the variable on each node");
+                return None;
+            }
         }
         let secret = reference.resolve(node.at, r)?;
         if secret.is_empty() {
@@ -142,7 +150,7 @@ impl ConfigValue for InputFile {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let (path, at) = written_path(node, r)?;
-        let path = r.resolve(&path);
+        let path = r.node_path(&path, at)?;
         r.check_readable(&path, at).map(|()| Self(path))
     }
 }
@@ -188,6 +196,6 @@ impl ConfigValue for OutputPath {
             r.problems.error(codes::EMPTY, node.at, format!("`{key}` is empty"));
             return None;
         }
-        Some(Self(r.resolve(path)))
+        r.node_path(path, node.at).map(Self)
     }
 }

@@ -9,6 +9,7 @@ use crate::{
     AddressFamily, AdminRole, ClientAuth, ConfigOrigin, EndpointProtocol, EntraCloud, ExternalAuthProtocol, Importance, KeyPart,
     LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy, QueryEncoding, StrictScope, TlsVersion, TokenAlgorithm,
     UnderscoreRule, UnknownFields,
+    allowances::NodeIdentity,
     document::{Span, Spanned},
     pattern::parse_key_part,
     problem::codes,
@@ -78,6 +79,7 @@ pub(crate) fn unknown_word<T>(text: &str, words: &[&str], at: Span, r: &mut Conf
 
 words!(EndpointProtocol { Auto = "auto", H1 = "h1", H2 = "h2" });
 words!(ConfigOrigin { File = "file", Cluster = "cluster" });
+words!(NodeIdentity { Azure = "azure", Kubernetes = "kubernetes" });
 words!(ClientAuth { Required = "required", Optional = "optional", None = "none" });
 words!(TlsVersion { Tls12 = "1.2", Tls13 = "1.3" });
 /// How callers authenticate.

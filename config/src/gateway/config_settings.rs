@@ -1,8 +1,8 @@
 //! Where a node takes the shared part of its configuration from, and how a change is tried.
 
-use crate::format_duration;
+use crate::{Allowances, format_duration};
 use serde::{Serialize, Serializer};
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 /// `[config]` of the node's own file.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -10,6 +10,17 @@ pub struct ConfigSettings {
     pub source: ConfigOrigin,
     /// In the order in which a change passes them. Empty if changes are not tried.
     pub trial: Vec<TrialStage>,
+    /// What documents may name of this node. Empty if the configuration is made without documents.
+    #[serde(skip)]
+    pub allowances: Arc<Allowances>,
+}
+
+impl ConfigSettings {
+    /// Allowances have no effect while the node serves its own file. A draft that is judged there has some, which are no change.
+    pub(crate) fn differs_in_effect(&self, other: &Self) -> bool {
+        let Self { source, trial, allowances } = self;
+        (source, trial) != (&other.source, &other.trial) || *source == ConfigOrigin::Cluster && *allowances != other.allowances
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]

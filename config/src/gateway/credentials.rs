@@ -4,6 +4,9 @@ use super::header_name;
 use crate::Secret;
 use http::HeaderName;
 use serde::Serialize;
+
+/// The metadata service of a virtual machine in Azure.
+pub const AZURE_METADATA_SERVICE: &str = "http://169.254.169.254/metadata/identity/oauth2/token";
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},

@@ -176,7 +176,7 @@ codes! {
     /// A secret is empty: the variable or file exists but has no content.
     EMPTY_SECRET = "E3003";
     /// A secret is written in the configuration file. Refer to it instead, with `{ env = "NAME" }` or `{ file = "/path" }`, so that the
-    /// file can be shared.
+    /// file can be shared. In a document, a secret cannot have a `default` either.
     SECRET_IN_FILE = "E3004";
     /// An included file has an `include` of its own. Only the main file may include others, so that it shows all files that are read.
     NESTED_INCLUDE = "E3005";
@@ -192,6 +192,16 @@ codes! {
     /// A document has at most 1,000 files with 16 MiB in all, its files have plain relative paths, and its name consists of letters, digits
     /// and `-`, `_`, `.`, `~`, `/`. Divide a larger one into several.
     BAD_DOCUMENT = "E3009";
+    /// A document names a file, a folder, a variable or an identity of the node that the node's own file does not allow. Otherwise the right
+    /// to apply a document would be the right to read the node's files. Add it to `[[config.allow]]` on each node. A symbolic link counts
+    /// as what it leads to.
+    NOT_ALLOWED = "E3021";
+    /// A document names something that would let its author act as an operator or as a node: `state_dir`, the node's own configuration files,
+    /// `/proc`, or a file or variable with a secret of `[admin]` or `[cluster]`. No entry of `[[config.allow]]` covers these.
+    NEVER_ALLOWED = "E3022";
+    /// A document names an address that is link-local, a cloud's metadata service, or at the port of the node's admin API or cluster. Where
+    /// that port is bound to all addresses, it counts at any address. If it is meant, add it to `addresses` of `[[config.allow]]` on each node.
+    ADDRESS_NOT_ALLOWED = "E3023";
 
     /// An include matches no file. Ignore this if files will be added later.
     EMPTY_INCLUDE = "W4001";

@@ -104,15 +104,16 @@ fn a_problem_names_document_file_and_line() {
 
 #[test]
 fn public_files_with_a_relative_path_are_in_the_document_and_all_others_on_the_node() {
+    let own = format!("{OWN}[[config.allow]]\nfiles = [\"ca.pem\", \"secret\"]");
     let with = |tls: &str| [document("a", &[("a.toml", &format!("{SERVICE}tls = {{ {tls} }}\n{ROUTE}")), ("ca.pem", "carried")])];
-    let gateway = served(OWN, &with("ca = \"sub/../ca.pem\", cert = \"ca.pem\", key = \"secret\""));
+    let gateway = served(&own, &with("ca = \"sub/../ca.pem\", cert = \"ca.pem\", key = \"secret\""));
     let tls = &gateway.services[0].tls;
     assert_eq!(tls.ca.as_ref().and_then(|ca| gateway.carried_file(ca)), Some(&b"carried"[..]));
     assert_eq!(gateway.files, ["/etc/ca.pem", "/etc/secret", "/etc/shoal.toml"].map(Path::new));
     assert_eq!(gateway.sources.len(), 1);
-    assert_eq!(served(OWN, &with("ca = \"/etc/ca.pem\"")).services[0].tls.ca.as_deref(), Some(Path::new("/etc/ca.pem")));
-    assert_eq!(shorts(&assemble(OWN, &with("ca = \"secret\""))), ["document[a]/a.toml:3:14 E3001"]);
-    assert_eq!(shorts(&assemble(OWN, &with("ca = \"../secret\""))), ["document[a]/a.toml:3:14 E3007"]);
+    assert_eq!(served(&own, &with("ca = \"/etc/ca.pem\"")).services[0].tls.ca.as_deref(), Some(Path::new("/etc/ca.pem")));
+    assert_eq!(shorts(&assemble(&own, &with("ca = \"secret\""))), ["document[a]/a.toml:3:14 E3001"]);
+    assert_eq!(shorts(&assemble(&own, &with("ca = \"../secret\""))), ["document[a]/a.toml:3:14 E3007"]);
 }
 
 #[test]

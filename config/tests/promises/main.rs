@@ -1,5 +1,7 @@
 //! Tests of the configuration format, through the public interface of the crate.
 
+mod allowances;
+mod allowed_keys;
 mod api;
 mod changes;
 mod cluster;
@@ -59,6 +61,10 @@ impl Files {
 impl ConfigSource for Files {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.files.get(path).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(shoal_config::without_dots(&Path::new("/").join(path)))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {

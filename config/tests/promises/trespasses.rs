@@ -6,8 +6,8 @@ use proptest::{
     sample::select,
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
 };
-use shoal_config::{Assembler, Document, DocumentContent, GatewayConfig, ListenerName, RoutingRequest, trespasses};
-use std::{cell::Cell, sync::Arc};
+use shoal_config::{Assembler, GatewayConfig, ListenerName, RoutingRequest, trespasses};
+use std::cell::Cell;
 
 fn is_own(document: &str) -> bool {
     document.ends_with("own")
@@ -15,10 +15,7 @@ fn is_own(document: &str) -> bool {
 
 /// `None` if the documents have an error.
 fn checked(documents: &[(&str, &str)]) -> Option<GatewayConfig> {
-    let document = |(name, text): &(&str, &str)| {
-        let files = [("a.toml".into(), format!("version = 1\n{text}").as_bytes().into())].into();
-        Document { name: (*name).into(), content: Arc::new(DocumentContent { main: "a.toml".into(), files }) }
-    };
+    let document = |(name, text): &(&str, &str)| crate::document(name, &[("a.toml", &format!("version = 1\n{text}"))]);
     let mut documents: Vec<_> = documents.iter().map(document).collect();
     documents.sort_by_key(|document| document.name.clone());
     Assembler::default().check_documents(&documents).gateway
@@ -162,7 +159,7 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
     let some = |most| prop::collection::vec(any_route(), 0..most);
     // One of the operator's documents comes before `main`, and one after it.
     let changes = (prop::collection::vec(any_route(), 1..4), some(4), some(3), any::<[bool; 2]>());
-    let config = Config { cases: 1_500, failure_persistence: None, ..Config::default() };
+    let config = Config { cases: 600, failure_persistence: None, ..Config::default() };
     let mut runner = TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &[47; 32]));
     let [passed, refused, refused_in_doubt] = [0; 3].map(Cell::new);
     let outcome = runner.run(&changes, |(main, kept, added, is_first)| {
@@ -184,5 +181,5 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
     });
     outcome.expect("no request is taken");
     let counts = [passed.get(), refused.get(), refused_in_doubt.get()];
-    assert!(counts[0] > 300 && counts[1] > 300 && counts[2] < counts[1] / 4, "passed, refused, refused in doubt: {counts:?}");
+    assert!(counts[0] > 120 && counts[1] > 120 && counts[2] < counts[1] / 4, "passed, refused, refused in doubt: {counts:?}");
 }

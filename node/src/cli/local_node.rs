@@ -48,7 +48,7 @@ fn admin_table(text: &str) -> Option<String> {
 /// Where the token for an address may be, the preferred place first.
 fn token_paths(address: SocketAddr, context: &CliContext) -> impl Iterator<Item = PathBuf> {
     let name = format!("admin-{}-{}.token", address.ip(), address.port());
-    [("XDG_RUNTIME_DIR", "shoal"), ("HOME", ".local/state/shoal")].into_iter().filter_map(move |(variable, folder)| {
+    config::TOKEN_FOLDERS.into_iter().filter_map(move |(variable, folder)| {
         let base = Path::new(context.environment.get(variable)?);
         base.is_absolute().then(|| base.join(folder).join(&name))
     })

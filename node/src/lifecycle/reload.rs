@@ -277,6 +277,10 @@ impl ConfigSource for DiskSource {
         self.disk.read(path)
     }
 
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        self.disk.real_path(path)
+    }
+
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         self.disk.list(folder)
     }
@@ -292,6 +296,10 @@ struct SourceWithoutSecrets(DiskSource);
 impl ConfigSource for SourceWithoutSecrets {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.0.read(path)
+    }
+
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        self.0.real_path(path)
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {

@@ -83,6 +83,10 @@ impl ConfigSource for SavedSource {
         }
     }
 
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        self.disk.real_path(path)
+    }
+
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         Ok(self.saved.texts.keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
     }

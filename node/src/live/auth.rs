@@ -18,6 +18,7 @@ pub(crate) use password_file::{LoginAttempt, PasswordFile, PasswordRefusal};
 use crate::{
     live::snapshot::{LiveProvider, SharedState},
     protocol::tls::{ReadFile, TlsError, UpstreamTls},
+    world::address_guard::ConnectingPart,
 };
 use config::{AuthMethod, AuthProvider, EndpointProtocol, EndpointTls};
 use issuer::IssuerSetup;
@@ -80,7 +81,7 @@ impl LiveAuthMethod {
                 if let Some(Self::External(service)) = unchanged.filter(|_| policy.ca.is_none()) {
                     return Ok(Self::External(service.clone()));
                 }
-                let name_servers = shared.upstreams.name_servers.clone();
+                let name_servers = shared.upstreams.name_servers.for_part(ConnectingPart::Provider(provider.name.clone()));
                 let tls = |protocol| load_tls(policy.ca.clone(), protocol, shared, read, wall);
                 Self::External(Arc::new(ExternalAuth::prepare(&provider.name, policy, name_servers, tls)?))
             }

@@ -8,9 +8,12 @@ use crate::{
     },
     telemetry::log,
 };
-use config::{GrpcTranscoding, ProtoSource, ServiceConfig, ServiceName};
+use cluster::Disk;
+use config::{GatewayConfig, GrpcTranscoding, ProtoSource, ServiceConfig, ServiceName, without_dots};
 use http::{HeaderMap, Method, uri::PathAndQuery};
 use std::{
+    cell::RefCell,
+    io,
     path::Path,
     sync::{Arc, Once},
 };
@@ -35,18 +38,22 @@ impl GrpcMethods {
         settings: &GrpcTranscoding,
         service: &ServiceConfig,
         before: Option<&Self>,
-        state_dir: Option<&Path>,
+        gateway: &GatewayConfig,
+        disk: &dyn Disk,
         read: ReadFile<'_>,
     ) -> Result<Self, DefinitionError> {
         if settings.source == ProtoSource::Unknown {
             return Ok(Self::Unknown);
         }
         if settings.source != ProtoSource::Reflection {
-            return Transcoder::load(settings, read)
-                .map(|transcoder| Self::Defined { transcoder: Arc::new(transcoder), logged: Once::new() });
+            let loaded = match service.place.document() {
+                Some(document) => load_for_document(settings, document, gateway, disk),
+                None => Transcoder::load(settings, read),
+            };
+            return loaded.map(|transcoder| Self::Defined { transcoder: Arc::new(transcoder), logged: Once::new() });
         }
         let same = before.and_then(Self::reflected).filter(|methods| methods.fits(settings));
-        let prepare = || Arc::new(ReflectedMethods::prepare(settings, &service.name, state_dir, read));
+        let prepare = || Arc::new(ReflectedMethods::prepare(settings, &service.name, gateway.node.state_dir.as_deref(), read));
         Ok(Self::Reflected(same.cloned().unwrap_or_else(prepare)))
     }
 
@@ -87,9 +94,66 @@ impl GrpcMethods {
     }
 }
 
+/// An import may name any path, and the compiler's errors quote what it reads. So a file of the node that the document may not name is taken
+/// to be missing, and the import is looked for in the next folder.
+fn load_for_document(
+    settings: &GrpcTranscoding,
+    document: &str,
+    gateway: &GatewayConfig,
+    disk: &dyn Disk,
+) -> Result<Transcoder, DefinitionError> {
+    let refusals = RefCell::new(Vec::new());
+    let read_from_disk = |path: &Path| match gateway.config.allowances.check_path(document, path, &|path| disk.real_path(path)) {
+        Ok(()) => disk.read(path),
+        Err(refusal) => {
+            refusals.borrow_mut().push((path.file_name().unwrap_or_default().display().to_string(), refusal));
+            Err(io::ErrorKind::NotFound.into())
+        }
+    };
+    let read = |path: &Path| gateway.carried.read(path).unwrap_or_else(|| read_from_disk(&without_dots(path)));
+    Transcoder::load(settings, &read).map_err(|error| match refusals.take().into_iter().find(|(name, _)| error.message.contains(name)) {
+        Some((_, refusal)) => DefinitionError { message: format!("{}; {refusal}", error.message), ..error },
+        None => error,
+    })
+}
+
 pub(crate) fn log_unmapped_paths(service: &ServiceName, transcoder: &Transcoder) {
     for DefinitionError { place, message } in transcoder.unmapped_paths() {
         let place = place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
         log::write_line(format_args!("grpc: W4020 service {service}: {message}{place}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::RealWorld;
+    use cluster::World;
+    use config::{Assembler, Document, DocumentContent, OsSource};
+
+    #[test]
+    fn a_document_imports_only_the_nodes_files_that_are_allowed() {
+        let (folder, disk) = (tempfile::tempdir().expect("a folder"), RealWorld::new().disk());
+        let at = |name: &str| folder.path().join(name);
+        let own = "[node]\nstate_dir = 'state'\n[config]\nsource = 'cluster'\n[[config.allow]]\nfiles = 'open'";
+        std::fs::create_dir(at("open")).expect("a folder");
+        for (name, text) in [("shoal.toml", own), ("open/b.proto", "syntax = 'proto3'; message B {}"), ("secret", "hunter2")] {
+            disk.replace(&at(name), text.as_bytes()).expect("a file");
+        }
+        let importing = |import: &str| {
+            let main = format!("[service.a]\nendpoints = ['http://a']\ngrpc = {{ proto = 'a.proto', include = {:?} }}", at("open"));
+            let proto = format!("syntax = 'proto3'; import '{import}'; service A {{ rpc Get(B) returns (B); }}");
+            let files = [("a.toml", main), ("a.proto", proto)].map(|(name, text)| (name.into(), text.into_bytes().into())).into();
+            let document = Document { name: "a".into(), content: Arc::new(DocumentContent { main: "a.toml".into(), files }) };
+            let gateway = Assembler::default().assemble(&at("shoal.toml"), &OsSource::default(), &[document]).gateway.expect("no error");
+            let settings = gateway.services[0].grpc.as_ref().expect("it is written");
+            load_for_document(settings, "a", &gateway, &*disk).err().map(|error| error.message)
+        };
+        assert_eq!(importing("b.proto"), None);
+        for path in [at("secret").display().to_string(), "../secret".to_string()] {
+            let message = importing(&path).expect("an error");
+            assert!(!message.contains("hunter2"), "{message}");
+            assert_eq!(Some(message.replace("secret", "absent")), importing(&path.replace("secret", "absent")));
+        }
     }
 }

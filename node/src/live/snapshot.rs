@@ -324,7 +324,7 @@ impl LiveService {
         let prepare = |credentials| ServiceCredentials::prepare(credentials, tokens_before, shared.roots, read, wall, shared.now);
         let credentials = service.credentials.as_ref().map(prepare).transpose().map_err(failed("credentials"))?;
         let methods_before = before.and_then(|before| before.methods.as_ref());
-        let prepare = |settings| GrpcMethods::prepare(settings, service, methods_before, gateway.node.state_dir.as_deref(), read);
+        let prepare = |settings| GrpcMethods::prepare(settings, service, methods_before, gateway, &*shared.world.disk(), read);
         let methods = service.grpc.as_ref().map(prepare).transpose().map_err(|DefinitionError { place, message: why }| {
             let part = format!("[service.{}] grpc", service.name);
             StartError::Definitions { part, place, why }

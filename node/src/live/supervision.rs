@@ -23,6 +23,7 @@ use crate::{
         upstream_credentials::{ServiceCredentials, TokenKeeper, TokenTask},
     },
     telemetry::log,
+    world::address_guard::ConnectingPart,
 };
 use actors::{
     limiter::{self, ClusterHandle, Limiter, ShardHandles},
@@ -237,7 +238,7 @@ impl Supervision {
             service: live.service.name.clone(),
             tokens: tokens.clone(),
             world: self.outbound.world.clone(),
-            name_servers: self.outbound.upstreams.name_servers.clone(),
+            name_servers: self.outbound.upstreams.name_servers.for_part(ConnectingPart::Service(live.service.name.clone())),
             proxy: self.outbound.proxy.clone(),
         };
         match entry.branch.add(background_task::child(&entry.branch, "credentials", "duty", Arc::new(task))) {

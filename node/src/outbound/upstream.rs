@@ -25,7 +25,7 @@ pub(crate) use probe::EndpointProber;
 use crate::{
     protocol::{http2::WindowBudget, tls::UpstreamTls},
     telemetry::events::EventLog,
-    world::resolve::NameServers,
+    world::{address_guard::ConnectingPart, resolve::NameServers},
 };
 use actors::service::{Breaker, EndpointState, endpoint_list::LocatedEndpoint};
 use arc_swap::ArcSwap;
@@ -110,7 +110,8 @@ impl Upstreams {
         if let Some(upstream) = known.get(&key).and_then(Weak::upgrade).filter(same) {
             return upstream;
         }
-        let target = ConnectTarget::new(located, service.protocol, self.name_servers.clone());
+        let target =
+            ConnectTarget::new(located, service.protocol, self.name_servers.for_part(ConnectingPart::Service(service.name.clone())));
         let load = Arc::new(EndpointState::with_breaker(breaker.clone(), now));
         let upstream = Arc::new(Upstream::new(target, tls, service, load, self));
         known.insert(key, Arc::downgrade(&upstream));

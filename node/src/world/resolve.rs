@@ -7,6 +7,7 @@
 mod resolver_config;
 
 use self::resolver_config::ResolverConfig;
+use super::address_guard::{AddressGuard, ConnectingPart};
 use arc_swap::ArcSwap;
 use cluster::{
     LOOKUP_TIMEOUT, World,
@@ -44,15 +45,29 @@ const ALIASES_MAX: usize = 16;
 
 /// The DNS servers that the live revision names. If it names none, those of the system are used.
 #[derive(Clone, Default)]
-pub(crate) struct NameServers(Arc<ArcSwap<Vec<SocketAddr>>>);
+pub(crate) struct NameServers {
+    servers: Arc<ArcSwap<Vec<SocketAddr>>>,
+    /// Decides which of the addresses that are found may be connected to.
+    pub(crate) guard: AddressGuard,
+}
 
 impl NameServers {
+    /// The same servers, for the connections of a part that a document may define.
+    pub(crate) fn for_part(&self, part: ConnectingPart) -> Self {
+        Self { servers: self.servers.clone(), guard: self.guard.for_part(Some(part)) }
+    }
+
+    /// The same servers, for a connection to an address that no document has chosen.
+    pub(crate) fn unguarded(&self) -> Self {
+        Self { servers: self.servers.clone(), guard: self.guard.for_part(None) }
+    }
+
     pub(crate) fn set(&self, servers: &[SocketAddr]) {
-        self.0.store(Arc::new(servers.to_vec()));
+        self.servers.store(Arc::new(servers.to_vec()));
     }
 
     pub(crate) fn get(&self) -> Arc<Vec<SocketAddr>> {
-        self.0.load_full()
+        self.servers.load_full()
     }
 }
 

@@ -197,6 +197,10 @@ impl Disk for MemoryDisk {
         Ok(content)
     }
 
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(config::without_dots(&Path::new("/").join(path)))
+    }
+
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         check_space(&self.faults, path)?;
         self.files().put(path, content);

@@ -15,6 +15,7 @@ use crate::{
         http_client::{BodyLimit, FetchOptions, fetch},
     },
     telemetry::log,
+    world::address_guard::ConnectingPart,
 };
 use actors::{
     credentials::token_verifier::{KeySet, key_refresh::FETCH_INTERVAL},
@@ -185,13 +186,13 @@ async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys,
         return Ok(fetched);
     }
     let url = match &issuer.verifier().policy().keys {
-        TokenKeySource::Discovery(issuer) => {
+        TokenKeySource::Discovery(address) => {
             let known = remote.lock().key_set_url.clone();
             match known {
                 Some(url) => url,
                 None => {
-                    let (document, _) = get(&task.outbound, remote, &issuer_document::configuration_url(issuer)).await?;
-                    let url = issuer_document::key_set_url(issuer, &document)?;
+                    let (document, _) = get(&task.outbound, issuer, remote, &issuer_document::configuration_url(address)).await?;
+                    let url = issuer_document::key_set_url(address, &document)?;
                     remote.lock().key_set_url = Some(url.clone());
                     url
                 }
@@ -199,19 +200,19 @@ async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys,
         }
         _ => source.to_string(),
     };
-    let (source, lifetime) = get(&task.outbound, remote, &url).await?;
+    let (source, lifetime) = get(&task.outbound, issuer, remote, &url).await?;
     Ok(FetchedKeys { source, lifetime, by: None })
 }
 
 /// Returns a document and how long it may be kept.
-async fn get(outbound: &Outbound, remote: &RemoteKeys, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
+async fn get(outbound: &Outbound, issuer: &Issuer, remote: &RemoteKeys, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
     let request = Request::get(url).header(header::ACCEPT, "application/json").header(header::USER_AGENT, "shoal");
     let request = request.body(http_body_util::Full::<Bytes>::default()).map_err(|error| format!("`{url}` is no address: {error}"))?;
     let options = FetchOptions {
         protocol: EndpointProtocol::Auto,
         tls: Some(&remote.tls),
         proxy: &outbound.proxy,
-        name_servers: &outbound.upstreams.name_servers,
+        name_servers: &outbound.upstreams.name_servers.for_part(ConnectingPart::Provider(issuer.name().clone())),
         within: TIMEOUT,
         body: BodyLimit::Whole(DOCUMENT_MAX),
     };

@@ -76,7 +76,8 @@ impl ProxyServer {
 
     /// Opens a tunnel to a server. `within` bounds the connection to the proxy; the caller bounds the rest.
     pub(super) async fn tunnel(&self, world: &dyn World, server: &ConnectTarget, within: Duration) -> Result<BoxStream, ConnectError> {
-        let proxy = self.address.endpoint(EndpointProtocol::H1, server.name_servers.clone());
+        server.name_servers.guard.check_host(&server.host, server.port).map_err(ConnectError::Refused)?;
+        let proxy = self.address.endpoint(EndpointProtocol::H1, server.name_servers.unguarded());
         let server = server.host_and_port();
         let failed = |error: String| ConnectError::Refused(io::Error::other(format!("proxy {}: {error}", self.address)));
         let dialed = proxy.dial(world, None, ConnectionPurpose::Requests, within).await;

@@ -15,6 +15,7 @@ use crate::{
         upstream_credentials::TokenKeeper,
     },
     protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls},
+    world::address_guard::ConnectingPart,
 };
 use actors::service::endpoint_list::LocatedEndpoint;
 use cluster::{BoxFuture, BoxStream, World};
@@ -65,7 +66,7 @@ impl RedisDialer<'_> {
 
     async fn open(self, settings: &RedisConfig, RedisTarget { server, configured }: &RedisTarget) -> Result<BoxStream, String> {
         let located = LocatedEndpoint::from_configuration(Endpoint::new(settings.tls, server.host.clone(), server.port));
-        let target = ConnectTarget::new(&located, EndpointProtocol::H1, self.upstreams.name_servers.clone());
+        let target = ConnectTarget::new(&located, EndpointProtocol::H1, self.upstreams.name_servers.for_part(ConnectingPart::Redis));
         let load = |name: Option<Arc<str>>| {
             load_tls(settings, name, self.roots, &|path| read_file(settings, self.world, path), self.world.wall_time())
                 .map_err(|error| error.to_string())

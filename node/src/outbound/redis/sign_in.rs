@@ -2,7 +2,10 @@
 //! token, and the password is the token itself. Azure closes a connection whose token has ended, so each new token is sent in `AUTH` again.
 
 use super::{PROBE_INTERVAL, RedisDialer, log_change};
-use crate::outbound::upstream_credentials::{TOKEN_WAIT, TokenFetcher, TokenKeeper};
+use crate::{
+    outbound::upstream_credentials::{TOKEN_WAIT, TokenFetcher, TokenKeeper},
+    world::address_guard::ConnectingPart,
+};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use cluster::World;
 use config::{RedisConfig, RedisServer, Secret};
@@ -30,7 +33,8 @@ impl SignIn<'_> {
     pub(super) async fn fetch_tokens(self, dialer: RedisDialer<'_>) -> Infallible {
         let Some(tokens) = self.tokens else { return pending().await };
         let RedisDialer { world, roots, upstreams, proxy } = dialer;
-        let fetcher = TokenFetcher { holder: "[redis]", tokens, world, name_servers: &upstreams.name_servers, proxy };
+        let name_servers = &upstreams.name_servers.for_part(ConnectingPart::Redis);
+        let fetcher = TokenFetcher { holder: "[redis]", tokens, world, name_servers, proxy };
         fetcher.run(|| tokens.load_tls(roots, &|path| super::dialer::read_file(self.settings, world, path), world.wall_time())).await
     }
 

@@ -154,7 +154,7 @@ impl ConnectTarget {
         within: Duration,
     ) -> Result<DialedConnection, ConnectError> {
         let stream = match (self.address, self.fallback_address) {
-            (Some(address), None) => world.connect(address).await.map_err(ConnectError::Refused)?,
+            (Some(address), None) => self.connect_to(world, address).await.map_err(ConnectError::Refused)?,
             (Some(address), Some(other)) => self.connect_by_either(world, address, other, within).await?,
             (None, _) => self.connect_by_name(world, within).await?,
         };
@@ -185,6 +185,12 @@ impl ConnectTarget {
         Ok(DialedConnection { stream: Box::new(stream), is_h2: h2 })
     }
 
+    /// Every connection to a target is opened here, so the address that is checked is the one that is connected to.
+    async fn connect_to(&self, world: &dyn World, address: SocketAddr) -> io::Result<BoxStream> {
+        self.name_servers.guard.check_address(address)?;
+        world.connect(address).await
+    }
+
     /// Tries both addresses, the one that was reached last first.
     async fn connect_by_either(
         &self,
@@ -194,7 +200,7 @@ impl ConnectTarget {
         within: Duration,
     ) -> Result<BoxStream, ConnectError> {
         let addresses = if self.prefers_fallback.load(Relaxed) { [other, address] } else { [address, other] };
-        let (stream, reached) = connect_to_first(world, &addresses, within).await?;
+        let (stream, reached) = connect_to_first(self, world, &addresses, within).await?;
         self.prefers_fallback.store(reached == other, Relaxed);
         Ok(stream)
     }
@@ -203,7 +209,7 @@ impl ConnectTarget {
         let started = world.now();
         let addresses = self.addresses(world).await?;
         let left = within.saturating_sub(world.now() - started);
-        let connected = connect_to_first(world, &addresses, left).await;
+        let connected = connect_to_first(self, world, &addresses, left).await;
         if connected.is_err() {
             // The name may have other addresses by now.
             self.forget_addresses();
@@ -244,13 +250,18 @@ impl ConnectTarget {
 }
 
 /// Tries addresses in order. One that does not respond may use half of the remaining time, so that there is time for the next.
-async fn connect_to_first(world: &dyn World, addresses: &[SocketAddr], within: Duration) -> Result<(BoxStream, SocketAddr), ConnectError> {
+async fn connect_to_first(
+    target: &ConnectTarget,
+    world: &dyn World,
+    addresses: &[SocketAddr],
+    within: Duration,
+) -> Result<(BoxStream, SocketAddr), ConnectError> {
     let started = world.now();
     let mut failure = ConnectError::Name(io::Error::other("the name has no addresses"));
     for (index, address) in addresses.iter().enumerate() {
         let left = within.saturating_sub(world.now() - started);
         let share = if index + 1 == addresses.len() { left } else { left / 2 };
-        let failed = match tokio::time::timeout(share, world.connect(*address)).await {
+        let failed = match tokio::time::timeout(share, target.connect_to(world, *address)).await {
             Ok(Ok(stream)) => return Ok((stream, *address)),
             Ok(Err(error)) => ConnectError::Refused(error),
             Err(_elapsed) => ConnectError::TimedOut,
@@ -262,3 +273,6 @@ async fn connect_to_first(world: &dyn World, addresses: &[SocketAddr], within: D
     }
     Err(failure)
 }
+
+#[cfg(test)]
+mod tests;

@@ -95,11 +95,15 @@ impl TokenFetcher<'_> {
         let direct = ProxySettings::default();
         let proxy = if matches!(grant, TokenGrant::ManagedIdentity(_)) { &direct } else { self.proxy };
         let tls = tls.map_err(|error| TokenError::soon(error.to_string()))?;
+        // A document that may use the node's identity may ask the metadata service for its token, and for nothing else.
+        let is_own_identity =
+            matches!(grant, TokenGrant::ManagedIdentity(identity) if *identity.endpoint == *config::AZURE_METADATA_SERVICE);
+        let name_servers = &if is_own_identity { self.name_servers.unguarded() } else { self.name_servers.clone() };
         let options = FetchOptions {
             protocol: EndpointProtocol::Auto,
             tls: tls.as_deref(),
             proxy,
-            name_servers: self.name_servers,
+            name_servers,
             within: FETCH_TIMEOUT,
             body: BodyLimit::Whole(RESPONSE_MAX),
         };

@@ -1,0 +1,203 @@
+//! Decides what a document may name of the node that serves it: files, variables, identities and addresses.
+//!
+//! The right to apply a document must not be the right to read the node's files, so a document gets only what `[config] allow` lists, and
+//! never the node's own secrets. `file/permission.rs` asks for every key that a document has. The node asks again for what no key names:
+//! the imports of `.proto` files, and the addresses that names resolve to.
+
+mod addresses;
+mod paths;
+
+pub(crate) use addresses::AllowedAddress;
+pub(crate) use paths::follow_links;
+pub use paths::without_dots;
+
+use crate::matches_document;
+use std::{
+    fmt, io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// Where a node keeps the admin token that it has made up: a variable with a folder, and the folder below that one.
+pub const TOKEN_FOLDERS: [(&str, &str); 2] = [("XDG_RUNTIME_DIR", "shoal"), ("HOME", ".local/state/shoal")];
+
+/// Variables from which commands take a secret.
+const SECRET_VARIABLES: [&str; 3] = ["SHOAL_TOKEN", "SHOAL_JOIN_TOKEN", "SHOAL_BACKUP_PASSPHRASE"];
+
+/// Has the environment and the memory of the node's process.
+const PROCESS_FOLDER: &str = "/proc";
+
+/// Resolves the symbolic links of a path, as [`ConfigSource::real_path`](crate::ConfigSource::real_path) does.
+pub type RealPath<'a> = &'a dyn Fn(&Path) -> io::Result<PathBuf>;
+
+/// What the documents of a node may name. The default allows nothing.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Allowances {
+    pub(crate) granted: Vec<Allowance>,
+    /// Files and folders that no allowance covers.
+    pub(crate) private_paths: Vec<PathBuf>,
+    pub(crate) private_variables: Vec<Arc<str>>,
+    pub(crate) admin: Option<SocketAddr>,
+    /// Where the node listens for other nodes, and where they reach it.
+    pub(crate) cluster: Vec<SocketAddr>,
+    /// The node's main file, for messages.
+    pub(crate) own_file: PathBuf,
+}
+
+/// One entry of `[config] allow`.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(crate) struct Allowance {
+    /// Patterns. `None` means all documents.
+    pub(crate) documents: Option<Vec<Arc<str>>>,
+    /// Files, and folders with everything below them.
+    pub(crate) files: Vec<PathBuf>,
+    /// Patterns.
+    pub(crate) env: Vec<Arc<str>>,
+    pub(crate) identities: Vec<NodeIdentity>,
+    pub(crate) addresses: Vec<AllowedAddress>,
+}
+
+/// An account that the node has because of where it runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum NodeIdentity {
+    Azure,
+    Kubernetes,
+}
+
+/// Something of the node that a configuration names.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum NodeResource {
+    /// A file or a folder.
+    Path(PathBuf),
+    Variable(Arc<str>),
+    Identity(NodeIdentity),
+    /// A name or an IP address, with a port.
+    Address(Arc<str>, u16),
+}
+
+/// Why a document may not name something, and what to do about it. It never depends on whether a file or a variable exists.
+#[derive(Debug)]
+pub struct NotAllowed {
+    /// Whether no allowance could change it.
+    pub(crate) is_final: bool,
+    pub(crate) message: String,
+    pub(crate) help: String,
+}
+
+impl fmt::Display for NotAllowed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.message, self.help)
+    }
+}
+
+impl Allowances {
+    pub(crate) fn check(&self, document: &str, resource: &NodeResource, real_path: RealPath<'_>) -> Result<(), NotAllowed> {
+        match resource {
+            NodeResource::Path(path) => self.check_path(document, path, real_path),
+            NodeResource::Variable(name) => self.check_variable(document, name),
+            NodeResource::Identity(identity) => self.check_identity(document, *identity),
+            NodeResource::Address(host, port) => self.check_host(document, host, *port),
+        }
+    }
+
+    /// Checks a file or a folder by where it really is. Links are resolved anew each time, because Kubernetes replaces those of a secret.
+    pub fn check_path(&self, document: &str, path: &Path, real_path: RealPath<'_>) -> Result<(), NotAllowed> {
+        let shown = path.display().to_string();
+        let missing = || self.missing(document, format!("name the node's `{shown}`"), "files", &shown);
+        let real = real_path(path).map_err(|_| missing())?;
+        let is_within = |outer: &Path| real_path(outer).map(|outer| real.starts_with(outer));
+        // Outside the allowed folders all refusals are alike, so that they do not show where links lead.
+        if !self.of(document).flat_map(|allowance| &allowance.files).any(|allowed| is_within(allowed).unwrap_or(false)) {
+            return Err(missing());
+        }
+        let mut private = self.private_paths.iter().map(PathBuf::as_path).chain([Path::new(PROCESS_FOLDER)]);
+        if private.any(|private| is_within(private).unwrap_or(true)) {
+            return Err(never(&shown, "file"));
+        }
+        Ok(())
+    }
+
+    fn check_variable(&self, document: &str, name: &str) -> Result<(), NotAllowed> {
+        if !self.of(document).flat_map(|allowance| &allowance.env).any(|pattern| matches_document(pattern, name)) {
+            return Err(self.missing(document, format!("name the node's variable `{name}`"), "env", name));
+        }
+        if SECRET_VARIABLES.contains(&name) || self.private_variables.iter().any(|private| **private == *name) {
+            return Err(never(name, "variable"));
+        }
+        Ok(())
+    }
+
+    fn check_identity(&self, document: &str, identity: NodeIdentity) -> Result<(), NotAllowed> {
+        if self.of(document).any(|allowance| allowance.identities.contains(&identity)) {
+            return Ok(());
+        }
+        let (what, word) = match identity {
+            NodeIdentity::Azure => ("identity in Azure", "azure"),
+            NodeIdentity::Kubernetes => ("account in Kubernetes", "kubernetes"),
+        };
+        Err(self.missing(document, format!("use the node's {what}"), "identities", word))
+    }
+
+    /// Checks a host as far as that is possible without a lookup.
+    pub fn check_host(&self, document: &str, host: &str, port: u16) -> Result<(), NotAllowed> {
+        addresses::known_address(host).map_or(Ok(()), |ip| self.check_address(document, SocketAddr::new(ip, port)))
+    }
+
+    /// Checks an address that is about to be connected to.
+    pub fn check_address(&self, document: &str, address: SocketAddr) -> Result<(), NotAllowed> {
+        let address = addresses::canonical(address);
+        let what = if addresses::is_metadata(address.ip()) {
+            "a link-local address or a cloud's metadata service"
+        } else if self.admin.is_some_and(|bound| addresses::may_reach(address, bound)) {
+            "the port of the node's admin API"
+        } else if self.cluster.iter().any(|bound| addresses::may_reach(address, *bound)) {
+            "the node's cluster port"
+        } else {
+            return Ok(());
+        };
+        if self.of(document).flat_map(|allowance| &allowance.addresses).any(|allowed| allowed.contains(address)) {
+            return Ok(());
+        }
+        Err(self.missing(document, format!("reach {address}, which is {what}"), "addresses", &address.to_string()))
+    }
+
+    /// The entries that apply to a document.
+    fn of(&self, document: &str) -> impl Iterator<Item = &Allowance> {
+        let applies = move |patterns: &Vec<Arc<str>>| patterns.iter().any(|pattern| matches_document(pattern, document));
+        self.granted.iter().filter(move |allowance| allowance.documents.as_ref().is_none_or(applies))
+    }
+
+    fn missing(&self, document: &str, action: String, key: &str, value: &str) -> NotAllowed {
+        let file = self.own_file.display();
+        NotAllowed {
+            is_final: false,
+            message: format!("document `{document}` may not {action}"),
+            help: format!(
+                "to allow it, add [[config.allow]] with documents = [{document:?}] and {key} = [{value:?}] to {file} of each node"
+            ),
+        }
+    }
+}
+
+fn never(name: &str, kind: &str) -> NotAllowed {
+    NotAllowed {
+        is_final: true,
+        message: format!("no document may name `{name}`: it has the node's own state, configuration or secrets"),
+        help: format!("put what the document needs into a {kind} of its own"),
+    }
+}
+
+impl Allowance {
+    /// Allows exactly this, too.
+    pub(crate) fn add(&mut self, resource: NodeResource) {
+        match resource {
+            NodeResource::Path(path) => self.files.push(path),
+            NodeResource::Variable(name) => self.env.push(name),
+            NodeResource::Identity(identity) => self.identities.push(identity),
+            NodeResource::Address(host, port) => {
+                self.addresses.extend(addresses::known_address(&host).map(|ip| AllowedAddress::from(SocketAddr::new(ip, port))));
+            }
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Checks `[[config.allow]]`, and finds what of the node no entry covers.
+
+use super::NodeSections;
+use crate::{
+    Allowances, ConfigOrigin, TOKEN_FOLDERS,
+    allowances::{Allowance, NodeResource},
+    check_document_pattern,
+    file::{ConfigReader, allowance::AllowTable, permission::OwnResource},
+    gateway::OPERATORS_PREFIX,
+    problem::codes,
+    sections::NODE_SECTIONS,
+};
+use std::{path::Path, sync::Arc};
+
+/// The keys of `[admin]` and `[cluster]` whose files and variables are no secrets. Any other key counts as one.
+const PUBLIC_KEYS: [&str; 4] = ["cert", "ca", "client_ca", "advertise"];
+
+pub(super) fn allowance(table: &AllowTable, r: &mut ConfigReader<'_>) -> Allowance {
+    for pattern in table.documents.iter().flat_map(|patterns| &patterns.0) {
+        if let Err(why) = check_document_pattern(pattern) {
+            r.problems.error(codes::BAD_NAME, pattern.at, why);
+        }
+    }
+    Allowance {
+        documents: table.documents.as_ref().map(|patterns| patterns.0.iter().map(|pattern| Arc::clone(pattern)).collect()),
+        files: table.files.0.iter().map(|path| path.value.0.clone()).collect(),
+        env: table.env.0.iter().map(|name| Arc::clone(name)).collect(),
+        identities: table.identities.0.iter().map(|identity| identity.value).collect(),
+        addresses: table.addresses.0.iter().map(|address| address.value).collect(),
+    }
+}
+
+impl NodeSections {
+    pub(crate) fn is_served_from_file(&self) -> bool {
+        self.config.source == ConfigOrigin::File
+    }
+
+    /// Decides what documents may name. To be called when the node's own files have been read, and no document yet. What the shared sections
+    /// name among `served` is allowed, too.
+    pub(crate) fn set_allowances(&mut self, served: Vec<OwnResource>, r: &mut ConfigReader<'_>) {
+        let mut of_served = Allowance::default();
+        let is_shared = |own: &OwnResource| own.keys.first().is_none_or(|section| !NODE_SECTIONS.contains(&&**section));
+        served.into_iter().filter(is_shared).for_each(|own| of_served.add(own.resource));
+
+        let own_files = r.documents.sources().into_iter().map(|(path, _)| path);
+        let token_folders = TOKEN_FOLDERS.iter().filter_map(|(base, folder)| Some(Path::new(&r.implied_variable(base)?).join(folder)));
+        let mut allowances = Allowances {
+            granted: self.allowed.iter().cloned().chain([of_served]).collect(),
+            private_paths: own_files.chain(token_folders).chain(self.node.state_dir.clone()).collect(),
+            private_variables: Vec::new(),
+            admin: self.admin.as_ref().and_then(|admin| admin.bind),
+            cluster: self.cluster.iter().flatten().flat_map(|cluster| [cluster.bind, cluster.advertise]).collect(),
+            own_file: r.documents.path(self.at.file).to_path_buf(),
+        };
+        for secret in r.permissions.own.iter().filter(|own| self.is_secret(&own.keys)) {
+            match &secret.resource {
+                NodeResource::Path(path) => allowances.private_paths.push(path.clone()),
+                NodeResource::Variable(name) => allowances.private_variables.push(Arc::clone(name)),
+                NodeResource::Identity(_) | NodeResource::Address(..) => {}
+            }
+        }
+        self.config.allowances = Arc::new(allowances);
+        r.permissions.allowances = Arc::clone(&self.config.allowances);
+    }
+
+    /// Whether the value at these keys lets its holder act as an operator or as a node.
+    fn is_secret(&self, keys: &[String]) -> bool {
+        match keys {
+            [section, .., key] if section == "admin" || section == "cluster" => !PUBLIC_KEYS.contains(&&**key),
+            [section, provider, key] if section == "auth" && key == "secret" => self
+                .admin
+                .iter()
+                .flat_map(|admin| &admin.operators)
+                .any(|rule| rule.auth.as_str().strip_prefix(OPERATORS_PREFIX) == Some(provider)),
+            _ => false,
+        }
+    }
+}

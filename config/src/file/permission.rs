@@ -1,0 +1,86 @@
+//! The one place where the reader lets a key name something of the node: a file, a folder, a variable, an identity or an address.
+//!
+//! What a document names is refused here unless the node allows it, before anything is read. What the node's own file names is noted,
+//! because its secrets are among that. `tests/promises/allowed_keys.rs` fails for a key that does not come through here.
+
+use super::ConfigReader;
+use crate::{
+    Allowances,
+    allowances::{NodeIdentity, NodeResource},
+    document::Span,
+    problem::codes,
+    without_dots,
+};
+use http::Uri;
+use std::{path::PathBuf, sync::Arc};
+
+#[derive(Default)]
+pub(crate) struct Permissions {
+    /// Nothing is allowed until the node's own file has been checked.
+    pub(crate) allowances: Arc<Allowances>,
+    /// What the node's own file names.
+    pub(crate) own: Vec<OwnResource>,
+}
+
+pub(crate) struct OwnResource {
+    /// The keys that lead to it, such as `admin`, `token`. Empty for what only the check of a shared section finds.
+    pub(crate) keys: Vec<String>,
+    pub(crate) resource: NodeResource,
+}
+
+impl ConfigReader<'_> {
+    /// Returns `None` after reporting that the document in which `at` lies may not name this.
+    fn permit(&mut self, resource: NodeResource, at: Span) -> Option<()> {
+        let Some(document) = self.documents.document_of(at.file) else {
+            let keys = self.current_keys().to_vec();
+            self.permissions.own.push(OwnResource { keys, resource });
+            return Some(());
+        };
+        if self.is_for_any_node {
+            return Some(());
+        }
+        let Err(refusal) = self.permissions.allowances.check(document, &resource, &|path| self.source().real_path(path)) else {
+            return Some(());
+        };
+        let code = match resource {
+            _ if refusal.is_final => codes::NEVER_ALLOWED,
+            NodeResource::Address(..) => codes::ADDRESS_NOT_ALLOWED,
+            NodeResource::Path(_) | NodeResource::Variable(_) | NodeResource::Identity(_) => codes::NOT_ALLOWED,
+        };
+        self.problems.error(code, at, refusal.message).help(refusal.help);
+        None
+    }
+
+    /// Resolves the path of a file or folder on the node. It starts at the folder of the file that names it; in a document, at that of the
+    /// node's own file.
+    pub(crate) fn node_path(&mut self, written: &str, at: Span) -> Option<PathBuf> {
+        let path = self.resolve_from(at.file, written);
+        let path = if self.is_in_document(at) { without_dots(&path) } else { path };
+        self.permit(NodeResource::Path(path.clone()), at).map(|()| path)
+    }
+
+    /// Returns the value of a variable that a key names. The inner option is `None` if it is not set.
+    pub(crate) fn variable(&mut self, name: &Arc<str>, at: Span) -> Option<Option<String>> {
+        self.permit(NodeResource::Variable(Arc::clone(name)), at).map(|()| self.implied_variable(name))
+    }
+
+    pub(crate) fn permit_identity(&mut self, identity: NodeIdentity, at: Span) -> Option<()> {
+        self.permit(NodeResource::Identity(identity), at)
+    }
+
+    /// For a host that the node will connect to.
+    pub(crate) fn permit_address(&mut self, host: &Arc<str>, port: u16, at: Span) -> Option<()> {
+        self.permit(NodeResource::Address(Arc::clone(host), port), at)
+    }
+
+    /// For a URL that the node will send requests to. One that is malformed is left to the caller.
+    pub(crate) fn permit_url(&mut self, url: &str, at: Span) -> Option<()> {
+        let Ok(url) = url.parse::<Uri>() else { return Some(()) };
+        let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("https") { 443 } else { 80 });
+        url.host().map_or(Some(()), |host| self.permit_address(&host.into(), port, at))
+    }
+
+    pub(crate) fn is_in_document(&self, at: Span) -> bool {
+        self.documents.document_of(at.file).is_some()
+    }
+}

@@ -1,0 +1,150 @@
+//! No key of a document names a file, a variable or an address of the node without `file/permission.rs`.
+//!
+//! The test walks the schema, and writes things that are not allowed into each key with a text or a port. A key either refuses one of them,
+//! or is listed here as naming nothing of the node. So a new key fails until its author has done one or the other.
+
+use crate::{
+    Files,
+    allowances::{OWN, document, errors},
+};
+use serde_json::{Value, json};
+use shoal_config::{Assembler, ConfigSource, json_schema};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+const NODE_SECTIONS: [&str; 8] = ["node", "cluster", "config", "listen", "kubernetes", "admin", "telemetry", "drills"];
+
+/// Kinds of text that name nothing of the node under any key, by the example in their schema.
+const PLAIN_KINDS: [&str; 7] = ["250ms", "20%", "64KiB", "100/s", "100000/month", "Europe/Berlin", "http"];
+
+/// Keys that name nothing of the node. `*` is a name, and `[]` an entry of a list.
+const PLAIN_KEYS: &str = "
+    api.*.default api.*.from api.*.versions.*.deprecated api.*.versions.*.docs api.*.versions.*.request.add.*
+    api.*.versions.*.request.path api.*.versions.*.request.query.remove api.*.versions.*.request.query.set.*
+    api.*.versions.*.request.remove api.*.versions.*.request.set.* api.*.versions.*.request.strip_prefix
+    api.*.versions.*.response.add.* api.*.versions.*.response.remove api.*.versions.*.response.set.* api.*.versions.*.service
+    api.*.versions.*.successor api.*.versions.*.sunset
+    auth.*.audience_claim auth.*.audiences auth.*.client_claim auth.*.cookie auth.*.endpoint_headers auth.*.header auth.*.login
+    auth.*.plan auth.*.plan_claim auth.*.query auth.*.request_headers auth.*.roles_claim auth.*.scopes_claim auth.*.tenants
+    defaults.auth defaults.auth.all defaults.auth.any defaults.auth.optional defaults.cors.expose defaults.cors.headers
+    defaults.cors.origins defaults.limit defaults.listen defaults.request.add.* defaults.request.remove defaults.request.set.*
+    defaults.response.add.* defaults.response.remove defaults.response.set.*
+    limit.*.key limit.*.plan
+    redis.credentials.audience redis.credentials.client_id redis.credentials.name redis.credentials.parameters.*
+    redis.credentials.resource redis.credentials.scopes redis.credentials.tenant redis.credentials.user redis.prefix redis.user
+    route.[].allow route.[].api route.[].auth route.[].auth.all route.[].auth.any route.[].auth.optional route.[].claims.*
+    route.[].claims.*.any route.[].claims.*.is route.[].claims.*.is.any route.[].cors.expose route.[].cors.headers
+    route.[].cors.origins route.[].deny route.[].headers.* route.[].headers.*.regex route.[].id route.[].limit route.[].listen
+    route.[].match route.[].path_regex route.[].query.* route.[].query.*.regex route.[].redirect.host route.[].redirect.path
+    route.[].redirect.port route.[].redirect.to route.[].request.add.* route.[].request.path route.[].request.query.remove
+    route.[].request.query.set.* route.[].request.remove route.[].request.set.* route.[].request.strip_prefix route.[].respond.body
+    route.[].respond.content_type route.[].response.add.* route.[].response.remove route.[].response.set.* route.[].roles
+    route.[].roles.any route.[].scopes route.[].scopes.any route.[].service route.[].split.[].service route.[].sticky
+    service.*.balance.hash service.*.credentials.audience service.*.credentials.client_id service.*.credentials.name
+    service.*.credentials.parameters.* service.*.credentials.resource service.*.credentials.scopes service.*.credentials.tenant
+    service.*.credentials.user service.*.endpoints.[].region service.*.endpoints.[].zone service.*.grpc.services service.*.health.body
+    service.*.health.grpc_service service.*.health.host service.*.health.path service.*.health.statuses service.*.host
+    service.*.tls.server_name
+    tokens.audience tokens.issuer tokens.path
+";
+
+/// What a key needs beside it before its value is looked at.
+const CONTEXTS: [(&str, &str); 6] = [
+    ("auth.*.issuer", "auth.a.type = 'jwt'\nauth.a.audiences = 'a'"),
+    ("auth.*.jwks", "auth.a.type = 'jwt'\nauth.a.audiences = 'a'"),
+    ("auth.*.url", "auth.a.type = 'external'"),
+    ("service.*.discovery.name", "service.a.discovery.port = 80"),
+    ("service.*.discovery.port", "service.a.discovery.name = 'localhost'"),
+    ("service.*.health.port", "service.a.endpoints = ['http://localhost']\nservice.a.health.path = '/'"),
+];
+
+const FORBIDDEN_FILE: &str = "/forbidden";
+
+/// A node that fails the test if the forbidden file or variable is looked at.
+struct WatchedNode(Files);
+
+impl ConfigSource for WatchedNode {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        assert!(!path.starts_with(FORBIDDEN_FILE), "it is read");
+        self.0.read(path)
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        assert!(!folder.starts_with(FORBIDDEN_FILE), "it is listed");
+        self.0.list(folder)
+    }
+
+    fn env(&self, name: &str) -> Option<String> {
+        assert_ne!(name, FORBIDDEN_FILE, "it is read");
+        None
+    }
+
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        self.0.real_path(path)
+    }
+}
+
+/// Collects the keys that take a text or a port, each with the values to try.
+fn collect(schema: &Value, key: &[&str], found: &mut Vec<(String, Vec<Value>)>) {
+    let mut below = |part: &str, schema: &Value| collect(schema, &[key, &[part]].concat(), found);
+    match schema["type"].as_str() {
+        Some("object") if schema["properties"].is_object() => {
+            schema["properties"].as_object().into_iter().flatten().for_each(|(name, schema)| below(name, schema));
+        }
+        Some("object") => below("*", &schema["additionalProperties"]),
+        Some("array") => below("[]", &schema["items"]),
+        Some("string") if !PLAIN_KINDS.iter().any(|example| schema["examples"][0] == *example) => {
+            let values = [FORBIDDEN_FILE, "http://169.254.169.254", "169.254.169.254:80", "metadata.google.internal"];
+            found.push((key.join("."), values.map(Value::from).into()));
+        }
+        Some("integer") if key.last().is_some_and(|name| name.ends_with("port")) => found.push((key.join("."), vec![json!(9901)])),
+        _ => schema["anyOf"].as_array().into_iter().flatten().for_each(|schema| collect(schema, key, found)),
+    }
+}
+
+/// `a.[].b` becomes `a = [{ b = VALUE }]`.
+fn assignment(key: &str, value: &Value) -> String {
+    match key.split_once(".[]") {
+        None => format!("{key} = {value}"),
+        Some((list, "")) => format!("{list} = [{value}]"),
+        Some((list, rest)) => format!("{list} = [{{ {} }}]", assignment(&rest[1..], value)),
+    }
+}
+
+/// Whether a document with this value is refused for naming something of the node.
+fn is_refused(key: &str, value: &Value) -> bool {
+    let context = CONTEXTS.iter().find(|(known, _)| *known == key).map_or("", |(_, context)| context);
+    let text = format!("{context}\n{}", assignment(&key.replace('*', "a"), value));
+    let node = WatchedNode(Files::new(&[("/etc/shoal.toml", OWN)]));
+    let loaded = Assembler::default().assemble(Path::new("/etc/shoal.toml"), &node, &[document("main", &text)]);
+    // The reader turns a panic into a problem.
+    assert!(!errors(&loaded).contains(&"E1006"), "`{key}` goes around file/permission.rs: {:?}", loaded.problems);
+    errors(&loaded).iter().any(|code| ["E3007", "E3021", "E3023"].contains(code))
+}
+
+#[test]
+fn every_key_is_checked_or_names_nothing_of_the_node() {
+    let mut keys = Vec::new();
+    collect(&json_schema(), &[], &mut keys);
+    keys.retain(|(key, _)| !NODE_SECTIONS.iter().any(|section| key.split('.').next() == Some(section)));
+    // The `default` of a reference is the value itself.
+    let is_default =
+        |key: &str| key.strip_suffix(".default").is_some_and(|table| keys.iter().any(|(key, _)| *key == format!("{table}.env")));
+    let unchecked =
+        keys.iter().filter(|(key, values)| !is_default(key) && values.iter().filter(|value| is_refused(key, value)).count() == 0);
+    let mut unchecked: Vec<&str> = unchecked.map(|(key, _)| key.trim_end_matches(".[]")).collect();
+    unchecked.sort_unstable();
+    unchecked.dedup();
+    let listed: Vec<&str> = PLAIN_KEYS.split_whitespace().collect();
+    let new: Vec<_> = unchecked.iter().filter(|key| !listed.contains(key)).collect();
+    assert!(new.is_empty(), "read these through file/permission.rs, or add them to PLAIN_KEYS if they name nothing of the node: {new:?}");
+    let stale: Vec<_> = listed.iter().filter(|key| !unchecked.contains(key)).collect();
+    assert!(stale.is_empty(), "take these out of PLAIN_KEYS: {stale:?}");
+}
+
+#[test]
+fn a_key_set_is_checked_as_a_file_and_as_an_address() {
+    assert!(is_refused("auth.*.jwks", &json!(FORBIDDEN_FILE)) && is_refused("auth.*.jwks", &json!("http://169.254.169.254")));
+}

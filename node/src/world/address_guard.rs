@@ -1,0 +1,68 @@
+//! Keeps what a document has configured from connecting to the node's own ports and to metadata services.
+//!
+//! The reader refuses such addresses where they are written. This is for those that are learnt later: from DNS, from Kubernetes, from an
+//! issuer's OpenID configuration or from a redirection of Redis. It is asked for each new connection, never for a request.
+
+use arc_swap::ArcSwapOption;
+use config::{Allowances, ConfigOrigin, GatewayConfig, MAIN_DOCUMENT, NotAllowed, ProviderName, ServiceName};
+use std::{io, net::SocketAddr, sync::Arc};
+
+/// The part of the configuration for which a connection is opened.
+#[derive(Clone)]
+pub(crate) enum ConnectingPart {
+    Service(ServiceName),
+    Provider(ProviderName),
+    Redis,
+}
+
+/// All clones follow the live revision, because connections outlive revisions, and allowances and the document of a part may change.
+#[derive(Clone, Default)]
+pub(crate) struct AddressGuard {
+    gateway: Arc<ArcSwapOption<GatewayConfig>>,
+    /// `None` for the node's own connections, which are not restricted.
+    part: Option<ConnectingPart>,
+}
+
+impl AddressGuard {
+    pub(crate) fn follow(&self, gateway: &Arc<GatewayConfig>) {
+        self.gateway.store(Some(gateway.clone()));
+    }
+
+    pub(super) fn for_part(&self, part: Option<ConnectingPart>) -> Self {
+        Self { gateway: self.gateway.clone(), part }
+    }
+
+    pub(crate) fn check_address(&self, address: SocketAddr) -> io::Result<()> {
+        self.check(|allowances, document| allowances.check_address(document, address))
+    }
+
+    /// For a host that a proxy resolves.
+    pub(crate) fn check_host(&self, host: &str, port: u16) -> io::Result<()> {
+        self.check(|allowances, document| allowances.check_host(document, host, port))
+    }
+
+    fn check(&self, decide: impl Fn(&Allowances, &str) -> Result<(), NotAllowed>) -> io::Result<()> {
+        let gateway = self.gateway.load();
+        let (Some(part), Some(gateway)) = (&self.part, gateway.as_deref()) else { return Ok(()) };
+        // Nearly every address is open to all documents, and then the part need not be searched for.
+        if decide(&gateway.config.allowances, ANY_DOCUMENT).is_ok() {
+            return Ok(());
+        }
+        let refused = document_of(part, gateway).and_then(|document| decide(&gateway.config.allowances, document).err());
+        refused.map_or(Ok(()), |refused| Err(io::Error::new(io::ErrorKind::PermissionDenied, refused.to_string())))
+    }
+}
+
+/// Only a pattern for all documents matches it.
+const ANY_DOCUMENT: &str = "";
+
+/// `None` for a part of the node's own file. A part that has been removed gets what all documents may.
+fn document_of<'a>(part: &ConnectingPart, gateway: &'a GatewayConfig) -> Option<&'a str> {
+    let has_documents = gateway.config.source == ConfigOrigin::Cluster;
+    let place = match part {
+        ConnectingPart::Service(name) => gateway.services.iter().find(|service| service.name == *name).map(|service| &service.place),
+        ConnectingPart::Provider(name) => gateway.providers.iter().find(|provider| provider.name == *name).map(|provider| &provider.place),
+        ConnectingPart::Redis => return has_documents.then_some(MAIN_DOCUMENT),
+    };
+    place.map_or(has_documents.then_some(ANY_DOCUMENT), |place| place.document())
+}

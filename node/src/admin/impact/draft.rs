@@ -37,12 +37,12 @@ impl PreparedDraft {
             // The services of what is served would learn of the draft's routes.
             previous: None,
         };
-        let read = |path: &Path| disk.read(path);
+        let read = |path: &Path| draft.carried.read(path).unwrap_or_else(|| disk.read(path));
         let prepared = catch_panic(|| Snapshot::prepare(draft.clone(), &shared, &read, world.wall_time()))
             .map_err(|why| format!("shoal has failed while preparing the draft: {why}; report this as a bug"))?;
         let snapshot =
             prepared.map_err(|problems| problems.iter().map(|problem| problem.error.to_string()).collect::<Vec<_>>().join("\n"))?;
-        let changed = served.providers.iter().filter(|live| has_new_file(live, &draft, &shared, &read));
+        let changed = served.route_providers().iter().filter(|live| has_new_file(live, &draft, &shared, &read));
         Ok(Self { providers_with_new_files: changed.map(|live| live.provider.name.clone()).collect(), snapshot })
     }
 }

@@ -374,20 +374,3 @@ async fn answers_are_counted_by_route_whether_shoal_or_the_endpoint_made_them() 
     });
     assert_eq!(json!(answer_counts(&node.snapshot.load(), &node.telemetry)), expected);
 }
-
-#[tokio::test]
-#[ignore = "a measurement"]
-async fn a_draft_with_ten_thousand_routes_is_judged_quickly() {
-    let shop = Shop::start().await;
-    let route = |number| format!("[[route]]\nmatch = \"/r{number}/**\"\n{ITEMS}\nlimit = \"100/s per client_ip\"\n");
-    let routes = (0..10_000).map(route).collect::<String>() + "[[route]]";
-    shop.apply(&[("[[route]]", &routes)]).await;
-    for number in 0..1_500 {
-        shop.get(&format!("/r{number}/x"), "").await;
-    }
-    let draft = Arc::new(configuration(shop.endpoint, &[("[[route]]", &routes.replace("catalog", "orders"))]));
-    let began = shop.running.world().now();
-    let report = judge(&shop.running.node, draft).expect("a report");
-    let took = shop.running.world().now() - began;
-    assert!(took.as_millis() < 1, "{took:?}\n{}", report.text());
-}

@@ -17,7 +17,7 @@ use config::{AuthProvider, CorsPolicy};
 use http::request::Parts;
 use std::sync::Arc;
 
-/// Asks every provider from memory, also those that the route does not use: a draft may use them. No answer is counted, and no key is noted
+/// Asks every provider of callers from memory, also those that the route does not use: a draft may use them. No answer is counted, and no key is noted
 /// as used.
 pub(in crate::request) fn answers_of_all_providers(
     parts: &Parts,
@@ -27,7 +27,7 @@ pub(in crate::request) fn answers_of_all_providers(
 ) -> Vec<(Arc<AuthProvider>, ProviderAnswer)> {
     let request = ShownRequest { parts, checked, cors };
     let answer = |live: &Arc<LiveProvider>| (live.provider.clone(), ask(live, &request, context).unwrap_or_else(recorded_refusal));
-    context.snapshot.providers.iter().map(answer).collect()
+    context.snapshot.route_providers().iter().map(answer).collect()
 }
 
 fn ask(provider: &LiveProvider, request: &ShownRequest<'_>, context: &RequestContext) -> Result<ProviderAnswer, IdentityRefusal> {

@@ -55,7 +55,7 @@ pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
     ConfigDiff {
         listeners: changes(old.listeners.iter(), new.listeners.iter(), |it| it.name.as_str(), ListenerConfig::eq_ignoring_place),
         services: changes(old.services.iter(), new.services.iter(), |it| it.name.as_str(), ServiceConfig::eq_ignoring_place),
-        routes: changes(old.routes.iter(), new.routes.iter(), |it| it.id.as_str(), Route::eq_ignoring_place),
+        routes: changes(old.routes.iter(), new.routes.iter(), |it| it.id.as_str(), |a, b| a.is_copy_of(b) || a.eq_ignoring_place(b)),
         limits: changes(old.limits.iter(), new.limits.iter(), |it| it.name.as_str(), Limit::eq_ignoring_place),
         auth: changes(old.providers.iter(), new.providers.iter(), |it| it.name.as_str(), AuthProvider::eq_ignoring_place),
         node: old.node != new.node,
@@ -133,7 +133,7 @@ fn changes<'a, T: 'a>(
             None => changes.added.push(name(part).into()),
             Some(before) => {
                 kept.insert(name(part), ());
-                if !same(before, part) {
+                if !std::ptr::eq(*before, &**part) && !same(before, part) {
                     changes.changed.push(name(part).into());
                 }
             }

@@ -8,7 +8,12 @@ mod recovery;
 pub(crate) use recovery::RecoveredToml;
 
 use crate::{SourceLocation, documents::split_document_path};
-use std::{ops::Range, path::Path, path::PathBuf, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// A byte range in a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -41,64 +46,144 @@ impl<T> std::ops::Deref for Spanned<T> {
 }
 
 #[derive(Debug)]
-struct SourceText {
+pub(crate) struct SourceText {
     path: Arc<PathBuf>,
     text: Arc<str>,
     /// Offset of each line.
     lines: Vec<u32>,
-    /// Ranges that must be masked.
-    secrets: Vec<Range<usize>>,
-    /// Sections with syntax errors. Keys that seem to be missing there may only have been unreadable.
-    damaged: Vec<Range<usize>>,
 }
 
-/// All files that were read. The first is the main file.
+/// The number of the first file of a document. Those of the node's own files are lower, and its main file is 0.
+const FIRST_IN_DOCUMENTS: u32 = 1 << 31;
+
+/// The numbers of the files of documents. A path keeps its number from one assembly to the next, so that spans stay valid.
+#[derive(Debug, Default)]
+pub(crate) struct FileNumbers {
+    by_path: HashMap<PathBuf, u32>,
+    given: u32,
+}
+
+impl FileNumbers {
+    fn of(&mut self, path: &Path) -> u32 {
+        *self.by_path.entry(path.to_path_buf()).or_insert_with(|| {
+            self.given += 1;
+            FIRST_IN_DOCUMENTS + self.given - 1
+        })
+    }
+
+    pub(crate) fn retain(&mut self, is_used: impl Fn(u32) -> bool) {
+        self.by_path.retain(|_, file| is_used(*file));
+    }
+
+    /// No number is given twice.
+    pub(crate) fn is_running_out(&self) -> bool {
+        self.given > FIRST_IN_DOCUMENTS / 2
+    }
+}
+
+/// All files that were read.
 #[derive(Debug, Default)]
 pub(crate) struct Documents {
-    all: Vec<SourceText>,
+    /// With their numbers, in the order in which they were read.
+    all: Vec<(u32, Arc<SourceText>)>,
+    /// Positions in `all` of the files of documents.
+    positions: BTreeMap<u32, usize>,
+    /// `Some` while documents are read.
+    numbers: Option<FileNumbers>,
+    /// Ranges that must be masked.
+    secrets: Vec<Span>,
+    /// Sections with syntax errors. Keys that seem to be missing there may only have been unreadable.
+    damaged: Vec<Span>,
+}
+
+/// How many files and secrets there were at some time.
+#[derive(Clone, Copy)]
+pub(crate) struct TextsMark {
+    files: usize,
+    secrets: usize,
 }
 
 impl Documents {
+    /// Returns the number of the file.
     pub(crate) fn add(&mut self, path: &Path, text: Arc<str>) -> u32 {
         let lines = std::iter::once(0).chain(text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(at, _)| at as u32 + 1)).collect();
-        self.all.push(SourceText { path: Arc::new(path.to_path_buf()), text, lines, secrets: Vec::new(), damaged: Vec::new() });
-        self.all.len() as u32 - 1
+        let file = self.numbers.as_mut().map_or(self.all.len() as u32, |numbers| numbers.of(path));
+        self.insert(file, Arc::new(SourceText { path: Arc::new(path.to_path_buf()), text, lines }));
+        file
+    }
+
+    /// Adds a file, unless it is there: a document may be read a second time for its routes.
+    pub(crate) fn insert(&mut self, file: u32, text: Arc<SourceText>) {
+        if file < FIRST_IN_DOCUMENTS || *self.positions.entry(file).or_insert(self.all.len()) == self.all.len() {
+            self.all.push((file, text));
+        }
+    }
+
+    /// The files that are added from now on are in documents.
+    pub(crate) fn begin_documents(&mut self, numbers: FileNumbers) {
+        self.numbers = Some(numbers);
+    }
+
+    pub(crate) fn end_documents(&mut self) -> FileNumbers {
+        self.numbers.take().unwrap_or_default()
+    }
+
+    pub(crate) fn mark(&self) -> TextsMark {
+        TextsMark { files: self.all.len(), secrets: self.secrets.len() }
+    }
+
+    /// Returns the files and the secrets that were added since.
+    pub(crate) fn since(&self, mark: TextsMark) -> (Vec<(u32, Arc<SourceText>)>, Vec<Span>) {
+        (self.all[mark.files..].to_vec(), self.secrets[mark.secrets..].to_vec())
+    }
+
+    fn position(&self, file: u32) -> usize {
+        if file < FIRST_IN_DOCUMENTS { file as usize } else { self.positions[&file] }
+    }
+
+    fn get(&self, file: u32) -> &SourceText {
+        &self.all[self.position(file)].1
+    }
+
+    /// Sorts the node's own files first, then documents by name, each with its files in the order in which they were read.
+    pub(crate) fn order(&self, file: u32) -> (Option<&str>, usize) {
+        (self.document_of(file), self.position(file))
     }
 
     pub(crate) fn path(&self, file: u32) -> &Path {
-        &self.all[file as usize].path
+        &self.get(file).path
     }
 
     /// Returns path and text of the main file and of its includes.
     pub(crate) fn sources(&self) -> Vec<(PathBuf, Arc<str>)> {
-        self.all.iter().map(|document| ((*document.path).clone(), Arc::clone(&document.text))).collect()
+        self.all.iter().map(|(_, document)| ((*document.path).clone(), Arc::clone(&document.text))).collect()
     }
 
     /// Returns whether a file contains only whitespace and comments.
     pub(crate) fn is_blank(&self, file: u32) -> bool {
-        self.all[file as usize].text.lines().all(|line| line.trim_start().is_empty() || line.trim_start().starts_with('#'))
+        self.get(file).text.lines().all(|line| line.trim_start().is_empty() || line.trim_start().starts_with('#'))
     }
 
     /// Returns the name of the document that a file belongs to, or `None` for the node's own files.
     pub(crate) fn document_of(&self, file: u32) -> Option<&str> {
-        split_document_path(self.path(file)).map(|(document, _)| document)
+        split_document_path(self.path(file)).filter(|_| file >= FIRST_IN_DOCUMENTS).map(|(document, _)| document)
     }
 
     pub(crate) fn text(&self, at: Span) -> &str {
-        self.all[at.file as usize].text.get(at.start as usize..at.end as usize).unwrap_or_default()
+        self.get(at.file).text.get(at.start as usize..at.end as usize).unwrap_or_default()
     }
 
     /// Masks a range wherever its line is shown.
     pub(crate) fn mark_secret(&mut self, at: Span) {
-        self.all[at.file as usize].secrets.push(at.start as usize..at.end as usize);
+        self.secrets.push(at);
     }
 
     pub(crate) fn mark_damaged(&mut self, file: u32, sections: Vec<Range<usize>>) {
-        self.all[file as usize].damaged.extend(sections);
+        self.damaged.extend(sections.into_iter().map(|section| Span::new(file, section)));
     }
 
     pub(crate) fn is_damaged(&self, at: Span) -> bool {
-        self.all[at.file as usize].damaged.iter().any(|section| section.contains(&(at.start as usize)))
+        self.damaged.iter().any(|section| section.file == at.file && (section.start..section.end).contains(&at.start))
     }
 
     /// Returns the span of `range` within a string value, or that of the whole string if it contains escapes.
@@ -112,7 +197,7 @@ impl Documents {
     }
 
     pub(crate) fn place(&self, at: Span) -> SourceLocation {
-        let document = &self.all[at.file as usize];
+        let document = self.get(at.file);
         let (line, begin) = document.line_of(at.start as usize);
         let column = document.text[begin..].char_indices().take_while(|(offset, _)| begin + offset < at.start as usize).count();
         SourceLocation { file: Arc::clone(&document.path), line: line as u32 + 1, column: column as u32 + 1 }
@@ -120,7 +205,7 @@ impl Documents {
 
     /// Returns the number of characters that a span covers on its first line; at least 1.
     pub(crate) fn length(&self, at: Span) -> u32 {
-        let document = &self.all[at.file as usize];
+        let document = self.get(at.file);
         let (line, _) = document.line_of(at.start as usize);
         let end = document.line_end(line).min(at.end as usize);
         document.text.get(at.start as usize..end).map_or(1, |text| text.chars().count().max(1) as u32)
@@ -128,10 +213,13 @@ impl Documents {
 
     /// Returns the line on which a span begins. Each character of a secret is masked.
     pub(crate) fn masked_line(&self, at: Span) -> String {
-        let document = &self.all[at.file as usize];
+        let document = self.get(at.file);
         let (line, begin) = document.line_of(at.start as usize);
         let text = &document.text[begin..document.line_end(line)];
-        let hidden = |at: usize| document.secrets.iter().any(|secret| secret.contains(&at));
+        let is_on_line =
+            |secret: &&Span| secret.file == at.file && secret.end as usize > begin && (secret.start as usize) < begin + text.len();
+        let secrets: Vec<&Span> = self.secrets.iter().filter(is_on_line).collect();
+        let hidden = |at: usize| secrets.iter().any(|secret| (secret.start..secret.end).contains(&(at as u32)));
         text.char_indices().map(|(offset, c)| if hidden(begin + offset) { '•' } else { c }).collect()
     }
 }

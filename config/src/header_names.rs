@@ -8,7 +8,7 @@ use http::HeaderName;
 use std::sync::Arc;
 
 /// The header names that a part of the configuration has, each once.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NamedHeaders(Arc<[HeaderName]>);
 
 impl NamedHeaders {

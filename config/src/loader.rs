@@ -92,23 +92,25 @@ impl ConfigSource for WithoutExternalValues<'_> {
 }
 
 /// The tables of a file and its includes.
+#[derive(Default)]
 pub(crate) struct LoadedFiles {
     /// The main file first. Empty if it cannot be read.
     pub(crate) roots: Vec<Root>,
     pub(crate) shared_sections: Vec<SharedSection>,
+    /// From the start of the file with `[defaults]` to their last value.
+    pub(crate) up_to_defaults: Option<Span>,
 }
 
 /// Reads one main file: the node's own, or that of a document.
 pub(crate) struct FileLoader<'r, 's> {
     reader: &'r mut ConfigReader<'s>,
     role: FileRole<'r>,
-    roots: Vec<Root>,
-    shared_sections: Vec<SharedSection>,
+    loaded: LoadedFiles,
 }
 
 impl<'r, 's> FileLoader<'r, 's> {
     pub(crate) fn new(reader: &'r mut ConfigReader<'s>, role: FileRole<'r>) -> Self {
-        Self { reader, role, roots: Vec::new(), shared_sections: Vec::new() }
+        Self { reader, role, loaded: LoadedFiles::default() }
     }
 
     pub(crate) fn load(mut self, path: &Path, content: io::Result<Vec<u8>>) -> LoadedFiles {
@@ -121,7 +123,7 @@ impl<'r, 's> FileLoader<'r, 's> {
                 self.reader.problems.error(codes::UNREADABLE_FILE, Span::new(file, 0..0), message);
             }
         }
-        LoadedFiles { roots: self.roots, shared_sections: self.shared_sections }
+        self.loaded
     }
 
     fn load_main(&mut self, path: &Path, content: Vec<u8>) {
@@ -133,7 +135,7 @@ impl<'r, 's> FileLoader<'r, 's> {
                 _ => "write at least [listen.main] with bind = \"127.0.0.1:8080\", and a [[route]]",
             });
         }
-        let includes = self.roots.first().map(|root| root.include.value.clone()).unwrap_or_default();
+        let includes = self.loaded.roots.first().map(|root| root.include.value.clone()).unwrap_or_default();
         let mut included = BTreeSet::from([path.to_path_buf()]);
         for pattern in includes {
             for path in self.included_files(&pattern) {
@@ -145,7 +147,7 @@ impl<'r, 's> FileLoader<'r, 's> {
                 }
             }
         }
-        for root in self.roots.iter().skip(1) {
+        for root in self.loaded.roots.iter().skip(1) {
             if let Some(at) = root.include.first().map(|_| root.include.at) {
                 let problem = self.reader.problems.error(codes::NESTED_INCLUDE, at, "an included file cannot include others");
                 problem.help("move it to the `include` of the main file");
@@ -235,9 +237,22 @@ impl<'r, 's> FileLoader<'r, 's> {
     }
 
     fn read_tables(&mut self, file: u32, mut table: DeTable<'_>) {
-        self.shared_sections.extend(self.role.select_sections(file, &mut table, self.reader));
-        self.roots.extend(self.reader.file::<Root>(file, &DeValue::Table(table)));
+        self.loaded.shared_sections.extend(self.role.select_sections(file, &mut table, self.reader));
+        if let Some(defaults) = table.get("defaults") {
+            self.loaded.up_to_defaults = Some(Span::new(file, 0..end_of(defaults)));
+        }
+        self.loaded.roots.extend(self.reader.file::<Root>(file, &DeValue::Table(table)));
     }
+}
+
+/// Returns the offset after the last part of a value. The span of a table with a header does not cover its keys.
+fn end_of(value: &toml::Spanned<DeValue<'_>>) -> usize {
+    let inner = match value.get_ref() {
+        DeValue::Table(table) => table.values().map(end_of).max(),
+        DeValue::Array(entries) => entries.iter().map(end_of).max(),
+        _ => None,
+    };
+    value.span().end.max(inner.unwrap_or(0))
 }
 
 /// Removes the byte order mark that some editors write.

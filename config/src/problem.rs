@@ -173,7 +173,7 @@ impl fmt::Display for SourceLocation {
 }
 
 /// A problem while files are being read. Its places are spans.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct SpannedProblem {
     severity: Severity,
     code: &'static str,
@@ -231,6 +231,16 @@ impl ProblemList {
         self.all.len()
     }
 
+    /// The problems after the first `from`.
+    pub(crate) fn since(&self, from: usize) -> &[SpannedProblem] {
+        &self.all[from..]
+    }
+
+    pub(crate) fn extend(&mut self, problems: &[SpannedProblem]) {
+        self.errors += problems.iter().filter(|problem| problem.severity == Severity::Error).count();
+        self.all.extend_from_slice(problems);
+    }
+
     /// Removes those warnings after the first `from` problems whose place and code are in `earlier`, whatever their words, and adds the
     /// others to it.
     pub(crate) fn drop_repeated_warnings(&mut self, from: usize, earlier: &mut BTreeSet<(Span, &'static str)>) {
@@ -242,7 +252,7 @@ impl ProblemList {
 
     /// Returns the problems in the order of files and places. Each is there once, although a mistake in `[defaults]` is found at each route.
     pub(crate) fn into_problems(mut self, documents: &Documents) -> Vec<ConfigProblem> {
-        self.all.sort_by_key(|problem| (problem.at, problem.severity));
+        self.all.sort_by_cached_key(|problem| (documents.order(problem.at.file), problem.at, problem.severity));
         let mut seen = BTreeSet::new();
         self.all.retain(|problem| seen.insert((problem.at, problem.code, problem.message.clone())));
         let convert = |problem: SpannedProblem| {

@@ -13,6 +13,7 @@ mod trie;
 
 pub use precedence::{PrecedenceReason, RouteAlternative};
 pub(crate) use precedence::{predicate_precedence, specificity};
+pub(crate) use trie::SegmentHashBuilder;
 
 use crate::{HostPattern, ListenerName, PathPattern, PathSegment, Route, RouteId};
 use http::{HeaderMap, Method};
@@ -21,7 +22,7 @@ use std::{
     ops::ControlFlow::{self, Break, Continue},
     sync::Arc,
 };
-use trie::{SegmentHashBuilder, Trie};
+use trie::Trie;
 
 /// The parts of a normalised request that decide about its route.
 #[derive(Clone, Copy)]
@@ -78,11 +79,9 @@ pub struct RoutingTable {
 }
 
 impl RoutingTable {
-    /// Builds the table. Sets the `index` of each route to its position.
-    pub fn new(routes: Vec<Route>) -> Self {
+    /// Builds the table. The `index` of each route is its position.
+    pub(crate) fn new(routes: Vec<Arc<Route>>) -> Self {
         let mut table = Self::default();
-        let numbered = routes.into_iter().enumerate().map(|(index, route)| Arc::new(Route { index, ..route }));
-        let routes: Vec<_> = numbered.collect();
         for route in &routes {
             let trie = match &route.matcher.host {
                 HostPattern::Exact(host) => table.exact.entry(Arc::clone(host)).or_default(),

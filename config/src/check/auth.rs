@@ -107,9 +107,9 @@ pub(super) fn access_rules(table: &RouteTable, providers: &[Arc<AuthProvider>], 
 }
 
 /// Warns if callers without a plan have no limit on a route, and if no limit is for the plan of a provider.
-pub(super) fn check_plans(routes: &[Route], providers: &Definitions<AuthProvider>, r: &mut ConfigReader<'_>) {
+pub(super) fn check_plans(routes: &[Arc<Route>], providers: &Definitions<AuthProvider>, r: &mut ConfigReader<'_>) {
     let limits = || routes.iter().flat_map(|route| &route.limits);
-    let exempts_callers_without_plan = |route: &&Route| {
+    let exempts_callers_without_plan = |route: &&Arc<Route>| {
         let mut plans = route.limits.iter().filter(|limit| limit.plan.is_some()).peekable();
         let has_default = route.providers.iter().any(|provider| provider.plan.is_some());
         let all = route.limits.iter().filter(|limit| limit.mode == LimitMode::Enforce).all(|limit| limit.plan.is_some());

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 /// Warns of a route that no web page can call, because browsers send preflight requests without a key. Called only if no route has `cors`:
 /// otherwise the operator knows about it.
-pub(super) fn check_missing_cors(routes: &[Route], drafts: &[RouteDraft], r: &mut ConfigReader<'_>) {
-    let requires_key = |route: &&Route| {
+pub(super) fn check_missing_cors(routes: &[Arc<Route>], drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) {
+    let requires_key = |route: &&Arc<Route>| {
         route.requires_credentials() && matches!(route.action, RouteAction::Forward(_)) && !route.matcher.methods.is_empty()
     };
     let Some(first) = routes.iter().find(requires_key) else { return };

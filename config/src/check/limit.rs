@@ -20,7 +20,7 @@ const WAIT_CLUSTER: Duration = Duration::from_millis(300);
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// `limit` of a route without limits; the same as an empty list.
-const NONE: &str = "none";
+pub(super) const NONE: &str = "none";
 
 pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut ConfigReader<'_>) -> Option<Limit> {
     let at = table.at;

@@ -38,7 +38,7 @@ pub(super) enum Operators {
 impl NodeSections {
     /// Also returns the shared sections of the file, unless documents take their place. Returns `None` if the file cannot be read.
     pub(crate) fn new(own: LoadedFiles, role: FileRole<'_>, r: &mut ConfigReader<'_>) -> Option<(Self, Option<SharedTables>)> {
-        let LoadedFiles { mut roots, shared_sections } = own;
+        let LoadedFiles { mut roots, shared_sections, .. } = own;
         let at = roots.first()?.meta.at;
         let mut shared = SharedTables::default();
         roots.iter_mut().for_each(|root| shared.take_from(root));

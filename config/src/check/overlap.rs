@@ -7,13 +7,16 @@ mod routes_by_value;
 use self::routes_by_value::RoutesByValue;
 use super::{Definitions, matcher::literal_path};
 use crate::{
-    HostPattern, ListenerConfig, PathSegment, Route, RouteId, RouteMatcher, ValueMatch, document::Span, file::ConfigReader, problem::codes,
-    routing_table,
+    HostPattern, ListenerConfig, PathPattern, PathSegment, RouteId, RouteMatcher, ValueMatch,
+    document::Span,
+    file::ConfigReader,
+    problem::codes,
+    routing_table::{self, SegmentHashBuilder},
 };
 use http::Method;
 use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
+    collections::{BTreeMap, HashMap},
+    hash::{Hash, Hasher},
 };
 
 /// The parts of a route that are needed to compare it with others.
@@ -25,52 +28,60 @@ pub(super) struct RouteDraft {
     pub(super) redirects: bool,
 }
 
-pub(super) fn report(drafts: &[RouteDraft], r: &mut ConfigReader<'_>) {
-    let mut groups: HashMap<PathShape<'_>, Vec<&RouteDraft>> = HashMap::new();
-    let mut shapes = Vec::new();
-    for draft in drafts {
-        let group = groups.entry(PathShape::of(&draft.matcher)).or_insert_with(|| {
-            shapes.push(PathShape::of(&draft.matcher));
-            Vec::new()
-        });
-        group.push(draft);
+/// Reports problems, and returns for each route whether it takes `HEAD` without naming it: one that matches `GET` does (RFC 9110, section
+/// 9.3.2), unless a route with the same host and path names `HEAD`.
+pub(super) fn compare_all(drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) -> Vec<bool> {
+    // Most routes are alone in their group, and get no list.
+    let mut firsts: HashMap<PathShape<'_>, usize, SegmentHashBuilder> = HashMap::with_capacity_and_hasher(drafts.len(), Default::default());
+    let mut groups: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for (index, draft) in drafts.iter().enumerate() {
+        let first = *firsts.entry(PathShape { host: &draft.matcher.host, path: &draft.matcher.path }).or_insert(index);
+        if first != index {
+            groups.entry(first).or_insert_with(|| vec![first]).push(index);
+        }
     }
-    for shape in shapes {
-        let (group, mut earlier) = (&groups[&shape], RoutesByValue::default());
-        for draft in group {
-            compare(draft, earlier.not_excluded_by(&draft.matcher).map(|index| group[index]), r);
+    let names = |index: usize, method: Method| drafts[index].matcher.methods.contains(&method);
+    let mut takes_head: Vec<bool> = (0..drafts.len()).map(|index| names(index, Method::GET) && !names(index, Method::HEAD)).collect();
+    for group in groups.into_values() {
+        let is_head_named = group.iter().any(|index| names(*index, Method::HEAD));
+        let mut earlier = RoutesByValue::default();
+        for index in &group {
+            let draft = drafts[*index];
+            compare(draft, earlier.not_excluded_by(&draft.matcher).map(|other| drafts[group[other]]), r);
             earlier.add(&draft.matcher);
+            takes_head[*index] &= !is_head_named;
         }
     }
-}
-
-/// Adds `HEAD` to routes that match `GET` (RFC 9110, section 9.3.2), unless a route with the same host and path names `HEAD`.
-pub(super) fn add_head(routes: &mut [Route], drafts: &[RouteDraft]) {
-    let named = drafts.iter().filter(|draft| draft.matcher.methods.contains(&Method::HEAD));
-    let named: HashSet<PathShape<'_>> = named.map(|draft| PathShape::of(&draft.matcher)).collect();
-    for route in routes.iter_mut() {
-        let methods = &route.matcher.methods;
-        if methods.contains(&Method::GET) && !methods.contains(&Method::HEAD) && !named.contains(&PathShape::of(&route.matcher)) {
-            route.matcher.methods.push(Method::HEAD);
-        }
-    }
+    takes_head
 }
 
 /// Host, literals with their positions, and whether there is a catch-all. Names of captures do not matter.
-#[derive(PartialEq, Eq, Hash)]
 struct PathShape<'m> {
     host: &'m HostPattern,
-    segments: Vec<Option<&'m Arc<str>>>,
-    rest: bool,
+    path: &'m PathPattern,
 }
 
-impl<'m> PathShape<'m> {
-    fn of(matcher: &'m RouteMatcher) -> Self {
-        let literal = |segment: &'m PathSegment| match segment {
-            PathSegment::Literal(literal) => Some(literal),
+impl PathShape<'_> {
+    fn literals(&self) -> impl Iterator<Item = Option<&str>> {
+        self.path.segments.iter().map(|segment| match segment {
+            PathSegment::Literal(literal) => Some(&**literal),
             PathSegment::Capture(_) => None,
-        };
-        Self { host: &matcher.host, segments: matcher.path.segments.iter().map(literal).collect(), rest: matcher.path.catch_all.is_some() }
+        })
+    }
+}
+
+impl PartialEq for PathShape<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.host == other.host && self.path.catch_all.is_some() == other.path.catch_all.is_some() && self.literals().eq(other.literals())
+    }
+}
+
+impl Eq for PathShape<'_> {}
+
+impl Hash for PathShape<'_> {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.host.hash(hasher);
+        self.literals().for_each(|literal| literal.unwrap_or_default().hash(hasher));
     }
 }
 
@@ -102,13 +113,13 @@ fn compare<'d>(draft: &RouteDraft, earlier: impl Iterator<Item = &'d RouteDraft>
 
 /// Warns of a route that redirects all requests to https, if more specific routes on the same listener answer in plaintext. Routes that
 /// name their listeners are assumed to do so intentionally.
-pub(super) fn check_plaintext_routes(drafts: &[RouteDraft], listeners: &Definitions<ListenerConfig>, r: &mut ConfigReader<'_>) {
+pub(super) fn check_plaintext_routes(drafts: &[&RouteDraft], listeners: &Definitions<ListenerConfig>, r: &mut ConfigReader<'_>) {
     let plain: Vec<&ListenerConfig> = listeners.all.iter().filter_map(|definition| definition.value.as_deref()).collect();
     let plain: Vec<&ListenerConfig> = plain.into_iter().filter(|listener| listener.tls.is_none() && listener.redirect.is_none()).collect();
     let everything = |draft: &&RouteDraft| {
         draft.matcher.http_only_hosts.is_some() && draft.matcher.path.segments.is_empty() && draft.matcher.path.catch_all.is_some()
     };
-    for all in drafts.iter().filter(everything) {
+    for all in drafts.iter().copied().filter(everything) {
         let on = |listener: &&&ListenerConfig| all.matcher.listeners.is_empty() || all.matcher.listeners.contains(&listener.name);
         let Some(listener) = plain.iter().find(on) else { continue };
         let within = |host: &HostPattern| match (&all.matcher.host, host) {

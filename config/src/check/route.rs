@@ -1,16 +1,16 @@
-//! Checks `[[route]]` and builds the routes.
+//! Checks one `[[route]]` and builds its route.
 
 use super::{
-    ConfigDefinitions, api, auth, cors, defaults,
+    ConfigDefinitions, api, auth, cors,
     header_edits::{header_edits, value_template},
     limit,
     matcher::matcher,
-    overlap::{self, RouteDraft},
+    overlap::RouteDraft,
     place, service,
 };
 use crate::{
     Deadlines, DirectResponse, ForwardAction, KeyPart, NetworkRules, PathPattern, PathRewrite, PathSegment, RedirectAction, RequestRewrite,
-    ResponseRewrite, RetryPolicy, Route, RouteAction, RouteId, RouteMatcher, ServiceConfig,
+    ResponseRewrite, RetryPolicy, Route, RouteAction, RouteBuild, RouteId, RouteMatcher, ServiceConfig,
     document::{Span, Spanned},
     file::{
         ConfigReader, DeadlinesOverride, RedirectTable, RequestTable, RespondTable, RetryOverride, RouteTable, SplitTable,
@@ -19,87 +19,17 @@ use crate::{
         text::{CaptureUses, PathPrefix, PathTemplateText},
         value::{DoubleSlashRule, KeepOrReject, RedirectQueryRule},
     },
-    pattern::route_id_from_match,
     problem::codes,
 };
-use std::{
-    collections::{BTreeSet, HashMap, HashSet},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
-/// Returns the routes without errors.
-pub(super) fn routes(
-    mut written: Vec<Spanned<RouteTable>>,
-    defaults: Option<&DefaultsTable>,
-    known: &mut ConfigDefinitions,
-    r: &mut ConfigReader<'_>,
-) -> Vec<Route> {
-    if let Some(defaults) = defaults {
-        written.iter_mut().for_each(|route| defaults::apply_defaults(&mut route.value, defaults));
-    }
-    let ids = ids(&written, r);
-    let any_cors = written.iter().any(|table| table.cors.is_some());
-    let mut routes = Vec::with_capacity(written.len());
-    let mut drafts = Vec::with_capacity(written.len());
-    // A warning about `[defaults]` may name the route or its limit, so that it is not the same for each.
-    let mut warned = BTreeSet::new();
-    for (table, id) in written.into_iter().zip(ids) {
-        let before = r.problems.count();
-        let made = route(table, id, defaults, known, r);
-        r.problems.drop_repeated_warnings(before, &mut warned);
-        drafts.extend(made.draft);
-        routes.extend(made.route);
-    }
-    overlap::report(&drafts, r);
-    if !any_cors {
-        cors::check_missing_cors(&routes, &drafts, r);
-    }
-    overlap::check_plaintext_routes(&drafts, &known.listeners, r);
-    overlap::add_head(&mut routes, &drafts);
-    routes
-}
-
-/// Returns the ids of all routes: as written, or derived from the match and numbered if needed.
-fn ids(written: &[Spanned<RouteTable>], r: &mut ConfigReader<'_>) -> Vec<RouteId> {
-    let mut first: HashMap<Arc<str>, Span> = HashMap::new();
-    for route in written {
-        let Some(id) = &route.id else { continue };
-        if let Some(earlier) = first.get(&id.value.0) {
-            let message = format!("two routes have the id `{}`", id.value.0);
-            r.problems.error(codes::DUPLICATE_NAME, id.at, message).help("rename one of them").also(*earlier);
-        } else {
-            first.insert(Arc::clone(&id.value.0), id.at);
-        }
-    }
-    let mut taken: HashSet<Arc<str>> = first.into_keys().collect();
-    let mut ids = Vec::with_capacity(written.len());
-    let mut numbers: HashMap<String, u32> = HashMap::new();
-    for route in written {
-        if let Some(id) = &route.id {
-            ids.push(RouteId::new(Arc::clone(&id.value.0)));
-            continue;
-        }
-        let base = route.r#match.as_ref().map_or_else(|| "route".to_string(), |written| route_id_from_match(&written.text));
-        let number = numbers.entry(base.clone()).or_insert(0);
-        let id = loop {
-            *number += 1;
-            let id: Arc<str> = if *number == 1 { base.as_str().into() } else { format!("{base}-{number}").into() };
-            if taken.insert(Arc::clone(&id)) {
-                break id;
-            }
-        };
-        ids.push(RouteId::new(id));
-    }
-    ids
-}
-
-struct CheckedRoute {
-    route: Option<Route>,
+pub(super) struct CheckedRoute {
+    pub(super) route: Option<Arc<Route>>,
     /// Exists even if the route has errors elsewhere, so that ambiguous routes are reported at once.
-    draft: Option<RouteDraft>,
+    pub(super) draft: Option<RouteDraft>,
 }
 
-fn route(
+pub(super) fn route(
     table: Spanned<RouteTable>,
     id: RouteId,
     defaults: Option<&DefaultsTable>,
@@ -167,6 +97,7 @@ fn route(
     let parts = matched.zip(action).zip(limits).zip(providers).zip(request).filter(|_| valid);
     let mut route = parts.map(|(((((matcher, _), action), limits), providers), request)| Route {
         index: 0,
+        build: RouteBuild::default(),
         id,
         matcher,
         action,
@@ -204,7 +135,7 @@ fn route(
         base.versions = versions;
         base.named_headers = r.header_names.since(begun);
     }
-    CheckedRoute { route, draft }
+    CheckedRoute { route: route.map(Arc::new), draft }
 }
 
 fn action(

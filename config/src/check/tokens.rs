@@ -2,8 +2,8 @@
 
 use super::{Definitions, provider::address};
 use crate::{
-    AuthMethod, AuthProvider, JWKS_PATH, ListenerConfig, METADATA_PATHS, NodeConfig, PathSegment, Route, RoutingTable, TokenKeySource,
-    TokensConfig,
+    AuthMethod, AuthProvider, JWKS_PATH, ListenerConfig, METADATA_PATHS, NodeConfig, PathPattern, PathSegment, Route, RoutingTable,
+    TokenKeySource, TokensConfig,
     document::Spanned,
     file::{ConfigReader, tokens::TokensTable},
     pattern::parse_path,
@@ -112,11 +112,17 @@ pub(super) fn check_routes(
         let is_served = |route: &&Arc<Route>| route.matcher.listeners.is_empty() || route.matcher.listeners.contains(&listener.name);
         for route in routes.iter().filter(is_served) {
             let path = &route.matcher.path;
-            if answered.iter().any(|answered| path.catch_all.is_none() && path.to_string() == *answered) {
+            if path.catch_all.is_none() && answered.iter().any(|answered| is_written_as(path, answered)) {
                 let message = format!("route `{}` has the path `{path}`, at which listener `{}` serves tokens", route.id, listener.name);
                 let problem = r.problems.error(codes::SERVED_PATH, definition.at, message);
                 problem.help("give the route another path, set `path` in [tokens], or take `auth` out of the listener's `serve`");
             }
         }
     }
+}
+
+fn is_written_as(path: &PathPattern, text: &str) -> bool {
+    // Nearly every route differs in its first segment, and there may be ten thousand.
+    let may_be = !matches!(path.segments.first(), Some(PathSegment::Literal(first)) if !text.contains(&**first));
+    may_be && path.to_string() == text
 }

@@ -9,7 +9,7 @@ use crate::{
     problem::{ProblemList, codes},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     io,
     ops::Range,
     path::{Path, PathBuf},
@@ -39,8 +39,8 @@ pub(crate) struct ConfigReader<'s> {
     pub(crate) documents: Documents,
     pub(crate) problems: ProblemList,
     pub(crate) header_names: HeaderNameLog,
-    /// Files that the configuration refers to, even if they could not be read.
-    pub(crate) referenced_files: BTreeSet<PathBuf>,
+    /// Files that the configuration refers to, even if they could not be read. One may be here several times.
+    pub(crate) referenced_files: Vec<PathBuf>,
     /// Folders in which includes with `*` were searched.
     pub(crate) searched_folders: BTreeSet<PathBuf>,
     pub(crate) carried: CarriedFiles,
@@ -66,8 +66,6 @@ pub(crate) struct ConfigReader<'s> {
     path: Vec<String>,
     /// Parsed defaults, so that each is parsed only once.
     defaults: HashMap<&'static str, Rc<DeValue<'static>>>,
-    /// For each file that was checked: the reason why it cannot be read, if any.
-    readable: BTreeMap<PathBuf, Option<String>>,
 }
 
 impl<'s> ConfigReader<'s> {
@@ -77,7 +75,7 @@ impl<'s> ConfigReader<'s> {
             documents: Documents::default(),
             problems: ProblemList::default(),
             header_names: HeaderNameLog::default(),
-            referenced_files: BTreeSet::new(),
+            referenced_files: Vec::new(),
             searched_folders: BTreeSet::new(),
             carried: CarriedFiles::default(),
             relative_public_paths: Vec::new(),
@@ -91,7 +89,6 @@ impl<'s> ConfigReader<'s> {
             default_at: None,
             path: Vec::new(),
             defaults: HashMap::new(),
-            readable: BTreeMap::new(),
         }
     }
 
@@ -191,7 +188,9 @@ impl<'s> ConfigReader<'s> {
 
     pub(crate) fn resolve_from(&self, file: u32, path: &str) -> PathBuf {
         let file = if self.documents.document_of(file).is_some() { 0 } else { file };
-        self.documents.path(file).parent().unwrap_or(Path::new("")).join(path)
+        let path = self.documents.path(file).parent().unwrap_or(Path::new("")).join(path);
+        // A file on the node must not be taken for one of a document.
+        if split_document_path(&path).is_some() { Path::new(".").join(path) } else { path }
     }
 
     /// Resolves the path of a public file or folder, written `at`. In a document, a relative one is among the files of the document.
@@ -228,7 +227,7 @@ impl<'s> ConfigReader<'s> {
     /// Notes a file whose changes can change the configuration.
     pub(crate) fn refer_to(&mut self, path: &Path) {
         if !self.carried.covers(path) {
-            self.referenced_files.insert(path.to_path_buf());
+            self.referenced_files.push(path.to_path_buf());
         }
     }
 
@@ -270,15 +269,11 @@ impl<'s> ConfigReader<'s> {
         self.why_unreadable(path).is_none()
     }
 
-    fn why_unreadable(&mut self, path: &Path) -> Option<String> {
+    fn why_unreadable(&self, path: &Path) -> Option<String> {
         if !self.has_external_values() && !self.carried.covers(path) {
             return None;
         }
-        if !self.readable.contains_key(path) {
-            let reason = self.read(path).err().map(|error| io_error_text(&error));
-            self.readable.insert(path.to_path_buf(), reason);
-        }
-        self.readable[path].clone()
+        self.read(path).err().map(|error| io_error_text(&error))
     }
 
     fn unreadable<T>(&mut self, path: &Path, at: Span, reason: &str) -> Option<T> {

@@ -152,6 +152,7 @@ impl Route {
             place,
             // These follow from the others.
             index: _,
+            build: _,
             announcements: _,
             named_headers: _,
         } = self;

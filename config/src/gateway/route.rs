@@ -13,8 +13,10 @@ use std::{sync::Arc, time::Duration};
 #[derive(Clone, Debug)]
 pub struct Route {
     pub id: RouteId,
-    /// Position in the [`RoutingTable`](crate::RoutingTable), which sets it. Other code keeps per-route data in lists with the same order.
+    /// Position in the [`RoutingTable`](crate::RoutingTable). Other code keeps per-route data in lists with the same order.
     pub index: usize,
+    /// For [`is_copy_of`](Self::is_copy_of).
+    pub build: RouteBuild,
     pub matcher: RouteMatcher,
     pub action: RouteAction,
     /// With versions, requests follow the route of their version in place of this one.
@@ -63,7 +65,17 @@ pub struct Route {
     pub place: SourceLocation,
 }
 
+/// The same for a route and its copies.
+#[derive(Clone, Debug, Default)]
+pub struct RouteBuild(Arc<()>);
+
 impl Route {
+    /// Whether this route of a configuration was taken over from the other without being built again. They may then differ only in their
+    /// `index`, in the places of what they refer to, and in the endpoints of their services.
+    pub fn is_copy_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.build.0, &other.build.0)
+    }
+
     /// Whether a caller without any credential is refused.
     pub fn requires_credentials(&self) -> bool {
         self.auth_rule != AuthRule::Optional && self.providers.iter().any(|provider| provider.mode == LimitMode::Enforce)

@@ -90,10 +90,10 @@ impl Trie {
 }
 
 /// A fast hash for hosts and segments. Only operators add keys to these maps, so callers cannot cause collisions.
-pub(super) type SegmentHashBuilder = BuildHasherDefault<SegmentHasher>;
+pub(crate) type SegmentHashBuilder = BuildHasherDefault<SegmentHasher>;
 
 #[derive(Default)]
-pub(super) struct SegmentHasher(u64);
+pub(crate) struct SegmentHasher(u64);
 
 impl Hasher for SegmentHasher {
     fn write(&mut self, bytes: &[u8]) {

@@ -19,6 +19,7 @@ mod overlaps;
 mod packing;
 mod placeholders;
 mod providers;
+mod reuse;
 mod routing;
 mod secrets;
 mod tokens;

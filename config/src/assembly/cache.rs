@@ -1,0 +1,84 @@
+//! Keeps documents that have been read and checked, and decides which of them can be used again.
+//!
+//! Drafts are checked in turn with what is served, so a few versions of each document are kept.
+
+use crate::{
+    Document, DocumentContent,
+    check::Part,
+    document::FileNumbers,
+    findings::Findings,
+    recording_source::{ExternalInputs, RecordingSource},
+};
+use std::{
+    collections::{BTreeMap, HashSet},
+    path::PathBuf,
+    sync::Arc,
+};
+
+/// Versions of one document that are kept: the served one, one on trial, and a draft.
+const VERSIONS_MAX: usize = 3;
+/// A version is forgotten after this many assemblies without it.
+const UNUSED_MAX: u64 = 16;
+
+#[derive(Default)]
+pub(super) struct DocumentCache {
+    /// The path of the node's own file and all that was read for it. Any document may be judged differently when this changes.
+    own: (PathBuf, ExternalInputs),
+    /// By name; the version that was used last comes first.
+    versions: BTreeMap<Arc<str>, Vec<CheckedDocument>>,
+    pub(super) file_numbers: FileNumbers,
+    assemblies: u64,
+}
+
+/// A document with its definitions checked, and all that they depend on beside the node's own file.
+pub(super) struct CheckedDocument {
+    pub(super) content: Arc<DocumentContent>,
+    pub(super) inputs: ExternalInputs,
+    /// Whether `main` had `[redis]`.
+    pub(super) has_redis: bool,
+    pub(super) hash: u64,
+    pub(super) findings: Findings,
+    pub(super) part: Part,
+    pub(super) used_at: u64,
+}
+
+impl DocumentCache {
+    /// Begins an assembly.
+    pub(super) fn begin(&mut self, own: PathBuf, inputs: ExternalInputs) {
+        let own = (own, inputs);
+        if self.own != own || self.file_numbers.is_running_out() {
+            *self = Self { own, ..Self::default() };
+        }
+        self.assemblies += 1;
+    }
+
+    /// Takes a document out that would be read and checked with the same result. `has_redis` is `None` for `main`, which decides that.
+    pub(super) fn take(&mut self, document: &Document, has_redis: Option<bool>, source: &RecordingSource<'_>) -> Option<CheckedDocument> {
+        let versions = self.versions.get_mut(&document.name)?;
+        let fits = |known: &CheckedDocument| {
+            known.content == document.content && has_redis.is_none_or(|it| it == known.has_redis) && source.confirms(&known.inputs)
+        };
+        let known = versions.remove(versions.iter().position(fits)?);
+        Some(CheckedDocument { content: Arc::clone(&document.content), ..known })
+    }
+
+    /// The other versions of a document.
+    pub(super) fn parts(&self, name: &str) -> impl Iterator<Item = &Part> {
+        self.versions.get(name).into_iter().flatten().map(|known| &known.part)
+    }
+
+    /// Ends an assembly with the documents that it has used.
+    pub(super) fn end<'d>(&mut self, used: impl Iterator<Item = (&'d Document, CheckedDocument)>) {
+        for (document, checked) in used.filter(|(_, checked)| !checked.findings.has_errors()) {
+            let versions = self.versions.entry(Arc::clone(&document.name)).or_insert_with(|| Vec::with_capacity(1));
+            versions.truncate(VERSIONS_MAX - 1);
+            versions.insert(0, CheckedDocument { used_at: self.assemblies, ..checked });
+        }
+        self.versions.retain(|_, versions| {
+            versions.retain(|known| known.used_at + UNUSED_MAX > self.assemblies);
+            !versions.is_empty()
+        });
+        let files: HashSet<u32> = self.versions.values().flatten().flat_map(|known| known.findings.files()).collect();
+        self.file_numbers.retain(|file| files.contains(&file));
+    }
+}

@@ -1,0 +1,179 @@
+//! The parts that routes refer to by name, and which of them are used.
+
+use super::{NamedTables, api::ApiDefinition};
+use crate::{
+    AuthProvider, Limit, ListenerConfig, NamedHeaders, ServiceConfig,
+    document::{Span, Spanned},
+    file::{ConfigReader, closest_match, reader::Section, value::ConfigName},
+    problem::codes,
+};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+/// The parts that routes can refer to.
+pub(super) struct ConfigDefinitions {
+    pub(super) listeners: Definitions<ListenerConfig>,
+    pub(super) services: Definitions<ServiceConfig>,
+    pub(super) limits: Definitions<Limit>,
+    pub(super) providers: Definitions<AuthProvider>,
+    pub(super) apis: Definitions<ApiDefinition>,
+}
+
+/// The parts of one kind, such as all services, by name.
+pub(super) struct Definitions<T> {
+    kind: &'static str,
+    header: &'static str,
+    pub(super) all: Vec<Definition<T>>,
+    index: HashMap<Arc<str>, usize>,
+    /// What was resolved since the last [`take_uses`](Self::take_uses), by position.
+    resolved: BTreeSet<usize>,
+    were_all_resolved: bool,
+}
+
+pub(super) struct Definition<T> {
+    pub(super) name: Arc<str>,
+    pub(super) at: Span,
+    /// `None` if the part has errors.
+    pub(super) value: Option<Arc<T>>,
+    pub(super) header_names: NamedHeaders,
+    used: bool,
+}
+
+/// The definitions of one kind that some routes were built with.
+pub(super) struct Uses<T> {
+    pub(super) definitions: Vec<Definition<T>>,
+    /// Whether the routes take all there are, so that a further one changes them.
+    pub(super) are_all: bool,
+}
+
+impl<T> Clone for Definition<T> {
+    fn clone(&self) -> Self {
+        Self { name: Arc::clone(&self.name), value: self.value.clone(), header_names: self.header_names.clone(), ..*self }
+    }
+}
+
+impl<T> Definitions<T> {
+    pub(super) fn new<W: Section>(
+        kind: &'static str,
+        header: &'static str,
+        written: NamedTables<W>,
+        r: &mut ConfigReader<'_>,
+        make: fn(&Arc<str>, Spanned<W>, &mut ConfigReader<'_>) -> Option<T>,
+    ) -> Self {
+        let mut definitions = Self::empty(kind, header);
+        for (name, table) in written {
+            if definitions.report_duplicate(&name, name.at, r) {
+                continue;
+            }
+            if !ConfigName::is_valid(&name) {
+                ConfigName::report_invalid(&name, name.at, r);
+            }
+            let begun = r.header_names.mark();
+            r.header_names.include(&table.value.meta().header_names);
+            let value = make(&name.value, table, r).map(Arc::new);
+            definitions.push(Definition { name: name.value, at: name.at, value, header_names: r.header_names.since(begun), used: false });
+        }
+        definitions
+    }
+
+    /// Joins the definitions of several sources.
+    pub(super) fn joined<'d>(
+        kind: &'static str,
+        header: &'static str,
+        all: impl Iterator<Item = &'d Definition<T>>,
+        r: &mut ConfigReader<'_>,
+    ) -> Self
+    where
+        T: 'd,
+    {
+        let mut definitions = Self::empty(kind, header);
+        for definition in all {
+            if !definitions.report_duplicate(&definition.name, definition.at, r) {
+                definitions.push(definition.clone());
+            }
+        }
+        definitions
+    }
+
+    fn empty(kind: &'static str, header: &'static str) -> Self {
+        Self { kind, header, all: Vec::new(), index: HashMap::new(), resolved: BTreeSet::new(), were_all_resolved: false }
+    }
+
+    fn push(&mut self, definition: Definition<T>) {
+        self.index.insert(Arc::clone(&definition.name), self.all.len());
+        self.all.push(definition);
+    }
+
+    /// Returns whether the name is taken.
+    fn report_duplicate(&self, name: &str, at: Span, r: &mut ConfigReader<'_>) -> bool {
+        let Some(earlier) = self.get(name) else { return false };
+        let problem = r.problems.error(codes::DUPLICATE_NAME, at, format!("{} `{name}` is defined twice", self.kind));
+        problem.help("rename one of them, or take it away").also(earlier.at);
+        true
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Definition<T>> {
+        self.index.get(name).map(|index| &self.all[*index])
+    }
+
+    /// What refers to a part names its headers, too.
+    fn mark_used(&mut self, index: usize, r: &mut ConfigReader<'_>) {
+        self.all[index].used = true;
+        self.resolved.insert(index);
+        r.header_names.include(&self.all[index].header_names);
+    }
+
+    /// Returns what was resolved since the last call.
+    pub(super) fn take_uses(&mut self) -> Uses<T> {
+        let definitions = std::mem::take(&mut self.resolved).into_iter().map(|index| self.all[index].clone()).collect();
+        Uses { definitions, are_all: std::mem::take(&mut self.were_all_resolved) }
+    }
+
+    /// Marks the parts of these names as used, and puts them in place of the earlier ones.
+    pub(super) fn use_again(&mut self, uses: &mut Uses<T>) {
+        for used in &mut uses.definitions {
+            let definition = &mut self.all[self.index[&used.name]];
+            definition.used = true;
+            used.value.clone_from(&definition.value);
+        }
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.index.contains_key(name)
+    }
+
+    /// Returns the part with this name and marks it as used. The inner option is `None` if the part has errors.
+    pub(super) fn resolve(&mut self, name: &Spanned<Arc<str>>, unknown: &'static str, r: &mut ConfigReader<'_>) -> Option<Option<Arc<T>>> {
+        if let Some(index) = self.index.get(&name.value).copied() {
+            self.mark_used(index, r);
+            return Some(self.all[index].value.clone());
+        }
+        if !r.lost_header {
+            let near = closest_match(&name.value, self.all.iter().map(|definition| &*definition.name));
+            let (suggestion, or) = near.map(|near| (format!("; did you mean `{near}`?"), "or ")).unwrap_or_default();
+            let message = format!("there is no {} `{}`{suggestion}", self.kind, name.value);
+            r.problems.error(unknown, name.at, message).help(format!("{or}define it: {}", self.header.replace("NAME", &name.value)));
+        }
+        None
+    }
+
+    /// Returns all parts and marks them as used.
+    pub(super) fn use_all(&mut self, r: &mut ConfigReader<'_>) -> Vec<Arc<T>> {
+        (0..self.all.len()).for_each(|index| self.mark_used(index, r));
+        self.were_all_resolved = true;
+        self.all.iter().filter_map(|definition| definition.value.clone()).collect()
+    }
+
+    pub(super) fn report_unused(&self, r: &mut ConfigReader<'_>) {
+        for unused in self.all.iter().filter(|definition| !definition.used) {
+            let message = format!("{} `{}` is used by no route", self.kind, unused.name);
+            r.problems.warning(codes::UNUSED, unused.at, message).help("name it in a route, or take it away");
+        }
+    }
+
+    pub(super) fn into_values(self) -> Vec<Arc<T>> {
+        self.all.into_iter().filter_map(|definition| definition.value).collect()
+    }
+}

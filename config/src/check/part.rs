@@ -1,0 +1,137 @@
+//! The shared sections of one source, checked as far as that needs no other source.
+
+use super::{
+    Definitions, NamedTables,
+    api::{self, ApiDefinition},
+    definitions::Definition,
+    limit, provider,
+    route_ids::WantedId,
+    route_reuse::{BuiltRoutes, DefaultsIdentity},
+    service,
+};
+use crate::{
+    AuthProvider, Document, Limit, ServiceConfig,
+    document::{Span, Spanned},
+    documents::document_path,
+    file::{
+        ConfigReader, Root, RouteTable, ServiceTable,
+        api::ApiTable,
+        auth::ProviderTable,
+        defaults::DefaultsTable,
+        limit::{LimitTable, RedisTable},
+        tokens::TokensTable,
+    },
+    loader::FileLoader,
+    recording_source::ExternalInputs,
+    sections::FileRole,
+};
+use std::sync::Arc;
+
+/// What one source adds to a configuration: the node's own file, or a document. It can be part of any number of configurations.
+pub(crate) struct Part {
+    pub(super) services: Vec<Definition<ServiceConfig>>,
+    pub(super) limits: Vec<Definition<Limit>>,
+    pub(super) providers: Vec<Definition<AuthProvider>>,
+    pub(super) apis: Vec<Definition<ApiDefinition>>,
+    pub(super) defaults: Vec<Spanned<DefaultsTable>>,
+    pub(super) tokens: Vec<Spanned<TokensTable>>,
+    pub(super) redis: Vec<Spanned<RedisTable>>,
+    /// `None` without `[defaults]`, and if the source has errors.
+    pub(super) defaults_identity: Option<Arc<DefaultsIdentity>>,
+    /// The file with `[defaults]`, and its text up to their end.
+    defaults_text: Option<(u32, Arc<str>)>,
+    /// One for each route.
+    pub(super) wanted_ids: Vec<WantedId>,
+    /// Tables take several times the memory of routes, so they are kept only until routes are first built.
+    route_tables: Option<Vec<Spanned<RouteTable>>>,
+    /// Where the tables can be read again.
+    document: Option<Document>,
+    /// The routes as they were built for earlier configurations, the latest first.
+    pub(super) built: Vec<BuiltRoutes>,
+}
+
+impl Part {
+    pub(crate) fn new(tables: SharedTables, document: Option<&Document>, r: &mut ConfigReader<'_>) -> Self {
+        r.has_redis |= !tables.redis.is_empty();
+        Self {
+            services: Definitions::new("service", "[service.NAME]", tables.service, r, service::service).all,
+            limits: Definitions::new("limit", "[limit.NAME]", tables.limit, r, limit::named_limit).all,
+            providers: Definitions::new("provider", "[auth.NAME]", tables.auth, r, provider::provider).all,
+            apis: Definitions::new("api", "[api.NAME]", tables.api, r, api::api).all,
+            defaults: tables.defaults,
+            tokens: tables.tokens,
+            redis: tables.redis,
+            defaults_identity: None,
+            defaults_text: tables.up_to_defaults.map(|at| (at.file, r.documents.text(at).into())),
+            wanted_ids: tables.route.iter().map(|table| WantedId::of(table)).collect(),
+            route_tables: Some(tables.route),
+            document: document.cloned(),
+            built: Vec::new(),
+        }
+    }
+
+    /// Lets routes that were built with the same `[defaults]` be used again. `inputs` are those of the whole source, which has no errors.
+    pub(crate) fn identify_defaults(&mut self, inputs: &ExternalInputs) {
+        // Defaults in a second file are an error that is reported later. The text is then not of those that count.
+        let text = self.defaults_text.take().filter(|_| self.defaults.len() == 1);
+        self.defaults_identity = text.map(|(file, text)| Arc::new(DefaultsIdentity { file, text, inputs: inputs.clone() }));
+    }
+
+    /// Takes over the definitions of another version that have not changed, so that what was built with them stays as it is.
+    pub(crate) fn share_equal_definitions(&mut self, other: &Self) {
+        share(&mut self.services, &other.services);
+        share(&mut self.limits, &other.limits);
+        share(&mut self.providers, &other.providers);
+    }
+
+    pub(super) fn take_route_tables(&mut self, r: &mut ConfigReader<'_>) -> Vec<Spanned<RouteTable>> {
+        // Reading again repeats the warnings, of which each is shown once.
+        let read = || SharedTables::read(self.document.as_ref().expect("only a document is built twice"), r).route;
+        self.route_tables.take().unwrap_or_else(read)
+    }
+}
+
+/// Only definitions at the same position are compared. One that has another position has nearly always moved to another line, too.
+fn share<T: PartialEq>(own: &mut [Definition<T>], other: &[Definition<T>]) {
+    for (own, other) in own.iter_mut().zip(other).filter(|(own, other)| own.value == other.value) {
+        own.value.clone_from(&other.value);
+    }
+}
+
+/// The sections that all nodes share, from any number of files.
+#[derive(Default)]
+pub(crate) struct SharedTables {
+    service: NamedTables<ServiceTable>,
+    limit: NamedTables<LimitTable>,
+    pub(super) auth: NamedTables<ProviderTable>,
+    api: NamedTables<ApiTable>,
+    route: Vec<Spanned<RouteTable>>,
+    defaults: Vec<Spanned<DefaultsTable>>,
+    tokens: Vec<Spanned<TokensTable>>,
+    redis: Vec<Spanned<RedisTable>>,
+    up_to_defaults: Option<Span>,
+}
+
+impl SharedTables {
+    pub(crate) fn read(document: &Document, r: &mut ConfigReader<'_>) -> Self {
+        let path = document_path(&document.name, &document.content.main);
+        let content = r.read(&path);
+        let loaded = FileLoader::new(r, FileRole::Document(&document.name)).load(&path, content);
+        let mut tables = Self { up_to_defaults: loaded.up_to_defaults, ..Self::default() };
+        loaded.roots.into_iter().for_each(|mut root| tables.take_from(&mut root));
+        tables
+    }
+
+    pub(super) fn take_from(&mut self, root: &mut Root) {
+        // Reading it has checked it.
+        let _ = root.version;
+        self.service.append(&mut root.service.value.0);
+        self.limit.append(&mut root.limit.value.0);
+        self.auth.append(&mut root.auth.value.0);
+        self.api.append(&mut root.api.value.0);
+        self.route.append(&mut root.route.value);
+        self.defaults.extend(root.defaults.take());
+        self.tokens.extend(root.tokens.take());
+        self.redis.extend(root.redis.take());
+    }
+}

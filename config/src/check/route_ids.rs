@@ -1,0 +1,64 @@
+//! Gives each route its id: as written, or derived from its match and numbered if needed.
+
+use crate::{
+    RouteId,
+    document::{Span, Spanned},
+    file::{ConfigReader, RouteTable},
+    pattern::route_id_from_match,
+    problem::codes,
+    routing_table::SegmentHashBuilder,
+};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+/// The id that a route gets unless another has it.
+pub(super) enum WantedId {
+    Written(Spanned<Arc<str>>),
+    Derived(Arc<str>),
+}
+
+impl WantedId {
+    pub(super) fn of(table: &RouteTable) -> Self {
+        match (&table.id, &table.r#match) {
+            (Some(id), _) => Self::Written(Spanned { value: Arc::clone(&id.value.0), at: id.at }),
+            (None, Some(written)) => Self::Derived(route_id_from_match(&written.text).into()),
+            (None, None) => Self::Derived("route".into()),
+        }
+    }
+}
+
+/// Returns the ids of all routes, in their order.
+pub(super) fn ids(wanted: &[&WantedId], r: &mut ConfigReader<'_>) -> Vec<RouteId> {
+    // With the place of those that are written.
+    let mut taken: HashMap<&str, Option<Span>, SegmentHashBuilder> = HashMap::with_capacity_and_hasher(wanted.len(), Default::default());
+    for wanted in wanted {
+        let WantedId::Written(id) = wanted else { continue };
+        if let Some(earlier) = taken.entry(id).or_insert(Some(id.at)).filter(|earlier| *earlier != id.at) {
+            let message = format!("two routes have the id `{}`", id.value);
+            r.problems.error(codes::DUPLICATE_NAME, id.at, message).help("rename one of them").also(earlier);
+        }
+    }
+    let mut numbered: HashSet<Arc<str>> = HashSet::new();
+    let mut numbers: HashMap<&str, u32> = HashMap::new();
+    let mut ids = Vec::with_capacity(wanted.len());
+    for wanted in wanted {
+        ids.push(RouteId::new(match wanted {
+            WantedId::Written(id) => Arc::clone(id),
+            WantedId::Derived(base) if !taken.contains_key(&**base) && !numbered.contains(base) => {
+                taken.insert(base, None);
+                Arc::clone(base)
+            }
+            WantedId::Derived(base) => loop {
+                let number = numbers.entry(base).or_insert(1);
+                *number += 1;
+                let id: Arc<str> = format!("{base}-{number}").into();
+                if !taken.contains_key(&*id) && numbered.insert(Arc::clone(&id)) {
+                    break id;
+                }
+            },
+        }));
+    }
+    ids
+}

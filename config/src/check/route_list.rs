@@ -1,0 +1,114 @@
+//! Makes one list of the routes of all sources. Those of one source are built together, or taken from an earlier configuration.
+
+use super::{
+    ConfigDefinitions, Part, cors,
+    defaults::apply_defaults,
+    overlap::{self, RouteDraft},
+    route::{self, CheckedRoute},
+    route_ids,
+    route_reuse::{BuiltRoutes, DefaultsInEffect, RouteInputs},
+};
+use crate::{
+    Route, RouteBuild, RouteId,
+    file::{ConfigReader, defaults::DefaultsTable},
+    findings::Findings,
+};
+use http::Method;
+use std::{collections::BTreeSet, sync::Arc};
+
+/// For how many configurations the routes of a source are kept, if they differ: a draft of `main` must not cost those that are served.
+const BUILDS_MAX: usize = 2;
+
+/// Returns the routes without errors, each with its position as `index`.
+pub(super) fn routes(
+    parts: &mut [&mut Part],
+    defaults: Option<&DefaultsTable>,
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> Vec<Arc<Route>> {
+    let ids = route_ids::ids(&parts.iter().flat_map(|part| &part.wanted_ids).collect::<Vec<_>>(), r);
+    let in_effect = match defaults {
+        None => DefaultsInEffect::None,
+        Some(_) => parts.iter().find_map(|part| part.defaults_identity.clone()).map_or(DefaultsInEffect::Unknown, DefaultsInEffect::Known),
+    };
+    // What operators use is no input of routes.
+    known.providers.take_uses();
+    // A warning about `[defaults]` may name the route or its limit, so that it is not the same for each.
+    let mut warned = BTreeSet::new();
+    let mut later_ids = &ids[..];
+    let mut all = Vec::with_capacity(parts.len());
+    for part in parts.iter_mut() {
+        let ids = later_ids.split_off(..part.wanted_ids.len()).expect("each route has an id");
+        let before = r.problems.count();
+        all.push(match part.built.iter().position(|built| built.fits(ids, &in_effect, known)) {
+            Some(position) => part.built.remove(position).use_again(&in_effect, known, r),
+            None => build(part, ids, defaults, &in_effect, known, r),
+        });
+        r.problems.drop_repeated_warnings(before, &mut warned);
+    }
+
+    let takes_head = overlap::compare_all(&drafts(&all), r);
+    let with_draft = all.iter_mut().flat_map(|built| &mut built.routes).filter(|checked| checked.draft.is_some());
+    let mut routes = Vec::with_capacity(ids.len());
+    for (checked, takes_head) in with_draft.zip(takes_head) {
+        routes.extend(place(checked, routes.len(), takes_head));
+    }
+    let drafts = drafts(&all);
+    if !all.iter().any(|built| built.has_cors) {
+        cors::check_missing_cors(&routes, &drafts, r);
+    }
+    overlap::check_plaintext_routes(&drafts, &known.listeners, r);
+
+    // After a header that cannot be read, unknown names are not reported, and a route may lack a limit without having an error.
+    for (part, built) in parts.iter_mut().zip(all).filter(|(_, built)| built.is_complete() && !r.lost_header) {
+        part.built.truncate(BUILDS_MAX - 1);
+        part.built.reserve_exact(1);
+        part.built.insert(0, built);
+    }
+    routes
+}
+
+fn drafts(all: &[BuiltRoutes]) -> Vec<&RouteDraft> {
+    all.iter().flat_map(|built| &built.routes).filter_map(|checked| checked.draft.as_ref()).collect()
+}
+
+fn build(
+    part: &mut Part,
+    ids: &[RouteId],
+    defaults: Option<&DefaultsTable>,
+    in_effect: &DefaultsInEffect,
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> BuiltRoutes {
+    let mut tables = part.take_route_tables(r);
+    if let Some(defaults) = defaults {
+        tables.iter_mut().for_each(|table| apply_defaults(&mut table.value, defaults));
+    }
+    let has_cors = tables.iter().any(|table| table.cors.is_some());
+    let (routes, findings) = Findings::of(r, |r| {
+        let mut warned = BTreeSet::new();
+        // Collecting would keep the memory of the tables.
+        let mut routes = Vec::with_capacity(ids.len());
+        for (table, id) in tables.into_iter().zip(ids) {
+            let before = r.problems.count();
+            routes.push(route::route(table, id.clone(), defaults, known, r));
+            r.problems.drop_repeated_warnings(before, &mut warned);
+        }
+        routes
+    });
+    BuiltRoutes { routes, has_cors, findings, inputs: RouteInputs::take(in_effect, known) }
+}
+
+/// Gives a route what depends on all others. It is copied only if that changes and an earlier configuration still has it.
+fn place(checked: &mut CheckedRoute, index: usize, takes_head: bool) -> Option<Arc<Route>> {
+    let (route, written) = (checked.route.as_mut()?, &checked.draft.as_ref()?.matcher.methods);
+    if takes_head != (route.matcher.methods.len() > written.len()) {
+        let route = Arc::make_mut(route);
+        route.matcher.methods = written.iter().cloned().chain(takes_head.then_some(Method::HEAD)).collect();
+        route.build = RouteBuild::default();
+    }
+    if route.index != index {
+        Arc::make_mut(route).index = index;
+    }
+    Some(Arc::clone(route))
+}

@@ -1,0 +1,172 @@
+//! Decides whether the routes that were built for one configuration are right for another.
+//!
+//! A route depends on its table, its id, `[defaults]`, the definitions that it names, and the node's own file. The cache of documents compares
+//! the first and the last; the others are compared here.
+
+use super::{
+    ConfigDefinitions, Definitions,
+    api::ApiDefinition,
+    definitions::{Definition, Uses},
+    limit,
+    route::CheckedRoute,
+};
+use crate::{
+    AuthProvider, Limit, Route, RouteAction, RouteId, ServiceConfig, file::ConfigReader, findings::Findings,
+    recording_source::ExternalInputs,
+};
+use std::sync::Arc;
+
+/// The routes of one source.
+pub(super) struct BuiltRoutes {
+    pub(super) routes: Vec<CheckedRoute>,
+    /// Whether one of them has `cors`, whatever it says.
+    pub(super) has_cors: bool,
+    pub(super) findings: Findings,
+    pub(super) inputs: RouteInputs,
+}
+
+/// What routes have taken from other sources.
+pub(super) struct RouteInputs {
+    defaults: DefaultsInEffect,
+    services: Uses<ServiceConfig>,
+    limits: Uses<Limit>,
+    providers: Uses<AuthProvider>,
+    apis: Uses<ApiDefinition>,
+    /// `limit = "none"` means a limit of that name if there is one.
+    has_limit_none: bool,
+}
+
+#[derive(Clone)]
+pub(super) enum DefaultsInEffect {
+    None,
+    Known(Arc<DefaultsIdentity>),
+    /// They cannot be compared with others.
+    Unknown,
+}
+
+/// Equal for `[defaults]` with the same values at the same places. Places count because routes have them in warnings and inline limits.
+#[derive(PartialEq, Eq)]
+pub(super) struct DefaultsIdentity {
+    pub(super) file: u32,
+    /// The text of that file up to their end.
+    pub(super) text: Arc<str>,
+    pub(super) inputs: ExternalInputs,
+}
+
+impl RouteInputs {
+    /// Returns what was resolved since the last call.
+    pub(super) fn take(defaults: &DefaultsInEffect, known: &mut ConfigDefinitions) -> Self {
+        Self {
+            defaults: defaults.clone(),
+            services: known.services.take_uses(),
+            limits: known.limits.take_uses(),
+            providers: known.providers.take_uses(),
+            apis: known.apis.take_uses(),
+            has_limit_none: known.limits.contains(limit::NONE),
+        }
+    }
+}
+
+impl BuiltRoutes {
+    /// Whether neither the routes nor what they use has errors. Only then are they kept.
+    pub(super) fn is_complete(&self) -> bool {
+        fn are_valid<T>(uses: &Uses<T>) -> bool {
+            uses.definitions.iter().all(|definition| definition.value.is_some())
+        }
+        let RouteInputs { defaults, services, limits, providers, apis, has_limit_none: _ } = &self.inputs;
+        !self.findings.has_errors()
+            && self.routes.iter().all(|checked| checked.route.is_some())
+            && !matches!(defaults, DefaultsInEffect::Unknown)
+            && (are_valid(services) && are_valid(limits) && are_valid(providers) && are_valid(apis))
+    }
+
+    /// Whether building the routes again would give the same, once they refer to the definitions that there are now.
+    pub(super) fn fits(&self, ids: &[RouteId], defaults: &DefaultsInEffect, known: &ConfigDefinitions) -> bool {
+        let RouteInputs { defaults: before, services, limits, providers, apis, has_limit_none } = &self.inputs;
+        let same_defaults = match (before, defaults) {
+            (DefaultsInEffect::None, DefaultsInEffect::None) => true,
+            (DefaultsInEffect::Known(before), DefaultsInEffect::Known(now)) => before == now,
+            _ => false,
+        };
+        same_defaults
+            && *has_limit_none == known.limits.contains(limit::NONE)
+            && self.routes.iter().zip(ids).all(|(checked, id)| checked.draft.as_ref().is_some_and(|draft| draft.id == *id))
+            && are_alike(services, &known.services, is_same_for_routes)
+            && are_alike(limits, &known.limits, Limit::eq_ignoring_place)
+            && are_alike(providers, &known.providers, AuthProvider::eq_ignoring_place)
+            // Warnings of routes point into the tables of an API.
+            && are_same(apis, &known.apis)
+    }
+
+    /// Returns the routes for a configuration that they fit.
+    pub(super) fn use_again(mut self, defaults: &DefaultsInEffect, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Self {
+        let RouteInputs { services, limits, providers, apis, .. } = &mut self.inputs;
+        if !(are_same(services, &known.services) && are_same(limits, &known.limits) && are_same(providers, &known.providers)) {
+            self.routes.iter_mut().filter_map(|checked| checked.route.as_mut()).for_each(|route| refer_to_current(route, known));
+        }
+        known.services.use_again(services);
+        known.limits.use_again(limits);
+        known.providers.use_again(providers);
+        known.apis.use_again(apis);
+        self.inputs.defaults = defaults.clone();
+        self.findings.add_to(r);
+        self
+    }
+}
+
+/// Whether each definition that was used is still there, as the same object or as one for which `is_alike` holds.
+fn are_alike<T>(uses: &Uses<T>, known: &Definitions<T>, is_alike: fn(&T, &T) -> bool) -> bool {
+    let fits = |before: &Definition<T>| {
+        let now = known.get(&before.name).filter(|now| now.header_names == before.header_names);
+        let values = before.value.as_ref().zip(now.and_then(|now| now.value.as_ref()));
+        values.is_some_and(|(before, now)| Arc::ptr_eq(before, now) || is_alike(before, now))
+    };
+    let same_names = || uses.definitions.iter().map(|it| &it.name).eq(known.all.iter().map(|it| &it.name));
+    uses.definitions.iter().all(fits) && (!uses.are_all || same_names())
+}
+
+fn are_same<T>(uses: &Uses<T>, known: &Definitions<T>) -> bool {
+    are_alike(uses, known, |_, _| false)
+}
+
+/// Endpoints change most often, and no check of a single route looks at them.
+fn is_same_for_routes(a: &ServiceConfig, b: &ServiceConfig) -> bool {
+    a.eq_ignoring_place(&ServiceConfig {
+        endpoints: a.endpoints.clone(),
+        pods: a.pods.clone(),
+        discovery: a.discovery.clone(),
+        ..b.clone()
+    })
+}
+
+/// Has a route refer to the definitions that have taken the place of its own. It is copied only if there are any.
+fn refer_to_current(route: &mut Arc<Route>, known: &ConfigDefinitions) {
+    fn replace<T>(definition: &mut Arc<T>, name: fn(&T) -> &str, known: &Definitions<T>) {
+        if let Some(current) = successor(definition, name(definition), known) {
+            *definition = Arc::clone(current);
+        }
+    }
+    if !is_outdated(route, known) {
+        return;
+    }
+    let route = Arc::make_mut(route);
+    if let RouteAction::Forward(forward) = &mut route.action {
+        forward.split.iter_mut().for_each(|(service, _)| replace(service, |it| it.name.as_str(), &known.services));
+    }
+    route.limits.iter_mut().for_each(|limit| replace(limit, |it| it.name.as_str(), &known.limits));
+    route.providers.iter_mut().for_each(|provider| replace(provider, |it| it.name.as_str(), &known.providers));
+    route.versions.iter_mut().flat_map(|versions| &mut versions.routes).for_each(|route| refer_to_current(route, known));
+}
+
+fn is_outdated(route: &Route, known: &ConfigDefinitions) -> bool {
+    let split = if let RouteAction::Forward(forward) = &route.action { &forward.split[..] } else { &[] };
+    split.iter().any(|(service, _)| successor(service, service.name.as_str(), &known.services).is_some())
+        || route.limits.iter().any(|limit| successor(limit, limit.name.as_str(), &known.limits).is_some())
+        || route.providers.iter().any(|provider| successor(provider, provider.name.as_str(), &known.providers).is_some())
+        || route.versions.iter().flat_map(|versions| &versions.routes).any(|route| is_outdated(route, known))
+}
+
+/// The definition of this name, if it is another object. There is none for an inline limit.
+fn successor<'k, T>(definition: &Arc<T>, name: &str, known: &'k Definitions<T>) -> Option<&'k Arc<T>> {
+    known.get(name)?.value.as_ref().filter(|current| !Arc::ptr_eq(current, definition))
+}

@@ -1,0 +1,50 @@
+//! What reading or checking a part leaves in the reader beside its result. It is added again when the result is used again.
+
+use crate::{
+    document::{SourceText, Span},
+    file::ConfigReader,
+    problem::SpannedProblem,
+};
+use std::{path::PathBuf, sync::Arc};
+
+pub(crate) struct Findings {
+    problems: Vec<SpannedProblem>,
+    secrets: Vec<Span>,
+    texts: Vec<(u32, Arc<SourceText>)>,
+    referenced_files: Vec<PathBuf>,
+    has_errors: bool,
+}
+
+impl Findings {
+    /// Runs `work`, and returns a copy of what it has added to the reader.
+    pub(crate) fn of<'s, T>(r: &mut ConfigReader<'s>, work: impl FnOnce(&mut ConfigReader<'s>) -> T) -> (T, Self) {
+        let (problems, errors, mark) = (r.problems.count(), r.problems.errors(), r.documents.mark());
+        let files = r.referenced_files.len();
+        let result = work(r);
+        let (texts, secrets) = r.documents.since(mark);
+        let findings = Self {
+            problems: r.problems.since(problems).to_vec(),
+            secrets,
+            texts,
+            referenced_files: r.referenced_files[files..].to_vec(),
+            has_errors: r.problems.errors() > errors,
+        };
+        (result, findings)
+    }
+
+    /// An error may depend on any other part, as the names do that its message suggests. Such a result is not used again.
+    pub(crate) fn has_errors(&self) -> bool {
+        self.has_errors
+    }
+
+    pub(crate) fn files(&self) -> impl Iterator<Item = u32> {
+        self.texts.iter().map(|(file, _)| *file)
+    }
+
+    pub(crate) fn add_to(&self, r: &mut ConfigReader<'_>) {
+        self.texts.iter().for_each(|(file, text)| r.documents.insert(*file, Arc::clone(text)));
+        self.secrets.iter().for_each(|at| r.documents.mark_secret(*at));
+        r.problems.extend(&self.problems);
+        r.referenced_files.extend_from_slice(&self.referenced_files);
+    }
+}

@@ -1,0 +1,110 @@
+//! Records what is read from files and variables, so that a result can be used again for as long as they stay the same.
+
+use crate::ConfigSource;
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// Questions to a source with their answers. They may be secrets, so there is no `Debug`.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct ExternalInputs(BTreeMap<Question, Answer>);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Question {
+    Read(PathBuf),
+    List(PathBuf),
+    Env(String),
+}
+
+#[derive(Clone, PartialEq, Eq)]
+enum Answer {
+    Content(Arc<[u8]>),
+    Paths(Vec<PathBuf>),
+    Value(Option<String>),
+    Error(io::ErrorKind, String),
+}
+
+/// A source for one assembly. It asks each question once, so that all documents see the same, however many name a file.
+pub(crate) struct RecordingSource<'s> {
+    source: &'s dyn ConfigSource,
+    answers: RefCell<ExternalInputs>,
+    /// What was asked since the last [`take_inputs`](Self::take_inputs).
+    asked: RefCell<ExternalInputs>,
+}
+
+impl<'s> RecordingSource<'s> {
+    pub(crate) fn new(source: &'s dyn ConfigSource) -> Self {
+        Self { source, answers: RefCell::default(), asked: RefCell::default() }
+    }
+
+    /// Returns what was asked since the last call.
+    pub(crate) fn take_inputs(&self) -> ExternalInputs {
+        self.asked.take()
+    }
+
+    /// Whether these questions still have the same answers.
+    pub(crate) fn confirms(&self, inputs: &ExternalInputs) -> bool {
+        inputs.0.iter().all(|(question, answer)| self.answer(question) == *answer)
+    }
+
+    fn ask(&self, question: Question) -> Answer {
+        let answer = self.answer(&question);
+        self.asked.borrow_mut().0.insert(question, answer.clone());
+        answer
+    }
+
+    fn answer(&self, question: &Question) -> Answer {
+        let failed = |error: io::Error| Answer::Error(error.kind(), error.to_string());
+        let ask = || match question {
+            Question::Read(path) => self.source.read(path).map_or_else(failed, |content| Answer::Content(content.into())),
+            Question::List(folder) => self.source.list(folder).map_or_else(failed, |mut paths| {
+                paths.sort();
+                Answer::Paths(paths)
+            }),
+            Question::Env(name) => Answer::Value(self.source.env(name)),
+        };
+        self.answers.borrow_mut().0.entry(question.clone()).or_insert_with(ask).clone()
+    }
+}
+
+impl Answer {
+    fn into_error(self) -> io::Error {
+        match self {
+            Self::Error(kind, text) => io::Error::new(kind, text),
+            _ => unreachable!("an answer is of the kind of its question, or an error"),
+        }
+    }
+}
+
+// A method that is left to its default would not reach the source.
+#[deny(clippy::missing_trait_methods)]
+impl ConfigSource for RecordingSource<'_> {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        match self.ask(Question::Read(path.to_path_buf())) {
+            Answer::Content(content) => Ok(content.to_vec()),
+            other => Err(other.into_error()),
+        }
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        match self.ask(Question::List(folder.to_path_buf())) {
+            Answer::Paths(paths) => Ok(paths),
+            other => Err(other.into_error()),
+        }
+    }
+
+    fn env(&self, name: &str) -> Option<String> {
+        match self.ask(Question::Env(name.to_string())) {
+            Answer::Value(value) => value,
+            _ => None,
+        }
+    }
+
+    fn has_external_values(&self) -> bool {
+        self.source.has_external_values()
+    }
+}

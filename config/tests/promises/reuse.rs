@@ -1,0 +1,332 @@
+//! An assembler that has seen other documents gives what a new one gives, and builds only what has changed.
+
+use super::{Files, document};
+use shoal_config::{Assembler, Document, GatewayConfig, LoadResult, RouteAction, diff};
+use std::{collections::BTreeMap, fmt::Write, path::Path, sync::Arc};
+
+const OWN: &str = "[node]\nstate_dir = \"state\"\n[listen.main]\nbind = \"127.0.0.1:8080\"\n[config]\nsource = \"cluster\"\n";
+
+/// The places of each document, with the texts that may stand there. The first of each has no error.
+const PLACES: [(&str, &[&[&str]]); 5] = [
+    (
+        "a",
+        &[
+            &["", "\n", "include = [\"more.toml\"]"],
+            &[
+                "[service.a]\nendpoints = [\"http://a:1\"]",
+                "[service.a]\nendpoints = [\"http://a:2\"]",
+                "[service.a]\nendpoints = [\"http://127.0.0.1:8080\"]",
+                "[service.a]\nendpoints = [\"http://a:1\"]\ndeadlines.idle = \"7s\"\nretry.max = 3",
+                "[service.a]\nendpoints = [\"http://a:1\"]\nbalance = { hash = \"path:id\" }",
+                "[service.a]\nendpoints = [\"http://a:1\"]\nbalance = { hash = \"header:x-user\" }",
+                "[service.a]\nendpoints = [\"https://a:1\"]\ntls.ca = \"/run/ca\"",
+                "[service.a]\nendpoints = [\"http://a:1\"]\ncredentials = { type = \"header\", name = \"x-k\", value = { env = \"KEY\" } }",
+                "[service.a]\nendpoints = []",
+            ],
+            &[
+                "",
+                "[[route]]\nmatch = \"GET /x/{id}\"\nservice = \"a\"\npriority = 1",
+                "[[route]]\nmatch = \"HEAD /x/{id}\"\nrespond = {}",
+                "[[route]]\nmatch = \"GET /x/id\"\nservice = \"z\"\ncors = \"none\"",
+                "[[route]]\nid = \"get-x-id\"\nmatch = \"/other\"\nservice = \"z\"",
+            ],
+        ],
+    ),
+    (
+        "b",
+        &[
+            &[
+                "[[route]]\nmatch = \"GET /x/{id}\"\nservice = \"a\"\nretry.backoff_min = \"1ms\"\ndeadlines.connect = \"1s\"",
+                "[[route]]\nmatch = \"GET /x/{id}\"\nservice = \"a\"\nlimit = [\"l\", \"5/s per client\"]\ncost = 2",
+            ],
+            &[
+                "[[route]]\nmatch = \"/v/{version}\"\napi = \"v\"\nlimit = \"l\"",
+                "[[route]]\nmatch = \"/s\"\nsplit = [{ service = \"a\" }, { service = \"z\" }]\nretry = {}\nlimit = \"none\"",
+            ],
+            &["", "[[route]]\nmatch = \"/k\"\nservice = \"z\"\nrequest.set = { x-k = { file = \"/run/key\" }, x-l = \"{pth}\" }", "[node]"],
+        ],
+    ),
+    (
+        "main",
+        &[
+            &["version = 1", "version = 1\n", "version = 1 "],
+            &[
+                "",
+                "[defaults]\nlimit = \"9/s per client\"",
+                "[defaults]\nlimit = \"8/s per client\"",
+                "[defaults]\nlimit = \"l\"\ncors = \"none\"\n[defaults.response]\nset = { x-a = \"{nothing}\" }",
+                "[defaults]\nrequest.set = { x-d = { env = \"KEY\", default = \"{sec}\" } }",
+                "[defaults]\nlisten = [\"inner\"]",
+                "[defaults]\nmax_body = true",
+            ],
+            &[
+                "",
+                "[auth.k]\ntype = \"api_key\"",
+                "[auth.k]\ntype = \"api_key\"\nheader = \"x-key\"\nplan = \"free\"",
+                "[auth.k]\ntype = 1",
+            ],
+            &["", "", "[auth.j]\ntype = \"api_key\"\nmode = \"shadow\""],
+            &["[redis]\naddress = \"redis:1\"", "[redis]\naddress = \"redis:1\"\npassword = { env = \"KEY\" }", ""],
+            &["", "[[route]]\nmatch = \"/m\"\nrespond = {}\nauth = \"none\"", "[defaults.request]\nremove = [\"x-r\"]"],
+        ],
+    ),
+    (
+        "n",
+        &[&[
+            "[[route]]\nmatch = \"/n\"\nrespond = {}\nlimit = \"none\"",
+            "[[route]]\nmatch = \"/n\"\nrespond = {}\nauth = \"k\"",
+            "[limit.none]\nrate = \"1/s\"",
+            "[service.z]\nendpoints = [\"http://n:1\"]",
+            "[[route]\nmatch = ",
+        ]],
+    ),
+    (
+        "z",
+        &[
+            &["", "# moved"],
+            &["[service.z]\nendpoints = [\"http://z:1\"]", "[service.z]\nendpoints = [\"http://z:1\", \"http://z:2\"]"],
+            &[
+                "[limit.l]\nrate = \"10/s\"",
+                "[limit.l]\nrate = \"20/s\"\nkey = \"header:x-tenant\"",
+                "[limit.l]\nrate = \"10/s\"\nbackend = \"redis\"",
+                "[limit.l]\nrate = \"1/s\"\nplan = \"free\"",
+                "[limit.l\nrate = \"10/s\"",
+            ],
+            &[
+                "[api.v.versions]\nv1.service = \"a\"\nv2.service = \"z\"",
+                "[api.v.versions]\nv1.service = \"z\"\nv1.request.set = { x-v = \"{nope}\" }",
+            ],
+        ],
+    ),
+];
+
+const OWN_FILES: [&str; 4] = [
+    "",
+    "[listen.inner]\nbind = \"127.0.0.1:8081\"",
+    "[[admin.operators]]\nauth = \"k\"\nclaims = { a = { is = \"b\" } }\nroles = \"admin\"\n[auth.k]\ntype = \"jwt\"\nsecret = { file = \"/run/key\" }",
+    "[cluster]\nbind = \"127.0.0.1:7000\"",
+];
+
+struct SeededRandom(u64);
+
+impl SeededRandom {
+    fn below(&mut self, bound: usize) -> usize {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % bound
+    }
+}
+
+/// What a node has: for each document that is there, the text at each of its places; and the node's files.
+#[derive(Clone, Debug)]
+struct Scene {
+    documents: BTreeMap<usize, Vec<usize>>,
+    own: usize,
+    key_file: Option<&'static str>,
+    key_variable: Option<&'static str>,
+    has_ca: bool,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let documents = PLACES.iter().map(|(_, places)| vec![0; places.len()]).enumerate().collect();
+        Self { documents, own: 0, key_file: Some("one"), key_variable: Some("one"), has_ca: true }
+    }
+
+    fn change(&mut self, random: &mut SeededRandom) {
+        let secret = [Some("one"), Some("{two}"), None][random.below(3)];
+        let index = random.below(PLACES.len());
+        match random.below(24) {
+            0 => self.own = random.below(OWN_FILES.len()),
+            1 | 2 => self.key_file = secret,
+            3 | 4 => self.key_variable = secret,
+            5 => self.has_ca = secret.is_some(),
+            6 => drop(self.documents.remove(&index)),
+            _ => {
+                let places = PLACES[index].1;
+                let place = random.below(places.len());
+                self.documents.entry(index).or_insert_with(|| vec![0; places.len()])[place] = random.below(places[place].len());
+            }
+        }
+    }
+
+    fn documents(&self) -> Vec<Document> {
+        let one = |(index, chosen): (&usize, &Vec<usize>)| {
+            let (name, places) = PLACES[*index];
+            let text: Vec<&str> = places.iter().zip(chosen).map(|(texts, chosen)| texts[*chosen]).collect();
+            document(name, &[("x.toml", &text.join("\n")), ("more.toml", "[[route]]\nmatch = \"/more\"\nrespond = {}\ncost = 2")])
+        };
+        self.documents.iter().map(one).collect()
+    }
+
+    fn files(&self) -> Files {
+        let own = format!("{OWN}{}", OWN_FILES[self.own]).replace("[node]", "[node]\nname = \"n1\"");
+        let files = [("shoal.toml", Some(&*own)), ("/run/key", self.key_file), ("/run/ca", self.has_ca.then_some("ca"))];
+        let files = Files::new(&files.into_iter().filter_map(|(path, text)| Some((path, text?))).collect::<Vec<_>>());
+        self.key_variable.into_iter().fold(files, |files, value| files.env("KEY", value))
+    }
+}
+
+/// Compares all that can be seen, and then what is masked there.
+#[track_caller]
+fn assert_same(kept: &LoadResult, fresh: &LoadResult, about: &str) {
+    assert_eq!(kept.problems, fresh.problems, "{about}");
+    assert_eq!(format!("{kept:?}"), format!("{fresh:?}"), "{about}");
+    if let (Some(kept), Some(fresh)) = (&kept.gateway, &fresh.gateway) {
+        assert!(diff(kept, fresh).is_empty(), "{}: {about}", diff(kept, fresh));
+        for route in kept.routes.iter() {
+            let RouteAction::Forward(forward) = &route.action else { continue };
+            assert!(forward.split.iter().all(|(service, _)| kept.services.iter().any(|own| Arc::ptr_eq(own, service))), "{about}");
+        }
+    }
+}
+
+fn compare(seeds: u64) {
+    let (mut valid, mut invalid, mut copies) = (0, 0, 0);
+    for seed in 0..seeds {
+        let (mut random, mut assembler, mut served) = (SeededRandom(seed), Assembler::default(), Scene::new());
+        let mut last: Option<(GatewayConfig, GatewayConfig)> = None;
+        for step in 0..60 {
+            let mut scene = served.clone();
+            (0..random.below(3)).for_each(|_| scene.change(&mut random));
+            let (documents, files, about) = (scene.documents(), scene.files(), format!("seed {seed}, step {step}: {scene:?}"));
+            if random.below(3) == 0 {
+                assert_same(&assembler.check_documents(&documents), &Assembler::default().check_documents(&documents), &about);
+            }
+            let assemble = |assembler: &mut Assembler| assembler.assemble(Path::new("shoal.toml"), &files, &documents);
+            let (kept, fresh) = (assemble(&mut assembler), assemble(&mut Assembler::default()));
+            assert_same(&kept, &fresh, &about);
+            let Some((kept, fresh)) = kept.gateway.zip(fresh.gateway) else {
+                invalid += 1;
+                continue;
+            };
+            valid += 1;
+            if let Some((kept_before, fresh_before)) = &last {
+                assert_eq!(diff(kept_before, &kept), diff(fresh_before, &fresh), "{about}");
+                copies += kept.routes.iter().filter(|route| kept_before.routes.iter().any(|before| route.is_copy_of(before))).count();
+            }
+            // The others stay drafts.
+            if random.below(3) > 0 {
+                (served, last) = (scene, Some((kept, fresh)));
+            }
+        }
+    }
+    // The test would prove nothing if all results were errors, or nothing were used again.
+    assert!(valid > invalid && invalid > valid / 20 && copies > valid, "{valid} valid, {invalid} invalid, {copies} copies");
+}
+
+#[test]
+fn what_was_assembled_before_never_changes_a_result() {
+    compare(30);
+}
+
+#[test]
+#[ignore = "minutes in a debug build"]
+fn what_was_assembled_before_never_changes_a_result_with_many_seeds() {
+    compare(500);
+}
+
+/// A document with a service and routes to it. `more` follows them.
+fn team(number: usize, routes: usize, more: &str) -> Document {
+    let mut text = format!("[service.s{number}]\nendpoints = [\"http://10.0.0.1:{}\"]\n", 1000 + number);
+    for route in 0..routes {
+        let _ = writeln!(text, "[[route]]\nmatch = \"GET /t{number}/r{route}/{{id}}\"\nservice = \"s{number}\"\nlimit = \"all\"");
+    }
+    document(&format!("team{number:05}"), &[("a.toml", &(text + more))])
+}
+
+fn main_document(defaults: &str, more: &str) -> Document {
+    document(
+        "main",
+        &[("a.toml", &format!("[defaults]\n{defaults}\n{more}\n[limit.all]\nrate = \"1000/s\"\n[auth.k]\ntype = \"api_key\""))],
+    )
+}
+
+fn served(assembler: &mut Assembler, documents: &[Document]) -> GatewayConfig {
+    let loaded = assembler.assemble(Path::new("shoal.toml"), &Files::new(&[("shoal.toml", OWN)]), documents);
+    loaded.gateway.unwrap_or_else(|| panic!("{:#?}", loaded.problems))
+}
+
+fn built_again(old: &GatewayConfig, new: &GatewayConfig) -> usize {
+    new.routes.iter().filter(|route| !old.routes.get(route.id.as_str()).is_some_and(|before| route.is_copy_of(before))).count()
+}
+
+const NEW_ROUTE: &str = "[[route]]\nmatch = \"/new\"\nrespond = {}\n";
+
+#[test]
+fn only_the_routes_of_a_changed_document_are_built_again() {
+    let mut assembler = Assembler::default();
+    let documents = [main_document("compress = true", ""), team(0, 3, ""), team(1, 3, "")];
+    let before = served(&mut assembler, &documents);
+    for (index, changed, expected) in [
+        (1, team(0, 3, NEW_ROUTE), 4),
+        // The limit and the provider move to other lines.
+        (0, main_document("compress = true", NEW_ROUTE), 1),
+        (0, main_document("compress = false", ""), 6),
+    ] {
+        let mut draft = documents.clone();
+        draft[index] = changed;
+        assembler.check_documents(&draft);
+        assert_eq!(built_again(&before, &served(&mut assembler, &draft)), expected);
+        assert_eq!(built_again(&before, &served(&mut assembler, &documents)), 0, "a draft leaves what is served in the cache");
+    }
+}
+
+#[test]
+fn a_route_does_not_lose_a_limit_that_was_hidden_by_a_syntax_error() {
+    let mut assembler = Assembler::default();
+    let with = |header: &str| [document("main", &[("a.toml", &format!("{header}\nrate = \"1/s\""))]), team(0, 1, "")];
+    assert!(assembler.check_documents(&with("[limit.all")).gateway.is_none());
+    let gateway = assembler.check_documents(&with("[limit.all]")).gateway.expect("no error");
+    assert!(gateway.routes.iter().all(|route| route.limits.len() == 1));
+}
+
+#[test]
+fn old_versions_and_removed_documents_are_forgotten() {
+    let mut assembler = Assembler::default();
+    let mut contents = Vec::new();
+    for step in 0..100 {
+        let documents = [main_document("", &format!("# {step}")), team(step, 1, "")];
+        served(&mut assembler, &documents);
+        contents.extend(documents.map(|document| Arc::downgrade(&document.content)));
+    }
+    assert_eq!(contents.iter().filter(|content| content.strong_count() > 0).count(), 3 + 16);
+}
+
+#[test]
+#[ignore = "prints times, which mean something only with --release"]
+#[expect(clippy::disallowed_methods, clippy::print_stdout, reason = "this test measures")]
+fn a_change_among_ten_thousand_routes_takes_a_fraction_of_the_first_assembly() {
+    for (teams, routes) in [(100, 100), (10_000, 1)] {
+        let mut documents: Vec<Document> = (0..teams).map(|number| team(number, routes, "")).collect();
+        documents.insert(0, main_document("compress = true", ""));
+        let mut assembler = Assembler::default();
+        let begun = std::time::Instant::now();
+        let mut gateway = served(&mut assembler, &documents);
+        let first = begun.elapsed();
+        println!("{teams} documents of {routes} routes: {first:.1?} at first");
+        type Change<'a> = &'a dyn Fn(usize) -> Document;
+        let changes: [(&str, usize, Change<'_>); 4] = [
+            ("a document with as many routes", 1, &|step| team(0, routes, &format!("# {step}"))),
+            ("a route more before all others", 1, &|step| team(0, routes + step + 1, "")),
+            ("what all routes use has moved", 0, &|step| main_document("compress = true", &"\n".repeat(step + 1))),
+            ("[defaults]", 0, &|step| main_document(&format!("max_body = \"{}KiB\"", step + 1), "")),
+        ];
+        for (what, index, change) in changes {
+            let mut times = Vec::new();
+            for step in 0..15 {
+                documents[index] = change(step);
+                let begun = std::time::Instant::now();
+                let next = served(&mut assembler, &documents);
+                let assembled = begun.elapsed();
+                diff(&gateway, &next);
+                let compared = begun.elapsed();
+                gateway = next;
+                times.push((begun.elapsed(), assembled, compared - assembled));
+            }
+            times.sort();
+            let (all, assembled, compared) = times[0];
+            println!("  {what}: {all:.1?}, of which {assembled:.1?} to assemble, {compared:.1?} to compare, the rest to free");
+            assert!(what == "[defaults]" || all < first / 2);
+        }
+    }
+}

@@ -82,6 +82,11 @@ impl LimitPolicy {
         &self.name
     }
 
+    /// Whether the seed of the cluster is the one that this policy was made with.
+    pub fn has_current_seed(&self) -> bool {
+        self.state.prefix_version.load(Relaxed) == self.prefix_version
+    }
+
     /// Starts the hash of a key of this limit.
     pub fn key_hasher(&self) -> KeyHasher {
         if !(self.is_cluster_wide || self.is_store_backed || self.is_quota)

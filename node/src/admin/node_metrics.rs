@@ -117,7 +117,8 @@ fn update_actor_metrics(node: &Node) {
 pub(crate) fn remove_stale_series(node: &Node) {
     let snapshot = node.snapshot.load_full();
     let gateway = &snapshot.gateway;
-    let limits: HashMap<&str, &str> = snapshot.limits().map(|live| (live.limit.name.as_str(), basis(&live.limit))).collect();
+    let limits: HashMap<&str, &Limit> =
+        snapshot.routes.iter().flat_map(|live| live.all_limits()).map(|it| (it.limit.name.as_str(), &*it.limit)).collect();
     let services: HashSet<&str> = gateway.services.iter().map(|service| service.name.as_str()).collect();
     let listeners: HashSet<&str> = gateway.listeners.iter().map(|listener| listener.name.as_str()).collect();
     let routes: HashSet<&str> = snapshot.served_routes().map(|live| live.route.id.as_str()).collect();
@@ -130,12 +131,11 @@ pub(crate) fn remove_stale_series(node: &Node) {
         ConfigObject::Provider => !gateway.providers.iter().any(|provider| provider.name.as_str() == name),
         ConfigObject::Certificate => !certificates.contains(name),
     });
-    let concurrent: HashSet<&str> =
-        snapshot.limits().filter(|live| live.limit.concurrent.is_some()).map(|live| live.limit.name.as_str()).collect();
-    node.telemetry.metrics.remove_series(&RATELIMIT_IN_FLIGHT, |labels| labels.iter().any(|limit| !concurrent.contains(&**limit)));
+    let is_concurrent = |name: &str| limits.get(name).is_some_and(|limit| limit.concurrent.is_some());
+    node.telemetry.metrics.remove_series(&RATELIMIT_IN_FLIGHT, |labels| labels.iter().any(|limit| !is_concurrent(limit)));
     // A limit whose decisions have another basis than before must not be in two series.
     node.telemetry.metrics.remove_series(&RATELIMIT_DECISIONS, |labels| match labels {
-        [limit, _, before] => limits.get(&**limit).is_some_and(|basis| *basis != &**before),
+        [limit, _, before] => limits.get(&**limit).is_some_and(|limit| basis(limit) != &**before),
         _ => false,
     });
 }

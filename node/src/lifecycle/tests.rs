@@ -1,5 +1,7 @@
 //! Compares explanations with the decisions for real requests: the same configuration, the same request, the same moment.
 
+mod documents;
+
 use crate::{
     admin::explain::*,
     lifecycle::{running_node::RunningNode, startup::start},

@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderValue};
 use std::{hash::Hasher, sync::Arc};
 
 /// The marks of one route, one for each listener that serves it. Empty if the route does not forward.
+#[derive(Clone)]
 pub(crate) struct LoopMarks(Box<[(ListenerName, HeaderValue)]>);
 
 impl LoopMarks {

@@ -40,7 +40,7 @@ use config::{PoolPolicy, ServiceConfig, ServiceName};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::{Duration, Instant},
 };
 
@@ -77,6 +77,8 @@ struct ServiceActors {
     /// By endpoint name.
     pools: BTreeMap<String, Arc<PoolSlot>>,
     is_configured: bool,
+    /// What all these actors have been set up for. A revision that takes it over changes nothing for them.
+    applied: Weak<LiveService>,
 }
 
 /// An actor that could not be added to the tree. What it would maintain serves without it.
@@ -158,9 +160,9 @@ impl Supervision {
         let mut failed = Vec::new();
         let mut services = self.lock_services();
         let snapshot = self.snapshot.load_full();
-        let wanted: BTreeSet<&ServiceName> = snapshot.services.iter().map(|live| &live.service.name).collect();
-        for (_, entry) in services.iter_mut().filter(|(name, _)| !wanted.contains(name)) {
+        for (_, entry) in services.iter_mut().filter(|(name, _)| snapshot.service(name).is_none()) {
             entry.is_configured = false;
+            entry.applied = Weak::new();
             if let Some(actor) = entry.service_actor.take() {
                 entry.branch.remove(actor.id());
             }
@@ -185,7 +187,7 @@ impl Supervision {
     fn update_service(
         self: &Arc<Self>,
         services: &mut BTreeMap<ServiceName, ServiceActors>,
-        live: &LiveService,
+        live: &Arc<LiveService>,
         now: Instant,
         failed: &mut Vec<UnsupervisedActor>,
     ) {
@@ -196,11 +198,22 @@ impl Supervision {
             if let Err(why) = self.services.add(Child::supervisor(&branch)) {
                 return failed.push(UnsupervisedActor { id: branch.id().clone(), why });
             }
-            let actors =
-                ServiceActors { branch, service_actor: None, tokens: None, methods: None, pools: BTreeMap::new(), is_configured: true };
+            let actors = ServiceActors {
+                branch,
+                service_actor: None,
+                tokens: None,
+                methods: None,
+                pools: BTreeMap::new(),
+                is_configured: true,
+                applied: Weak::new(),
+            };
             services.insert(name.clone(), actors);
         }
         let entry = services.get_mut(name).expect("a service without an entry has just been given one");
+        if entry.applied.as_ptr() == Arc::as_ptr(live) {
+            return;
+        }
+        let failed_before = failed.len();
         entry.is_configured = true;
         self.update_endpoints(entry, live, None, now, failed);
         self.update_tokens(entry, live, failed);
@@ -216,6 +229,8 @@ impl Supervision {
                 }
             }
         }
+        // What could not be added is tried again with the next revision.
+        entry.applied = if failed.len() == failed_before { Arc::downgrade(live) } else { Weak::new() };
     }
 
     /// Gives the token for the service's endpoints an actor, unless it has one from an earlier revision.

@@ -6,33 +6,18 @@ use cluster::{
     gossip::Membership,
     health::ServiceHealth,
     member::{MemberInfo, MemberState},
-    offload,
 };
-use config::{Locality, Revision};
+use config::Locality;
 use std::{collections::BTreeMap, sync::Arc};
 
 impl ClusterNode {
     /// Publishes changes of this node by gossip.
     pub(super) async fn publish_own_info(&self) -> String {
         let mut published: Option<MemberInfo> = None;
-        let mut hashed: Option<(Revision, Arc<str>)> = None;
         loop {
             self.update_region_silence();
             if let Some(environment) = self.environment() {
-                let gateway = environment.snapshot.load().gateway.clone();
-                let configuration = match hashed.take().filter(|(revision, _)| *revision == gateway.revision) {
-                    Some((_, configuration)) => configuration,
-                    // Hashing thousands of routes takes a while, so it does not run on a thread that serves requests.
-                    None => {
-                        offload(&*self.world, {
-                            let gateway = gateway.clone();
-                            move || gateway.shared_revision().0
-                        })
-                        .await
-                    }
-                };
-                hashed = Some((gateway.revision.clone(), configuration.clone()));
-                let info = self.own_info(environment, configuration);
+                let info = self.own_info(environment);
                 if published.as_ref() != Some(&info) {
                     self.gossip.publish(info.clone());
                     published = Some(info);
@@ -42,7 +27,7 @@ impl ClusterNode {
         }
     }
 
-    fn own_info(&self, environment: &MemberEnvironment, configuration: Arc<str>) -> MemberInfo {
+    fn own_info(&self, environment: &MemberEnvironment) -> MemberInfo {
         let snapshot = environment.snapshot.load();
         let now = self.world.now();
         let health = snapshot
@@ -62,6 +47,7 @@ impl ClusterNode {
         // In steps of ten percent, because each change is sent to all members.
         let share = environment.connections.total() * 10 / snapshot.gateway.node.max_connections.max(1);
         let load = u8::try_from(share.min(10) * 10).unwrap_or(100);
+        let configuration = snapshot.gateway.revision.0.clone();
         let info = member_info(&self.cluster_config, &self.node_config, self.peers.me().address, configuration, self.state());
         MemberInfo { load, health, ..info }
     }

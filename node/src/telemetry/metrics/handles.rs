@@ -23,13 +23,13 @@ use std::{
 };
 
 /// The metrics of a route.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct RouteMetrics {
     metrics: Arc<Metrics>,
     route: Arc<str>,
     /// The path as in the route's `match`.
     template: Arc<str>,
-    cells: OnceLock<Box<RouteCells>>,
+    cells: OnceLock<Arc<RouteCells>>,
 }
 
 #[derive(Debug)]
@@ -115,7 +115,7 @@ impl RouteMetrics {
 
     fn cells(&self) -> &RouteCells {
         self.cells.get_or_init(|| {
-            Box::new(RouteCells {
+            Arc::new(RouteCells {
                 durations: Default::default(),
                 codes: CounterSlots::default(),
                 bytes_in: self.metrics.counter(&HTTP_REQUEST_BYTES, &[&self.route]),

@@ -1,0 +1,63 @@
+//! A provider of a snapshot, with what verifies its credentials.
+
+use super::{
+    SharedState,
+    files_read::{FileLog, FilesRead},
+};
+use crate::{
+    live::{auth::LiveAuthMethod, start_error::StartError},
+    protocol::tls::ReadFile,
+    telemetry::metrics::ProviderMetrics,
+};
+use config::{AuthMethod, AuthProvider, GatewayConfig};
+use http::HeaderValue;
+use std::{sync::Arc, time::SystemTime};
+
+/// A way to authenticate callers.
+pub(crate) struct LiveProvider {
+    /// Among the providers of the snapshot.
+    pub(crate) index: u32,
+    pub(crate) provider: Arc<AuthProvider>,
+    pub(crate) method: LiveAuthMethod,
+    /// The value of `WWW-Authenticate` for callers that are not authenticated.
+    pub(crate) challenge: HeaderValue,
+    pub(crate) metrics: ProviderMetrics,
+    files: FilesRead,
+}
+
+impl LiveProvider {
+    /// Whether preparing the provider again would give the same. Blocks on files.
+    pub(super) fn is_current(&self, provider: &Arc<AuthProvider>, read: ReadFile<'_>) -> bool {
+        Arc::ptr_eq(&self.provider, provider) && self.files.are_unchanged(read)
+    }
+
+    pub(super) fn prepare(
+        index: u32,
+        provider: &Arc<AuthProvider>,
+        gateway: &GatewayConfig,
+        shared: &SharedState<'_>,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Self, StartError> {
+        let before = shared.previous.and_then(|before| before.providers.iter().find(|live| live.provider.name == provider.name));
+        let (files, state_dir) = (FileLog::new(read), gateway.node.state_dir.as_deref());
+        let method = LiveAuthMethod::prepare(provider, before.map(|before| &**before), shared, state_dir, &|path| files.read(path), wall)
+            .map_err(|error| StartError::Auth { part: format!("[auth.{}]", provider.name), why: error.to_string() })?;
+        let challenge = match &provider.header {
+            _ if matches!(provider.method, AuthMethod::Basic { .. }) => {
+                HeaderValue::from_static("Basic realm=\"shoal\", charset=\"UTF-8\"")
+            }
+            name if *name == http::header::AUTHORIZATION => HeaderValue::from_static("Bearer realm=\"shoal\""),
+            // No scheme is registered for API keys in a header of their own. This one names the header.
+            name => HeaderValue::try_from(format!("ApiKey realm=\"shoal\", header=\"{name}\"")).expect("a name is a value"),
+        };
+        Ok(Self {
+            index,
+            provider: provider.clone(),
+            method,
+            challenge,
+            metrics: ProviderMetrics::new(shared.metrics, provider.name.as_str()),
+            files: files.finish(),
+        })
+    }
+}

@@ -1,0 +1,243 @@
+//! A route of a snapshot, with its services, limits, providers and metrics at hand.
+
+use super::{LiveProvider, LiveService, ServicesByName, SharedState};
+use crate::{
+    live::{auth::LiveAuthMethod, loop_marks::LoopMarks},
+    outbound::added_headers::added_names,
+    protocol::field_values::{quoted_string, seconds_rounded_up},
+    telemetry::metrics::RouteMetrics,
+};
+use actors::{limiter::LimitPolicy, overload::RouteLoad};
+use config::{AuthMethod, AuthRule, DirectResponse, KeyPart, LimitMode, ListenerConfig, RedirectAction, Route, RouteAction};
+use http::HeaderValue;
+use std::sync::Arc;
+
+/// A route with everything that its requests need.
+#[derive(Clone)]
+pub(crate) struct LiveRoute {
+    pub(crate) route: Arc<Route>,
+    pub(crate) action: LiveAction,
+    /// The route as it is for each version of its API, in their order.
+    pub(crate) versions: Vec<Arc<LiveRoute>>,
+    /// The API and its version, if the route is for one.
+    pub(crate) version: Option<(Arc<str>, Arc<str>)>,
+    /// In the order in which they are asked. Empty for a public route.
+    pub(crate) providers: Vec<Arc<LiveProvider>>,
+    /// The headers in which other routes expect API keys.
+    pub(crate) other_key_headers: Vec<http::HeaderName>,
+    /// The query parameters in which other routes expect API keys.
+    pub(crate) other_key_parameters: Vec<Arc<str>>,
+    /// The cookies with credentials, which endpoints do not get. Browsers send them to every route of a host.
+    pub(crate) credential_cookies: Vec<Arc<str>>,
+    /// Headers that only an external service may set.
+    pub(crate) service_headers: Vec<http::HeaderName>,
+    pub(crate) limits: Vec<LiveLimit>,
+    /// The limits on requests at once, which `limits` does not have.
+    pub(crate) concurrent_limits: Vec<LiveLimit>,
+    /// The value of `RateLimit-Policy`. `None` if no limit is enforced.
+    pub(crate) limit_policies: Option<HeaderValue>,
+    pub(crate) metrics: RouteMetrics,
+    pub(crate) loop_marks: LoopMarks,
+    /// Whether the headers that shoal adds to requests have to be among the caller's.
+    pub(crate) names_added_header: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct LiveLimit {
+    pub(crate) limit: Arc<config::Limit>,
+    pub(crate) policy: Arc<LimitPolicy>,
+    /// The name as a structured field's string.
+    pub(crate) quoted_name: String,
+}
+
+#[derive(Clone)]
+pub(crate) enum LiveAction {
+    Forward(LiveForward),
+    Redirect(RedirectAction),
+    Respond(DirectResponse),
+}
+
+#[derive(Clone)]
+pub(crate) struct LiveForward {
+    pub(crate) split: Vec<RouteService>,
+    pub(crate) sticky: Option<KeyPart>,
+}
+
+/// One of the services of a route.
+#[derive(Clone)]
+pub(crate) struct RouteService {
+    /// The running total of weights, so that a number below the last total picks one.
+    pub(crate) upto: u64,
+    pub(crate) service: Arc<LiveService>,
+    /// What the route's requests take there.
+    pub(crate) load: Arc<RouteLoad>,
+}
+
+/// What [`LiveRoute::prepare`] needs beside the route.
+pub(super) struct RouteSetup<'a> {
+    pub(super) services: &'a ServicesByName,
+    pub(super) providers: &'a [Arc<LiveProvider>],
+    pub(super) listeners: &'a [Arc<ListenerConfig>],
+    /// A number that is unique to this node.
+    pub(super) node: u64,
+    pub(super) shared: &'a SharedState<'a>,
+}
+
+impl LiveRoute {
+    pub(crate) fn all_limits(&self) -> impl Iterator<Item = &LiveLimit> {
+        self.limits.iter().chain(&self.concurrent_limits)
+    }
+
+    /// Returns the route for `copy`, which is a copy of that of `original`. If nothing differs, that is `original` itself.
+    pub(super) fn take_over(original: &Arc<Self>, copy: &Arc<Route>, services: &ServicesByName) -> Arc<Self> {
+        if Arc::ptr_eq(&original.route, copy) && original.has_current(services) {
+            return original.clone();
+        }
+        let mut live = Self { route: copy.clone(), ..Self::clone(original) };
+        if let LiveAction::Forward(forward) = &mut live.action {
+            forward.split.iter_mut().for_each(|to| to.service = services[&to.service.service.name].clone());
+        }
+        for own in live.limits.iter_mut().chain(&mut live.concurrent_limits) {
+            own.limit = copy.limits.iter().find(|limit| limit.name == own.limit.name).expect("a copy has the same limits").clone();
+        }
+        let versions = copy.versions.iter().flat_map(|versions| &versions.routes);
+        live.versions.iter_mut().zip(versions).for_each(|(version, copy)| *version = Self::take_over(version, copy, services));
+        Arc::new(live)
+    }
+
+    fn has_current(&self, services: &ServicesByName) -> bool {
+        let split = if let LiveAction::Forward(forward) = &self.action { &forward.split[..] } else { &[] };
+        split.iter().all(|to| Arc::ptr_eq(&to.service, &services[&to.service.service.name]))
+            && self.versions.iter().all(|version| version.has_current(services))
+    }
+
+    pub(super) fn prepare(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
+        let mut live = Self::without_versions(route, setup);
+        if let Some(versions) = &route.versions {
+            let routes = versions.routes.iter().zip(&versions.api.versions).map(|(route, version)| {
+                Arc::new(Self {
+                    version: Some((versions.api.name.clone(), version.name.clone())),
+                    limits: live.limits.clone(),
+                    concurrent_limits: live.concurrent_limits.clone(),
+                    ..Self::without_versions(route, setup)
+                })
+            });
+            live.versions = routes.collect();
+        }
+        live
+    }
+
+    fn without_versions(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
+        let RouteSetup { services, providers, listeners, node, shared } = *setup;
+        let action = match &route.action {
+            RouteAction::Redirect(redirect) => LiveAction::Redirect(redirect.clone()),
+            RouteAction::Respond(respond) => LiveAction::Respond(respond.clone()),
+            RouteAction::Forward(forward) => {
+                let mut total = 0;
+                let mut split = Vec::with_capacity(forward.split.len());
+                for (service, weight) in &forward.split {
+                    total += u64::from(*weight);
+                    let service = services[&service.name].clone();
+                    split.push(RouteService { upto: total, load: service.load.route(route.id.as_str()), service });
+                }
+                LiveAction::Forward(LiveForward { split, sticky: forward.sticky.clone() })
+            }
+        };
+        let (concurrent_limits, limits): (Vec<_>, Vec<_>) = route
+            .limits
+            .iter()
+            .map(|limit| LiveLimit {
+                limit: limit.clone(),
+                policy: shared.limiter.prepare_policy(limit),
+                quoted_name: quoted_string(limit.name.as_str()),
+            })
+            .partition(|live| live.limit.concurrent.is_some());
+        let limit_policies = limit_policies(limits.iter());
+        let named = |live: &&Arc<LiveProvider>| route.providers.iter().any(|provider| provider.name == live.provider.name);
+        let enforces = |live: &&Arc<LiveProvider>| live.provider.mode == LimitMode::Enforce;
+        let mut own: Vec<_> = providers.iter().filter(named).cloned().collect();
+        if route.auth_rule == AuthRule::All {
+            let written_at = |live: &LiveProvider| route.providers.iter().position(|provider| provider.name == live.provider.name);
+            own.sort_by_key(|live| (matches!(live.method, LiveAuthMethod::External(_)), written_at(live)));
+        }
+        Self {
+            route: route.clone(),
+            action,
+            versions: Vec::new(),
+            version: None,
+            providers: own,
+            other_key_headers: providers
+                .iter()
+                .filter(|it| !named(it) && enforces(it) && it.provider.method.is_api_key())
+                .map(|it| it.provider.header.clone())
+                .collect(),
+            other_key_parameters: providers
+                .iter()
+                .filter(|it| !named(it) && enforces(it))
+                .filter_map(|it| it.provider.query.clone())
+                .collect(),
+            credential_cookies: providers
+                .iter()
+                .filter(|it| enforces(it) && (named(it) || !it.provider.forwards_token()))
+                .filter_map(|it| it.provider.cookie.clone())
+                .collect(),
+            service_headers: route
+                .providers
+                .iter()
+                .filter_map(|provider| match &provider.method {
+                    AuthMethod::External(policy) => Some(policy.endpoint_headers.iter().cloned()),
+                    _ => None,
+                })
+                .flatten()
+                .collect(),
+            limits,
+            concurrent_limits,
+            limit_policies,
+            metrics: RouteMetrics::new(shared.metrics, route.id.as_str(), path_template(route)),
+            loop_marks: LoopMarks::new(node, route, listeners),
+            names_added_header: names_added_header(route),
+        }
+    }
+}
+
+/// Whether the route, one of its versions or anything that they use may read or change a header that shoal adds.
+fn names_added_header(route: &Route) -> bool {
+    // An external service gets the headers of the request, and may change any of them.
+    route.providers.iter().any(|provider| matches!(provider.method, AuthMethod::External(_)))
+        || added_names().iter().any(|name| route.names_header(name))
+        || route.versions.iter().flat_map(|versions| &versions.routes).any(|route| names_added_header(route))
+}
+
+/// The path of a match as it was written, without the host.
+fn path_template(route: &Route) -> Arc<str> {
+    let written = &route.matcher.match_text;
+    written.find('/').map_or_else(|| written.clone(), |slash| written[slash..].into())
+}
+
+/// The value of `RateLimit-Policy`: `"name";q=BURST;w=SECONDS`, with the seconds that an empty bucket takes to fill.
+pub(crate) fn limit_policies<'a>(limits: impl Iterator<Item = &'a LiveLimit>) -> Option<HeaderValue> {
+    let enforced = limits.filter(|limited| limited.limit.mode == LimitMode::Enforce);
+    let policies: Vec<_> = enforced
+        .map(|limited| {
+            let window = seconds_rounded_up(limited.policy.refill()).max(1);
+            format!("{};q={};w={window}", limited.quoted_name, limited.policy.burst())
+        })
+        .collect();
+    if policies.is_empty() { None } else { HeaderValue::try_from(policies.join(", ")).ok() }
+}
+
+impl LiveForward {
+    /// Chooses a service by weight. `number` is random, or a hash of the caller's sticky key.
+    pub(crate) fn choose_service(&self, number: u64) -> &RouteService {
+        match self.split.as_slice() {
+            [only] => only,
+            split => {
+                let total = split.last().map_or(1, |last| last.upto);
+                // Multiply and shift distribute as evenly as a remainder, and need no division.
+                let point = ((u128::from(number) * u128::from(total)) >> 64) as u64;
+                let index = split.partition_point(|one| one.upto <= point);
+                &split[index.min(split.len() - 1)]
+            }
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! A service of a snapshot, with its endpoints, connections and health.
+
+use super::{
+    SharedState,
+    files_read::{FileLog, FilesRead},
+};
+use crate::{
+    live::{grpc_methods::GrpcMethods, start_error::StartError},
+    outbound::{
+        upstream::{EndpointProber, Upstream, Upstreams},
+        upstream_credentials::ServiceCredentials,
+    },
+    protocol::{
+        tls::{ReadFile, UpstreamTls},
+        transcoding::DefinitionError,
+    },
+    telemetry::metrics::{OverloadMetrics, ServiceMetrics},
+};
+use actors::{
+    overload::ServiceLoad,
+    service::{
+        Balancer, BalancerTarget, Breaker, EndpointRank, EndpointSet, RetryBudget, ServiceEndpoint, ServiceState,
+        endpoint_list::{EndpointList, LocatedEndpoint},
+    },
+};
+use arc_swap::ArcSwap;
+use cluster::World;
+use config::{GatewayConfig, Locality, NodeConfig, ServiceConfig};
+use fnv::FnvHasher;
+use std::{
+    hash::Hasher,
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
+
+pub(crate) struct LiveService {
+    /// A copy that no other `LiveService` has. By that the actor of the service knows that it has to publish its endpoints again.
+    pub(crate) service: Arc<ServiceConfig>,
+    /// The service as the configuration has it.
+    original: Arc<ServiceConfig>,
+    files: FilesRead,
+    /// Changes with DNS. Each attempt of a request loads it once.
+    pub(crate) endpoints: ArcSwap<Endpoints>,
+    /// `None` if no endpoint speaks TLS.
+    tls: Option<Arc<UpstreamTls>>,
+    pub(crate) credentials: Option<ServiceCredentials>,
+    /// `None` if the service is not called by callers with JSON.
+    pub(crate) methods: Option<GrpcMethods>,
+    /// The health of the endpoints. It is the same in all revisions that have the service.
+    pub(crate) state: Arc<ServiceState>,
+    pub(crate) budget: Arc<RetryBudget>,
+    /// Whether it is overloaded. This, too, is the same in all revisions.
+    pub(crate) load: Arc<ServiceLoad>,
+    pub(crate) metrics: ServiceMetrics,
+    /// `None` without `overload`.
+    pub(crate) overload_metrics: Option<OverloadMetrics>,
+}
+
+/// The endpoints of a service at one time.
+pub(crate) struct Endpoints {
+    /// Their names are unique.
+    pub(crate) located: Arc<[LocatedEndpoint]>,
+    /// In the order of `located`.
+    pub(crate) upstreams: Vec<Arc<Upstream>>,
+    pub(crate) balancer: Arc<Balancer>,
+}
+
+impl LiveService {
+    /// Whether preparing the service again would give the same. Blocks on files.
+    pub(super) fn is_current(&self, service: &Arc<ServiceConfig>, read: ReadFile<'_>) -> bool {
+        Arc::ptr_eq(&self.original, service) && self.files.are_unchanged(read)
+    }
+
+    pub(super) fn prepare(
+        original: &Arc<ServiceConfig>,
+        gateway: &GatewayConfig,
+        shared: &SharedState<'_>,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Self, StartError> {
+        let service = &Arc::new(ServiceConfig::clone(original));
+        let files = FileLog::new(read);
+        let read: ReadFile<'_> = &|path| files.read(path);
+        let failed = |key: &'static str| move |error| StartError::Tls { part: format!("[service.{}] {key}", service.name), error };
+        let tls = if speaks_tls(service) {
+            let loaded = UpstreamTls::load(&service.tls, service.protocol, shared.roots, read, wall);
+            Some(Arc::new(loaded.map_err(failed("tls"))?))
+        } else {
+            None
+        };
+        let before = shared.previous.and_then(|before| before.service(&service.name));
+        let tokens_before = before.and_then(|before| before.credentials.as_ref());
+        let prepare = |credentials| ServiceCredentials::prepare(credentials, tokens_before, shared.roots, read, wall, shared.now);
+        let credentials = service.credentials.as_ref().map(prepare).transpose().map_err(failed("credentials"))?;
+        let methods_before = before.and_then(|before| before.methods.as_ref());
+        let prepare = |settings| GrpcMethods::prepare(settings, service, methods_before, gateway.node.state_dir.as_deref(), read);
+        let methods = service.grpc.as_ref().map(prepare).transpose().map_err(|DefinitionError { place, message: why }| {
+            let part = format!("[service.{}] grpc", service.name);
+            StartError::Definitions { part, place, why }
+        })?;
+        let breaker = match before {
+            Some(before) => before.state.breaker().clone(),
+            None => Arc::new(Breaker::new(&service.breaker, service.outlier.as_ref())),
+        };
+        let budget = match before {
+            Some(before) if before.service.retry == service.retry => before.budget.clone(),
+            _ => Arc::new(RetryBudget::new(&service.retry, shared.now)),
+        };
+        // The new revision starts with the addresses that DNS lookups have found so far.
+        let mut names = match before {
+            Some(before) => EndpointList::resume(service, &before.state.resolved().known, shared.now),
+            None => EndpointList::new(service, shared.now),
+        };
+        for pods in &service.pods {
+            if let Some(known) = shared.pods.known(gateway, &pods.service) {
+                names.observe_pods(&pods.service, &known, shared.now);
+            }
+        }
+        let (upstreams, now) = (shared.upstreams, shared.now);
+        let setup = EndpointSetup { service, tls: tls.as_ref(), breaker: &breaker, upstreams, node: &gateway.node, now };
+        let was = before.map(|before| before.endpoints.load_full());
+        let endpoints = Endpoints::new(names.endpoints().clone(), &setup, was.as_deref());
+        let state = match before {
+            Some(before) => before.state.clone(),
+            None => ServiceState::new(breaker, endpoints.endpoint_set(service, shared.world)),
+        };
+        Ok(Self {
+            service: service.clone(),
+            original: original.clone(),
+            files: files.finish(),
+            endpoints: ArcSwap::from_pointee(endpoints),
+            tls,
+            credentials,
+            methods,
+            state,
+            budget,
+            load: before.map_or_else(|| ServiceLoad::new(service.name.as_str()), |before| before.load.clone()),
+            overload_metrics: service.overload.map(|policy| OverloadMetrics::new(shared.metrics, service.name.as_str(), policy.mode)),
+            metrics: ServiceMetrics::new(shared.metrics, service.name.as_str()),
+        })
+    }
+
+    /// Replaces the endpoints. Those that stay keep their connections and their health.
+    pub(crate) fn set_endpoints(&self, located: Arc<[LocatedEndpoint]>, upstreams: &Upstreams, node: &NodeConfig, now: Instant) {
+        let setup = EndpointSetup { service: &self.service, tls: self.tls.as_ref(), breaker: self.state.breaker(), upstreams, node, now };
+        let endpoints = Endpoints::new(located, &setup, Some(&self.endpoints.load()));
+        self.endpoints.store(Arc::new(endpoints));
+    }
+
+    /// Has health checks and new connections use these endpoints and certificates. To be called when the revision serves, and when its
+    /// endpoints have changed.
+    pub(crate) fn activate(&self, world: &Arc<dyn World>) {
+        self.credentials.iter().for_each(ServiceCredentials::activate);
+        self.methods.iter().for_each(|methods| methods.activate(&self.service.name));
+        self.endpoints
+            .load()
+            .upstreams
+            .iter()
+            .filter(|upstream| upstream.target.tls)
+            .for_each(|upstream| upstream.renew_tls(self.tls.clone()));
+        self.state.set_endpoints(self.endpoints.load().endpoint_set(&self.service, world), world.now());
+    }
+}
+
+/// Whether an endpoint of the service speaks TLS, or will do so once one is found.
+fn speaks_tls(service: &ServiceConfig) -> bool {
+    service.endpoints.iter().any(|endpoint| endpoint.tls)
+        || service.pods.iter().any(|pods| pods.tls)
+        || service.discovery.srv.as_ref().is_some_and(|lookup| lookup.tls)
+}
+
+/// What [`Endpoints::new`] needs beside the addresses.
+struct EndpointSetup<'a> {
+    service: &'a ServiceConfig,
+    tls: Option<&'a Arc<UpstreamTls>>,
+    breaker: &'a Arc<Breaker>,
+    upstreams: &'a Upstreams,
+    node: &'a NodeConfig,
+    now: Instant,
+}
+
+impl Endpoints {
+    /// Endpoints that were in `before` keep their connections and balancing state.
+    fn new(located: Arc<[LocatedEndpoint]>, setup: &EndpointSetup<'_>, before: Option<&Self>) -> Self {
+        let EndpointSetup { service, tls, breaker, upstreams, node, now } = *setup;
+        let adopt = |located: &LocatedEndpoint| {
+            upstreams.find_or_create(service, located, tls.filter(|_| located.endpoint.tls).cloned(), breaker, now)
+        };
+        let rank = |located: &LocatedEndpoint| {
+            let locality = located.endpoint.locality(node);
+            let is_region_degraded =
+                locality == Locality::Elsewhere && upstreams.is_region_unhealthy(service, located.endpoint.region.as_ref());
+            EndpointRank { priority: located.endpoint.priority, locality, is_region_degraded }
+        };
+        let made: Vec<_> = located.iter().map(adopt).collect();
+        let target = |(located, upstream): (&LocatedEndpoint, &Arc<Upstream>)| BalancerTarget {
+            weight: located.endpoint.weight,
+            id: endpoint_id(&located.name()),
+            rank: rank(located),
+            drain: located.endpoint.drain,
+            load: upstream.load.clone(),
+        };
+        let targets = located.iter().zip(&made).map(target).collect();
+        let balancer = Balancer::new(&service.balance, &service.spread, targets, now);
+        if let Some(before) = before {
+            balancer.inherit_from(&before.balancer, now);
+        }
+        Self { located, upstreams: made, balancer: Arc::new(balancer) }
+    }
+
+    fn endpoint_set(&self, service: &Arc<ServiceConfig>, world: &Arc<dyn World>) -> EndpointSet {
+        let watched = |(located, upstream): (&LocatedEndpoint, &Arc<Upstream>)| ServiceEndpoint {
+            endpoint: located.name().into(),
+            drain: located.endpoint.drain,
+            load: upstream.load.clone(),
+            prober: Arc::new(EndpointProber::new(upstream, world)),
+        };
+        EndpointSet {
+            service: service.clone(),
+            located: self.located.clone(),
+            balancer: self.balancer.clone(),
+            endpoints: self.located.iter().zip(&self.upstreams).map(watched).collect(),
+        }
+    }
+}
+
+/// The id of an endpoint in a consistent hash.
+fn endpoint_id(name: &str) -> u64 {
+    let mut hash = FnvHasher::default();
+    hash.write(name.as_bytes());
+    hash.finish()
+}

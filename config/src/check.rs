@@ -81,7 +81,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         known.limits.report_unused(r);
         known.providers.report_unused(r);
         known.apis.report_unused(r);
-        auth::check_plans(&routes, &known.providers, r);
+        auth::check_plans(&routes, &known, r);
         let mut limits = known.limits.all.iter().filter_map(|limit| limit.value.as_ref());
         if let Some((at, _)) = redis.as_ref().filter(|_| !limits.any(|limit| limit.backend == LimitBackend::Redis)) {
             r.problems

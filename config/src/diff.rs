@@ -52,12 +52,13 @@ pub struct ResourceChanges {
 
 /// Compares the current configuration with the new one.
 pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
+    let (old_routes, new_routes) = routes_that_may_differ(old, new);
     ConfigDiff {
-        listeners: changes(old.listeners.iter(), new.listeners.iter(), |it| it.name.as_str(), ListenerConfig::eq_ignoring_place),
-        services: changes(old.services.iter(), new.services.iter(), |it| it.name.as_str(), ServiceConfig::eq_ignoring_place),
-        routes: changes(old.routes.iter(), new.routes.iter(), |it| it.id.as_str(), |a, b| a.is_copy_of(b) || a.eq_ignoring_place(b)),
-        limits: changes(old.limits.iter(), new.limits.iter(), |it| it.name.as_str(), Limit::eq_ignoring_place),
-        auth: changes(old.providers.iter(), new.providers.iter(), |it| it.name.as_str(), AuthProvider::eq_ignoring_place),
+        listeners: changes(&old.listeners, &new.listeners, |it| it.name.as_str(), ListenerConfig::eq_ignoring_place),
+        services: changes(&old.services, &new.services, |it| it.name.as_str(), ServiceConfig::eq_ignoring_place),
+        routes: changes(old_routes, new_routes, |it| it.id.as_str(), |a, b| a.is_copy_of(b) || a.eq_ignoring_place(b)),
+        limits: changes(&old.limits, &new.limits, |it| it.name.as_str(), Limit::eq_ignoring_place),
+        auth: changes(&old.providers, &new.providers, |it| it.name.as_str(), AuthProvider::eq_ignoring_place),
         node: old.node != new.node,
         cluster: old.cluster != new.cluster,
         config: old.config != new.config,
@@ -118,13 +119,23 @@ impl StartupSettings {
     }
 }
 
-fn changes<'a, T: 'a>(
-    old: impl Iterator<Item = &'a Arc<T>>,
-    new: impl Iterator<Item = &'a Arc<T>>,
-    name: fn(&T) -> &str,
-    same: fn(&T, &T) -> bool,
-) -> ResourceChanges {
-    let old: Vec<&T> = old.map(|part| &**part).collect();
+type Pair<'a, T> = (&'a [Arc<T>], &'a [Arc<T>]);
+
+fn routes_that_may_differ<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig) -> Pair<'g, Route> {
+    without_common_ends((old.routes.as_slice(), new.routes.as_slice()), |a, b| Arc::ptr_eq(a, b) || a.is_copy_of(b))
+}
+
+/// Leaves out what both lists begin and end with. After a change of one document, that is all but its parts.
+fn without_common_ends<T>((old, new): Pair<'_, T>, is_common: fn(&Arc<T>, &Arc<T>) -> bool) -> Pair<'_, T> {
+    let start = old.iter().zip(new).take_while(|(a, b)| is_common(a, b)).count();
+    let (old, new) = (&old[start..], &new[start..]);
+    let end = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| is_common(a, b)).count();
+    (&old[..old.len() - end], &new[..new.len() - end])
+}
+
+fn changes<T>(old: &[Arc<T>], new: &[Arc<T>], name: fn(&T) -> &str, same: fn(&T, &T) -> bool) -> ResourceChanges {
+    let (old, new) = without_common_ends((old, new), Arc::ptr_eq);
+    let old: Vec<&T> = old.iter().map(|part| &**part).collect();
     let by_name: HashMap<&str, &T> = old.iter().map(|part| (name(part), *part)).collect();
     let mut kept = HashMap::new();
     let mut changes = ResourceChanges::default();

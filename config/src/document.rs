@@ -7,9 +7,9 @@ mod recovery;
 
 pub(crate) use recovery::RecoveredToml;
 
-use crate::{SourceLocation, documents::split_document_path};
+use crate::{SourceLocation, documents::split_document_path, routing_table::SegmentHashBuilder};
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -87,7 +87,7 @@ pub(crate) struct Documents {
     /// With their numbers, in the order in which they were read.
     all: Vec<(u32, Arc<SourceText>)>,
     /// Positions in `all` of the files of documents.
-    positions: BTreeMap<u32, usize>,
+    positions: HashMap<u32, usize, SegmentHashBuilder>,
     /// `Some` while documents are read.
     numbers: Option<FileNumbers>,
     /// Ranges that must be masked.

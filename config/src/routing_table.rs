@@ -71,7 +71,7 @@ pub enum RouteMismatch {
 #[derive(Default)]
 pub struct RoutingTable {
     routes: Vec<Arc<Route>>,
-    ids: HashMap<RouteId, usize>,
+    ids: HashMap<RouteId, usize, SegmentHashBuilder>,
     exact: HashMap<Arc<str>, Trie, SegmentHashBuilder>,
     /// Keyed by the part after `*.`.
     wildcards: HashMap<Arc<str>, Trie, SegmentHashBuilder>,
@@ -82,6 +82,7 @@ impl RoutingTable {
     /// Builds the table. The `index` of each route is its position.
     pub(crate) fn new(routes: Vec<Arc<Route>>) -> Self {
         let mut table = Self::default();
+        table.ids.reserve(routes.len());
         for route in &routes {
             let trie = match &route.matcher.host {
                 HostPattern::Exact(host) => table.exact.entry(Arc::clone(host)).or_default(),
@@ -89,10 +90,10 @@ impl RoutingTable {
                 HostPattern::Any => &mut table.any,
             };
             trie.insert(route);
+            table.ids.insert(route.id.clone(), route.index);
         }
         let tries = table.exact.values_mut().chain(table.wildcards.values_mut());
         tries.chain([&mut table.any]).for_each(Trie::sort_routes);
-        table.ids = routes.iter().enumerate().map(|(index, route)| (route.id.clone(), index)).collect();
         table.routes = routes;
         table
     }
@@ -100,6 +101,10 @@ impl RoutingTable {
     /// Returns all routes in the order of the file.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Route>> {
         self.routes.iter()
+    }
+
+    pub(crate) fn as_slice(&self) -> &[Arc<Route>] {
+        &self.routes
     }
 
     pub fn len(&self) -> usize {

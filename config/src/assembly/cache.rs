@@ -8,9 +8,10 @@ use crate::{
     document::FileNumbers,
     findings::Findings,
     recording_source::{ExternalInputs, RecordingSource},
+    routing_table::SegmentHashBuilder,
 };
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{HashMap, HashSet},
     path::PathBuf,
     sync::Arc,
 };
@@ -25,7 +26,7 @@ pub(super) struct DocumentCache {
     /// The path of the node's own file and all that was read for it. Any document may be judged differently when this changes.
     own: (PathBuf, ExternalInputs),
     /// By name; the version that was used last comes first.
-    versions: BTreeMap<Arc<str>, Vec<CheckedDocument>>,
+    versions: HashMap<Arc<str>, Vec<CheckedDocument>, SegmentHashBuilder>,
     pub(super) file_numbers: FileNumbers,
     assemblies: u64,
 }
@@ -78,7 +79,9 @@ impl DocumentCache {
             versions.retain(|known| known.used_at + UNUSED_MAX > self.assemblies);
             !versions.is_empty()
         });
-        let files: HashSet<u32> = self.versions.values().flatten().flat_map(|known| known.findings.files()).collect();
-        self.file_numbers.retain(|file| files.contains(&file));
+        if self.assemblies.is_multiple_of(UNUSED_MAX) {
+            let files: HashSet<u32> = self.versions.values().flatten().flat_map(|known| known.findings.files()).collect();
+            self.file_numbers.retain(|file| files.contains(&file));
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Checks which providers each route uses, and what it asks of their callers.
 
-use super::{ConfigDefinitions, Definitions};
+use super::ConfigDefinitions;
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, KeyPart, Limit, LimitMode, Route,
     document::Span,
@@ -107,7 +107,10 @@ pub(super) fn access_rules(table: &RouteTable, providers: &[Arc<AuthProvider>], 
 }
 
 /// Warns if callers without a plan have no limit on a route, and if no limit is for the plan of a provider.
-pub(super) fn check_plans(routes: &[Arc<Route>], providers: &Definitions<AuthProvider>, r: &mut ConfigReader<'_>) {
+pub(super) fn check_plans(routes: &[Arc<Route>], known: &ConfigDefinitions, r: &mut ConfigReader<'_>) {
+    let providers = &known.providers;
+    // Inline limits have no plan.
+    let has_plans = known.limits.all.iter().any(|limit| limit.value.as_ref().is_some_and(|limit| limit.plan.is_some()));
     let limits = || routes.iter().flat_map(|route| &route.limits);
     let exempts_callers_without_plan = |route: &&Arc<Route>| {
         let mut plans = route.limits.iter().filter(|limit| limit.plan.is_some()).peekable();
@@ -116,7 +119,7 @@ pub(super) fn check_plans(routes: &[Arc<Route>], providers: &Definitions<AuthPro
         !route.providers.is_empty() && !has_default && plans.peek().is_some() && all
     };
     // Only the first route is reported, because the same change corrects the others.
-    if let Some(route) = routes.iter().find(exempts_callers_without_plan) {
+    if let Some(route) = routes.iter().take_while(|_| has_plans).find(exempts_callers_without_plan) {
         let provider = &route.providers[0];
         let found = providers.all.iter().find(|definition| definition.name.as_ref() == provider.name.as_str());
         if let Some(definition) = found {

@@ -6,6 +6,7 @@ use crate::{
     document::{Span, Spanned},
     file::{ConfigReader, closest_match, reader::Section, value::ConfigName},
     problem::codes,
+    routing_table::SegmentHashBuilder,
 };
 use std::{
     collections::{BTreeSet, HashMap},
@@ -26,7 +27,7 @@ pub(super) struct Definitions<T> {
     kind: &'static str,
     header: &'static str,
     pub(super) all: Vec<Definition<T>>,
-    index: HashMap<Arc<str>, usize>,
+    index: HashMap<Arc<str>, usize, SegmentHashBuilder>,
     /// What was resolved since the last [`take_uses`](Self::take_uses), by position.
     resolved: BTreeSet<usize>,
     were_all_resolved: bool,
@@ -98,7 +99,7 @@ impl<T> Definitions<T> {
     }
 
     fn empty(kind: &'static str, header: &'static str) -> Self {
-        Self { kind, header, all: Vec::new(), index: HashMap::new(), resolved: BTreeSet::new(), were_all_resolved: false }
+        Self { kind, header, all: Vec::new(), index: HashMap::default(), resolved: BTreeSet::new(), were_all_resolved: false }
     }
 
     fn push(&mut self, definition: Definition<T>) {

@@ -8,7 +8,8 @@ use std::{collections::HashMap, sync::Arc};
 
 /// Returns the ids of the opened routes. For one that is gone, the text also names the open route that now takes its requests.
 pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
-    let by_id: HashMap<&str, &Arc<Route>> = new.routes.iter().map(|route| (route.id.as_str(), route)).collect();
+    let (old_routes, new_routes) = super::routes_that_may_differ(old, new);
+    let by_id: HashMap<&str, &Arc<Route>> = new_routes.iter().map(|route| (route.id.as_str(), route)).collect();
     let opened = |was: &Arc<Route>| match by_id.get(was.id.as_str()) {
         Some(is) => has_lost_protection(was, is).then(|| was.id.as_str().into()),
         None => {
@@ -16,7 +17,7 @@ pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> 
             Some(format!("{} (by {})", was.id, is.id).into())
         }
     };
-    old.routes.iter().filter(|was| was.is_protected()).filter_map(opened).collect()
+    old_routes.iter().filter(|was| was.is_protected()).filter_map(opened).collect()
 }
 
 fn has_lost_protection(was: &Route, is: &Route) -> bool {

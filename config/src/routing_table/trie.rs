@@ -49,7 +49,12 @@ impl Trie {
             at = child as usize;
         }
         let node = &mut self.nodes[at];
-        if route.matcher.path.catch_all.is_some() { &mut node.catch_alls } else { &mut node.ends }.push(Arc::clone(route));
+        let routes = if route.matcher.path.catch_all.is_some() { &mut node.catch_alls } else { &mut node.ends };
+        // Most paths have one route.
+        if routes.is_empty() {
+            routes.reserve_exact(1);
+        }
+        routes.push(Arc::clone(route));
     }
 
     /// Sorts the routes of each node by precedence. The sort is stable, so equal routes keep the order of the file.
@@ -89,7 +94,7 @@ impl Trie {
     }
 }
 
-/// A fast hash for hosts and segments. Only operators add keys to these maps, so callers cannot cause collisions.
+/// A fast hash for hosts, segments and names. Only operators add keys to these maps, so callers cannot cause collisions.
 pub(crate) type SegmentHashBuilder = BuildHasherDefault<SegmentHasher>;
 
 #[derive(Default)]

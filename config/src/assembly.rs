@@ -10,7 +10,7 @@ use crate::{
     check_document_name,
     document::Span,
     documents::{CarriedFiles, document_path},
-    file::{ConfigReader, Root},
+    file::{ConfigReader, Root, permission::OwnResource},
     findings::Findings,
     loader::{FileLoader, LoadedFiles, WithoutExternalValues},
     problem::codes,
@@ -105,7 +105,7 @@ fn build(sources: Sources<'_>, source: &RecordingSource<'_>, cache: &mut Documen
         OwnFile::OfAnyNode => no_own_file(r),
     };
     let own_texts: Vec<(PathBuf, Arc<str>)> = if r.is_for_any_node { Vec::new() } else { r.documents.sources() };
-    let (node, own_tables) = NodeSections::new(own, role, r)?;
+    let (mut node, own_tables) = NodeSections::new(own, role, r)?;
     let gateway = match own_tables {
         Some(tables) => {
             let mut part = Part::new(tables, None, r);
@@ -113,11 +113,23 @@ fn build(sources: Sources<'_>, source: &RecordingSource<'_>, cache: &mut Documen
             GatewayConfig { revision: gateway.hash_shared_parts(), ..gateway }
         }
         None => {
+            if !r.is_for_any_node {
+                let served = if node.is_served_from_file() { named_by_own_file(sources, source) } else { Vec::new() };
+                node.set_allowances(served, r);
+            }
+            // The allowances follow from these inputs, too.
             cache.begin(sources.own.path().to_path_buf(), source.take_inputs());
             build_from_documents(node, sources.documents.unwrap_or_default(), source, cache, r)?
         }
     };
     Some(GatewayConfig { sources: own_texts, ..gateway })
+}
+
+/// Returns what the own file names when it is served as a whole. A draft of the same may name that, too.
+fn named_by_own_file(sources: Sources<'_>, source: &RecordingSource<'_>) -> Vec<OwnResource> {
+    let mut r = ConfigReader::new(source);
+    build(Sources { documents: None, ..sources }, source, &mut DocumentCache::default(), &mut r);
+    r.permissions.own
 }
 
 /// Stands for the file of any node of a cluster.

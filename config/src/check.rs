@@ -3,6 +3,7 @@
 //! A part with errors still counts as defined, so that routes that name it are not reported too. Functions here return `None` after
 //! reporting a problem, and go on with the rest.
 
+mod allowances;
 mod api;
 mod auth;
 mod cluster;
@@ -50,7 +51,7 @@ use std::{collections::HashMap, sync::Arc};
 
 /// Builds the configuration from the node's own sections and the parts of all sources. It may be used only if no error was reported.
 pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut ConfigReader<'_>) -> Option<GatewayConfig> {
-    let NodeSections { at: main, node, config, cluster, listeners, mut admin, operators, telemetry, drills, kubernetes } = own;
+    let NodeSections { at: main, node, config, cluster, listeners, mut admin, operators, telemetry, drills, kubernetes, allowed: _ } = own;
     let has_documents = matches!(operators, Operators::Own(_));
     let defaults = first(parts.iter().flat_map(|part| part.defaults.clone()).collect(), "[defaults]", r);
     let tokens = tokens::tokens(first(parts.iter().flat_map(|part| part.tokens.clone()).collect(), "[tokens]", r), r);
@@ -117,6 +118,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         listeners: known.listeners.into_values(),
         services: known.services.into_values(),
         limits: known.limits.into_values(),
+        default_limits: defaults.iter().flat_map(|table| &table.limit).flat_map(|names| &names.0).map(|name| Arc::clone(name)).collect(),
         providers,
         apis: known.apis.into_values().iter().map(|api| api.config.clone()).collect(),
         tokens,

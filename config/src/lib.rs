@@ -6,6 +6,7 @@
 //!
 //! This crate never opens a socket, reads the clock or waits. Only `loader.rs` opens files.
 
+mod allowances;
 mod assembly;
 mod check;
 mod diff;
@@ -27,8 +28,10 @@ mod revision;
 mod routing_table;
 mod secret;
 mod sections;
+mod trespass;
 mod units;
 
+pub use allowances::{Allowances, NotAllowed, RealPath, TOKEN_FOLDERS, without_dots};
 pub use assembly::{Assembler, load, load_text};
 pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_routes};
 pub use documents::{
@@ -45,4 +48,5 @@ pub use problem::{ConfigProblem, Severity, SourceLocation, explain_code};
 pub use quota::{Quota, QuotaWindow, TimeZone};
 pub use routing_table::*;
 pub use secret::*;
+pub use trespass::trespasses;
 pub use units::*;

@@ -17,6 +17,7 @@ pub(crate) struct ExternalInputs(BTreeMap<Question, Answer>);
 enum Question {
     Read(PathBuf),
     List(PathBuf),
+    RealPath(PathBuf),
     Env(String),
 }
 
@@ -24,6 +25,7 @@ enum Question {
 enum Answer {
     Content(Arc<[u8]>),
     Paths(Vec<PathBuf>),
+    Path(PathBuf),
     Value(Option<String>),
     Error(io::ErrorKind, String),
 }
@@ -65,6 +67,7 @@ impl<'s> RecordingSource<'s> {
                 paths.sort();
                 Answer::Paths(paths)
             }),
+            Question::RealPath(path) => self.source.real_path(path).map_or_else(failed, Answer::Path),
             Question::Env(name) => Answer::Value(self.source.env(name)),
         };
         self.answers.borrow_mut().0.entry(question.clone()).or_insert_with(ask).clone()
@@ -93,6 +96,13 @@ impl ConfigSource for RecordingSource<'_> {
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         match self.ask(Question::List(folder.to_path_buf())) {
             Answer::Paths(paths) => Ok(paths),
+            other => Err(other.into_error()),
+        }
+    }
+
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        match self.ask(Question::RealPath(path.to_path_buf())) {
+            Answer::Path(path) => Ok(path),
             other => Err(other.into_error()),
         }
     }

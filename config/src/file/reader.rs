@@ -1,6 +1,6 @@
 //! Reads TOML tables into structs. Every value keeps its place in the file, and reading continues after each problem.
 
-use super::value_schema::ValueSchema;
+use super::{permission::Permissions, value_schema::ValueSchema};
 use crate::{
     CarriedFiles, ConfigSource,
     document::{Documents, Span, Spanned},
@@ -44,6 +44,7 @@ pub(crate) struct ConfigReader<'s> {
     /// Folders in which includes with `*` were searched.
     pub(crate) searched_folders: BTreeSet<PathBuf>,
     pub(crate) carried: CarriedFiles,
+    pub(crate) permissions: Permissions,
     /// The public files and folders that files on a disk name by a relative path. They travel if a document is made of these files.
     pub(crate) relative_public_paths: Vec<Spanned<PathBuf>>,
     /// Whether documents are checked without the own file of any node.
@@ -58,8 +59,6 @@ pub(crate) struct ConfigReader<'s> {
     pub(crate) has_state_dir: bool,
     /// The file being read.
     file: u32,
-    /// The last of the node's own files that was read.
-    own_file: u32,
     /// While a default is read: the place of the table in which the key is missing.
     default_at: Option<Span>,
     /// Path of keys to the value that is being read.
@@ -78,6 +77,7 @@ impl<'s> ConfigReader<'s> {
             referenced_files: Vec::new(),
             searched_folders: BTreeSet::new(),
             carried: CarriedFiles::default(),
+            permissions: Permissions::default(),
             relative_public_paths: Vec::new(),
             is_for_any_node: false,
             lost_header: false,
@@ -85,7 +85,6 @@ impl<'s> ConfigReader<'s> {
             has_redis: false,
             has_state_dir: false,
             file: 0,
-            own_file: 0,
             default_at: None,
             path: Vec::new(),
             defaults: HashMap::new(),
@@ -95,12 +94,7 @@ impl<'s> ConfigReader<'s> {
     /// Reads the tables of a file that was parsed.
     pub(crate) fn file<T: ConfigValue>(&mut self, file: u32, value: &DeValue<'_>) -> Option<T> {
         self.file = file;
-        let tables = T::read(TomlNode { value, at: Span::new(file, 0..0) }, self);
-        if self.documents.document_of(file).is_none() {
-            self.own_file = file;
-        }
-        self.file = self.own_file;
-        tables
+        T::read(TomlNode { value, at: Span::new(file, 0..0) }, self)
     }
 
     /// Returns the value of a table that is missing in the file, with all defaults.
@@ -134,6 +128,11 @@ impl<'s> ConfigReader<'s> {
     /// Returns the key of the value that is being read.
     pub(crate) fn current_key(&self) -> String {
         self.path.last().cloned().unwrap_or_default()
+    }
+
+    /// Returns the keys that lead to the value that is being read.
+    pub(super) fn current_keys(&self) -> &[String] {
+        &self.path
     }
 
     /// Returns the name of the table that is being read, for messages: `[service.hello]`, or the key of a nested table and its section.
@@ -176,32 +175,30 @@ impl<'s> ConfigReader<'s> {
         self.source.has_external_values()
     }
 
-    pub(crate) fn env(&self, name: &str) -> Option<String> {
+    pub(crate) fn source(&self) -> &'s dyn ConfigSource {
+        self.source
+    }
+
+    /// Returns a variable whose name shoal itself knows. For one that a key names, use [`Self::variable`].
+    pub(crate) fn implied_variable(&self, name: &str) -> Option<String> {
         self.source.env(name)
     }
 
-    /// Resolves the path of a file on the node. It starts at the folder of the file that is being read; in a document, at that of the node's
-    /// own file.
-    pub(crate) fn resolve(&self, path: &str) -> PathBuf {
-        self.resolve_from(self.file, path)
-    }
-
+    /// Only joins paths. For one that a key names, use [`Self::node_path`] or [`Self::resolve_public`].
     pub(crate) fn resolve_from(&self, file: u32, path: &str) -> PathBuf {
         let file = if self.documents.document_of(file).is_some() { 0 } else { file };
-        let path = self.documents.path(file).parent().unwrap_or(Path::new("")).join(path);
-        // A file on the node must not be taken for one of a document.
-        if split_document_path(&path).is_some() { Path::new(".").join(path) } else { path }
+        self.documents.path(file).parent().unwrap_or(Path::new("")).join(path)
     }
 
     /// Resolves the path of a public file or folder, written `at`. In a document, a relative one is among the files of the document.
     pub(crate) fn resolve_public(&mut self, path: &str, at: Span) -> Option<PathBuf> {
         if Path::new(path).is_absolute() {
-            return Some(path.into());
+            return self.node_path(path, at);
         }
         if self.documents.document_of(at.file).is_some() {
             return self.resolve_in_document(path, at);
         }
-        let path = self.resolve(path);
+        let path = self.resolve_from(at.file, path);
         self.relative_public_paths.push(Spanned { value: path.clone(), at });
         Some(path)
     }

@@ -1,5 +1,7 @@
 //! Tests of the configuration format, through the public interface of the crate.
 
+mod allowances;
+mod allowed_keys;
 mod api;
 mod changes;
 mod cluster;
@@ -23,6 +25,7 @@ mod reuse;
 mod routing;
 mod secrets;
 mod tokens;
+mod trespasses;
 mod values;
 
 use shoal_config::{ConfigProblem, ConfigSource, Document, DocumentContent, GatewayConfig, LoadResult, load};
@@ -37,6 +40,8 @@ use std::{
 struct Files {
     files: BTreeMap<PathBuf, Vec<u8>>,
     env: BTreeMap<String, String>,
+    /// Where files really are.
+    links: BTreeMap<PathBuf, PathBuf>,
     without_secrets: bool,
 }
 
@@ -59,6 +64,10 @@ impl Files {
 impl ConfigSource for Files {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.files.get(path).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(self.links.get(path).cloned().unwrap_or_else(|| shoal_config::without_dots(&Path::new("/").join(path))))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {

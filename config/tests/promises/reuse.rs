@@ -100,6 +100,13 @@ const PLACES: [(&str, &[&[&str]]); 5] = [
     ),
 ];
 
+/// What the node allows; the first is all that the documents name.
+const ALLOWED: [&str; 3] = [
+    "files = \"/run\"\nenv = \"KEY\"\naddresses = \"127.0.0.1:8080\"",
+    "files = \"/run\"\nenv = \"KEY\"\ndocuments = \"b\"",
+    "files = \"/run/ca\"",
+];
+
 const OWN_FILES: [&str; 4] = [
     "",
     "[listen.inner]\nbind = \"127.0.0.1:8081\"",
@@ -121,6 +128,9 @@ impl SeededRandom {
 struct Scene {
     documents: BTreeMap<usize, Vec<usize>>,
     own: usize,
+    allowed: usize,
+    /// Whether `/run/key` is a link into the `state_dir`.
+    is_key_linked: bool,
     key_file: Option<&'static str>,
     key_variable: Option<&'static str>,
     has_ca: bool,
@@ -129,18 +139,20 @@ struct Scene {
 impl Scene {
     fn new() -> Self {
         let documents = PLACES.iter().map(|(_, places)| vec![0; places.len()]).enumerate().collect();
-        Self { documents, own: 0, key_file: Some("one"), key_variable: Some("one"), has_ca: true }
+        Self { documents, own: 0, allowed: 0, is_key_linked: false, key_file: Some("one"), key_variable: Some("one"), has_ca: true }
     }
 
     fn change(&mut self, random: &mut SeededRandom) {
         let secret = [Some("one"), Some("{two}"), None][random.below(3)];
         let index = random.below(PLACES.len());
-        match random.below(24) {
+        match random.below(26) {
             0 => self.own = random.below(OWN_FILES.len()),
             1 | 2 => self.key_file = secret,
             3 | 4 => self.key_variable = secret,
             5 => self.has_ca = secret.is_some(),
             6 => drop(self.documents.remove(&index)),
+            7 => self.allowed = random.below(ALLOWED.len()),
+            8 => self.is_key_linked = !self.is_key_linked,
             _ => {
                 let places = PLACES[index].1;
                 let place = random.below(places.len());
@@ -159,9 +171,11 @@ impl Scene {
     }
 
     fn files(&self) -> Files {
-        let own = format!("{OWN}{}", OWN_FILES[self.own]).replace("[node]", "[node]\nname = \"n1\"");
+        let own =
+            format!("{OWN}[[config.allow]]\n{}\n{}", ALLOWED[self.allowed], OWN_FILES[self.own]).replace("[node]", "[node]\nname = \"n1\"");
         let files = [("shoal.toml", Some(&*own)), ("/run/key", self.key_file), ("/run/ca", self.has_ca.then_some("ca"))];
-        let files = Files::new(&files.into_iter().filter_map(|(path, text)| Some((path, text?))).collect::<Vec<_>>());
+        let mut files = Files::new(&files.into_iter().filter_map(|(path, text)| Some((path, text?))).collect::<Vec<_>>());
+        files.links.extend(self.is_key_linked.then(|| ("/run/key".into(), "/state/key".into())));
         self.key_variable.into_iter().fold(files, |files, value| files.env("KEY", value))
     }
 }

@@ -456,6 +456,10 @@ impl ConfigSource for OfflineWorld {
         Ok(Vec::new())
     }
 
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(Path::new("/").join(path))
+    }
+
     fn env(&self, _: &str) -> Option<String> {
         None
     }

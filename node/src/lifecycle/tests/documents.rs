@@ -8,7 +8,7 @@ use crate::{
 use config::{Assembler, Document, DocumentContent, GatewayConfig};
 use std::{path::Path, sync::Arc, time::Instant};
 
-const OWN: &str = "listen.main.bind = \"127.0.0.1:8080\"\nadmin.enabled = false\n";
+const OWN: &str = "listen.main.bind = \"127.0.0.1:8080\"\nadmin.enabled = false\n[[config.allow]]\nfiles = \"/ca.pem\"";
 const PROTO: &str = "syntax = \"proto3\"; message M {} service S { rpc First(M) returns (M); }";
 const GRPC: &str = "[service.g]\nendpoints = [\"http://10.0.0.1:1\"]\ngrpc.proto = \"a.proto\"\n[[route]]\nmatch = \"/g\"\nservice = \"g\"";
 

@@ -8,7 +8,6 @@ use crate::{
     ConfigProblem, ConfigSource, Document, GatewayConfig, LoadResult, MAIN_DOCUMENT, Revision, catch_panic,
     check::{self, NodeSections, Part, SharedTables},
     check_document_name,
-    document::Span,
     documents::{CarriedFiles, document_path},
     file::{ConfigReader, Root, permission::OwnResource},
     findings::Findings,
@@ -16,6 +15,7 @@ use crate::{
     problem::codes,
     recording_source::RecordingSource,
     sections::FileRole,
+    source_text::Span,
 };
 use cache::{CheckedDocument, DocumentCache};
 use std::{
@@ -84,7 +84,7 @@ fn assemble(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut Documen
     let mut r = ConfigReader::new(&source);
     let built = catch_panic(|| {
         let gateway = build(sources, &source, cache, &mut r);
-        (gateway, std::mem::take(&mut r.problems).into_problems(&r.documents))
+        (gateway, std::mem::take(&mut r.problems).into_problems(&r.texts))
     });
     let (gateway, problems) = built.unwrap_or_else(|why| {
         *cache = DocumentCache::default();
@@ -104,7 +104,7 @@ fn build(sources: Sources<'_>, source: &RecordingSource<'_>, cache: &mut Documen
         OwnFile::Text(path, text) => FileLoader::new(r, role).load(path, Ok(text.into())),
         OwnFile::OfAnyNode => no_own_file(r),
     };
-    let own_texts: Vec<(PathBuf, Arc<str>)> = if r.is_for_any_node { Vec::new() } else { r.documents.sources() };
+    let own_texts: Vec<(PathBuf, Arc<str>)> = if r.is_for_any_node { Vec::new() } else { r.texts.sources() };
     let (mut node, own_tables) = NodeSections::new(own, role, r)?;
     let gateway = match own_tables {
         Some(tables) => {
@@ -135,7 +135,7 @@ fn named_by_own_file(sources: Sources<'_>, source: &RecordingSource<'_>) -> Vec<
 /// Stands for the file of any node of a cluster.
 fn no_own_file(r: &mut ConfigReader<'_>) -> LoadedFiles {
     r.is_for_any_node = true;
-    let file = r.documents.add(Path::new(""), "".into());
+    let file = r.texts.add(Path::new(""), "".into());
     LoadedFiles { roots: vec![r.read_empty_table::<Root>(Span::new(file, 0..0))], ..LoadedFiles::default() }
 }
 
@@ -146,10 +146,10 @@ fn build_from_documents(
     cache: &mut DocumentCache,
     r: &mut ConfigReader<'_>,
 ) -> Option<GatewayConfig> {
-    r.documents.begin_documents(std::mem::take(&mut cache.file_numbers));
+    r.texts.begin_documents(std::mem::take(&mut cache.file_numbers));
     if let Some([_, document]) = documents.windows(2).find(|pair| pair[0].name >= pair[1].name) {
         report_malformed(document, format!("the document `{}` is given twice, or out of order", document.name), r);
-        cache.file_numbers = r.documents.end_documents();
+        cache.file_numbers = r.texts.end_documents();
         return None;
     }
     r.carried = CarriedFiles::new(documents);
@@ -168,7 +168,7 @@ fn build_from_documents(
 
     let gateway = check::build_gateway(node, &mut checked.iter_mut().map(|checked| &mut checked.part).collect::<Vec<_>>(), r);
     let revision = Revision::from_hashes(checked.iter().map(|checked| checked.hash).collect());
-    cache.file_numbers = r.documents.end_documents();
+    cache.file_numbers = r.texts.end_documents();
     cache.end(documents.iter().zip(checked));
     gateway.filter(|_| r.problems.errors() == 0).map(|gateway| GatewayConfig { revision, ..gateway })
 }
@@ -195,7 +195,7 @@ fn check_document(document: &Document, source: &RecordingSource<'_>, cache: &Doc
 }
 
 fn report_malformed(document: &Document, why: String, r: &mut ConfigReader<'_>) {
-    let file = r.documents.add(&document_path(&document.name, ""), "".into());
+    let file = r.texts.add(&document_path(&document.name, ""), "".into());
     r.problems.error(codes::BAD_DOCUMENT, Span::new(file, 0..0), why);
     r.lost_header = true;
 }

@@ -41,9 +41,9 @@ pub(crate) use part::{Part, SharedTables};
 
 use crate::{
     GatewayConfig, LimitBackend, Revision, RoutingTable, SourceLocation,
-    document::{Span, Spanned},
     file::{ConfigReader, ConfigValue, value::SpannedMap},
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use definitions::{ConfigDefinitions, Definitions};
 use node_sections::Operators;
@@ -165,5 +165,5 @@ fn report_case_duplicates<T>(named: &SpannedMap<T>, r: &mut ConfigReader<'_>) {
 }
 
 fn place(at: Span, r: &ConfigReader<'_>) -> SourceLocation {
-    r.documents.place(at)
+    r.texts.place(at)
 }

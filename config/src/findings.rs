@@ -1,9 +1,9 @@
 //! What reading or checking a part leaves in the reader beside its result. It is added again when the result is used again.
 
 use crate::{
-    document::{SourceText, Span},
     file::ConfigReader,
     problem::SpannedProblem,
+    source_text::{SourceText, Span},
 };
 use std::{path::PathBuf, sync::Arc};
 
@@ -18,10 +18,10 @@ pub(crate) struct Findings {
 impl Findings {
     /// Runs `work`, and returns a copy of what it has added to the reader.
     pub(crate) fn of<'s, T>(r: &mut ConfigReader<'s>, work: impl FnOnce(&mut ConfigReader<'s>) -> T) -> (T, Self) {
-        let (problems, errors, mark) = (r.problems.count(), r.problems.errors(), r.documents.mark());
+        let (problems, errors, mark) = (r.problems.count(), r.problems.errors(), r.texts.mark());
         let files = r.referenced_files.len();
         let result = work(r);
-        let (texts, secrets) = r.documents.since(mark);
+        let (texts, secrets) = r.texts.since(mark);
         let findings = Self {
             problems: r.problems.since(problems).to_vec(),
             secrets,
@@ -42,8 +42,8 @@ impl Findings {
     }
 
     pub(crate) fn add_to(&self, r: &mut ConfigReader<'_>) {
-        self.texts.iter().for_each(|(file, text)| r.documents.insert(*file, Arc::clone(text)));
-        self.secrets.iter().for_each(|at| r.documents.mark_secret(*at));
+        self.texts.iter().for_each(|(file, text)| r.texts.insert(*file, Arc::clone(text)));
+        self.secrets.iter().for_each(|at| r.texts.mark_secret(*at));
         r.problems.extend(&self.problems);
         r.referenced_files.extend_from_slice(&self.referenced_files);
     }

@@ -10,7 +10,6 @@ mod allowances;
 mod assembly;
 mod check;
 mod diff;
-mod document;
 mod documents;
 mod file;
 mod findings;
@@ -28,6 +27,7 @@ mod revision;
 mod routing_table;
 mod secret;
 mod sections;
+mod source_text;
 mod trespass;
 mod units;
 

@@ -5,10 +5,10 @@
 use crate::{
     ConfigProblem, GatewayConfig,
     allowances::follow_links,
-    document::{RecoveredToml, Span, Spanned},
     file::{ConfigReader, Root, io_error_text},
     problem::codes,
     sections::{FileRole, SharedSection},
+    source_text::{RecoveredToml, Span, Spanned},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -128,7 +128,7 @@ impl<'r, 's> FileLoader<'r, 's> {
         match content {
             Ok(content) => self.load_main(path, content),
             Err(error) => {
-                let file = self.reader.documents.add(path, "".into());
+                let file = self.reader.texts.add(path, "".into());
                 let message = format!("`{}` cannot be read: {}", path.display(), io_error_text(&error));
                 self.reader.problems.error(codes::UNREADABLE_FILE, Span::new(file, 0..0), message);
             }
@@ -138,7 +138,7 @@ impl<'r, 's> FileLoader<'r, 's> {
 
     fn load_main(&mut self, path: &Path, content: Vec<u8>) {
         let file = self.load_file(path, content);
-        if self.reader.documents.is_blank(file) {
+        if self.reader.texts.is_blank(file) {
             let problem = self.reader.problems.error(codes::EMPTY_FILE, Span::new(file, 0..0), "there is nothing in this file");
             problem.help(match self.role {
                 FileRole::Document(_) => "write a [service.NAME] or a [[route]]; `shoal config remove NAME` removes a document",
@@ -206,20 +206,20 @@ impl<'r, 's> FileLoader<'r, 's> {
             Ok(text) if text.len() < u32::MAX as usize && !text.contains('\n') => strip_bom(&text).replace('\r', "\n").into(),
             Ok(text) if text.len() < u32::MAX as usize => strip_bom(&text).into(),
             Ok(_) => {
-                let file = r.documents.add(path, "".into());
+                let file = r.texts.add(path, "".into());
                 r.problems.error(codes::UNREADABLE_FILE, Span::new(file, 0..0), "a configuration file of 4 GiB cannot be read");
                 return file;
             }
             Err(error) => {
                 let at = error.utf8_error().valid_up_to();
                 let text = String::from_utf8_lossy(error.as_bytes()).into_owned();
-                let file = r.documents.add(path, text.into());
+                let file = r.texts.add(path, text.into());
                 r.lost_header = true;
                 r.problems.error(codes::NOT_UTF8, Span::new(file, at..at + 1), "this is not UTF-8 text").help("save the file as UTF-8");
                 return file;
             }
         };
-        let file = r.documents.add(path, Arc::clone(&text));
+        let file = r.texts.add(path, Arc::clone(&text));
         if let Ok(table) = DeTable::parse(&text) {
             self.read_tables(file, table.into_inner());
             return file;
@@ -227,7 +227,7 @@ impl<'r, 's> FileLoader<'r, 's> {
         let recovered = RecoveredToml::new(&text);
         for fault in recovered.faults {
             if let Some(secret) = possible_secret(&text, fault.at.start) {
-                r.documents.mark_secret(Span::new(file, secret));
+                r.texts.mark_secret(Span::new(file, secret));
             }
             let code = if fault.duplicate { codes::DUPLICATE_KEY } else { codes::SYNTAX };
             let at = Span::new(file, fault.at.clone());
@@ -240,7 +240,7 @@ impl<'r, 's> FileLoader<'r, 's> {
             }
         }
         r.lost_header |= recovered.lost_header;
-        r.documents.mark_damaged(file, recovered.damaged);
+        r.texts.mark_damaged(file, recovered.damaged);
         let table = DeTable::parse(&recovered.text).expect("a text without its faults is TOML");
         self.read_tables(file, table.into_inner());
         file

@@ -13,7 +13,7 @@ pub(crate) use lookalikes::{lookalikes, meant_placeholder};
 pub(crate) use path::{ParsedPathTemplate, parse_path, parse_path_template};
 pub(crate) use value_template::{parse_value_template, placeholder};
 
-use crate::{HostPattern, PathPattern, document::Span, file::ConfigReader, problem::codes};
+use crate::{HostPattern, PathPattern, file::ConfigReader, problem::codes, source_text::Span};
 use http::Method;
 use std::ops::Range;
 
@@ -38,7 +38,7 @@ impl PatternError {
     }
 
     pub(crate) fn report<T>(self, at: Span, text: &str, r: &mut ConfigReader<'_>) -> Option<T> {
-        let at = r.documents.subspan(at, text, self.range);
+        let at = r.texts.subspan(at, text, self.range);
         r.problems.error(self.code, at, self.message).help(self.help);
         None
     }

@@ -8,7 +8,7 @@ mod invisible_characters;
 
 pub use codes::explain_code;
 
-use crate::document::{Documents, Span};
+use crate::source_text::{SourceTexts, Span};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -251,21 +251,21 @@ impl ProblemList {
     }
 
     /// Returns the problems in the order of files and places. Each is there once, although a mistake in `[defaults]` is found at each route.
-    pub(crate) fn into_problems(mut self, documents: &Documents) -> Vec<ConfigProblem> {
-        self.all.sort_by_cached_key(|problem| (documents.order(problem.at.file), problem.at, problem.severity));
+    pub(crate) fn into_problems(mut self, texts: &SourceTexts) -> Vec<ConfigProblem> {
+        self.all.sort_by_cached_key(|problem| (texts.order(problem.at.file), problem.at, problem.severity));
         let mut seen = BTreeSet::new();
         self.all.retain(|problem| seen.insert((problem.at, problem.code, problem.message.clone())));
         let convert = |problem: SpannedProblem| {
-            let (place, line) = (documents.place(problem.at), documents.masked_line(problem.at));
+            let (place, line) = (texts.place(problem.at), texts.masked_line(problem.at));
             let invisible = invisible_characters::describe(&line, place.column);
             ConfigProblem {
                 severity: problem.severity,
                 code: problem.code,
                 place,
-                length: documents.length(problem.at),
+                length: texts.length(problem.at),
                 message: invisible.map_or_else(|| problem.message.clone(), |found| format!("{} ({found})", problem.message)),
                 help: problem.help,
-                also: problem.also.into_iter().map(|at| documents.place(at)).collect(),
+                also: problem.also.into_iter().map(|at| texts.place(at)).collect(),
                 line,
             }
         };

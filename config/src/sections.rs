@@ -1,6 +1,6 @@
 //! Decides which sections a file may have: those of a node are in its own file, those that nodes share may be in documents.
 
-use crate::{MAIN_DOCUMENT, document::Span, file::ConfigReader, problem::codes};
+use crate::{MAIN_DOCUMENT, file::ConfigReader, problem::codes, source_text::Span};
 use toml::de::DeTable;
 
 /// The sections that differ between nodes.

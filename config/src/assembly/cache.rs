@@ -5,10 +5,10 @@
 use crate::{
     Document, DocumentContent,
     check::Part,
-    document::FileNumbers,
     findings::Findings,
     recording_source::{ExternalInputs, RecordingSource},
     routing_table::SegmentHashBuilder,
+    source_text::FileNumbers,
 };
 use std::{
     collections::{HashMap, HashSet},

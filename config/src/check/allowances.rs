@@ -42,7 +42,7 @@ impl NodeSections {
         let is_shared = |own: &OwnResource| own.keys.first().is_none_or(|section| !NODE_SECTIONS.contains(&&**section));
         served.into_iter().filter(is_shared).for_each(|own| of_served.add(own.resource));
 
-        let own_files = r.documents.sources().into_iter().map(|(path, _)| path);
+        let own_files = r.texts.sources().into_iter().map(|(path, _)| path);
         let token_folders = TOKEN_FOLDERS.iter().filter_map(|(base, folder)| Some(Path::new(&r.implied_variable(base)?).join(folder)));
         let mut allowances = Allowances {
             granted: self.allowed.iter().cloned().chain([of_served]).collect(),
@@ -50,7 +50,7 @@ impl NodeSections {
             private_variables: Vec::new(),
             admin: self.admin.as_ref().and_then(|admin| admin.bind),
             cluster: self.cluster.iter().flatten().flat_map(|cluster| [cluster.bind, cluster.advertise]).collect(),
-            own_file: r.documents.path(self.at.file).to_path_buf(),
+            own_file: r.texts.path(self.at.file).to_path_buf(),
         };
         for secret in r.permissions.own.iter().filter(|own| self.is_secret(&own.keys)) {
             match &secret.resource {

@@ -3,7 +3,6 @@
 use super::{ConfigDefinitions, header_edits::header_edits, place, route};
 use crate::{
     ApiConfig, ApiVersion, ForwardAction, ResponseRewrite, Route, RouteAction, RouteId, RouteVersions, VersionSource,
-    document::Spanned,
     file::{
         ConfigReader,
         api::{AfterSunset, ApiTable, ApiVersionTable, is_version_name},
@@ -11,6 +10,7 @@ use crate::{
         value::ConfigName,
     },
     problem::codes,
+    source_text::Spanned,
 };
 use http::{HeaderName, HeaderValue, header};
 use jiff::Timestamp;

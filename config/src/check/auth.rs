@@ -3,9 +3,9 @@
 use super::ConfigDefinitions;
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, KeyPart, Limit, LimitMode, Route,
-    document::Span,
     file::{ConfigReader, RouteTable},
     problem::codes,
+    source_text::Span,
 };
 use std::sync::Arc;
 

@@ -3,11 +3,11 @@
 use super::place;
 use crate::{
     CertificateFiles, ClusterConfig, ClusterTls,
-    document::Spanned,
     file::{ClusterTable, ClusterTlsTable, ConfigReader, NodeTable},
     is_dns_label, is_dns_name,
     names::is_label_value,
     problem::codes,
+    source_text::Spanned,
 };
 use std::{net::SocketAddr, time::Duration};
 

@@ -3,9 +3,9 @@
 use super::overlap::RouteDraft;
 use crate::{
     CorsOrigin, CorsPolicy, Route, RouteAction,
-    document::Spanned,
     file::{ConfigReader, auth::CorsTable},
     problem::codes,
+    source_text::Spanned,
 };
 use std::sync::Arc;
 

@@ -4,12 +4,12 @@ use super::header_edits;
 use crate::{
     AZURE_METADATA_SERVICE, ManagedIdentity, OAuthClient, Secret, SecretPlace, TokenParameter, UpstreamCredentials, WorkloadEnvironment,
     WorkloadIdentity,
-    document::{Span, Spanned},
     file::{
         ConfigReader,
         credentials::{CredentialsKind, CredentialsTable, HttpUrl},
     },
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use CredentialsKind::{Basic, Header, ManagedIdentity as Managed, OAuth2, WorkloadIdentity as Workload};
 use http::HeaderValue;
@@ -90,7 +90,7 @@ fn parameters(table: &CredentialsTable, r: &mut ConfigReader<'_>) -> BTreeMap<Ar
                 problem.help("write parameters = { organization = \"acme\" }");
             }
             field @ ("client_id" | "client_secret" | "scope" | "audience" | "resource") => {
-                r.documents.mark_secret(value.at);
+                r.texts.mark_secret(value.at);
                 let key = if field == "scope" { "scopes" } else { field };
                 let problem = r.problems.error(codes::EXCLUSIVE_KEYS, name.at, format!("`{field}` cannot be among `parameters`"));
                 problem.help(format!("write `{key}` beside `token_url`"));
@@ -120,7 +120,7 @@ pub(super) fn header_value(key: &str, secret: Option<&Spanned<Secret>>, r: &mut 
 fn check_keys(table: &Spanned<CredentialsTable>, kind: &Spanned<CredentialsKind>, r: &mut ConfigReader<'_>) {
     type Kinds = &'static [CredentialsKind];
     const NONE: Kinds = &[];
-    let is_readable = !r.documents.is_damaged(table.at);
+    let is_readable = !r.texts.is_damaged(table.at);
     // Each key with the types that require it, and those that take it.
     let keys: [(&str, Option<Span>, Kinds, Kinds); 18] = [
         ("token_url", table.token_url.as_ref().map(|it| it.at), &[OAuth2], NONE),

@@ -1,12 +1,12 @@
 //! Applies `[defaults]` to routes.
 
 use crate::{
-    document::Spanned,
     file::{
         RouteTable,
         defaults::{DefaultHeadersTable, DefaultsTable},
         reader::TableMeta,
     },
+    source_text::Spanned,
 };
 
 /// Copies each default that the route does not set. A key of the route replaces the whole default.

@@ -3,10 +3,10 @@
 use super::{NamedTables, api::ApiDefinition};
 use crate::{
     AuthProvider, Limit, ListenerConfig, NamedHeaders, ServiceConfig,
-    document::{Span, Spanned},
     file::{ConfigReader, closest_match, reader::Section, value::ConfigName},
     problem::codes,
     routing_table::SegmentHashBuilder,
+    source_text::{Span, Spanned},
 };
 use std::{
     collections::{BTreeSet, HashMap},

@@ -3,7 +3,6 @@
 use crate::{
     DiscoveryPolicy, Endpoint, KubernetesServicePort, PodEndpoints, SrvLookup,
     allowances::NodeIdentity,
-    document::{Span, Spanned},
     file::{
         ConfigReader, DiscoveryTable, ServiceTable,
         endpoint::{EndpointChoice, EndpointScheme, EndpointTarget},
@@ -12,6 +11,7 @@ use crate::{
     },
     format_duration,
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(super) fn sources(service: &str, table: &ServiceTable, r: &mut ConfigReader<
     };
     let Some(discovery) = &table.discovery else {
         // A misspelt key and a syntax error have already been reported.
-        if written.is_none() && table.meta.has_valid(&["endpoints", "discovery"]) && !r.documents.is_damaged(table.meta.at) {
+        if written.is_none() && table.meta.has_valid(&["endpoints", "discovery"]) && !r.texts.is_damaged(table.meta.at) {
             let message = format!("service `{service}` has no endpoints");
             r.problems
                 .error(codes::MISSING_KEY, table.meta.at, message)

@@ -2,9 +2,9 @@
 
 use crate::{
     EndpointProtocol, GrpcTranscoding, ProtoSource,
-    document::Spanned,
     file::{ConfigReader, ServiceTable, grpc::GrpcTable},
     problem::codes,
+    source_text::Spanned,
 };
 
 /// Returns what `grpc` says. `None` means that it is wrong.
@@ -16,7 +16,7 @@ pub(super) fn grpc(table: &Spanned<GrpcTable>, service: &ServiceTable, r: &mut C
     }
     let sources = usize::from(table.proto.is_some()) + usize::from(table.descriptor_set.is_some()) + usize::from(table.reflection.value);
     if sources > 1 {
-        if table.meta.has_valid(&["proto", "descriptor_set", "reflection"]) && !r.documents.is_damaged(table.at) {
+        if table.meta.has_valid(&["proto", "descriptor_set", "reflection"]) && !r.texts.is_damaged(table.at) {
             let message = "`proto`, `descriptor_set` and `reflection` exclude each other";
             r.problems.error(codes::EXCLUSIVE_KEYS, table.at, message).help("write grpc = { proto = \"orders.proto\" }");
         }

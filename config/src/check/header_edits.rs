@@ -3,7 +3,6 @@
 use super::report_case_duplicates;
 use crate::{
     HeaderEditValue, HeaderEdits, PathPattern, RequestVariable, ValueTemplate,
-    document::{Span, Spanned},
     file::{
         AccessLogTable, ConfigReader, closest_match,
         reference::ExternalText,
@@ -11,6 +10,7 @@ use crate::{
     },
     pattern,
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use http::{HeaderName, HeaderValue};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ fn edit(
     let header = editable(name, r)?;
     let sensitive = value.is_external || AccessLogTable::ALWAYS_REDACTED.contains(&header.as_str());
     if sensitive && !value.is_external {
-        r.documents.mark_secret(value.at);
+        r.texts.mark_secret(value.at);
     }
     match HeaderValue::from_str(&value.text) {
         Ok(mut written) => {
@@ -85,7 +85,7 @@ pub(super) fn value_template(
         };
         let known = names().chain(["claim.NAME"]).map(|name| format!("{{{name}}}")).collect::<Vec<_>>().join(", ");
         let outside = if found.starts_with('$') { "; a whole value from the environment is written { env = \"NAME\" }" } else { "" };
-        r.problems.warning(codes::UNKNOWN_NAME, r.documents.subspan(at, text, range), message).help(format!("known are {known}{outside}"));
+        r.problems.warning(codes::UNKNOWN_NAME, r.texts.subspan(at, text, range), message).help(format!("known are {known}{outside}"));
     }
     pattern::parse_value_template(text, path)
 }

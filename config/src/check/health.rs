@@ -2,13 +2,13 @@
 
 use crate::{
     BreakerPolicy, ErrorRatePolicy, HealthPolicy, OutlierPolicy, ProbeKind, StatusRange,
-    document::{Span, Spanned},
     file::{
         ConfigReader,
         health::{BreakerTable, HealthTable, OutlierTable, ProbeKeyword, StatusRangeValue},
     },
     format_duration,
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -26,7 +26,7 @@ pub(super) fn health(table: &Spanned<HealthTable>, r: &mut ConfigReader<'_>) -> 
     }
     let probe = match table.kind.value {
         ProbeKeyword::Http => {
-            if table.path.is_none() && table.meta.has_valid(&["kind", "path"]) && !r.documents.is_damaged(at) {
+            if table.path.is_none() && table.meta.has_valid(&["kind", "path"]) && !r.texts.is_damaged(at) {
                 let problem = r.problems.error(codes::MISSING_KEY, at, "`path` is missing: a probe of kind `http` needs a path to request");
                 problem.help("add path = \"/healthz\", or kind = \"tcp\" to test only the connection");
             }

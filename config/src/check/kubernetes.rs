@@ -3,12 +3,12 @@
 use super::{Definitions, provider};
 use crate::{
     KubernetesConfig, ServiceConfig,
-    document::{Span, Spanned},
     file::{
         ConfigReader,
         kubernetes::{AccountFile, KubernetesTable},
     },
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use std::{
     collections::BTreeSet,

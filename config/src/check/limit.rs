@@ -3,7 +3,6 @@
 use super::{ConfigDefinitions, place};
 use crate::{
     KeyPart, Limit, LimitBackend, LimitName, LimitScope, PartitionPolicy, PathPattern, Rate, RouteId, StrictMode, StrictScope, TimeZone,
-    document::{Span, Spanned},
     file::{
         self, ConfigReader, closest_match,
         limit::{Burst, LimitTable},
@@ -11,6 +10,7 @@ use crate::{
     is_identity_header,
     pattern::{is_inline_limit, parse_inline_limit},
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -254,7 +254,7 @@ pub(super) fn route_limits(
             match parse_inline_limit(text, &mut r.header_names) {
                 Ok(limit) => {
                     for (part, range) in &limit.key {
-                        let at = r.documents.subspan(text.at, text, range.clone());
+                        let at = r.texts.subspan(text.at, text, range.clone());
                         check_key_capture(part, at, path, r);
                         check_header_key(part, at, r);
                     }

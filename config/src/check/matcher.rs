@@ -3,10 +3,10 @@
 use super::{ConfigDefinitions, path_regex, report_case_duplicates};
 use crate::{
     HostPattern, ListenerName, PathSegment, RouteMatcher, ValueMatch,
-    document::{Span, Spanned},
     file::{ConfigReader, RouteTable, text::FullMatchRegex, value::KeepOrReject},
     is_identity_header,
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use std::sync::Arc;
 

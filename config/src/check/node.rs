@@ -4,7 +4,6 @@ use super::{Definitions, operators, otlp, place};
 use crate::{
     AccessLogConfig, AccessLogTarget, AdminConfig, AdminToken, CertificateFiles, ClientAuth, ListenerBounds, ListenerConfig, ListenerName,
     ListenerTls, NodeConfig, RecentRequestsConfig, RoutingTable, TelemetryConfig,
-    document::{Span, Spanned},
     file::{
         AccessLogTable, AdminTable, ConfigReader, NodeTable, TelemetryTable,
         choice::{AccessLogChoice, TlsChoice},
@@ -13,6 +12,7 @@ use crate::{
     },
     is_bind_conflict,
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use http::HeaderName;
 use std::{collections::HashSet, net::SocketAddr, sync::Arc};
@@ -117,7 +117,7 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
                 }
             }
         }
-        _ if table.meta.has_valid(&["cert", "key", "certificates"]) && !r.documents.is_damaged(at) => {
+        _ if table.meta.has_valid(&["cert", "key", "certificates"]) && !r.texts.is_damaged(at) => {
             let problem = r.problems.error(codes::EXCLUSIVE_KEYS, at, "TLS needs a certificate and its key, or a list of both");
             problem.help("write { cert = \"…\", key = \"…\" } or { certificates = [{ cert = \"…\", key = \"…\" }] }");
         }

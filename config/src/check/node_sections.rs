@@ -4,10 +4,10 @@ use super::{Definitions, SharedTables, allowances, cluster, config_settings, fir
 use crate::{
     AdminConfig, AuthProvider, ClusterConfig, ConfigOrigin, ConfigSettings, DrillsConfig, ListenerConfig, NodeConfig, TelemetryConfig,
     allowances::Allowance,
-    document::{Span, Spanned},
     file::{ConfigReader, OperatorTable, Root, kubernetes::KubernetesTable, value::SpannedList},
     loader::LoadedFiles,
     sections::{FileRole, SharedSection},
+    source_text::{Span, Spanned},
 };
 use std::sync::Arc;
 

@@ -3,7 +3,6 @@
 use super::{Definitions, NamedTables, provider};
 use crate::{
     AdminConfig, AdminRole, AuthMethod, AuthProvider, OperatorRule, ProviderName, TokenKeySource, check_confinement,
-    document::Spanned,
     file::{
         ConfigReader, OperatorTable,
         auth::ProviderTable,
@@ -12,6 +11,7 @@ use crate::{
     },
     gateway::OPERATORS_PREFIX,
     problem::codes,
+    source_text::Spanned,
 };
 use std::sync::Arc;
 

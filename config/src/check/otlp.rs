@@ -6,10 +6,10 @@
 use super::{credentials::header_value, header_edits, service};
 use crate::{
     ClientCertificateFiles, EndpointTls, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio, Secret,
-    document::{Span, Spanned},
     file::{ConfigReader, credentials::HttpUrl, otlp::OtlpTable},
     percent,
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use http::{HeaderName, HeaderValue};
 use std::{collections::HashSet, path::PathBuf, sync::Arc, time::Duration};

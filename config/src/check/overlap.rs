@@ -8,10 +8,10 @@ use self::routes_by_value::RoutesByValue;
 use super::{Definitions, matcher::literal_path};
 use crate::{
     HostPattern, ListenerConfig, PathPattern, PathSegment, RouteId, RouteMatcher, ValueMatch,
-    document::Span,
     file::ConfigReader,
     problem::codes,
     routing_table::{self, SegmentHashBuilder},
+    source_text::Span,
 };
 use http::Method;
 use std::{

@@ -11,7 +11,6 @@ use super::{
 };
 use crate::{
     AuthProvider, Document, Limit, ServiceConfig,
-    document::{Span, Spanned},
     documents::document_path,
     file::{
         ConfigReader, Root, RouteTable, ServiceTable,
@@ -24,6 +23,7 @@ use crate::{
     loader::FileLoader,
     recording_source::ExternalInputs,
     sections::FileRole,
+    source_text::{Span, Spanned},
 };
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl Part {
             tokens: tables.tokens,
             redis: tables.redis,
             defaults_identity: None,
-            defaults_text: tables.up_to_defaults.map(|at| (at.file, r.documents.text(at).into())),
+            defaults_text: tables.up_to_defaults.map(|at| (at.file, r.texts.text(at).into())),
             wanted_ids: tables.route.iter().map(|table| WantedId::of(table)).collect(),
             route_tables: Some(tables.route),
             document: document.cloned(),

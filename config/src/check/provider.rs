@@ -4,7 +4,6 @@ use super::{auth::NONE, header_edits::editable, place};
 use crate::{
     AuthMethod, AuthProvider, ClaimNames, EntraPolicy, ExternalAuthPolicy, ExternalAuthProtocol, ProviderName, TokenAlgorithm, TokenIssuer,
     TokenKeySource, TokenPolicy,
-    document::{Span, Spanned},
     file::{
         ConfigReader,
         auth::ProviderTable,
@@ -13,6 +12,7 @@ use crate::{
     },
     pattern::lookalikes,
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use http::{HeaderName, Uri, header::AUTHORIZATION};
 use std::{path::PathBuf, sync::Arc};
@@ -324,7 +324,7 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
         }
     }
     if written.split('/').nth(2).is_some_and(|authority| authority.contains('@')) {
-        r.documents.mark_secret(written.at);
+        r.texts.mark_secret(written.at);
         r.problems.error(codes::BAD_URL, written.at, "`url` cannot have a name or a password").help("OPA's token belongs into `token`");
         return None;
     }
@@ -398,7 +398,7 @@ fn login(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<st
     if is_place && written.value.bytes().all(|byte| byte.is_ascii_graphic()) {
         for range in lookalikes(written, |name| matches!(name, "path" | "url")) {
             let message = format!("`{}` is not replaced", &written[range.clone()]);
-            let at = r.documents.subspan(written.at, written, range);
+            let at = r.texts.subspan(written.at, written, range);
             r.problems.warning(codes::UNKNOWN_NAME, at, message).help("known are {path} and {url}");
         }
         return Some(written.value.clone());

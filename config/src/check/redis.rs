@@ -3,9 +3,9 @@
 use super::{credentials, limit, service::client_identity};
 use crate::{
     RedisConfig, RedisServer, UpstreamCredentials,
-    document::Spanned,
     file::{ConfigReader, credentials::CredentialsKind, endpoint::is_authority, limit::RedisTable},
     problem::codes,
+    source_text::Spanned,
 };
 
 use std::sync::Arc;
@@ -49,7 +49,7 @@ fn token_credentials(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<Ups
 pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Option<RedisConfig> {
     let errors = r.problems.errors();
     let (table, at) = (table.value, table.at);
-    let readable = table.meta.has_valid(&["cert", "key"]) && !r.documents.is_damaged(at);
+    let readable = table.meta.has_valid(&["cert", "key"]) && !r.texts.is_damaged(at);
     let identity = client_identity(table.cert.as_ref(), table.key.as_ref(), readable.then_some(at), r);
     let credentials = token_credentials(&table, r);
     let address = table.address?;

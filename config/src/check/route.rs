@@ -11,7 +11,6 @@ use super::{
 use crate::{
     Deadlines, DirectResponse, ForwardAction, KeyPart, NetworkRules, PathPattern, PathRewrite, PathSegment, RedirectAction, RequestRewrite,
     ResponseRewrite, RetryPolicy, Route, RouteAction, RouteBuild, RouteId, RouteMatcher, ServiceConfig,
-    document::{Span, Spanned},
     file::{
         ConfigReader, DeadlinesOverride, RedirectTable, RequestTable, RespondTable, RetryOverride, RouteTable, SplitTable,
         choice::CorsChoice,
@@ -20,6 +19,7 @@ use crate::{
         value::{DoubleSlashRule, KeepOrReject, RedirectQueryRule},
     },
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use std::{collections::HashMap, sync::Arc};
 
@@ -161,7 +161,7 @@ fn action(
         return None;
     }
     if first.is_none() {
-        if table.meta.has_valid(&KEYS) && !r.documents.is_damaged(at) {
+        if table.meta.has_valid(&KEYS) && !r.texts.is_damaged(at) {
             let message = "this route has no action";
             r.problems.error(codes::EXCLUSIVE_KEYS, at, message).help("add one of `service`, `split`, `api`, `redirect` and `respond`");
         }
@@ -271,7 +271,7 @@ fn redirect(table: &Spanned<RedirectTable>, path: Option<&PathPattern>, r: &mut 
         });
     }
     if part.is_none() {
-        if table.meta.has_valid(&["to", "scheme", "host", "port", "path"]) && !r.documents.is_damaged(table.at) {
+        if table.meta.has_valid(&["to", "scheme", "host", "port", "path"]) && !r.texts.is_damaged(table.at) {
             let problem = r.problems.error(codes::EXCLUSIVE_KEYS, table.at, "this redirect leads to the same URL");
             problem.help("add `to`, or some of `scheme`, `host`, `port` and `path`");
         }

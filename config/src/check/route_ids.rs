@@ -2,11 +2,11 @@
 
 use crate::{
     RouteId,
-    document::{Span, Spanned},
     file::{ConfigReader, RouteTable},
     pattern::route_id_from_match,
     problem::codes,
     routing_table::SegmentHashBuilder,
+    source_text::{Span, Spanned},
 };
 use std::{
     collections::{HashMap, HashSet},

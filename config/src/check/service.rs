@@ -8,7 +8,6 @@ use super::{
 use crate::{
     BalancePolicy, ClientCertificateFiles, Deadlines, EndpointProtocol, EndpointTls, HostHeaderPolicy, PoolPolicy, RetryPolicy,
     ServiceConfig, ServiceName, SlowStart, SpreadPolicy,
-    document::{Span, Spanned},
     file::{
         ConfigReader, PoolTable, RetryTable, ServiceTable, ServiceTlsTable,
         choice::BalanceChoice,
@@ -16,6 +15,7 @@ use crate::{
         reference::InputFile,
     },
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use std::sync::Arc;
 
@@ -152,7 +152,7 @@ fn protocol(table: &ServiceTable, r: &mut ConfigReader<'_>) -> EndpointProtocol 
 }
 
 pub(super) fn endpoint_tls(table: &ServiceTlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<EndpointTls> {
-    let readable = table.meta.has_valid(&["cert", "key"]) && !r.documents.is_damaged(at);
+    let readable = table.meta.has_valid(&["cert", "key"]) && !r.texts.is_damaged(at);
     let identity = client_identity(table.cert.as_ref(), table.key.as_ref(), readable.then_some(at), r);
     let server_name = table.server_name.as_ref().map(|name| Arc::clone(&name.value.0));
     Some(EndpointTls { ca: table.ca.as_ref().map(|file| file.value.0.clone()), identity, server_name })

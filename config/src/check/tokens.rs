@@ -4,10 +4,10 @@ use super::{Definitions, provider::address};
 use crate::{
     AuthMethod, AuthProvider, JWKS_PATH, ListenerConfig, METADATA_PATHS, NodeConfig, PathPattern, PathSegment, Route, RoutingTable,
     TokenKeySource, TokensConfig,
-    document::Spanned,
     file::{ConfigReader, tokens::TokensTable},
     pattern::parse_path,
     problem::codes,
+    source_text::Spanned,
 };
 use std::{sync::Arc, time::Duration};
 

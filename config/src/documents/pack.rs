@@ -3,11 +3,11 @@
 use super::{DocumentContent, normalize, proto_imports::imports};
 use crate::{
     ConfigProblem, ConfigSource, catch_panic,
-    document::{Span, Spanned},
     file::{ConfigReader, Root, grpc::GrpcTable, io_error_text},
     loader::{FileLoader, WithoutExternalValues},
     problem::codes,
     sections::{FileRole, NODE_SECTIONS},
+    source_text::{Span, Spanned},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +40,7 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
     let roots = FileLoader::new(&mut reader, FileRole::Draft).load(path, source.read(path)).roots;
     let mut packer = Packer { source, folder: path.parent().unwrap_or(Path::new("")), files: BTreeMap::new(), r: reader };
     let mut skipped = BTreeSet::new();
-    for (file, (path, text)) in (0..).zip(packer.r.documents.sources()) {
+    for (file, (path, text)) in (0..).zip(packer.r.texts.sources()) {
         // The text of a file that is not UTF-8 has replacement characters, which would hide the mistake from the node.
         let Ok(content) = source.read(&path) else { continue };
         let blanked = str::from_utf8(&content).ok().and_then(|_| without_node_sections(&text, &mut skipped));
@@ -50,11 +50,11 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
 
     let Packer { files, mut r, .. } = packer;
     let content = DocumentContent { main: path.file_name().unwrap_or_default().to_string_lossy().into(), files };
-    let mut problems = std::mem::take(&mut r.problems).into_problems(&r.documents);
+    let mut problems = std::mem::take(&mut r.problems).into_problems(&r.texts);
     problems.retain(|problem| FAILURES.contains(&problem.code));
     if let Some(why) = content.validate().err().filter(|_| problems.is_empty()) {
         r.problems.error(codes::BAD_DOCUMENT, Span::new(0, 0..0), why);
-        problems = r.problems.into_problems(&r.documents);
+        problems = r.problems.into_problems(&r.texts);
     }
     let skipped = NODE_SECTIONS.iter().filter(|name| skipped.contains(*name)).map(|name| format!("[{name}]")).collect();
     if problems.is_empty() { Ok(PackedDocument { content, skipped }) } else { Err(problems) }

@@ -143,7 +143,7 @@ impl ConfigValue for HttpUrl {
         }
         // An address may contain a password, and one from the environment may be anything.
         if text.contains('@') {
-            r.documents.mark_secret(node.at);
+            r.texts.mark_secret(node.at);
         }
         r.problems
             .error(codes::BAD_TEXT, node.at, format!("`{key}` is no address of a web service"))

@@ -6,7 +6,7 @@ use super::{
     reader::{ConfigReader, ConfigValue, TomlNode},
     value_schema::{TextSchema, ValueSchema},
 };
-use crate::{KubernetesService, KubernetesServicePort, allowances::NodeIdentity, document::Spanned, pattern, problem::codes};
+use crate::{KubernetesService, KubernetesServicePort, allowances::NodeIdentity, pattern, problem::codes, source_text::Spanned};
 use http::HeaderValue;
 use std::{ops::Range, sync::Arc};
 use toml::de::DeValue;
@@ -109,9 +109,9 @@ impl ConfigValue for EndpointTarget {
             Ok(Self::Url(url)) => r.permit_address(&url.host, url.port, node.at).map(|()| Self::Url(url)),
             Ok(pods @ Self::Pods(..)) => r.permit_identity(NodeIdentity::Kubernetes, node.at).map(|()| pods),
             Err((range, right)) => {
-                let at = r.documents.subspan(node.at, text, range.clone());
+                let at = r.texts.subspan(node.at, text, range.clone());
                 let message = if text[range.clone()].contains('@') {
-                    r.documents.mark_secret(at);
+                    r.texts.mark_secret(at);
                     "an endpoint has no credentials".to_string()
                 } else if range.is_empty() || range == (0..text.len()) {
                     format!("`{text}` is no endpoint")

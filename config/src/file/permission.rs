@@ -7,8 +7,8 @@ use super::ConfigReader;
 use crate::{
     Allowances,
     allowances::{NodeIdentity, NodeResource},
-    document::Span,
     problem::codes,
+    source_text::Span,
     without_dots,
 };
 use http::Uri;
@@ -34,7 +34,7 @@ pub(crate) struct OwnResource {
 impl ConfigReader<'_> {
     /// Returns `None` after reporting that the document in which `at` lies may not name this.
     fn permit(&mut self, resource: NodeResource, at: Span) -> Option<()> {
-        let Some(document) = self.documents.document_of(at.file) else {
+        let Some(document) = self.texts.document_of(at.file) else {
             let keys = self.current_keys().to_vec();
             self.permissions.own.push(OwnResource { keys, resource });
             return Some(());
@@ -86,6 +86,6 @@ impl ConfigReader<'_> {
     }
 
     pub(crate) fn is_in_document(&self, at: Span) -> bool {
-        self.documents.document_of(at.file).is_some()
+        self.texts.document_of(at.file).is_some()
     }
 }

@@ -3,10 +3,10 @@
 use super::{permission::Permissions, value_schema::ValueSchema};
 use crate::{
     CarriedFiles, ConfigSource,
-    document::{Documents, Span, Spanned},
     documents::{document_path, normalize, split_document_path},
     header_names::{HeaderNameLog, HeaderNameMark, NamedHeaders},
     problem::{ProblemList, codes},
+    source_text::{SourceTexts, Span, Spanned},
 };
 use std::{
     collections::{BTreeSet, HashMap},
@@ -36,7 +36,7 @@ pub(crate) struct TomlNode<'v> {
 /// State that is shared while a configuration is read.
 pub(crate) struct ConfigReader<'s> {
     source: &'s dyn ConfigSource,
-    pub(crate) documents: Documents,
+    pub(crate) texts: SourceTexts,
     pub(crate) problems: ProblemList,
     pub(crate) header_names: HeaderNameLog,
     /// Files that the configuration refers to, even if they could not be read. One may be here several times.
@@ -71,7 +71,7 @@ impl<'s> ConfigReader<'s> {
     pub(crate) fn new(source: &'s dyn ConfigSource) -> Self {
         Self {
             source,
-            documents: Documents::default(),
+            texts: SourceTexts::default(),
             problems: ProblemList::default(),
             header_names: HeaderNameLog::default(),
             referenced_files: Vec::new(),
@@ -186,8 +186,8 @@ impl<'s> ConfigReader<'s> {
 
     /// Only joins paths. For one that a key names, use [`Self::node_path`] or [`Self::resolve_public`].
     pub(crate) fn resolve_from(&self, file: u32, path: &str) -> PathBuf {
-        let file = if self.documents.document_of(file).is_some() { 0 } else { file };
-        self.documents.path(file).parent().unwrap_or(Path::new("")).join(path)
+        let file = if self.texts.document_of(file).is_some() { 0 } else { file };
+        self.texts.path(file).parent().unwrap_or(Path::new("")).join(path)
     }
 
     /// Resolves the path of a public file or folder, written `at`. In a document, a relative one is among the files of the document.
@@ -195,7 +195,7 @@ impl<'s> ConfigReader<'s> {
         if Path::new(path).is_absolute() {
             return self.node_path(path, at);
         }
-        if self.documents.document_of(at.file).is_some() {
+        if self.texts.document_of(at.file).is_some() {
             return self.resolve_in_document(path, at);
         }
         let path = self.resolve_from(at.file, path);
@@ -205,7 +205,7 @@ impl<'s> ConfigReader<'s> {
 
     /// Resolves a path that is written `at` in a document and has to stay within it.
     pub(crate) fn resolve_in_document(&mut self, path: &str, at: Span) -> Option<PathBuf> {
-        let resolved = split_document_path(self.documents.path(at.file)).and_then(|(document, file)| {
+        let resolved = split_document_path(self.texts.path(at.file)).and_then(|(document, file)| {
             let joined = Path::new(file).parent()?.join(path);
             Some(document_path(document, &normalize(joined.to_str()?)?))
         });
@@ -274,7 +274,7 @@ impl<'s> ConfigReader<'s> {
     }
 
     fn unreadable<T>(&mut self, path: &Path, at: Span, reason: &str) -> Option<T> {
-        let help = match self.documents.document_of(at.file) {
+        let help = match self.texts.document_of(at.file) {
             None => "relative paths start at the folder of the file that names them",
             Some(_) if self.carried.covers(path) => {
                 "send it with the document, as `shoal apply` does, or write its absolute path on the nodes"
@@ -372,7 +372,7 @@ impl<'v> TableReader<'v> {
             self.meta.bad.push(strip_raw_prefix(key));
             // A misspelt key and a syntax error have already been reported.
             let misspelt = self.unknown(r).iter().any(|(unknown, _)| closest_match(unknown, [strip_raw_prefix(key)]).is_some());
-            if !misspelt && !r.documents.is_damaged(self.meta.at) {
+            if !misspelt && !r.texts.is_damaged(self.meta.at) {
                 let table = r.table_name();
                 let key = strip_raw_prefix(key);
                 r.problems

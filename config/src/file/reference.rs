@@ -5,7 +5,7 @@ use super::{
     section::section,
     value_schema::ValueSchema,
 };
-use crate::{Secret, document::Span, loader::strip_bom, problem::codes};
+use crate::{Secret, loader::strip_bom, problem::codes, source_text::Span};
 use std::{path::PathBuf, sync::Arc};
 use toml::de::DeValue;
 
@@ -105,7 +105,7 @@ impl ConfigValue for Secret {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         if !node.value.is_table() {
-            r.documents.mark_secret(node.at);
+            r.texts.mark_secret(node.at);
             let key = r.current_key();
             r.problems
                 .error(codes::SECRET_IN_FILE, node.at, format!("`{key}` is a secret and does not belong into the file"))
@@ -114,7 +114,7 @@ impl ConfigValue for Secret {
         }
         let reference = Reference::read(node, r)?;
         if let Some(default) = &reference.default {
-            r.documents.mark_secret(default.at);
+            r.texts.mark_secret(default.at);
             if r.is_in_document(default.at) {
                 let message = "a secret cannot have a `default` in a document, which all viewers can read";
                 r.problems.error(codes::SECRET_IN_FILE, default.at, message).help("take it away, and set the variable on each node");

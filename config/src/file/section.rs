@@ -46,9 +46,9 @@ macro_rules! section {
         }
     };
 
-    (@field $type:ty, required) => { Option<$crate::document::Spanned<$type>> };
-    (@field $type:ty, $default:tt) => { $crate::document::Spanned<$type> };
-    (@field $type:ty) => { Option<$crate::document::Spanned<$type>> };
+    (@field $type:ty, required) => { Option<$crate::source_text::Spanned<$type>> };
+    (@field $type:ty, $default:tt) => { $crate::source_text::Spanned<$type> };
+    (@field $type:ty) => { Option<$crate::source_text::Spanned<$type>> };
 
     (@default required) => { None };
     (@default $default:tt) => { Some(stringify!($default)) };

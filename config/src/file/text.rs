@@ -9,9 +9,9 @@ use super::{
 };
 use crate::{
     PathTemplate,
-    document::Span,
     pattern::{self, ParsedMatch, ParsedPathTemplate},
     problem::codes,
+    source_text::Span,
 };
 use http::HeaderValue;
 use std::{ops::Range, sync::Arc};
@@ -114,7 +114,7 @@ impl ConfigValue for MatchText {
 pub(crate) type CaptureUses = Vec<(Arc<str>, Span)>;
 
 fn capture_uses(parsed: &ParsedPathTemplate, text: &str, offset: usize, at: Span, r: &ConfigReader<'_>) -> CaptureUses {
-    let place = |range: &Range<usize>| r.documents.subspan(at, text, range.start + offset..range.end + offset);
+    let place = |range: &Range<usize>| r.texts.subspan(at, text, range.start + offset..range.end + offset);
     parsed.captures.iter().map(|(name, range)| (Arc::clone(name), place(range))).collect()
 }
 
@@ -123,7 +123,7 @@ fn warn_of_lookalikes(text: &str, at: Span, r: &mut ConfigReader<'_>) {
     for range in pattern::lookalikes(text, |_| true) {
         let message = format!("`{}` is not replaced", &text[range.clone()]);
         let help = "name a part of the path in `match`, as in /old/{rest=**}, and write {rest} here";
-        r.problems.warning(codes::UNKNOWN_NAME, r.documents.subspan(at, text, range), message).help(help);
+        r.problems.warning(codes::UNKNOWN_NAME, r.texts.subspan(at, text, range), message).help(help);
     }
 }
 

@@ -10,9 +10,9 @@ use crate::{
     LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy, QueryEncoding, StrictScope, TlsVersion, TokenAlgorithm,
     UnderscoreRule, UnknownFields,
     allowances::NodeIdentity,
-    document::{Span, Spanned},
     pattern::parse_key_part,
     problem::codes,
+    source_text::{Span, Spanned},
 };
 use ipnet::IpNet;
 use std::{

@@ -83,7 +83,7 @@ impl FileNumbers {
 
 /// All files that were read.
 #[derive(Debug, Default)]
-pub(crate) struct Documents {
+pub(crate) struct SourceTexts {
     /// With their numbers, in the order in which they were read.
     all: Vec<(u32, Arc<SourceText>)>,
     /// Positions in `all` of the files of documents.
@@ -103,7 +103,7 @@ pub(crate) struct TextsMark {
     secrets: usize,
 }
 
-impl Documents {
+impl SourceTexts {
     /// Returns the number of the file.
     pub(crate) fn add(&mut self, path: &Path, text: Arc<str>) -> u32 {
         let lines = std::iter::once(0).chain(text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(at, _)| at as u32 + 1)).collect();
@@ -156,7 +156,7 @@ impl Documents {
 
     /// Returns path and text of the main file and of its includes.
     pub(crate) fn sources(&self) -> Vec<(PathBuf, Arc<str>)> {
-        self.all.iter().map(|(_, document)| ((*document.path).clone(), Arc::clone(&document.text))).collect()
+        self.all.iter().map(|(_, source)| ((*source.path).clone(), Arc::clone(&source.text))).collect()
     }
 
     /// Returns whether a file contains only whitespace and comments.
@@ -197,25 +197,25 @@ impl Documents {
     }
 
     pub(crate) fn place(&self, at: Span) -> SourceLocation {
-        let document = self.get(at.file);
-        let (line, begin) = document.line_of(at.start as usize);
-        let column = document.text[begin..].char_indices().take_while(|(offset, _)| begin + offset < at.start as usize).count();
-        SourceLocation { file: Arc::clone(&document.path), line: line as u32 + 1, column: column as u32 + 1 }
+        let source = self.get(at.file);
+        let (line, begin) = source.line_of(at.start as usize);
+        let column = source.text[begin..].char_indices().take_while(|(offset, _)| begin + offset < at.start as usize).count();
+        SourceLocation { file: Arc::clone(&source.path), line: line as u32 + 1, column: column as u32 + 1 }
     }
 
     /// Returns the number of characters that a span covers on its first line; at least 1.
     pub(crate) fn length(&self, at: Span) -> u32 {
-        let document = self.get(at.file);
-        let (line, _) = document.line_of(at.start as usize);
-        let end = document.line_end(line).min(at.end as usize);
-        document.text.get(at.start as usize..end).map_or(1, |text| text.chars().count().max(1) as u32)
+        let source = self.get(at.file);
+        let (line, _) = source.line_of(at.start as usize);
+        let end = source.line_end(line).min(at.end as usize);
+        source.text.get(at.start as usize..end).map_or(1, |text| text.chars().count().max(1) as u32)
     }
 
     /// Returns the line on which a span begins. Each character of a secret is masked.
     pub(crate) fn masked_line(&self, at: Span) -> String {
-        let document = self.get(at.file);
-        let (line, begin) = document.line_of(at.start as usize);
-        let text = &document.text[begin..document.line_end(line)];
+        let source = self.get(at.file);
+        let (line, begin) = source.line_of(at.start as usize);
+        let text = &source.text[begin..source.line_end(line)];
         let is_on_line =
             |secret: &&Span| secret.file == at.file && secret.end as usize > begin && (secret.start as usize) < begin + text.len();
         let secrets: Vec<&Span> = self.secrets.iter().filter(is_on_line).collect();

@@ -145,7 +145,7 @@ impl CarriedFiles {
     }
 
     /// Whether the path is in one of the documents, which need not have such a file.
-    pub(crate) fn covers(&self, path: &Path) -> bool {
+    pub fn covers(&self, path: &Path) -> bool {
         split_document_path(path).is_some_and(|(document, _)| self.0.contains_key(document))
     }
 

@@ -5,10 +5,10 @@
 use crate::{
     ConfigProblem, GatewayConfig,
     allowances::follow_links,
-    document::{RecoveredToml, Span, Spanned},
     file::{ConfigReader, Root, io_error_text},
     problem::codes,
     sections::{FileRole, SharedSection},
+    source_text::{RecoveredToml, Span, Spanned},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -102,23 +102,25 @@ impl ConfigSource for WithoutExternalValues<'_> {
 }
 
 /// The tables of a file and its includes.
+#[derive(Default)]
 pub(crate) struct LoadedFiles {
     /// The main file first. Empty if it cannot be read.
     pub(crate) roots: Vec<Root>,
     pub(crate) shared_sections: Vec<SharedSection>,
+    /// From the start of the file with `[defaults]` to their last value.
+    pub(crate) up_to_defaults: Option<Span>,
 }
 
 /// Reads one main file: the node's own, or that of a document.
 pub(crate) struct FileLoader<'r, 's> {
     reader: &'r mut ConfigReader<'s>,
     role: FileRole<'r>,
-    roots: Vec<Root>,
-    shared_sections: Vec<SharedSection>,
+    loaded: LoadedFiles,
 }
 
 impl<'r, 's> FileLoader<'r, 's> {
     pub(crate) fn new(reader: &'r mut ConfigReader<'s>, role: FileRole<'r>) -> Self {
-        Self { reader, role, roots: Vec::new(), shared_sections: Vec::new() }
+        Self { reader, role, loaded: LoadedFiles::default() }
     }
 
     pub(crate) fn load(mut self, path: &Path, content: io::Result<Vec<u8>>) -> LoadedFiles {
@@ -126,24 +128,24 @@ impl<'r, 's> FileLoader<'r, 's> {
         match content {
             Ok(content) => self.load_main(path, content),
             Err(error) => {
-                let file = self.reader.documents.add(path, "".into());
+                let file = self.reader.texts.add(path, "".into());
                 let message = format!("`{}` cannot be read: {}", path.display(), io_error_text(&error));
                 self.reader.problems.error(codes::UNREADABLE_FILE, Span::new(file, 0..0), message);
             }
         }
-        LoadedFiles { roots: self.roots, shared_sections: self.shared_sections }
+        self.loaded
     }
 
     fn load_main(&mut self, path: &Path, content: Vec<u8>) {
         let file = self.load_file(path, content);
-        if self.reader.documents.is_blank(file) {
+        if self.reader.texts.is_blank(file) {
             let problem = self.reader.problems.error(codes::EMPTY_FILE, Span::new(file, 0..0), "there is nothing in this file");
             problem.help(match self.role {
                 FileRole::Document(_) => "write a [service.NAME] or a [[route]]; `shoal config remove NAME` removes a document",
                 _ => "write at least [listen.main] with bind = \"127.0.0.1:8080\", and a [[route]]",
             });
         }
-        let includes = self.roots.first().map(|root| root.include.value.clone()).unwrap_or_default();
+        let includes = self.loaded.roots.first().map(|root| root.include.value.clone()).unwrap_or_default();
         let mut included = BTreeSet::from([path.to_path_buf()]);
         for pattern in includes {
             for path in self.included_files(&pattern) {
@@ -155,7 +157,7 @@ impl<'r, 's> FileLoader<'r, 's> {
                 }
             }
         }
-        for root in self.roots.iter().skip(1) {
+        for root in self.loaded.roots.iter().skip(1) {
             if let Some(at) = root.include.first().map(|_| root.include.at) {
                 let problem = self.reader.problems.error(codes::NESTED_INCLUDE, at, "an included file cannot include others");
                 problem.help("move it to the `include` of the main file");
@@ -204,20 +206,20 @@ impl<'r, 's> FileLoader<'r, 's> {
             Ok(text) if text.len() < u32::MAX as usize && !text.contains('\n') => strip_bom(&text).replace('\r', "\n").into(),
             Ok(text) if text.len() < u32::MAX as usize => strip_bom(&text).into(),
             Ok(_) => {
-                let file = r.documents.add(path, "".into());
+                let file = r.texts.add(path, "".into());
                 r.problems.error(codes::UNREADABLE_FILE, Span::new(file, 0..0), "a configuration file of 4 GiB cannot be read");
                 return file;
             }
             Err(error) => {
                 let at = error.utf8_error().valid_up_to();
                 let text = String::from_utf8_lossy(error.as_bytes()).into_owned();
-                let file = r.documents.add(path, text.into());
+                let file = r.texts.add(path, text.into());
                 r.lost_header = true;
                 r.problems.error(codes::NOT_UTF8, Span::new(file, at..at + 1), "this is not UTF-8 text").help("save the file as UTF-8");
                 return file;
             }
         };
-        let file = r.documents.add(path, Arc::clone(&text));
+        let file = r.texts.add(path, Arc::clone(&text));
         if let Ok(table) = DeTable::parse(&text) {
             self.read_tables(file, table.into_inner());
             return file;
@@ -225,7 +227,7 @@ impl<'r, 's> FileLoader<'r, 's> {
         let recovered = RecoveredToml::new(&text);
         for fault in recovered.faults {
             if let Some(secret) = possible_secret(&text, fault.at.start) {
-                r.documents.mark_secret(Span::new(file, secret));
+                r.texts.mark_secret(Span::new(file, secret));
             }
             let code = if fault.duplicate { codes::DUPLICATE_KEY } else { codes::SYNTAX };
             let at = Span::new(file, fault.at.clone());
@@ -238,16 +240,29 @@ impl<'r, 's> FileLoader<'r, 's> {
             }
         }
         r.lost_header |= recovered.lost_header;
-        r.documents.mark_damaged(file, recovered.damaged);
+        r.texts.mark_damaged(file, recovered.damaged);
         let table = DeTable::parse(&recovered.text).expect("a text without its faults is TOML");
         self.read_tables(file, table.into_inner());
         file
     }
 
     fn read_tables(&mut self, file: u32, mut table: DeTable<'_>) {
-        self.shared_sections.extend(self.role.select_sections(file, &mut table, self.reader));
-        self.roots.extend(self.reader.file::<Root>(file, &DeValue::Table(table)));
+        self.loaded.shared_sections.extend(self.role.select_sections(file, &mut table, self.reader));
+        if let Some(defaults) = table.get("defaults") {
+            self.loaded.up_to_defaults = Some(Span::new(file, 0..end_of(defaults)));
+        }
+        self.loaded.roots.extend(self.reader.file::<Root>(file, &DeValue::Table(table)));
     }
+}
+
+/// Returns the offset after the last part of a value. The span of a table with a header does not cover its keys.
+fn end_of(value: &toml::Spanned<DeValue<'_>>) -> usize {
+    let inner = match value.get_ref() {
+        DeValue::Table(table) => table.values().map(end_of).max(),
+        DeValue::Array(entries) => entries.iter().map(end_of).max(),
+        _ => None,
+    };
+    value.span().end.max(inner.unwrap_or(0))
 }
 
 /// Removes the byte order mark that some editors write.

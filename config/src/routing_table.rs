@@ -13,6 +13,7 @@ mod trie;
 
 pub use precedence::{PrecedenceReason, RouteAlternative};
 pub(crate) use precedence::{precedence_order, predicate_precedence, specificity};
+pub(crate) use trie::SegmentHashBuilder;
 
 use crate::{HostPattern, ListenerName, PathPattern, PathSegment, Route, RouteId};
 use http::{HeaderMap, Method};
@@ -21,7 +22,7 @@ use std::{
     ops::ControlFlow::{self, Break, Continue},
     sync::Arc,
 };
-use trie::{SegmentHashBuilder, Trie};
+use trie::Trie;
 
 /// The parts of a normalised request that decide about its route.
 #[derive(Clone, Copy)]
@@ -70,7 +71,7 @@ pub enum RouteMismatch {
 #[derive(Default)]
 pub struct RoutingTable {
     routes: Vec<Arc<Route>>,
-    ids: HashMap<RouteId, usize>,
+    ids: HashMap<RouteId, usize, SegmentHashBuilder>,
     exact: HashMap<Arc<str>, Trie, SegmentHashBuilder>,
     /// Keyed by the part after `*.`.
     wildcards: HashMap<Arc<str>, Trie, SegmentHashBuilder>,
@@ -78,11 +79,10 @@ pub struct RoutingTable {
 }
 
 impl RoutingTable {
-    /// Builds the table. Sets the `index` of each route to its position.
-    pub fn new(routes: Vec<Route>) -> Self {
+    /// Builds the table. The `index` of each route is its position.
+    pub(crate) fn new(routes: Vec<Arc<Route>>) -> Self {
         let mut table = Self::default();
-        let numbered = routes.into_iter().enumerate().map(|(index, route)| Arc::new(Route { index, ..route }));
-        let routes: Vec<_> = numbered.collect();
+        table.ids.reserve(routes.len());
         for route in &routes {
             let trie = match &route.matcher.host {
                 HostPattern::Exact(host) => table.exact.entry(Arc::clone(host)).or_default(),
@@ -90,10 +90,10 @@ impl RoutingTable {
                 HostPattern::Any => &mut table.any,
             };
             trie.insert(route);
+            table.ids.insert(route.id.clone(), route.index);
         }
         let tries = table.exact.values_mut().chain(table.wildcards.values_mut());
         tries.chain([&mut table.any]).for_each(Trie::sort_routes);
-        table.ids = routes.iter().enumerate().map(|(index, route)| (route.id.clone(), index)).collect();
         table.routes = routes;
         table
     }
@@ -101,6 +101,10 @@ impl RoutingTable {
     /// Returns all routes in the order of the file.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Route>> {
         self.routes.iter()
+    }
+
+    pub(crate) fn as_slice(&self) -> &[Arc<Route>] {
+        &self.routes
     }
 
     pub fn len(&self) -> usize {

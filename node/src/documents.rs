@@ -72,6 +72,8 @@ pub struct Documents {
     library: Arc<Library>,
     composer: Arc<Composer>,
     serving: Serving,
+    /// Whether the node was started with `[[admin.operators]]`.
+    has_operator_rules: bool,
     jobs: jobs::Jobs,
     /// Documents that operators are changing through this node.
     changing: Mutex<BTreeSet<Arc<str>>>,
@@ -86,6 +88,7 @@ impl Documents {
         let documents = Arc::new(Self {
             world: node.outbound.world.clone(),
             name: node.records.origin.clone(),
+            has_operator_rules: !node.snapshot.load().gateway.admin.operators.is_empty(),
             node,
             library: composer.library.clone(),
             composer,

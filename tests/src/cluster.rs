@@ -47,6 +47,7 @@ pub struct Cluster {
 }
 
 /// What a node is started with, whether or not it runs.
+#[derive(Clone)]
 pub struct Seat {
     pub name: String,
     pub region: String,
@@ -107,7 +108,7 @@ impl Cluster {
             zone: format!("{region}-1"),
             keys: String::new(),
             rest: String::new(),
-            given: StartOptions::default(),
+            given: StartOptions { environment: Arc::new([("TOKEN".into(), gateway::TOKEN.into())].into()), ..StartOptions::default() },
             cluster: self.name.clone(),
             state_dir: Some(state_dir),
         }

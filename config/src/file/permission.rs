@@ -7,12 +7,15 @@ use super::ConfigReader;
 use crate::{
     Allowances,
     allowances::{NodeIdentity, NodeResource},
-    document::Span,
     problem::codes,
+    source_text::Span,
     without_dots,
 };
 use http::Uri;
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 #[derive(Default)]
 pub(crate) struct Permissions {
@@ -31,7 +34,7 @@ pub(crate) struct OwnResource {
 impl ConfigReader<'_> {
     /// Returns `None` after reporting that the document in which `at` lies may not name this.
     fn permit(&mut self, resource: NodeResource, at: Span) -> Option<()> {
-        let Some(document) = self.documents.document_of(at.file) else {
+        let Some(document) = self.texts.document_of(at.file) else {
             let keys = self.current_keys().to_vec();
             self.permissions.own.push(OwnResource { keys, resource });
             return Some(());
@@ -56,6 +59,8 @@ impl ConfigReader<'_> {
     pub(crate) fn node_path(&mut self, written: &str, at: Span) -> Option<PathBuf> {
         let path = self.resolve_from(at.file, written);
         let path = if self.is_in_document(at) { without_dots(&path) } else { path };
+        // A file on the node must not be taken for one of a document.
+        let path = if self.carried.covers(&path) { Path::new(".").join(path) } else { path };
         self.permit(NodeResource::Path(path.clone()), at).map(|()| path)
     }
 
@@ -81,6 +86,6 @@ impl ConfigReader<'_> {
     }
 
     pub(crate) fn is_in_document(&self, at: Span) -> bool {
-        self.documents.document_of(at.file).is_some()
+        self.texts.document_of(at.file).is_some()
     }
 }

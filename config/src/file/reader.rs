@@ -3,13 +3,13 @@
 use super::{permission::Permissions, value_schema::ValueSchema};
 use crate::{
     CarriedFiles, ConfigSource,
-    document::{Documents, Span, Spanned},
     documents::{document_path, normalize, split_document_path},
     header_names::{HeaderNameLog, HeaderNameMark, NamedHeaders},
     problem::{ProblemList, codes},
+    source_text::{SourceTexts, Span, Spanned},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     io,
     ops::Range,
     path::{Path, PathBuf},
@@ -36,11 +36,11 @@ pub(crate) struct TomlNode<'v> {
 /// State that is shared while a configuration is read.
 pub(crate) struct ConfigReader<'s> {
     source: &'s dyn ConfigSource,
-    pub(crate) documents: Documents,
+    pub(crate) texts: SourceTexts,
     pub(crate) problems: ProblemList,
     pub(crate) header_names: HeaderNameLog,
-    /// Files that the configuration refers to, even if they could not be read.
-    pub(crate) referenced_files: BTreeSet<PathBuf>,
+    /// Files that the configuration refers to, even if they could not be read. One may be here several times.
+    pub(crate) referenced_files: Vec<PathBuf>,
     /// Folders in which includes with `*` were searched.
     pub(crate) searched_folders: BTreeSet<PathBuf>,
     pub(crate) carried: CarriedFiles,
@@ -59,26 +59,22 @@ pub(crate) struct ConfigReader<'s> {
     pub(crate) has_state_dir: bool,
     /// The file being read.
     file: u32,
-    /// The last of the node's own files that was read.
-    own_file: u32,
     /// While a default is read: the place of the table in which the key is missing.
     default_at: Option<Span>,
     /// Path of keys to the value that is being read.
     path: Vec<String>,
     /// Parsed defaults, so that each is parsed only once.
     defaults: HashMap<&'static str, Rc<DeValue<'static>>>,
-    /// For each file that was checked: the reason why it cannot be read, if any.
-    readable: BTreeMap<PathBuf, Option<String>>,
 }
 
 impl<'s> ConfigReader<'s> {
     pub(crate) fn new(source: &'s dyn ConfigSource) -> Self {
         Self {
             source,
-            documents: Documents::default(),
+            texts: SourceTexts::default(),
             problems: ProblemList::default(),
             header_names: HeaderNameLog::default(),
-            referenced_files: BTreeSet::new(),
+            referenced_files: Vec::new(),
             searched_folders: BTreeSet::new(),
             carried: CarriedFiles::default(),
             permissions: Permissions::default(),
@@ -89,23 +85,16 @@ impl<'s> ConfigReader<'s> {
             has_redis: false,
             has_state_dir: false,
             file: 0,
-            own_file: 0,
             default_at: None,
             path: Vec::new(),
             defaults: HashMap::new(),
-            readable: BTreeMap::new(),
         }
     }
 
     /// Reads the tables of a file that was parsed.
     pub(crate) fn file<T: ConfigValue>(&mut self, file: u32, value: &DeValue<'_>) -> Option<T> {
         self.file = file;
-        let tables = T::read(TomlNode { value, at: Span::new(file, 0..0) }, self);
-        if self.documents.document_of(file).is_none() {
-            self.own_file = file;
-        }
-        self.file = self.own_file;
-        tables
+        T::read(TomlNode { value, at: Span::new(file, 0..0) }, self)
     }
 
     /// Returns the value of a table that is missing in the file, with all defaults.
@@ -197,8 +186,8 @@ impl<'s> ConfigReader<'s> {
 
     /// Only joins paths. For one that a key names, use [`Self::node_path`] or [`Self::resolve_public`].
     pub(crate) fn resolve_from(&self, file: u32, path: &str) -> PathBuf {
-        let file = if self.documents.document_of(file).is_some() { 0 } else { file };
-        self.documents.path(file).parent().unwrap_or(Path::new("")).join(path)
+        let file = if self.texts.document_of(file).is_some() { 0 } else { file };
+        self.texts.path(file).parent().unwrap_or(Path::new("")).join(path)
     }
 
     /// Resolves the path of a public file or folder, written `at`. In a document, a relative one is among the files of the document.
@@ -206,7 +195,7 @@ impl<'s> ConfigReader<'s> {
         if Path::new(path).is_absolute() {
             return self.node_path(path, at);
         }
-        if self.documents.document_of(at.file).is_some() {
+        if self.texts.document_of(at.file).is_some() {
             return self.resolve_in_document(path, at);
         }
         let path = self.resolve_from(at.file, path);
@@ -216,7 +205,7 @@ impl<'s> ConfigReader<'s> {
 
     /// Resolves a path that is written `at` in a document and has to stay within it.
     pub(crate) fn resolve_in_document(&mut self, path: &str, at: Span) -> Option<PathBuf> {
-        let resolved = split_document_path(self.documents.path(at.file)).and_then(|(document, file)| {
+        let resolved = split_document_path(self.texts.path(at.file)).and_then(|(document, file)| {
             let joined = Path::new(file).parent()?.join(path);
             Some(document_path(document, &normalize(joined.to_str()?)?))
         });
@@ -235,7 +224,7 @@ impl<'s> ConfigReader<'s> {
     /// Notes a file whose changes can change the configuration.
     pub(crate) fn refer_to(&mut self, path: &Path) {
         if !self.carried.covers(path) {
-            self.referenced_files.insert(path.to_path_buf());
+            self.referenced_files.push(path.to_path_buf());
         }
     }
 
@@ -277,19 +266,15 @@ impl<'s> ConfigReader<'s> {
         self.why_unreadable(path).is_none()
     }
 
-    fn why_unreadable(&mut self, path: &Path) -> Option<String> {
+    fn why_unreadable(&self, path: &Path) -> Option<String> {
         if !self.has_external_values() && !self.carried.covers(path) {
             return None;
         }
-        if !self.readable.contains_key(path) {
-            let reason = self.read(path).err().map(|error| io_error_text(&error));
-            self.readable.insert(path.to_path_buf(), reason);
-        }
-        self.readable[path].clone()
+        self.read(path).err().map(|error| io_error_text(&error))
     }
 
     fn unreadable<T>(&mut self, path: &Path, at: Span, reason: &str) -> Option<T> {
-        let help = match self.documents.document_of(at.file) {
+        let help = match self.texts.document_of(at.file) {
             None => "relative paths start at the folder of the file that names them",
             Some(_) if self.carried.covers(path) => {
                 "send it with the document, as `shoal apply` does, or write its absolute path on the nodes"
@@ -387,7 +372,7 @@ impl<'v> TableReader<'v> {
             self.meta.bad.push(strip_raw_prefix(key));
             // A misspelt key and a syntax error have already been reported.
             let misspelt = self.unknown(r).iter().any(|(unknown, _)| closest_match(unknown, [strip_raw_prefix(key)]).is_some());
-            if !misspelt && !r.documents.is_damaged(self.meta.at) {
+            if !misspelt && !r.texts.is_damaged(self.meta.at) {
                 let table = r.table_name();
                 let key = strip_raw_prefix(key);
                 r.problems

@@ -21,6 +21,7 @@ mod overlaps;
 mod packing;
 mod placeholders;
 mod providers;
+mod reuse;
 mod routing;
 mod secrets;
 mod tokens;
@@ -39,6 +40,8 @@ use std::{
 struct Files {
     files: BTreeMap<PathBuf, Vec<u8>>,
     env: BTreeMap<String, String>,
+    /// Where files really are.
+    links: BTreeMap<PathBuf, PathBuf>,
     without_secrets: bool,
 }
 
@@ -64,7 +67,7 @@ impl ConfigSource for Files {
     }
 
     fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
-        Ok(shoal_config::without_dots(&Path::new("/").join(path)))
+        Ok(self.links.get(path).cloned().unwrap_or_else(|| shoal_config::without_dots(&Path::new("/").join(path))))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {

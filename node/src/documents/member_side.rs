@@ -5,12 +5,14 @@ use super::{
     jobs::{CALL_WAIT, JobResult},
     serving::Hold,
     transfer::{BLOBS_PAGE, blobs_page},
+    verdict::endpoints_to_try,
 };
 use crate::{
     live::answer_counts::answer_counts,
     membership::member_pages::DocumentPages,
     outbound::upstream::{ConnectTarget, ConnectionPurpose},
     telemetry::answer_counts::AnswerCounts,
+    world::address_guard::ConnectingPart,
 };
 use actors::service::endpoint_list::LocatedEndpoint;
 use bytes::Bytes;
@@ -228,9 +230,8 @@ impl Documents {
 
     /// Returns the [`Observation`] from before the draft was served, or `{"refused": …}` for an endpoint that accepts no connection.
     async fn begin_trial(self: &Arc<Self>, head: Arc<Head>) -> JobResult {
-        let (served, draft) = (self.gateway(), self.prepare(&head).await?);
-        let groups = self.offload(move |_| super::verdict::endpoints_to_try(&served, &draft)).await;
-        if let Some(why) = self.first_dead_endpoint(groups).await.filter(|_| !planted("dead-endpoints-pass")) {
+        let draft = self.prepare(&head).await?;
+        if let Some(why) = self.first_dead_endpoint(draft).await.filter(|_| !planted("dead-endpoints-pass")) {
             return Ok(json!({ "refused": why }));
         }
         let before = self.offload(Self::observation).await;
@@ -268,8 +269,10 @@ impl Documents {
     }
 
     /// Of each group, one endpoint has to accept a connection.
-    async fn first_dead_endpoint(self: &Arc<Self>, groups: Vec<(Arc<ServiceConfig>, Vec<Endpoint>)>) -> Option<String> {
-        let tries = groups.into_iter().map(|(service, endpoints)| self.clone().try_endpoints(service, endpoints));
+    async fn first_dead_endpoint(self: &Arc<Self>, draft: Arc<GatewayConfig>) -> Option<String> {
+        let next = draft.clone();
+        let groups = self.offload(move |it| endpoints_to_try(&it.gateway(), &next)).await;
+        let tries = groups.into_iter().map(|(service, endpoints)| self.clone().try_endpoints(draft.clone(), service, endpoints));
         let mut results = futures_util::stream::iter(tries.collect::<Vec<_>>()).buffered(CONNECTS_AT_ONCE);
         while let Some(result) = results.next().await {
             if result.is_some() {
@@ -279,11 +282,12 @@ impl Documents {
         None
     }
 
-    async fn try_endpoints(self: Arc<Self>, service: Arc<ServiceConfig>, endpoints: Vec<Endpoint>) -> Option<String> {
+    async fn try_endpoints(self: Arc<Self>, draft: Arc<GatewayConfig>, service: Arc<ServiceConfig>, endpoints: Vec<Endpoint>) -> Option<String> {
         let mut failure = None;
+        let name_servers = self.node.outbound.upstreams.name_servers.for_draft(&draft, ConnectingPart::Service(service.name.clone()));
         for endpoint in endpoints {
             let located = LocatedEndpoint::from_configuration(Endpoint { tls: false, ..endpoint });
-            let target = ConnectTarget::new(&located, service.protocol, self.node.outbound.upstreams.name_servers.clone());
+            let target = ConnectTarget::new(&located, service.protocol, name_servers.clone());
             let error = target.dial(&*self.world, None, ConnectionPurpose::Requests, CONNECT_TIMEOUT).await.err()?;
             failure = Some(format!("{} of service `{}` accepts no connection: {error}", located.endpoint.authority(), service.name));
         }

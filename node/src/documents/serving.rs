@@ -238,6 +238,11 @@ impl Documents {
     pub(crate) async fn begin_reload(self: &Arc<Self>, own: GatewayConfig) -> Result<OwnReload<'_>, Unusable> {
         let (turn, own) = (self.serving.turn.lock().await, Arc::new(own));
         self.composer.forget_assembled();
+        let served = self.gateway();
+        // The admin API keeps the providers' names from its start, and with documents the same name would mean one of `main`.
+        if own.config.source != served.config.source && self.has_operator_rules {
+            return Err(Unusable::Other("with [[admin.operators]], a change of `source` in [config] needs a restart".into()));
+        }
         if own.config.source == ConfigOrigin::File {
             return Ok(OwnReload { gateway: own, version: None, _turn: turn });
         }

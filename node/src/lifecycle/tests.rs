@@ -1,6 +1,7 @@
 //! Compares explanations with the decisions for real requests: the same configuration, the same request, the same moment.
 
 mod impact;
+mod documents;
 
 use crate::{
     admin::explain::*,
@@ -454,6 +455,10 @@ impl ConfigSource for OfflineWorld {
 
     fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
         Ok(Vec::new())
+    }
+
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(Path::new("/").join(path))
     }
 
     fn env(&self, _: &str) -> Option<String> {

@@ -47,7 +47,7 @@ impl GrpcMethods {
         }
         if settings.source != ProtoSource::Reflection {
             let loaded = match service.place.document() {
-                Some(document) => load_for_document(settings, document, gateway, disk),
+                Some(document) => load_for_document(settings, document, gateway, disk, read),
                 None => Transcoder::load(settings, read),
             };
             return loaded.map(|transcoder| Self::Defined { transcoder: Arc::new(transcoder), logged: Once::new() });
@@ -101,19 +101,23 @@ fn load_for_document(
     document: &str,
     gateway: &GatewayConfig,
     disk: &dyn Disk,
+    read: ReadFile<'_>,
 ) -> Result<Transcoder, DefinitionError> {
     let refusals = RefCell::new(Vec::new());
     let read_from_disk = |path: &Path| match gateway.config.allowances.check_path(document, path, &|path| disk.real_path(path)) {
-        Ok(()) => disk.read(path),
+        Ok(()) => read(path),
         Err(refusal) => {
             refusals.borrow_mut().push((path.file_name().unwrap_or_default().display().to_string(), refusal));
             Err(io::ErrorKind::NotFound.into())
         }
     };
-    let read = |path: &Path| gateway.carried.read(path).unwrap_or_else(|| read_from_disk(&without_dots(path)));
-    Transcoder::load(settings, &read).map_err(|error| match refusals.take().into_iter().find(|(name, _)| error.message.contains(name)) {
-        Some((_, refusal)) => DefinitionError { message: format!("{}; {refusal}", error.message), ..error },
-        None => error,
+    // All files go through `read`, which notes them, so that a change of one prepares the service again.
+    let read_allowed = |path: &Path| if gateway.carried.covers(path) { read(path) } else { read_from_disk(&without_dots(path)) };
+    Transcoder::load(settings, &read_allowed).map_err(|error| {
+        match refusals.take().into_iter().find(|(name, _)| error.message.contains(name)) {
+            Some((_, refusal)) => DefinitionError { message: format!("{}; {refusal}", error.message), ..error },
+            None => error,
+        }
     })
 }
 
@@ -147,7 +151,8 @@ mod tests {
             let document = Document { name: "a".into(), content: Arc::new(DocumentContent { main: "a.toml".into(), files }) };
             let gateway = Assembler::default().assemble(&at("shoal.toml"), &OsSource::default(), &[document]).gateway.expect("no error");
             let settings = gateway.services[0].grpc.as_ref().expect("it is written");
-            load_for_document(settings, "a", &gateway, &*disk).err().map(|error| error.message)
+            let read = |path: &Path| gateway.carried.read(path).unwrap_or_else(|| disk.read(path));
+            load_for_document(settings, "a", &gateway, &*disk, &read).err().map(|error| error.message)
         };
         assert_eq!(importing("b.proto"), None);
         for path in [at("secret").display().to_string(), "../secret".to_string()] {

@@ -57,6 +57,13 @@ impl NameServers {
         Self { servers: self.servers.clone(), guard: self.guard.for_part(Some(part)) }
     }
 
+    /// The same for a part of a configuration that is not served yet.
+    pub(crate) fn for_draft(&self, draft: &Arc<config::GatewayConfig>, part: ConnectingPart) -> Self {
+        let guard = AddressGuard::default();
+        guard.follow(draft);
+        Self { guard, ..self.clone() }.for_part(part)
+    }
+
     /// The same servers, for a connection to an address that no document has chosen.
     pub(crate) fn unguarded(&self) -> Self {
         Self { servers: self.servers.clone(), guard: self.guard.for_part(None) }

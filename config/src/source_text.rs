@@ -1,0 +1,240 @@
+//! The text of configuration files, and the conversion of byte offsets to lines and columns.
+//!
+//! A file with syntax errors is still read as far as possible: [`RecoveredToml`] lists each error once and replaces the faulty statements
+//! with spaces, so that the rest can be checked and keeps its offsets.
+
+mod recovery;
+
+pub(crate) use recovery::RecoveredToml;
+
+use crate::{SourceLocation, documents::split_document_path, routing_table::SegmentHashBuilder};
+use std::{
+    collections::HashMap,
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// A byte range in a file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) struct Span {
+    pub(crate) file: u32,
+    pub(crate) start: u32,
+    pub(crate) end: u32,
+}
+
+impl Span {
+    pub(crate) fn new(file: u32, range: Range<usize>) -> Self {
+        // The loader refuses files of 4 GiB and more, so offsets fit.
+        Self { file, start: range.start as u32, end: range.end as u32 }
+    }
+}
+
+/// A value with its place in a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Spanned<T> {
+    pub(crate) value: T,
+    pub(crate) at: Span,
+}
+
+impl<T> std::ops::Deref for Spanned<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct SourceText {
+    path: Arc<PathBuf>,
+    text: Arc<str>,
+    /// Offset of each line.
+    lines: Vec<u32>,
+}
+
+/// The number of the first file of a document. Those of the node's own files are lower, and its main file is 0.
+const FIRST_IN_DOCUMENTS: u32 = 1 << 31;
+
+/// The numbers of the files of documents. A path keeps its number from one assembly to the next, so that spans stay valid.
+#[derive(Debug, Default)]
+pub(crate) struct FileNumbers {
+    by_path: HashMap<PathBuf, u32>,
+    given: u32,
+}
+
+impl FileNumbers {
+    fn of(&mut self, path: &Path) -> u32 {
+        *self.by_path.entry(path.to_path_buf()).or_insert_with(|| {
+            self.given += 1;
+            FIRST_IN_DOCUMENTS + self.given - 1
+        })
+    }
+
+    pub(crate) fn retain(&mut self, is_used: impl Fn(u32) -> bool) {
+        self.by_path.retain(|_, file| is_used(*file));
+    }
+
+    /// No number is given twice.
+    pub(crate) fn is_running_out(&self) -> bool {
+        self.given > FIRST_IN_DOCUMENTS / 2
+    }
+}
+
+/// All files that were read.
+#[derive(Debug, Default)]
+pub(crate) struct SourceTexts {
+    /// With their numbers, in the order in which they were read.
+    all: Vec<(u32, Arc<SourceText>)>,
+    /// Positions in `all` of the files of documents.
+    positions: HashMap<u32, usize, SegmentHashBuilder>,
+    /// `Some` while documents are read.
+    numbers: Option<FileNumbers>,
+    /// Ranges that must be masked.
+    secrets: Vec<Span>,
+    /// Sections with syntax errors. Keys that seem to be missing there may only have been unreadable.
+    damaged: Vec<Span>,
+}
+
+/// How many files and secrets there were at some time.
+#[derive(Clone, Copy)]
+pub(crate) struct TextsMark {
+    files: usize,
+    secrets: usize,
+}
+
+impl SourceTexts {
+    /// Returns the number of the file.
+    pub(crate) fn add(&mut self, path: &Path, text: Arc<str>) -> u32 {
+        let lines = std::iter::once(0).chain(text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(at, _)| at as u32 + 1)).collect();
+        let file = self.numbers.as_mut().map_or(self.all.len() as u32, |numbers| numbers.of(path));
+        self.insert(file, Arc::new(SourceText { path: Arc::new(path.to_path_buf()), text, lines }));
+        file
+    }
+
+    /// Adds a file, unless it is there: a document may be read a second time for its routes.
+    pub(crate) fn insert(&mut self, file: u32, text: Arc<SourceText>) {
+        if file < FIRST_IN_DOCUMENTS || *self.positions.entry(file).or_insert(self.all.len()) == self.all.len() {
+            self.all.push((file, text));
+        }
+    }
+
+    /// The files that are added from now on are in documents.
+    pub(crate) fn begin_documents(&mut self, numbers: FileNumbers) {
+        self.numbers = Some(numbers);
+    }
+
+    pub(crate) fn end_documents(&mut self) -> FileNumbers {
+        self.numbers.take().unwrap_or_default()
+    }
+
+    pub(crate) fn mark(&self) -> TextsMark {
+        TextsMark { files: self.all.len(), secrets: self.secrets.len() }
+    }
+
+    /// Returns the files and the secrets that were added since.
+    pub(crate) fn since(&self, mark: TextsMark) -> (Vec<(u32, Arc<SourceText>)>, Vec<Span>) {
+        (self.all[mark.files..].to_vec(), self.secrets[mark.secrets..].to_vec())
+    }
+
+    fn position(&self, file: u32) -> usize {
+        if file < FIRST_IN_DOCUMENTS { file as usize } else { self.positions[&file] }
+    }
+
+    fn get(&self, file: u32) -> &SourceText {
+        &self.all[self.position(file)].1
+    }
+
+    /// Sorts the node's own files first, then documents by name, each with its files in the order in which they were read.
+    pub(crate) fn order(&self, file: u32) -> (Option<&str>, usize) {
+        (self.document_of(file), self.position(file))
+    }
+
+    pub(crate) fn path(&self, file: u32) -> &Path {
+        &self.get(file).path
+    }
+
+    /// Returns path and text of the main file and of its includes.
+    pub(crate) fn sources(&self) -> Vec<(PathBuf, Arc<str>)> {
+        self.all.iter().map(|(_, source)| ((*source.path).clone(), Arc::clone(&source.text))).collect()
+    }
+
+    /// Returns whether a file contains only whitespace and comments.
+    pub(crate) fn is_blank(&self, file: u32) -> bool {
+        self.get(file).text.lines().all(|line| line.trim_start().is_empty() || line.trim_start().starts_with('#'))
+    }
+
+    /// Returns the name of the document that a file belongs to, or `None` for the node's own files.
+    pub(crate) fn document_of(&self, file: u32) -> Option<&str> {
+        split_document_path(self.path(file)).filter(|_| file >= FIRST_IN_DOCUMENTS).map(|(document, _)| document)
+    }
+
+    pub(crate) fn text(&self, at: Span) -> &str {
+        self.get(at.file).text.get(at.start as usize..at.end as usize).unwrap_or_default()
+    }
+
+    /// Masks a range wherever its line is shown.
+    pub(crate) fn mark_secret(&mut self, at: Span) {
+        self.secrets.push(at);
+    }
+
+    pub(crate) fn mark_damaged(&mut self, file: u32, sections: Vec<Range<usize>>) {
+        self.damaged.extend(sections.into_iter().map(|section| Span::new(file, section)));
+    }
+
+    pub(crate) fn is_damaged(&self, at: Span) -> bool {
+        self.damaged.iter().any(|section| section.file == at.file && (section.start..section.end).contains(&at.start))
+    }
+
+    /// Returns the span of `range` within a string value, or that of the whole string if it contains escapes.
+    pub(crate) fn subspan(&self, at: Span, value: &str, range: Range<usize>) -> Span {
+        let written = self.text(at);
+        let quoted = written.len() == value.len() + 2 && written.get(1..written.len() - 1) == Some(value);
+        if !quoted || range.end > value.len() {
+            return at;
+        }
+        Span { file: at.file, start: at.start + 1 + range.start as u32, end: at.start + 1 + range.end as u32 }
+    }
+
+    pub(crate) fn place(&self, at: Span) -> SourceLocation {
+        let source = self.get(at.file);
+        let (line, begin) = source.line_of(at.start as usize);
+        let column = source.text[begin..].char_indices().take_while(|(offset, _)| begin + offset < at.start as usize).count();
+        SourceLocation { file: Arc::clone(&source.path), line: line as u32 + 1, column: column as u32 + 1 }
+    }
+
+    /// Returns the number of characters that a span covers on its first line; at least 1.
+    pub(crate) fn length(&self, at: Span) -> u32 {
+        let source = self.get(at.file);
+        let (line, _) = source.line_of(at.start as usize);
+        let end = source.line_end(line).min(at.end as usize);
+        source.text.get(at.start as usize..end).map_or(1, |text| text.chars().count().max(1) as u32)
+    }
+
+    /// Returns the line on which a span begins. Each character of a secret is masked.
+    pub(crate) fn masked_line(&self, at: Span) -> String {
+        let source = self.get(at.file);
+        let (line, begin) = source.line_of(at.start as usize);
+        let text = &source.text[begin..source.line_end(line)];
+        let is_on_line =
+            |secret: &&Span| secret.file == at.file && secret.end as usize > begin && (secret.start as usize) < begin + text.len();
+        let secrets: Vec<&Span> = self.secrets.iter().filter(is_on_line).collect();
+        let hidden = |at: usize| secrets.iter().any(|secret| (secret.start..secret.end).contains(&(at as u32)));
+        text.char_indices().map(|(offset, c)| if hidden(begin + offset) { '•' } else { c }).collect()
+    }
+}
+
+impl SourceText {
+    /// Returns the number of a line, from 0, and its offset.
+    fn line_of(&self, at: usize) -> (usize, usize) {
+        let line = self.lines.partition_point(|begin| *begin as usize <= at) - 1;
+        (line, self.lines[line] as usize)
+    }
+
+    /// Returns the offset of the end of a line, without its line break.
+    fn line_end(&self, line: usize) -> usize {
+        let begin = self.lines[line] as usize;
+        let next = self.lines.get(line + 1).map_or(self.text.len(), |next| *next as usize);
+        begin + self.text[begin..next].trim_end_matches(['\n', '\r']).len()
+    }
+}

@@ -282,7 +282,12 @@ impl Documents {
         None
     }
 
-    async fn try_endpoints(self: Arc<Self>, draft: Arc<GatewayConfig>, service: Arc<ServiceConfig>, endpoints: Vec<Endpoint>) -> Option<String> {
+    async fn try_endpoints(
+        self: Arc<Self>,
+        draft: Arc<GatewayConfig>,
+        service: Arc<ServiceConfig>,
+        endpoints: Vec<Endpoint>,
+    ) -> Option<String> {
         let mut failure = None;
         let name_servers = self.node.outbound.upstreams.name_servers.for_draft(&draft, ConnectingPart::Service(service.name.clone()));
         for endpoint in endpoints {

@@ -1,7 +1,7 @@
 //! Compares explanations with the decisions for real requests: the same configuration, the same request, the same moment.
 
-mod impact;
 mod documents;
+mod impact;
 
 use crate::{
     admin::explain::*,

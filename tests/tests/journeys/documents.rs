@@ -165,7 +165,11 @@ async fn of_two_operators_who_change_a_document_at_once_one_is_told() {
     let served = get(nodes[1].main(), "/a").await.text();
     let listed = nodes[1].get("/v1/config/conflicts").await.text();
     let loser = if served == "1" { two } else { one };
-    assert!(served != "0" && (loser.status == 409 || listed.contains(loser.json()["revision"].as_str().expect("it is stored"))), "{}", loser.text());
+    assert!(
+        served != "0" && (loser.status == 409 || listed.contains(loser.json()["revision"].as_str().expect("it is stored"))),
+        "{}",
+        loser.text()
+    );
 }
 
 #[tokio::test]
@@ -210,7 +214,8 @@ async fn a_node_without_a_secret_stops_the_change_or_holds_until_it_has_the_secr
     let mut seats = cluster.three().map(|seat| seat.with(&allowed));
     for (at, seat) in seats.iter_mut().enumerate() {
         let variables = [("TOKEN", shoal_tests::gateway::TOKEN), ("SHOP_KEY", "k")];
-        seat.given.environment = std::sync::Arc::new(variables.iter().take(if at < 2 { 2 } else { 1 }).map(|(n, v)| (n.to_string(), v.to_string())).collect());
+        seat.given.environment =
+            std::sync::Arc::new(variables.iter().take(if at < 2 { 2 } else { 1 }).map(|(n, v)| (n.to_string(), v.to_string())).collect());
     }
     let nodes = start(&seats, &RegionLink::new()).await;
     applied(&nodes[0], "a", &saying("a", "old")).await;

@@ -98,7 +98,8 @@ async fn only_a_config_admin_changes_documents_and_a_confined_one_only_its_own()
     let token = async |terms: Value| node.post("/v1/tokens", terms).await.json()["key"].as_str().expect("a token").to_string();
     let operator = token(json!({ "name": "ops", "roles": ["operator"] })).await;
     let team = token(json!({ "name": "team", "roles": ["config-admin"], "documents": ["orders*"] })).await;
-    let send = async |token: &str, line: &str, text: String| call(&node, token, line, "", &json!({ "main": "a", "files": { "a": text } })).await;
+    let send =
+        async |token: &str, line: &str, text: String| call(&node, token, line, "", &json!({ "main": "a", "files": { "a": text } })).await;
     send(&operator, "PUT /v1/documents/orders", saying("orders", "1")).await.refuses(403, "E9046");
     assert_eq!(send(&operator, "POST /v1/documents/orders/diff", saying("orders", "1")).await.json()["stored"], false);
     assert_eq!(send(&team, "PUT /v1/documents/orders", saying("orders", "1")).await.status, 201);

@@ -108,7 +108,7 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
 
     let (refused, failed) = under_load(&nodes, "/shop/a", put(&nodes[0], "shop", &forwarding(&bad.url()))).await;
     refused.refuses(409, "E9058");
-    assert!(matches!(failed, [0, 1.., 0]) && refused.text().contains("of route `shop` were 5xx"), "{failed:?} {}", refused.text());
+    assert!(failed.map(|count| count > 0) == [false, true, false] && refused.text().contains("of route `shop` were 5xx"), "{failed:?} {}", refused.text());
     assert_eq!(get(nodes[1].main(), "/shop/a").await.status, 200);
     assert_eq!(nodes[1].get("/v1/revisions").await.json()["items"].as_array().map(Vec::len), Some(1));
     assert_eq!(nodes[0].metric("shoal_config_changes_total{result=\"taken_back\"}").await, 2.0);

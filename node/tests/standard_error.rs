@@ -177,7 +177,15 @@ fn a_shortage_of_file_descriptors_is_logged_once_with_advice() {
 
 #[test]
 fn a_token_of_the_demo_is_got_and_used_by_the_commands_that_it_prints() {
-    let demo = Command::new(SHOAL).args(["demo", "--no-traffic", "--for", "20s"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    // A demo that is killed leaves its folder.
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut command = Command::new(SHOAL);
+    let demo = command
+        .args(["demo", "--no-traffic", "--for", "20s"])
+        .env("TMPDIR", folder.path())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn();
     let mut demo = demo.expect("the program has been built for this test");
     let mut printed = BufReader::new(demo.stdout.take().expect("it is a pipe")).lines().map_while(Result::ok);
     let commands: Vec<String> =

@@ -45,9 +45,11 @@ async fn run_page(script: &str, arguments: &[&str]) -> Option<String> {
     }
 }
 
-/// Starts `shoal demo`, and returns the link that it prints first.
-pub async fn start_demo() -> Option<(Peer, String)> {
+/// Starts `shoal demo`, and returns the link that it prints first. The folder takes the files that a killed demo leaves.
+pub async fn start_demo() -> Option<((Peer, tempfile::TempDir), String)> {
     let mut command = Command::new(shoal_program()?);
+    let folder = tempfile::tempdir().expect("a folder");
+    command.env("TMPDIR", folder.path());
     let mut demo = command.arg("demo").stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn().expect("it was built");
     let mut lines = BufReader::new(demo.stdout.take().expect("it is piped")).lines();
     let link = within("the link of the demo", async {
@@ -61,5 +63,5 @@ pub async fn start_demo() -> Option<(Peer, String)> {
     let link = link.await;
     // Reads what else it prints, so that it does not end for lack of a reader.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-    Some((Peer(demo), link))
+    Some(((Peer(demo), folder), link))
 }

@@ -1,9 +1,10 @@
 //! `shoal demo`: a cluster of three nodes in two regions, with services and some traffic, all in this process. It prints commands to try.
 //!
-//! It writes no files and connects only to this machine. If a port is taken, it uses another one.
+//! It writes only to a temporary folder, and connects only to this machine. If a port is taken, it uses another one.
 
 mod buttons;
 mod control;
+mod folder;
 mod network;
 mod nodes;
 mod services;
@@ -19,21 +20,31 @@ use super::{
 use crate::cli::{serve::runtime, signals::Signals};
 use cluster::World;
 use control::DemoCommand;
+use folder::DemoFolder;
 use http::{
-    HeaderValue, Request,
+    HeaderValue, Method, Request,
     header::{AUTHORIZATION, CONTENT_TYPE},
 };
 use http_body_util::Full;
 use nodes::DemoCluster;
-use serde_json::Value;
+use serde_json::{Value, json};
 use services::DemoService;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use traffic::StatusCounts;
 
-const TEXT: &str = include_str!("demo/demo.toml");
+/// The documents at the start. The addresses of the services are filled in.
+const MAIN: &str = include_str!("demo/demo.toml");
+const ORDERS: &str = include_str!("demo/orders.toml");
 
-/// How long the creation of the demo's client may take.
-const START_MAX: Duration = Duration::from_secs(5);
+/// The change to try.
+const ORDERS_CHANGE: &str = include_str!("demo/orders_change.toml");
+
+/// The files that `shoal apply` takes for these documents.
+const MAIN_FILE: &str = "shoal.toml";
+const ORDERS_FILE: &str = "orders.toml";
+
+/// How long each request to the admin API may take at the start.
+const START_MAX: Duration = Duration::from_secs(20);
 
 /// How long requests in flight may take when the demo ends. Its event streams would never end by themselves.
 const LAST_REQUESTS: Duration = Duration::from_millis(500);
@@ -59,15 +70,16 @@ pub(super) fn demo(args: &Args, context: &CliContext, terminal: &mut Terminal<'_
     if let Some(wish) = &args.wish {
         return runtime.block_on(control::send_command(wish, context, terminal));
     }
+    let folder = DemoFolder::create(context)?;
     let shown = runtime.block_on(async {
         let mut signals = Signals::new()?;
         let world = &context.world;
-        let mut nodes = start_cluster(world).await?;
+        let mut nodes = start_cluster(world, &folder).await?;
         let mut control = control::listen(&**world).await.map_err(|error| no_port(&error))?;
         let secret = create_client(&**world, &nodes).await?;
         let link = console_link(&**world, &nodes).await?;
         let keys = create_keys(&**world, &nodes).await?;
-        let guide = DemoGuide::of(&nodes, link, secret, control.address().port(), args, &context.program);
+        let guide = DemoGuide::of(&nodes, &folder, link, secret, control.address().port(), args, &context.program);
         guide.write(terminal.out)?;
 
         let tally = Arc::new(StatusCounts::default());
@@ -114,19 +126,30 @@ fn summary(tally: &StatusCounts) -> String {
     let classes = (2..=5).map(|class| (class, tally.of(class))).filter(|(_, number)| *number > 0);
     let classes: Vec<_> = classes.map(|(class, number)| format!("{number} × {class}xx")).collect();
     match &*classes.join(", ") {
-        "" => "ended; nothing was stored".to_string(),
-        classes => format!("ended; requests of the demo: {classes}; nothing was stored"),
+        "" => "ended; nothing was kept".to_string(),
+        classes => format!("ended; requests of the demo: {classes}; nothing was kept"),
     }
 }
 
-/// Starts the services and the nodes.
-async fn start_cluster(world: &Arc<dyn World>) -> Result<DemoCluster, CliError> {
-    let mut text = TEXT.to_string();
+/// Starts the services and the nodes, applies the documents, and writes the files to try.
+async fn start_cluster(world: &Arc<dyn World>, folder: &DemoFolder) -> Result<DemoCluster, CliError> {
+    let mut texts = [MAIN, ORDERS, ORDERS_CHANGE].map(String::from);
     for sample in DemoService::ALL {
         let address = sample.start(&**world).await.map_err(|error| no_port(&error))?;
-        text = text.replace(&sample.placeholder(), &address.to_string());
+        texts = texts.map(|text| text.replace(&sample.placeholder(), &address.to_string()));
     }
-    Ok(DemoCluster::start(world, text).await?)
+    let [main, orders, change] = texts;
+    folder.write(&**world, MAIN_FILE, &main)?;
+    folder.write(&**world, ORDERS_FILE, &change)?;
+    let mut nodes = DemoCluster::start_first(world, folder.path()).await?;
+    // While the first node is alone, a change waits for no answer from the other region.
+    for (name, file, text) in [(::config::MAIN_DOCUMENT, MAIN_FILE, main), ("orders", ORDERS_FILE, orders)] {
+        let path = format!("/v1/documents/{name}?now=true&message=start+of+the+demo");
+        ask_admin(&**world, &nodes, (Method::PUT, &path), json!({ "main": file, "files": { file: text } }).to_string()).await?;
+    }
+    nodes.start_others().await?;
+    nodes.until_alike().await;
+    Ok(nodes)
 }
 
 /// Creates a client that can get tokens, and returns its secret.
@@ -150,23 +173,33 @@ async fn create_keys(world: &dyn World, nodes: &DemoCluster) -> Result<Vec<(&'st
     Ok(keys)
 }
 
-/// Sends a request to the admin API of the first node, and returns one member of the response.
-async fn create(world: &dyn World, nodes: &DemoCluster, path: &str, body: &'static str, member: &str) -> Result<String, CliError> {
+/// Creates something at the first node, and returns one member of the response.
+async fn create(world: &dyn World, nodes: &DemoCluster, path: &str, body: &str, member: &str) -> Result<String, CliError> {
+    let made = ask_admin(world, nodes, (Method::POST, path), body.into()).await?;
+    made[member].as_str().map(String::from).ok_or_else(|| created_nothing(path, &format!("the answer has no `{member}`")))
+}
+
+/// Sends a request to the admin API of the first node.
+async fn ask_admin(world: &dyn World, nodes: &DemoCluster, (method, path): (Method, &str), body: String) -> Result<Value, CliError> {
     let admin = nodes.nodes[0].admin;
     let address = HostAddress { tls: false, host: admin.ip().to_string(), port: admin.port() };
-    let request = Request::post(path)
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
         .header(AUTHORIZATION, format!("Bearer {}", nodes.token))
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(body.into()))
         .expect("a token is a header value");
     let response = send_request(world, &address, CertificateTrust::Authorities(None), request, START_MAX).await?;
     let made: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    made[member].as_str().map(String::from).ok_or_else(|| CliError {
-        exit: Exit::Failed,
-        code: error::UNREACHABLE,
-        message: format!("{path} created nothing: {}", made["detail"].as_str().unwrap_or(response.status.as_str())),
-        help: None,
-    })
+    if !response.status.is_success() {
+        return Err(created_nothing(path, made["detail"].as_str().unwrap_or(response.status.as_str())));
+    }
+    Ok(made)
+}
+
+fn created_nothing(path: &str, why: &str) -> CliError {
+    CliError { exit: Exit::Failed, code: error::UNREACHABLE, message: format!("{path} created nothing: {why}"), help: None }
 }
 
 fn no_port(error: &io::Error) -> CliError {
@@ -183,6 +216,8 @@ struct DemoGuide {
     link: String,
     /// The secret of the client `demo`.
     secret: String,
+    /// The file with the change to try, as a word for a shell.
+    change: String,
     control: u16,
     traffic: String,
     program: String,
@@ -220,17 +255,18 @@ const DEMO_REQUESTS: &[DemoRequest] = &[
 ];
 
 impl DemoGuide {
-    fn of(nodes: &DemoCluster, link: String, secret: String, control: u16, args: &Args, program: &str) -> Self {
+    fn of(nodes: &DemoCluster, folder: &DemoFolder, link: String, secret: String, control: u16, args: &Args, program: &str) -> Self {
         let traffic = if args.no_traffic { "no traffic".to_string() } else { format!("{} requests/s of traffic", args.rate) };
         let nodes_shown = nodes.nodes.iter().map(|node| (node.name, node.gateway, node.admin)).collect();
-        Self { nodes: nodes_shown, token: nodes.token.clone(), link, secret, control, traffic, program: program.to_string() }
+        let change = folder.shell_word(ORDERS_FILE);
+        Self { nodes: nodes_shown, token: nodes.token.clone(), link, secret, change, control, traffic, program: program.to_string() }
     }
 
     fn write(&self, out: &mut (dyn io::Write + Send)) -> io::Result<()> {
-        let Self { nodes, token, link, control, traffic, program, .. } = self;
+        let Self { nodes, token, link, change, control, traffic, program, .. } = self;
         writeln!(
             out,
-            "shoal {VERSION} demo · {} nodes in 2 regions, 80 ms apart · {traffic} · nothing is stored, ctrl-c ends it",
+            "shoal {VERSION} demo · {} nodes in 2 regions, 80 ms apart · {traffic} · nothing is kept, ctrl-c ends it",
             nodes.len()
         )?;
         writeln!(out, "open     {link}\n")?;
@@ -258,6 +294,15 @@ impl DemoGuide {
             "actors tree".to_string(),
         ] {
             writeln!(out, "{:<9}{program} {command}", "")?;
+        }
+        writeln!(out)?;
+        for (topic, command, note) in [
+            ("change", format!("diff {change} --impact"), "after the export above: which recent requests would go to v2"),
+            ("", format!("apply {change} -m 'all to v2'"), "one node tries it for 10 s, then all serve it"),
+            ("", "rollback orders".to_string(), "three of four users get v1 again"),
+            ("", "history".to_string(), "who has changed what; shoal.toml in that folder has all other routes"),
+        ] {
+            writeln!(out, "{topic:<9}{:<COMMAND$}  # {note}", format!("{program} {command}"))?;
         }
         Ok(())
     }
@@ -312,24 +357,60 @@ mod tests {
     use http_body_util::Full;
     use std::path::Path;
 
+    fn context() -> CliContext {
+        CliContext { world: Arc::new(RealWorld::new()), environment: Arc::default(), program: "shoal".into() }
+    }
+
+    async fn started() -> (Arc<dyn World>, DemoFolder, DemoCluster) {
+        let context = context();
+        let folder = DemoFolder::create(&context).unwrap_or_else(|failure| panic!("{failure}"));
+        let nodes = start_cluster(&context.world, &folder).await.unwrap_or_else(|failure| panic!("{failure}"));
+        (context.world, folder, nodes)
+    }
+
+    async fn orders_status(world: &dyn World, node: &nodes::DemoNode) -> u16 {
+        let address = HostAddress { tls: false, host: node.gateway.ip().to_string(), port: node.gateway.port() };
+        let request = Request::get("/v1/orders").body(Full::new(Bytes::new())).expect("a request");
+        let answer = send_request(world, &address, CertificateTrust::Authorities(None), request, START_MAX).await;
+        answer.unwrap_or_else(|failure| panic!("{failure}")).status.as_u16()
+    }
+
     #[test]
-    fn the_configuration_has_no_problems_but_the_missing_state_dir() {
-        let mut text = TEXT.to_string();
-        for (index, sample) in DemoService::ALL.into_iter().enumerate() {
-            assert!(text.contains(&sample.placeholder()), "{sample:?}");
-            text = text.replace(&sample.placeholder(), &format!("127.0.0.1:{}", 9_000 + index));
-        }
-        let text = nodes::node_config(&text, &nodes::DemoNode::unbound(), "\"127.0.0.1:6\"");
+    fn the_own_file_has_no_problems_in_a_folder_of_any_name() {
+        let folder = Path::new("/tmp/NAME \"of\" it");
+        let text = nodes::node_config(folder, &nodes::DemoNode::unbound(), "\"127.0.0.1:6\"");
         let source = OsSource::new([("DEMO_TOKEN".to_string(), "0123456789abcdef0123456789abcdef".to_string())]);
-        let loaded = load_text(Path::new("demo.toml"), &text, &source);
-        let said: Vec<&str> = loaded.problems.iter().map(|problem| problem.code).collect();
-        assert_eq!(said, ["W4009"], "{}", loaded.problems.iter().map(ToString::to_string).collect::<String>());
+        let loaded = load_text(Path::new("node.toml"), &text, &source);
+        assert_eq!(loaded.problems.iter().map(ToString::to_string).collect::<String>(), "");
+        assert_eq!(loaded.gateway.expect("it has no errors").node.state_dir.as_deref(), Some(&*folder.join("eu-1")));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_files_to_try_have_no_problems_and_only_orders_is_a_change() {
+        let (world, folder, nodes) = started().await;
+        for (name, file, is_same) in [("main", MAIN_FILE, true), ("orders", ORDERS_FILE, false)] {
+            let packed = ::config::pack_document(&folder.path().join(file), &OsSource::default()).expect("it was written");
+            let (path, body) = (format!("/v1/documents/{name}/diff"), crate::documents::content_json(&packed.content).to_string());
+            let draft = ask_admin(&*world, &nodes, (Method::POST, &path), body).await.unwrap_or_else(|failure| panic!("{failure}"));
+            assert!(draft["same"] == is_same && draft["problems"] == json!([]), "{draft:#}");
+        }
+        nodes.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn killed_nodes_serve_the_documents_again_however_often_they_are_killed() {
+        let (world, _folder, mut nodes) = started().await;
+        for _ in 0..4 {
+            assert!(nodes.kill("us-1").await);
+            assert_eq!(nodes.restart_killed().await.unwrap_or_else(|failure| panic!("{failure}")), ["us-1"]);
+            assert_eq!(orders_status(&*world, &nodes.nodes[2]).await, 200);
+        }
+        nodes.end().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn every_command_has_the_printed_status_at_every_node() {
-        let world: Arc<dyn World> = Arc::new(RealWorld::new());
-        let nodes = start_cluster(&world).await.unwrap_or_else(|failure| panic!("{failure}"));
+        let (world, _folder, nodes) = started().await;
         for node in &nodes.nodes {
             let address = HostAddress { tls: false, host: node.gateway.ip().to_string(), port: node.gateway.port() };
             for attempt in DEMO_REQUESTS {
@@ -353,8 +434,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_demo_ends_completely_without_a_drain() {
-        let world: Arc<dyn World> = Arc::new(RealWorld::new());
-        let nodes = start_cluster(&world).await.unwrap_or_else(|failure| panic!("{failure}"));
+        let (world, _folder, nodes) = started().await;
         let addresses: Vec<SocketAddr> = nodes.nodes.iter().map(|node| node.gateway).collect();
         let mut ending = Box::pin(nodes.end());
         assert!(futures_util::FutureExt::now_or_never(&mut ending).is_none(), "there is something to wait for");
@@ -370,13 +450,15 @@ mod tests {
     #[test]
     fn a_demo_ends_by_itself_and_says_what_happened() {
         let (mut out, mut err) = (Vec::new(), Vec::new());
-        let world: Arc<dyn World> = Arc::new(RealWorld::new());
-        let context = CliContext { world, environment: Arc::default(), program: "shoal".into() };
+        let parent = tempfile::tempdir().expect("a folder");
+        let context = CliContext { environment: Arc::new([("TMPDIR".into(), parent.path().display().to_string())].into()), ..context() };
         let args = Args { wish: None, rate: 100, no_traffic: false, lasts: Some(Duration::from_millis(300)) };
         let exit = demo(&args, &context, &mut Terminal { out: &mut out, err: &mut err }).unwrap_or_else(|failure| panic!("{failure}"));
         let text = String::from_utf8(out).expect("text");
         assert_eq!((exit, err.len()), (Exit::Ok, 0));
         let last = text.lines().last().expect("a last line");
         assert!(last.starts_with("ended; requests of the demo: ") && last.contains(" × 2xx"), "{text}");
+        assert!(text.contains(&format!("{}/shoal-demo-", parent.path().display())), "{text}");
+        assert_eq!(context.world.disk().list(parent.path()).expect("it is there").len(), 0, "the demo's folder is removed");
     }
 }

@@ -164,7 +164,7 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
             "eu and us are cut off from each other, and both go on serving\nthe members notice within seconds: shoal members\n".into()
         }
         ("partition", _) => "eu and us are cut off from each other already\n".into(),
-        ("kill", name) if nodes.kill(name) => format!("{name} was killed; `shoal demo heal` starts it again\n"),
+        ("kill", name) if nodes.kill(name).await => format!("{name} was killed; `shoal demo heal` starts it again\n"),
         ("kill", name) => format!("no node `{name}` is running; the nodes are eu-1, eu-2 and us-1\n"),
         ("flood", _) => {
             load.flood.end();

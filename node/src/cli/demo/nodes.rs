@@ -7,11 +7,12 @@ use super::{
 };
 use crate::{RunningNode, StartError, start_with_options};
 use ::config::{GatewayConfig, OsSource, load_text};
-use cluster::World;
+use cluster::{Disk, World, offload, store::DOCUMENTS_FILE};
 use std::{
+    collections::HashMap,
     io,
     net::{Ipv4Addr, SocketAddr},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -24,6 +25,15 @@ pub(super) const REGIONS: [&str; 2] = ["eu", "us"];
 
 /// The name, region and preferred ports of each node.
 const NODES: [(&str, &str, u16, u16); 3] = [("eu-1", "eu", 8081, 9901), ("eu-2", "eu", 8082, 9902), ("us-1", "us", 8083, 9903)];
+
+const OWN_FILE: &str = include_str!("node.toml");
+
+/// The file by which a node claims its `state_dir`.
+const LOCK_FILE: &str = "node.lock";
+
+/// How long the start waits for all nodes to serve the documents, and how often it looks.
+const SERVED_MAX: Duration = Duration::from_secs(10);
+const SERVED_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The admin token of all nodes.
 const TOKEN: &str = "DEMO_TOKEN";
@@ -69,23 +79,52 @@ pub(super) struct DemoCluster {
     pub(super) buttons: Arc<DemoButtons>,
     pub(super) token: String,
     world: Arc<dyn World>,
-    text: String,
+    /// Each node has its `state_dir` in it.
+    folder: PathBuf,
 }
 
 impl DemoCluster {
-    /// Starts all nodes, on the preferred ports if they are free. `text` is the configuration without the parts that differ between nodes.
-    pub(super) async fn start(world: &Arc<dyn World>, text: String) -> Result<Self, StartError> {
+    /// Starts the first node, which has no documents yet. Nodes get their preferred ports if those are free.
+    pub(super) async fn start_first(world: &Arc<dyn World>, folder: &Path) -> Result<Self, StartError> {
         let network = Arc::<DemoNetwork>::default();
         let buttons = Arc::new(DemoButtons::new(network.clone()));
         let token = [world.random_u64(), world.random_u64()].map(|word| format!("{word:016x}")).concat();
-        let mut nodes = Self { nodes: Vec::new(), network, buttons, token, world: world.clone(), text };
-        let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        for (name, region, main, admin) in NODES {
-            let mut seat = DemoNode { name, region, gateway: local(main), admin: local(admin), peers: local(0), node: None };
-            nodes.start_node(&mut seat).await?;
-            nodes.nodes.push(seat);
-        }
+        let mut nodes = Self { nodes: Vec::new(), network, buttons, token, world: world.clone(), folder: folder.into() };
+        nodes.add(&NODES[..1]).await?;
         Ok(nodes)
+    }
+
+    /// Starts the others with a copy of the first node's documents, because they take seconds to find each other.
+    pub(super) async fn start_others(&mut self) -> Result<(), StartError> {
+        let (disk, folder) = (self.world.disk(), self.folder.clone());
+        // Without the copy they get the documents from the first node.
+        let _ = offload(&*self.world, move || copy_documents(&*disk, &folder)).await;
+        self.add(&NODES[1..]).await
+    }
+
+    async fn add(&mut self, nodes: &[(&'static str, &'static str, u16, u16)]) -> Result<(), StartError> {
+        let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        for &(name, region, main, admin) in nodes {
+            let mut seat = DemoNode { name, region, gateway: local(main), admin: local(admin), peers: local(0), node: None };
+            self.start_node(&mut seat).await?;
+            self.nodes.push(seat);
+        }
+        Ok(())
+    }
+
+    /// Waits until all nodes serve what the first one does. A node that takes too long follows later.
+    pub(super) async fn until_alike(&self) {
+        let revisions = || self.nodes.iter().filter_map(|seat| seat.node.as_ref()).map(|(running, _)| running.gateway().revision.clone());
+        let alike = async {
+            while revisions().zip(revisions().skip(1)).any(|(one, next)| one != next) {
+                tokio::time::sleep(SERVED_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(SERVED_MAX, alike).await;
+    }
+
+    fn environment(&self) -> HashMap<String, String> {
+        [(TOKEN.to_string(), self.token.clone())].into()
     }
 
     async fn start_node(&self, seat: &mut DemoNode) -> Result<(), StartError> {
@@ -111,7 +150,8 @@ impl DemoCluster {
     async fn try_start(&self, seat: &DemoNode) -> Result<(RunningNode, NodeRuntime), StartError> {
         let gateway = self.gateway(seat);
         let world = Arc::new(RegionWorld { world: self.world.clone(), region: seat.region, network: self.network.clone() });
-        let given = crate::StartOptions { insecure_dev: true, demo: Some(self.buttons.clone()), ..crate::StartOptions::default() };
+        let (environment, buttons) = (Arc::new(self.environment()), self.buttons.clone());
+        let given = crate::StartOptions { insecure_dev: true, environment, demo: Some(buttons), ..crate::StartOptions::default() };
         let threads = NodeRuntime::new().map_err(|error| StartError::Bind { part: "threads".into(), address: seat.gateway, error })?;
         let started = threads.spawn(start_with_options(world, gateway, given)).await;
         Ok((started.expect("a start does not panic")?, threads))
@@ -119,15 +159,19 @@ impl DemoCluster {
 
     fn gateway(&self, seat: &DemoNode) -> GatewayConfig {
         let others = self.nodes.iter().filter(|other| other.name != seat.name).map(|other| format!("\"{}\"", other.peers));
-        let text = node_config(&self.text, seat, &others.collect::<Vec<_>>().join(", "));
-        let source = OsSource::new([(TOKEN.to_string(), self.token.clone())]);
-        let loaded = load_text(Path::new("demo.toml"), &text, &source);
+        let text = node_config(&self.folder, seat, &others.collect::<Vec<_>>().join(", "));
+        let loaded = load_text(Path::new("node.toml"), &text, &OsSource::new(self.environment()));
         loaded.gateway.expect("the demo's configuration has no errors")
     }
 
     /// Ends a node without a drain. Returns false if it is not running.
-    pub(super) fn kill(&mut self, name: &str) -> bool {
-        self.nodes.iter_mut().find(|seat| seat.name == name).and_then(|seat| seat.node.take()).is_some()
+    pub(super) async fn kill(&mut self, name: &str) -> bool {
+        let Some((running, _threads)) = self.nodes.iter_mut().find(|seat| seat.name == name).and_then(|seat| seat.node.take()) else {
+            return false;
+        };
+        // Otherwise the node would blame its documents after the third kill, and start with earlier ones.
+        running.node.documents.stop().await;
+        true
     }
 
     /// Starts killed nodes again and returns their names.
@@ -138,6 +182,9 @@ impl DemoCluster {
                 let (name, region) = (self.nodes[at].name, self.nodes[at].region);
                 let DemoNode { gateway, admin, peers, .. } = self.nodes[at];
                 let mut seat = DemoNode { name, region, gateway, admin, peers, node: None };
+                // A killed node's lock lasts as long as this process. If it stays, the start says so.
+                let (disk, lock) = (self.world.disk(), self.folder.join(name).join(LOCK_FILE));
+                let _ = offload(&*self.world, move || disk.remove(&lock)).await;
                 self.start_node(&mut seat).await?;
                 self.nodes[at] = seat;
                 back.push(name);
@@ -160,14 +207,28 @@ impl DemoCluster {
     }
 }
 
-/// The configuration of one node.
-pub(super) fn node_config(text: &str, seat: &DemoNode, join: &str) -> String {
-    text.replace("MAIN", &seat.gateway.to_string())
+/// Copies the documents from the `state_dir` of the first node to those of the others.
+fn copy_documents(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
+    let [first, others @ ..] = NODES.map(|(name, ..)| folder.join(name).join(DOCUMENTS_FILE));
+    // The node does not write while the file is open here.
+    let locked = disk.open(&first)?;
+    let content = disk.read(&first)?;
+    drop(locked);
+    others.iter().try_for_each(|file| disk.open(file)?.write_at(0, &content))
+}
+
+/// The own file of one node.
+pub(super) fn node_config(folder: &Path, seat: &DemoNode, join: &str) -> String {
+    let state_dir = toml::Value::from(folder.join(seat.name).display().to_string());
+    OWN_FILE
+        .replace("MAIN", &seat.gateway.to_string())
         .replace("ADMIN", &seat.admin.to_string())
         .replace("PEERS", &seat.peers.to_string())
         .replace("NAME", seat.name)
         .replace("REGION", seat.region)
         .replace("JOIN", join)
+        // Last, because a path may contain the other words.
+        .replace("STATE", &state_dir.to_string())
 }
 
 #[cfg(test)]

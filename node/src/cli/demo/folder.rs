@@ -1,0 +1,60 @@
+//! The temporary folder of the demo: the state of its nodes, and documents to edit and apply.
+
+use crate::cli::{CliContext, CliError, Exit, error};
+use cluster::World;
+use std::{
+    fs::{DirBuilder, remove_dir_all},
+    io,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+/// A node that has not quite ended may add a file while the folder is removed.
+const REMOVE_ATTEMPTS: usize = 3;
+
+/// Only its user can read it. It is removed when this is dropped.
+pub(super) struct DemoFolder(PathBuf);
+
+impl DemoFolder {
+    pub(super) fn create(context: &CliContext) -> Result<Self, CliError> {
+        let parent = context.environment.get("TMPDIR").filter(|parent| !parent.is_empty()).map_or("/tmp", String::as_str);
+        let path = Path::new(parent).join(format!("shoal-demo-{:08x}", context.world.random_u64() as u32));
+        let path = std::path::absolute(&path).map_err(|error| not_written(&path, &error))?;
+        DirBuilder::new().mode(0o700).create(&path).map_err(|error| not_written(&path, &error))?;
+        Ok(Self(path))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub(super) fn write(&self, world: &dyn World, name: &str, text: &str) -> Result<(), CliError> {
+        let path = self.0.join(name);
+        world.disk().replace(&path, text.as_bytes()).map_err(|error| not_written(&path, &error))
+    }
+
+    /// The path of a file in it, as one word for a shell.
+    pub(super) fn shell_word(&self, name: &str) -> String {
+        let path = self.0.join(name).display().to_string();
+        if path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+            path
+        } else {
+            format!("'{}'", path.replace('\'', r"'\''"))
+        }
+    }
+}
+
+impl Drop for DemoFolder {
+    fn drop(&mut self) {
+        let _ = (0..REMOVE_ATTEMPTS).any(|_| remove_dir_all(&self.0).is_ok());
+    }
+}
+
+fn not_written(path: &Path, error: &io::Error) -> CliError {
+    CliError {
+        exit: Exit::Failed,
+        code: error::OUTPUT,
+        message: format!("the demo cannot write {}: {error}", path.display()),
+        help: Some("set TMPDIR to a folder in which it can keep its files while it runs".into()),
+    }
+}

@@ -5,11 +5,12 @@ join: ["10.1.0.9:7900"]
 regions: [us, asia]
 forgetAfter: 10m
 config: |
-  [service.hello]
-  endpoints = ["http://hello.shop:8080"]
-  [[route]]
-  match = "/**"
-  service = "hello"
+  [telemetry]
+  access_log = { to = "off" }
+documents:
+  enabled: true
+  trial: [node 1m, region 10m]
+  allow: [{documents: ["orders*"], files: [/run/secrets/shop-issuer], env: ["ORDERS_*"], identities: [azure, kubernetes], addresses: ["169.254.20.10:8080"]}]
 secrets: [shop-issuer, shop.example.com, tls, shoal]
 settings: {node: 'trusted_proxies = ["10.0.0.0/8"]', admin: 'metrics = "open"', listen: 'max_connections = 100', cluster: '# none'}
 tls: {secretName: shop-tls, redirect: true}

@@ -21,6 +21,17 @@ configMap: ""
 # Secrets that `config` refers to: the Secret shop-issuer is the folder /run/secrets/shop-issuer.
 secrets: []
 
+# The cluster holds services, routes and limits itself, and `shoal apply` changes them: source = "cluster". Needs `persistence`.
+# `config` then has only sections of a node, such as [telemetry]. Pods of a new cluster are not ready until the first `shoal apply`.
+# A change of these values restarts the pods one by one.
+documents:
+  enabled: false
+  # Who serves a change before all do, and for how long, such as ["node 1m", "region 10m"]. Empty: no trial.
+  trial: ["node 10s"]
+  # What documents may name in a pod, as in [[config.allow]]: documents, files, env, identities, addresses.
+  #   - {documents: ["orders*"], files: [/run/secrets/orders], identities: [kubernetes]}
+  allow: []
+
 # Further lines for tables that the chart writes. A change restarts the pods one by one.
 settings:
   # [node], such as: trusted_proxies = ["10.0.0.0/8"]

@@ -85,6 +85,30 @@ impl Place {
         }
     }
 
+    /// Waits until so many pods of a StatefulSet have started, ready or not.
+    async fn until_started(&self, namespace: &str, count: usize) -> HashMap<String, IpAddr> {
+        let started = |pod: &Value| {
+            let name = pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"].as_str()?;
+            Some((name.to_string(), reached_at(pod["status"]["podIP"].as_str()?)))
+        };
+        let looked = timeout(PATIENCE, async {
+            loop {
+                let list = self.cluster.send("GET", &format!("/api/v1/namespaces/{namespace}/pods"), &Value::Null).await;
+                let mut pods = HashMap::new();
+                for (name, address) in list["items"].as_array().expect("a list").iter().filter_map(started) {
+                    if Caller::try_connect(SocketAddr::new(address, 9901)).await.is_some() {
+                        pods.insert(name, address);
+                    }
+                }
+                if pods.len() == count {
+                    return pods;
+                }
+                sleep(LOOK).await;
+            }
+        });
+        looked.await.unwrap_or_else(|_| panic!("{count} pods have not started in {namespace}:\n{}", self.kubelet.logs()))
+    }
+
     /// The data of a Secret, in base64.
     async fn secret(&self, namespace: &str, name: &str) -> Value {
         self.cluster.send("GET", &format!("/api/v1/namespaces/{namespace}/secrets/{name}"), &Value::Null).await["data"].clone()
@@ -285,6 +309,46 @@ async fn clients_outlive_all_pods_that_have_volumes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn pods_with_documents_are_ready_after_the_first_apply_and_keep_it_on_their_volumes() {
+    let Some(place) = Place::new().await else { return };
+    place.kubectl("create namespace shop", "").await;
+    for name in ["orders", "other"] {
+        place.kubectl(&format!("create secret generic {name} --namespace shop --from-literal=value={name}"), "").await;
+    }
+    let documents = json!({ "enabled": true, "trial": ["node 1s"], "allow": [{ "files": ["/run/secrets/orders"] }] });
+    let values = json!({ "region": "eu", "secrets": ["orders", "other"], "persistence": { "enabled": true }, "documents": documents });
+    let file = place.folder.path().join("values.json");
+    std::fs::write(&file, values.to_string()).expect("a file");
+    let notes = printed(&place.helm(&format!("install shoal CHART --namespace shop --set {QUICK} --values {}", file.display())).await);
+    assert!(notes.contains("shoal apply shop.toml --name main"), "{notes}");
+
+    // Pods find each other although none is ready.
+    let pods = place.until_started("shop", 2).await;
+    place.until_together(&[("shop", &pods)]).await;
+    assert_eq!(shoal_tests::get(SocketAddr::new(pods["shoal-0"], 8081), "/readyz").await.status, 503);
+
+    let apply = async |secret: &str| {
+        let route = "[[route]]\nmatch = \"/hello\"\nrespond = { status = 204 }";
+        let text = format!("{route}\nresponse.set.x-secret = {{ file = \"/run/secrets/{secret}/value\" }}\n");
+        let body = json!({ "main": "shop.toml", "files": { "shop.toml": text } }).to_string();
+        place.order("shop", pods["shoal-0"], "PUT /v1/documents/main", &body).await
+    };
+    let refused = apply("other").await;
+    assert!(refused.to_string().contains("E3021"), "{refused}");
+    let applied = apply("orders").await;
+    assert_eq!(applied["served_by"], json!(["shoal-0", "shoal-1"]), "{applied}");
+    assert_eq!(applied["trial"][0]["stage"], "node 1s", "{applied}");
+    place.until_ready("shop", 2).await;
+
+    place.kubectl("delete pod --all --namespace shop --wait=false", "").await;
+    let new = place.until_ready("shop", 2).await;
+    assert!(new.iter().all(|(name, address)| pods[name] != *address), "{new:?} are the old pods");
+    for address in new.values() {
+        assert_eq!(shoal_tests::get(SocketAddr::new(*address, 8080), "/hello").await.fields.get("x-secret"), Some("orders"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nodes_elsewhere_get_a_token_and_pods_may_read_the_endpoints_of_named_namespaces() {
     let Some(place) = Place::new().await else { return };
     let values = format!("region=eu,replicas=1,joinToken.enabled=true,endpointNamespaces={{shop}},{QUICK}");
@@ -389,6 +453,9 @@ async fn kubernetes_takes_what_the_chart_makes_of_every_setting() {
         ("region=EU", "/region"),
         ("region=eu,service.type=Loadbalancer", "'LoadBalancer'"),
         ("region=eu,tls.redirect=true", "tls.secretName"),
+        ("region=eu,documents.enabled=true", "persistence.enabled=true"),
+        ("region=eu,documents.allow[0].file={/run/secrets/shop}", "'file' not allowed"),
+        ("region=eu,documents.trial={10s}", "/documents/trial"),
         ("region=eu,config=k8s://orders.shop", "endpointNamespaces={shop}"),
         ("region=eu,autoscaling.enabled=true,autoscaling.cpu=0", "at least one of cpu"),
     ] {

@@ -10,6 +10,11 @@
 {{ required "the region is missing: add --set region=eu, or whatever the place is called where these pods run" .Values.region }}
 {{- end }}
 
+{{- /* Not empty if the cluster holds the configuration. An upgrade with --reuse-values may have no `documents` at all. */}}
+{{- define "shoal.hasDocuments" -}}
+{{- if (.Values.documents).enabled }}yes{{ end -}}
+{{- end }}
+
 {{- /* Values that are right one by one, and wrong together. */}}
 {{- define "shoal.mistakes" -}}
 {{- if and (regexMatch `(?m)^[^#\n]*(k8s://|kind *= *"kubernetes")` .Values.config) (not .Values.endpointNamespaces) }}
@@ -17,6 +22,9 @@
 {{- end }}
 {{- if and .Values.config .Values.configMap }}
 {{- fail "config and configMap exclude each other: take one of them away" }}
+{{- end }}
+{{- if and (include "shoal.hasDocuments" .) (not .Values.persistence.enabled) }}
+{{- fail "documents.enabled needs volumes, because only the pods have the documents, and all routes would be lost when they are gone at once: add --set persistence.enabled=true" }}
 {{- end }}
 {{- if and .Values.tls.redirect (not .Values.tls.secretName) }}
 {{- fail "tls.redirect needs a port for https: name the certificate's Secret in tls.secretName" }}
@@ -124,6 +132,21 @@ max_connections_per_address = 1000000
 {{- end }}
 {{- with .Values.settings.node }}
 {{ . | trim }}
+{{- end }}
+{{- if include "shoal.hasDocuments" . }}
+
+[config]
+source = "cluster"
+{{- if hasKey .Values.documents "trial" }}
+trial  = {{ toJson .Values.documents.trial }}
+{{- end }}
+{{- range .Values.documents.allow }}
+
+[[config.allow]]
+{{- range $key, $list := . }}
+{{ $key }} = {{ toJson $list }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 [cluster]

@@ -92,3 +92,50 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 15m
         exp_samples: [{labels: '{alertname="ShoalCertificateNotRenewed"}', value: 1}]
+
+  - name: a node that holds for more than a moment is named, and a conflict is one alert for the cluster
+    interval: 1m
+    input_series:
+      - series: 'shoal_config_held{job="shoal",instance="a"}'
+        values: 0 1 1 1 0 0
+      - series: 'shoal_config_held{job="shoal",instance="b"}'
+        values: 0 0 0 1 0 0
+      - series: 'shoal_config_conflicts{job="shoal",instance="a"}'
+        values: 0 2 2 2 0 0
+      - series: 'shoal_config_conflicts{job="shoal",instance="b"}'
+        values: 0 2 2 2 0 0
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="ShoalConfigurationHeld",instance="a"}', value: 1}
+          - {labels: '{alertname="ShoalConfigurationConflict"}', value: 1}
+      - expr: ALERTS
+        eval_time: 5m
+        exp_samples: []
+
+  - name: files that differ are an alert after minutes, and documents only after more than a trial
+    interval: 1m
+    input_series:
+      - series: 'shoal_cluster_configurations{job="files",instance="a"}'
+        values: 1x9 2x80
+      - series: 'shoal_cluster_configurations{job="trial",instance="a"}'
+        values: 1x9 2x30 1x50
+      - series: 'shoal_cluster_configurations{job="trial",instance="new"}'
+        values: _x12 2x28 1x50
+      - series: 'shoal_config_documents{job="trial",instance="a"}'
+        values: 3x90
+      - series: 'shoal_cluster_configurations{job="lasting",instance="a"}'
+        values: 1x9 2x80
+      - series: 'shoal_config_documents{job="lasting",instance="a"}'
+        values: 3x90
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="ShoalConfigurationsDiffer",alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{job="files"}', value: 1}]
+      - expr: count by (job) (ALERTS{alertname="ShoalConfigurationsDiffer"})
+        eval_time: 39m
+        exp_samples: [{labels: '{job="files"}', value: 1}]
+      - expr: count by (job) (ALERTS{alertname="ShoalConfigurationsDiffer",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="files"}', value: 1}, {labels: '{job="lasting"}', value: 1}]

@@ -199,14 +199,35 @@ groups:
           summary: "The certificate of {{ $labels.instance }} for other nodes has expired: it cannot open new connections to them."
           runbook: "Restart the node with a token of `shoal cluster token`. It serves requests meanwhile."
 
+      # Members differ on purpose during the trial of a change, so a cluster with documents gets an hour more. Raise it for longer trials.
       - alert: ShoalConfigurationsDiffer
-        expr: max by (job) (shoal_cluster_configurations) > 1
+        expr: >-
+          max by (job) (shoal_cluster_configurations) > 1
+          unless (count by (job) (shoal_config_documents) and min by (job) (min_over_time(shoal_cluster_configurations[1h])) <= 1)
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "Members serve {{ $value }} different configurations."
-          runbook: "`shoal members` names those that differ. Look there for a reload that was refused (`shoal events --kind config`), or for a file that was not updated."
+          runbook: "`shoal members` names those that differ. Look there for a reload that was refused (`shoal events --kind config`), or for a file that was not updated. In a cluster with documents, look for a node that holds, or that still serves its own files."
+
+      - alert: ShoalConfigurationHeld
+        expr: max by (job, instance) (shoal_config_held) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve the current documents, and keeps its last configuration, if it has one."
+          runbook: "`shoal members` says why. Give the node the secret, listener or allowance that it lacks, and it follows within seconds. If it has crashed with a change, `shoal history` shows the change and `shoal rollback DOCUMENT` takes it back."
+
+      - alert: ShoalConfigurationConflict
+        expr: max by (job) (shoal_config_conflicts) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} changes of documents were acknowledged and are not served."
+          runbook: "They collided with other changes, mostly during a cut. `shoal config conflicts` lists each with the reason, the command that brings it back, and the one that keeps what is served."
 
       - alert: ShoalMemoryTrouble
         expr: shoal_cluster_memory_trouble == 1

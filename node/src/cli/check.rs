@@ -70,7 +70,13 @@ fn text(
     }
     match shape {
         Some(shape) if tally.errors == 0 => {
-            let verdict = if shape.listeners.is_empty() || shape.routes == 0 { "has no errors, and serves nothing" } else { "is good" };
+            let verdict = match shape.routes {
+                _ if shape.has_documents && !shape.listeners.is_empty() => {
+                    "is good; its routes come from the cluster, where `shoal diff` checks them"
+                }
+                routes if routes == 0 || shape.listeners.is_empty() => "has no errors, and serves nothing",
+                _ => "is good",
+            };
             writeln!(out, "{file} {verdict}: {}, revision {}", count(tally.warnings, "warning"), shape.revision)?;
             shape.write(out)
         }
@@ -122,6 +128,7 @@ struct ConfigSummary {
     services: usize,
     endpoints: usize,
     routes: usize,
+    has_documents: bool,
     limits: Vec<(String, String)>,
 }
 
@@ -134,6 +141,7 @@ impl ConfigSummary {
             services: gateway.services.len(),
             endpoints: gateway.services.iter().map(|service| service.endpoints.len()).sum(),
             routes: gateway.routes.len(),
+            has_documents: gateway.config.source == ::config::ConfigOrigin::Cluster,
             limits: limits(gateway).map(|limit| (limit.name.to_string(), worst_case(limit))).collect(),
         }
     }

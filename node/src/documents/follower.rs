@@ -133,9 +133,12 @@ impl Documents {
     }
 
     async fn keep_tidy(self: &Arc<Self>) {
-        let mut wait = FETCH_AGAIN_MAX;
+        let mut attempts = self.serving.attempts.subscribe();
         loop {
-            sleep(std::mem::replace(&mut wait, TIDY_INTERVAL)).await;
+            // A new node fetches the history as soon as it has its first change.
+            if self.library.with_heads(|heads| heads.latest().is_none()) {
+                let _ = timeout(TIDY_INTERVAL, attempts.wait_for(|()| self.library.generation() > 0)).await;
+            }
             self.composer.forget_assembled();
             self.jobs.forget_unclaimed(self.world.now());
             self.announce_own_changes().await;
@@ -149,6 +152,9 @@ impl Documents {
             }
             // An error is logged, and the next write tries again.
             let _ = self.store().await;
+            if self.library.with_heads(|heads| heads.latest().is_some()) {
+                sleep(if self.node.records.catching_up().is_some() { FETCH_AGAIN_MAX } else { TIDY_INTERVAL }).await;
+            }
         }
     }
 

@@ -82,6 +82,7 @@ async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_r
     assert_eq!((&first["trial"][0]["judged"], &first["served_by"]), (&json!(false), &json!(["a", "b", "c"])), "{first}");
     nodes[2].until_ready().await;
 
+    assert_eq!(nodes[2].post("/v1/drills", json!({ "actor": "root/documents", "do": "kill" })).await.status, 202);
     let (report, failed) = under_load(&nodes, "/shop/a", applied(&nodes[0], "shop?message=new+pods", &forwarding(&new.url()))).await;
     assert_eq!((failed, &report["trial"][0]["members"]), ([0; 3], &json!(["b"])), "{report}");
     for node in &nodes {
@@ -108,7 +109,11 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
 
     let (refused, failed) = under_load(&nodes, "/shop/a", put(&nodes[0], "shop", &forwarding(&bad.url()))).await;
     refused.refuses(409, "E9058");
-    assert!(failed.map(|count| count > 0) == [false, true, false] && refused.text().contains("of route `shop` were 5xx"), "{failed:?} {}", refused.text());
+    assert!(
+        failed.map(|count| count > 0) == [false, true, false] && refused.text().contains("of route `shop` were 5xx"),
+        "{failed:?} {}",
+        refused.text()
+    );
     assert_eq!(get(nodes[1].main(), "/shop/a").await.status, 200);
     assert_eq!(nodes[1].get("/v1/revisions").await.json()["items"].as_array().map(Vec::len), Some(1));
     assert_eq!(nodes[0].metric("shoal_config_changes_total{result=\"taken_back\"}").await, 2.0);
@@ -118,7 +123,7 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
 async fn refusals_that_the_impact_foretells_or_a_new_limit_explains_pass_the_trial() {
     let cluster = Cluster::new();
     let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
-    for change in ["deny = [\"127.0.0.0/8\"]\n", "limit = \"1/h per ip\"\n"] {
+    for change in ["deny = [\"127.0.0.0/8\"]\n", "limit = [\"1/h per client_ip\"]\n"] {
         applied(&nodes[0], "a?now&allow_open", &saying("a", "1")).await;
         for node in nodes.iter().cycle().take(60) {
             get(node.main(), "/a").await;

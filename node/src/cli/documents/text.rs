@@ -42,7 +42,9 @@ pub(super) fn draft(draft: &Value) -> String {
     let about = if draft["against_files"] == true { "the files of the node".into() } else { word(&draft["document"]) };
     let _ = match (draft["same"] == true, word(&draft["summary"])) {
         (true, _) => writeln!(out, "{about}: no difference"),
-        (false, summary) if summary == "nothing" => writeln!(out, "{about}: the text differs, and what is served does not"),
+        (false, summary) if summary == "nothing" => {
+            writeln!(out, "{about}: its files differ, and no key of a route, service or limit does")
+        }
         (false, summary) => writeln!(out, "{about}: {summary}"),
     };
     for (kind, key) in [("service", "services"), ("route", "routes"), ("limit", "limits"), ("auth", "auth")] {

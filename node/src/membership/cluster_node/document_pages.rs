@@ -13,7 +13,8 @@ impl ClusterNode {
         let ask = AskRequest { to: member.into(), path: format!("{PAGE_PREFIX}{page}"), query: query.into(), hops_left: HOPS };
         match tokio::time::timeout(within, self.forward_ask(None, ask)).await {
             Ok(Ok(reply)) if reply.status == 200 => Ok(reply.body),
-            Ok(Ok(reply)) if reply.status == 404 => Err(PageFailure::Unknown),
+            // An older release takes the query for a page of its admin API, and may refuse that before it looks at the path.
+            Ok(Ok(reply)) if matches!(reply.status, 400 | 404) => Err(PageFailure::Unknown),
             Ok(Ok(reply)) => Err(PageFailure::Unreachable(String::from_utf8_lossy(&reply.body).trim_end().into())),
             Ok(Err(why)) => Err(PageFailure::Unreachable(why.to_string())),
             Err(_) => Err(PageFailure::Unreachable(format!("no answer in {} s", within.as_secs()))),

@@ -15,7 +15,7 @@ async fn call(node: &Node, token: &str, line: &str, fields: &str, body: &Value) 
 }
 
 async fn alone(cluster: &Cluster) -> Node {
-    cluster.seat("a", "eu").with(&own_file("trial = []")).start().await
+    cluster.enrolled("a", "eu").with(&own_file("trial = []")).start().await
 }
 
 #[tokio::test]
@@ -30,7 +30,7 @@ async fn a_part_is_created_read_changed_and_deleted() {
     assert_eq!(refused.json()["problems"][0]["document"], "route/orders");
     let route = json!({ "match": "/orders", "service": "shop", "limit": "slow", "priority": null });
     assert_eq!(send("PUT /v1/services/shop", "", json!({ "endpoints": [origin.url()] })).await.status, 201);
-    assert_eq!(send("PUT /v1/limits/slow", "", json!({ "rate": "100/s", "key": "ip" })).await.status, 201);
+    assert_eq!(send("PUT /v1/limits/slow", "", json!({ "rate": "100/s", "key": "client_ip" })).await.status, 201);
     assert_eq!(send("PUT /v1/routes/orders?dry_run=1", "", route.clone()).await.json()["diff"]["routes"]["added"], json!(["orders"]));
     assert_eq!(get(node.main(), "/orders").await.status, 404);
     assert_eq!(send("PUT /routes/orders", "if-none-match: *\r\n", route.clone()).await.status, 201);
@@ -64,7 +64,7 @@ async fn ten_routes_that_are_put_at_once_through_three_nodes_are_all_served() {
     let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
     let put = async |number: usize| {
         let spec = json!({ "match": format!("/{number}"), "respond": { "body": "ok" } });
-        nodes[number % 3].call(&format!("PUT /v1/routes/r{number}"), &spec.to_string()).await
+        nodes[number % 3].call(&format!("PUT /v1/routes/r{number}?now={}", number >= 4), &spec.to_string()).await
     };
     for answer in futures_util::future::join_all((0..10).map(put)).await {
         assert_eq!(answer.status, 201, "{}", answer.text());

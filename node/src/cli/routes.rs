@@ -31,6 +31,12 @@ pub(super) fn routes(args: &Args, context: &CliContext, terminal: &mut Terminal<
         write!(terminal.err, "{problem}")?;
     }
     let Some(gateway) = loaded.gateway else { return Err(CliError::problems(&loaded.problems)) };
+    if gateway.config.source == ::config::ConfigOrigin::Cluster {
+        writeln!(
+            terminal.err,
+            "the routes of this node are in the documents of its cluster: `shoal config list`, `shoal config get NAME`"
+        )?;
+    }
     let plan = DryRun::new(context.world.clone(), gateway)?;
     let snapshot = plan.snapshot();
     if let Some(name) = &args.openapi {

@@ -59,7 +59,8 @@ pub(crate) struct DocumentEnvironment {
     pub(crate) cluster_node: Option<Arc<ClusterNode>>,
     pub(crate) snapshot: Arc<CurrentSnapshot>,
     pub(crate) status: Arc<NodeStatus>,
-    pub(crate) supervision: Arc<Supervision>,
+    /// Weak, because it holds the [`Follower`].
+    pub(crate) supervision: Weak<Supervision>,
     pub(crate) connections: Arc<ConnectionCounts>,
     pub(crate) outbound: Arc<Outbound>,
     pub(crate) telemetry: Arc<Telemetry>,

@@ -37,12 +37,15 @@ pub fn pack_document(path: &Path, source: &dyn ConfigSource) -> Result<PackedDoc
 fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<ConfigProblem>> {
     let without_secrets = WithoutExternalValues(Some(source));
     let mut reader = ConfigReader::new(&without_secrets);
-    let roots = FileLoader::new(&mut reader, FileRole::Draft).load(path, source.read(path)).roots;
+    // A pipe can be read only once.
+    let main = source.read(path);
+    let mut main_content = main.as_ref().ok().cloned();
+    let roots = FileLoader::new(&mut reader, FileRole::Draft).load(path, main).roots;
     let mut packer = Packer { source, folder: path.parent().unwrap_or(Path::new("")), files: BTreeMap::new(), r: reader };
     let mut skipped = BTreeSet::new();
     for (file, (path, text)) in (0..).zip(packer.r.texts.sources()) {
         // The text of a file that is not UTF-8 has replacement characters, which would hide the mistake from the node.
-        let Ok(content) = source.read(&path) else { continue };
+        let Some(content) = main_content.take().or_else(|| source.read(&path).ok()) else { continue };
         let blanked = str::from_utf8(&content).ok().and_then(|_| without_node_sections(&text, &mut skipped));
         packer.add(&path, blanked.map_or(content, String::into_bytes), Span::new(file, 0..0));
     }

@@ -180,7 +180,8 @@ impl Documents {
     }
 
     fn observation(&self) -> Observation {
-        let restarts = self.node.supervision.tree().restarts().into_iter().filter(|(_, reason, _)| *reason == "panicked");
+        let restarts =
+            self.node.supervision.upgrade().into_iter().flat_map(|it| it.tree().restarts()).filter(|(_, reason, _)| *reason == "panicked");
         let panics = restarts.map(|(_, _, count)| count).sum::<u64>() + self.node.connections.panics();
         Observation { answers: answer_counts(&self.node.snapshot.load(), &self.node.telemetry), panics }
     }

@@ -43,7 +43,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         cluster_node: cluster_node.clone(),
         snapshot: snapshot.clone(),
         status: status.clone(),
-        supervision: supervision.clone(),
+        supervision: Arc::downgrade(&supervision),
         connections: listeners.connections.clone(),
         outbound: outbound.clone(),
         telemetry: telemetry.clone(),

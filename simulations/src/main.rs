@@ -54,6 +54,10 @@ enum SimCommand {
     Quotas(OneSeedArgs),
     /// Run five nodes with a limit on requests at once, and kill one of them
     Concurrent(OneSeedArgs),
+    /// Run three to five nodes whose operators change documents during cuts and kills
+    Documents(OneSeedArgs),
+    /// Run three nodes with a change that crashes them, at load or five minutes later
+    CrashingChange(OneSeedArgs),
     /// Run many members with gossip only, and measure convergence and traffic
     Membership(MembershipArgs),
     /// Run one or ten nodes in front of a service that is asked for three times its capacity, with and without faults
@@ -264,6 +268,11 @@ fn main() -> ExitCode {
             run_and_print(&one, move |seed| scenarios::quotas(seed, &without))
         }
         SimCommand::Concurrent(one) => run_and_print(&one, scenarios::concurrent),
+        SimCommand::Documents(one) => {
+            let without = one.without.clone();
+            run_and_print(&one, move |seed| scenarios::documents(seed, &without))
+        }
+        SimCommand::CrashingChange(one) => run_and_print(&one, scenarios::crashing_change),
         SimCommand::Trial(trial) => run_trial(trial),
         SimCommand::Limits(LimitsArgs { one, nodes, regions }) => {
             run_and_print(&one, move |seed| scenarios::limits(seed, nodes.map(|nodes| ClusterSize { nodes, regions })))

@@ -13,7 +13,7 @@ use crate::{
 use std::io::{self, Write};
 
 /// Name and effect of each mistake.
-const ALL: [(&str, &str); 26] = [
+const ALL: [(&str, &str); 30] = [
     ("lease-never-spent", "a node spends its lease again and again"),
     ("refund-twice", "a returned token is credited twice"),
     ("late-words-count", "the owner of a key charges a late usage report twice"),
@@ -40,11 +40,28 @@ const ALL: [(&str, &str); 26] = [
     ("told-before-written", "an admin command is confirmed before it is on disk"),
     ("nobody-compares", "nodes do not compare their records"),
     ("ready-before-seen", "a restarted node is ready before it counts quotas together with its peers"),
+    ("merge-unchecked", "changes from both sides of a cut are served together without a check"),
+    ("crashes-uncounted", "a node does not count its crashes with a configuration"),
+    ("documents-unwritten", "documents are not written to disk"),
+    ("dead-endpoints-pass", "a trial accepts an endpoint that accepts no connection"),
 ];
 
 /// Scenarios that are tried for each mistake, the fastest first.
-const SCENARIOS: [&str; 11] =
-    ["smoke", "upstreams", "quotas", "partition", "written-alone", "reloads", "lower-limits", "cold-start", "cuts", "rolling", "limits"];
+const SCENARIOS: [&str; 13] = [
+    "smoke",
+    "upstreams",
+    "quotas",
+    "documents",
+    "crashing-change",
+    "partition",
+    "written-alone",
+    "reloads",
+    "lower-limits",
+    "cold-start",
+    "cuts",
+    "rolling",
+    "limits",
+];
 
 /// Seeds that are tried with all scenarios before a mistake counts as not found.
 const SEEDS: u64 = 10;

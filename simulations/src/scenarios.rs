@@ -4,6 +4,7 @@ mod client;
 mod cluster;
 mod concurrent;
 mod cuts;
+mod documents;
 mod drain_node;
 mod limits;
 #[cfg(test)]
@@ -39,6 +40,10 @@ pub(crate) enum Scenario {
     Quotas,
     /// Five nodes with a limit on requests at once, of which one is killed.
     Concurrent,
+    /// Operators who change the cluster's documents during cuts and kills.
+    Documents,
+    /// Three nodes with a change that crashes them.
+    CrashingChange,
     /// 24 members in three regions with gossip only.
     Membership,
     /// One or ten nodes in front of a service that is asked for three times its capacity, with and without faults.
@@ -59,6 +64,8 @@ impl Scenario {
             Self::Cuts,
             Self::Quotas,
             Self::Concurrent,
+            Self::Documents,
+            Self::CrashingChange,
             Self::Membership,
             Self::Overload,
             Self::Limits,
@@ -74,6 +81,8 @@ impl Scenario {
             Self::Cuts => "cuts",
             Self::Quotas => "quotas",
             Self::Concurrent => "concurrent",
+            Self::Documents => "documents",
+            Self::CrashingChange => "crashing-change",
             Self::Membership => "membership",
             Self::Overload => "overload",
             Self::Limits => "limits",
@@ -113,7 +122,15 @@ impl Scenario {
                 Self::Smoke => smoke::run(seed, without, trace, history),
                 Self::Upstreams => upstreams::run(seed, without, trace, history),
                 Self::Cuts => cuts::run(seed, without, trace, history),
-                Self::Quotas | Self::Concurrent | Self::Membership | Self::Overload | Self::Limits | Self::Weeks | Self::Trial(_) => {
+                Self::Quotas
+                | Self::Concurrent
+                | Self::Documents
+                | Self::CrashingChange
+                | Self::Membership
+                | Self::Overload
+                | Self::Limits
+                | Self::Weeks
+                | Self::Trial(_) => {
                     unreachable!("it is played by itself")
                 }
             };
@@ -169,16 +186,40 @@ pub(crate) fn membership(seed: u64, size: ClusterSize) -> RunResult {
 
 /// Runs restarts under half-used quotas. Its requests are not recorded, so only the invariants of this scenario apply.
 pub(crate) fn quotas(seed: u64, without: &[usize]) -> RunResult {
-    let trace = Trace::default();
-    let (summary, violations) = quotas::run(seed, without, &trace, &History::new(trace.clone()));
-    let hash = trace.hash();
-    RunResult { trace: trace.take(), hash, summary, violations, lasted: shim::elapsed() }
+    run_alone(|trace, history| quotas::run(seed, without, trace, history))
 }
 
 /// Runs callers beyond and below a limit on requests at once. Only the invariants of this scenario apply.
 pub(crate) fn concurrent(seed: u64) -> RunResult {
+    run_alone(|trace, history| concurrent::run(seed, trace, history))
+}
+
+/// Runs changes of documents during cuts and kills. Only the invariants of this scenario apply.
+pub(crate) fn documents(seed: u64, without: &[usize]) -> RunResult {
+    run_with_documents(|trace, history| documents::run(seed, without, trace, history))
+}
+
+/// Runs a change that crashes nodes. Only the invariants of this scenario apply.
+pub(crate) fn crashing_change(seed: u64) -> RunResult {
+    run_with_documents(|trace, history| documents::crashing_change::run(seed, trace, history))
+}
+
+/// Like [`run_alone`], and a panic of a node breaks an invariant.
+fn run_with_documents(run: impl FnOnce(&Trace, &History) -> (String, Vec<Violation>)) -> RunResult {
+    run_alone(|trace, history| {
+        let panic_history = history.clone();
+        panic::set_hook(Box::new(move |panic| panic_history.panicked(panic)));
+        let (summary, mut violations) = run(trace, history);
+        drop(panic::take_hook());
+        violations.extend(history.record().panics.first().map(|panic| Violation::new(132, "no node panics", panic.clone())));
+        (summary, violations)
+    })
+}
+
+/// Runs a scenario that returns its own summary and its broken invariants.
+fn run_alone(run: impl FnOnce(&Trace, &History) -> (String, Vec<Violation>)) -> RunResult {
     let trace = Trace::default();
-    let (summary, violations) = concurrent::run(seed, &trace, &History::new(trace.clone()));
+    let (summary, violations) = run(&trace, &History::new(trace.clone()));
     let hash = trace.hash();
     RunResult { trace: trace.take(), hash, summary, violations, lasted: shim::elapsed() }
 }

@@ -106,6 +106,16 @@ impl SimWorld {
         self.0.disk.set(fault, begins);
     }
 
+    /// From now on, reading this file crashes the process: nothing that it writes afterwards reaches the disk or the network.
+    pub(crate) fn crash_on_read(&self, path: &Path) {
+        self.0.disk.crash_on_read(path);
+    }
+
+    /// Whether the process has read that file, and has to be killed.
+    pub(crate) fn has_crashed(&self) -> bool {
+        self.0.disk.has_crashed()
+    }
+
     /// A copy of the disk. After a power cut, a random part of the unsynced writes is missing.
     pub(crate) fn surviving_files(&self, power: Option<&mut SeededRng>) -> DiskFiles {
         self.0.disk.surviving_files(power)
@@ -345,6 +355,9 @@ impl AsyncRead for SimStream {
 
 impl AsyncWrite for SimStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if self.host_state.disk.has_crashed() {
+            return Poll::Pending;
+        }
         let bytes = &bytes[..bytes.len().min(self.host_state.write_max)];
         let result = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
         match &result {

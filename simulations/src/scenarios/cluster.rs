@@ -4,7 +4,10 @@ pub(super) mod key_operator;
 pub(super) mod operator;
 pub(super) mod plan;
 
-use super::drain_node::{self, DrainOptions};
+use super::{
+    documents::operator::DocumentOperator,
+    drain_node::{self, DrainOptions},
+};
 use crate::{
     history::History,
     rng::SeededRng,
@@ -77,6 +80,25 @@ pub(super) struct NodeStart {
     pub(super) serves: Revision,
 }
 
+/// Who works at a node while it runs.
+#[derive(Clone)]
+pub(super) enum NodeOperator {
+    Members(ClusterOperator),
+    Documents(DocumentOperator),
+}
+
+impl From<ClusterOperator> for NodeOperator {
+    fn from(operator: ClusterOperator) -> Self {
+        Self::Members(operator)
+    }
+}
+
+impl From<DocumentOperator> for NodeOperator {
+    fn from(operator: DocumentOperator) -> Self {
+        Self::Documents(operator)
+    }
+}
+
 /// The host of a node, which stays the same when the node restarts.
 #[derive(Clone)]
 pub(super) struct NodeHost {
@@ -85,7 +107,7 @@ pub(super) struct NodeHost {
     starts: Duration,
     file: PathBuf,
     environment: Arc<HashMap<String, String>>,
-    operator: ClusterOperator,
+    operator: NodeOperator,
     drain_options: DrainOptions,
     /// Draws the error of the wall clock for each start.
     clock: Arc<Mutex<SeededRng>>,
@@ -120,12 +142,20 @@ impl NodeHost {
         self.up.store(true, Relaxed);
         let admin = running.admin_address().ok_or("this gateway has an admin listener")?;
         let (_ask, asked) = mpsc::channel(1);
+        let work = async {
+            match &self.operator {
+                NodeOperator::Members(operator) => operator.work(restarts, admin, running.admin_token().reveal(), &self.stop).await,
+                NodeOperator::Documents(operator) => operator.work(&running, admin, &self.stop).await,
+            }
+        };
         tokio::select! {
             biased;
-            done = self.operator.work(restarts, admin, running.admin_token().reveal(), &self.stop) => done?,
+            done = work => done?,
             () = files.watch(&running, asked, |reloaded| self.note(&reloaded)) => {}
         }
-        self.operator.count(&self.world);
+        if let NodeOperator::Members(operator) = &self.operator {
+            operator.count(&self.world);
+        }
         drain_node::drain_node(running, &self.world, &self.drain_options, &self.history).await
     }
 
@@ -167,7 +197,7 @@ fn with_scaled_rates(text: &str, percent: u64) -> String {
 }
 
 /// Settings that all hosts of a run share.
-pub(super) struct ClusterSetup<'a> {
+pub(super) struct ClusterSetup<'a, Operator = ClusterOperator> {
     pub(super) seed: u64,
     /// Path of the configuration on each node's disk.
     pub(super) file: PathBuf,
@@ -178,7 +208,7 @@ pub(super) struct ClusterSetup<'a> {
     pub(super) replacements: Vec<BTreeMap<SocketAddr, SocketAddr>>,
     pub(super) environment: HashMap<String, String>,
     pub(super) drain_options: DrainOptions,
-    pub(super) operator: &'a dyn Fn(usize) -> ClusterOperator,
+    pub(super) operator: &'a dyn Fn(usize) -> Operator,
     /// Files on the disk of each node before its first start.
     pub(super) files: &'a dyn Fn(usize) -> Vec<(PathBuf, Vec<u8>)>,
 }
@@ -206,7 +236,7 @@ impl SimCluster {
         sim: &mut Sim<'_>,
         plan: &Arc<ClusterPlan>,
         latencies: Latencies,
-        setup: ClusterSetup<'_>,
+        setup: ClusterSetup<'_, impl Into<NodeOperator>>,
         trace: &Trace,
         history: &History,
     ) -> Self {
@@ -232,7 +262,7 @@ impl SimCluster {
                 starts: place.starts,
                 file: setup.file.clone(),
                 environment: Arc::clone(&environment),
-                operator: (setup.operator)(number),
+                operator: (setup.operator)(number).into(),
                 drain_options,
                 clock: Arc::new(Mutex::new(SeededRng::of(seed, &format!("clock of {name}")))),
                 history: history.clone(),
@@ -292,16 +322,23 @@ impl SimCluster {
                 machine.stop.notify_one();
                 continue;
             }
-            // turmoil drops the node's tasks, which may still write. A killed process does not, so the disk is restored afterwards.
             let power = due.iter().any(|(kind, _)| **kind == FaultKind::Crash { node: *node, power: true });
-            let left = machine.world.surviving_files(power.then_some(&mut self.power));
-            sim.crash(plan.nodes[*node]);
-            machine.world.restore_disk(left);
+            self.kill(sim, *node, power);
         }
         for node in back {
             sim.bounce(plan.nodes[node]);
         }
         ended
+    }
+
+    /// Ends the process of a node at once, with `power` by a power cut.
+    pub(super) fn kill(&mut self, sim: &mut Sim<'_>, node: usize, power: bool) {
+        let machine = &self.machines[node];
+        machine.up.store(false, Relaxed);
+        // turmoil drops the node's tasks, which may still write. A killed process does not, so the disk is restored afterwards.
+        let left = machine.world.surviving_files(power.then_some(&mut self.power));
+        sim.crash(self.plan.nodes[node]);
+        machine.world.restore_disk(left);
     }
 
     /// Replaces the file of every node, as a deployment does.

@@ -11,7 +11,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -23,6 +23,10 @@ pub(crate) struct MemoryDisk {
     trace: Trace,
     files: Arc<Mutex<DiskFiles>>,
     faults: Arc<DiskFaults>,
+    /// The file whose reading crashes the host.
+    fatal: OnceLock<PathBuf>,
+    /// The files at the moment of such a crash, until the disk is restored.
+    at_crash: Mutex<Option<DiskFiles>>,
 }
 
 /// Faults of a disk.
@@ -125,7 +129,19 @@ impl FileChange {
 
 impl MemoryDisk {
     pub(super) fn new(host: &'static str, trace: Trace) -> Self {
-        Self { host, trace, files: Arc::default(), faults: Arc::default() }
+        Self { host, trace, files: Arc::default(), faults: Arc::default(), fatal: OnceLock::new(), at_crash: Mutex::default() }
+    }
+
+    pub(super) fn crash_on_read(&self, path: &Path) {
+        self.fatal.get_or_init(|| path.to_owned());
+    }
+
+    pub(super) fn has_crashed(&self) -> bool {
+        self.at_crash().is_some()
+    }
+
+    fn at_crash(&self) -> MutexGuard<'_, Option<DiskFiles>> {
+        self.at_crash.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn set(&self, fault: DiskFault, begins: bool) {
@@ -143,7 +159,7 @@ impl MemoryDisk {
     }
 
     pub(super) fn surviving_files(&self, power: Option<&mut SeededRng>) -> DiskFiles {
-        let mut files = self.files().clone();
+        let mut files = self.at_crash().clone().unwrap_or_else(|| self.files().clone());
         for file in files.by_path.values_mut() {
             file.open = false;
         }
@@ -155,6 +171,7 @@ impl MemoryDisk {
 
     pub(super) fn restore(&self, left: DiskFiles) {
         *self.files() = left;
+        *self.at_crash() = None;
     }
 
     fn files(&self) -> MutexGuard<'_, DiskFiles> {
@@ -194,6 +211,9 @@ impl Disk for MemoryDisk {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let content = self.files().get(path)?.content.clone();
         self.trace(path, "read", &content);
+        if self.fatal.get().is_some_and(|fatal| fatal == path) {
+            self.at_crash().get_or_insert_with(|| self.files().clone());
+        }
         Ok(content)
     }
 

@@ -3,6 +3,7 @@
 use super::{
     ChangeError, ChangeRequest, Documents, Expectation,
     composer::{Assembled, Unusable, Version},
+    serving::Hold,
 };
 use cluster::documents::{BlobId, Contents, DocumentList, DocumentRevision, Head, encode_content};
 use config::{ConfigDiff, ConfigProblem, GatewayConfig, matches_document};
@@ -83,7 +84,9 @@ impl Documents {
             if let Some(served) = if request.replaces_files { Some(own.clone()) } else { self.served_gateway(&base.contents) } {
                 return Ok((served, new));
             }
-            if let Ok(old) = self.composer.assemble(&own, &base.contents) {
+            // Loading what the node has crashed with would keep a rollback from ever passing.
+            let has_crashed = self.serving.state().hold.as_ref().is_some_and(Hold::is_after_crashes);
+            if !has_crashed && let Ok(old) = self.composer.assemble(&own, &base.contents) {
                 return Ok((old.gateway, new));
             }
         }

@@ -112,9 +112,11 @@ fn draw_changes(rng: &mut SeededRng, plan: &ClusterPlan, cut: Duration) -> Vec<C
     }
     // Most runs have no `allow_open`, because one such change excuses every open route after it.
     let may_open = rng.one_in(3);
+    // Any later change of a document ends its conflict, so half of the runs leave the pair alone.
+    let spared = if rng.one_in(2) { &clash[..] } else { &[] };
     for _ in 0..RANDOM_CHANGES {
         let due = cut + rng.millis(0..=(LAST_CHANGE - cut).as_secs() * 1_000 + 1_000) - Duration::from_secs(1);
-        let (document, action) = draw_action(rng);
+        let (document, action) = draw_action(rng, spared);
         let with_trial = rng.one_in(3) || action == Action::Put(Content::Service(DEAD_ENDPOINT));
         let allow_open = may_open && rng.one_in(2);
         changes.push(Change { with_trial, allow_open, ..Change::new(due, rng.below(plan.nodes.len()), document, action) });
@@ -122,7 +124,7 @@ fn draw_changes(rng: &mut SeededRng, plan: &ClusterPlan, cut: Duration) -> Vec<C
     changes
 }
 
-fn draw_action(rng: &mut SeededRng) -> (&'static str, Action) {
+fn draw_action(rng: &mut SeededRng, spared: &[(&str, Action)]) -> (&'static str, Action) {
     const ROUTES: &[Content] = &[Content::Answer, Content::Forward, Content::Forward, Content::Contested, Content::Open];
     const DOCUMENTS: [(&str, &[Content]); 4] = [
         ("main", &[Content::Provider, Content::Nothing]),
@@ -130,7 +132,8 @@ fn draw_action(rng: &mut SeededRng) -> (&'static str, Action) {
         ("orders", ROUTES),
         ("carts", ROUTES),
     ];
-    let (document, contents) = DOCUMENTS[rng.below(DOCUMENTS.len())];
+    let documents: Vec<_> = DOCUMENTS.into_iter().filter(|(name, _)| spared.iter().all(|(other, _)| other != name)).collect();
+    let (document, contents) = documents[rng.below(documents.len())];
     let action = match rng.below(10) {
         0 | 1 => Action::Remove,
         2 => Action::Undo,

@@ -81,7 +81,7 @@ mod tests {
             ("/v1/limits", Some(("/v1/limits", &[]))),
             ("/v1/limits/shop%2Fitem%231/keys", Some(("/v1/limits/{name}/keys", &["shop/item#1"]))),
             ("/v1/limits/a/reset", Some(("/v1/limits/{name}/reset", &["a"]))),
-            ("/v1/limits/a", None),
+            ("/v1/limits/a", Some(("/v1/limits/{name}", &["a"]))),
             ("/ratelimit/status", Some(("/v1/limits/status", &[]))),
             ("/v1/accounts/1-2-3", Some(("/v1/accounts/{key}", &["1-2-3"]))),
             ("/v1/explain", Some(("/v1/explain", &[]))),

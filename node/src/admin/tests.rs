@@ -299,7 +299,7 @@ fn errors_have_a_status_and_a_detail() {
 fn a_wrong_method_gets_the_allowed_ones() {
     for (method, target, allowed) in [
         ("POST", "/metrics", "GET, HEAD"),
-        ("DELETE", "/routes/a", "GET, HEAD"),
+        ("PATCH", "/routes/a", "GET, HEAD, PUT, DELETE"),
         ("OPTIONS", "/v1/config", "GET, HEAD"),
         ("GET", "/v1/explain", "POST"),
         ("POST", "/livez", "GET, HEAD"),

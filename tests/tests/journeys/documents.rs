@@ -256,6 +256,6 @@ async fn a_new_node_gets_a_large_document_and_its_history_and_a_restarted_one_ne
     until_says(&b, "/a", "new").await;
     b.until_page("/v1/revisions", |page| page["items"][1].is_object()).await;
     a.kill().await;
-    b.drained(std::time::Duration::ZERO, std::time::Duration::ZERO).await;
+    b.kill().await;
     assert_eq!(get(second.start().await.main(), "/a").await.text(), "new");
 }

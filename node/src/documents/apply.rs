@@ -21,7 +21,7 @@ use crate::{
 use cluster::{WorkQueue, documents::Head, offload_in_order, store::StoreError};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// How long the answer waits for members to serve a change that is stored.
@@ -149,8 +149,12 @@ impl Documents {
             true => tried.clone(),
             false => self.draft_offloaded(&again).await.map_err(|error| self.overtaken(error, &request.document))?,
         };
-        if !draft.diff.opened.is_empty() && !request.allow_open {
-            return Err(ChangeError::Opens(draft.diff.opened));
+        // A route that is new with this change may have lost its provider during the trial.
+        let protected: BTreeSet<&Arc<str>> = draft.head.revision.protected.iter().collect();
+        let unprotected = tried.head.revision.protected.iter().filter(|id| !protected.contains(id));
+        let opened: Vec<Arc<str>> = draft.diff.opened.iter().chain(unprotected).cloned().collect();
+        if !opened.is_empty() && !request.allow_open {
+            return Err(ChangeError::Opens(opened));
         }
         let silent = self.prepare_everywhere(request, &draft.head, survey).await?;
         let (documents, head) = (self.clone(), draft.head.clone());

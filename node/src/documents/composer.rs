@@ -81,11 +81,20 @@ impl Composer {
         current.insert((generation, version)).1.clone()
     }
 
-    /// What would follow if these changes were stored, too.
+    /// What would follow if these changes were stored, too. A draft that would set a stored change aside is left out.
     pub(super) fn with_drafts(&self, drafts: &[Arc<Head>], now: Instant) -> Arc<Version> {
-        let mut heads = self.library.with_heads(Heads::clone);
-        let added = drafts.iter().filter(|draft| heads.insert(Arc::clone(draft))).count();
-        if added == 0 { self.current(now) } else { self.merge(heads, now) }
+        let current = self.current(now);
+        let keeps_stored = |version: &Arc<Version>| {
+            let stamp = |of: &Version, name: &str| of.merged.list.version(name).map(|served| served.stamp);
+            current.merged.list.0.keys().all(|name| stamp(version, name) >= stamp(&current, name))
+        };
+        let merged = |drafts: &[Arc<Head>]| {
+            let mut heads = current.merged.heads.clone();
+            let added = drafts.iter().filter(|draft| heads.insert(Arc::clone(draft))).count();
+            (added > 0).then(|| self.merge(heads, now)).filter(keeps_stored)
+        };
+        let fitting = || drafts.iter().filter(|draft| merged(std::slice::from_ref(draft)).is_some()).cloned().collect::<Vec<_>>();
+        merged(drafts).or_else(|| merged(&fitting())).unwrap_or_else(|| current.clone())
     }
 
     fn merge(&self, heads: Heads, now: Instant) -> Arc<Version> {

@@ -102,7 +102,7 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
     let (cluster, good, bad) = (Cluster::new(), Origin::ok().await, Origin::saying("500 Internal Server Error", "no").await);
     let nodes = three(&cluster, "trial = [\"node 10s\"]").await;
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
-    let dead = forwarding(&format!("http://{}", unused_address().await));
+    let dead = forwarding(&format!("http://127.0.0.9:{}", unused_address().await.port()));
     let (refused, failed) = under_load(&nodes, "/shop/a", put(&nodes[0], "shop", &dead)).await;
     refused.refuses(409, "E9058");
     assert!(failed == [0; 3] && refused.text().contains("accepts no connection"), "{failed:?} {}", refused.text());

@@ -21,7 +21,9 @@ async fn requests(node: &Node, arguments: &[&str]) -> Option<(bool, String)> {
 
 #[tokio::test]
 async fn the_id_in_an_error_leads_to_the_whole_story_at_any_of_five_nodes() {
-    let (good, bad) = (Origin::ok().await, unused_address().await);
+    let (good, mut bad) = (Origin::ok().await, unused_address().await);
+    // On 127.0.0.1, one of the five nodes may get the port that was free.
+    bad.set_ip([127, 0, 0, 9].into());
     let rest = format!(
         "[service.stock]\nendpoints = [\"http://{bad}\"]\nretry = {{ max = 0 }}\n[[route]]\nid = \"stock\"\nmatch = \"/stock/**\"\n\
          service = \"stock\"\nlimit = [\"100/s per client_ip\"]\n[service.shop]\nendpoints = [\"{}\"]\n[[route]]\nid = \"shop\"\nmatch = \"/**\"\n\

@@ -4,8 +4,8 @@
 //! requests that both match must have belonged to one of the operator's routes before. Where that cannot be shown, as with two different
 //! regular expressions, the route trespasses.
 
-mod common_requests;
-mod route_index;
+pub(crate) mod common_requests;
+pub(crate) mod route_index;
 
 use self::{common_requests::CommonRequests, route_index::RouteIndex};
 use crate::{GatewayConfig, Route, RouteAction, RouteMatcher, SourceLocation, routing_table::precedence_order};
@@ -17,7 +17,7 @@ use std::{
 };
 
 /// Most pairs of routes that are compared for one change, which takes about a second. A change that needs more is refused.
-const COMPARISONS_MAX: usize = 20_000_000;
+pub(crate) const COMPARISONS_MAX: usize = 20_000_000;
 
 /// Returns what a change takes from other documents, a sentence each, if its author is confined to the documents for which `is_own` holds.
 /// `old` and `new` differ only in those documents.
@@ -83,7 +83,7 @@ fn lost_requests(before: &Route, now: &Route) -> Option<String> {
     Some(format!("{} of {} would no longer answer {lost}", named(before), owner(&before.place)))
 }
 
-fn is_same(a: &RouteMatcher, b: &RouteMatcher) -> bool {
+pub(crate) fn is_same(a: &RouteMatcher, b: &RouteMatcher) -> bool {
     (&a.host, &a.path, &a.methods, &a.listeners, a.priority) == (&b.host, &b.path, &b.methods, &b.listeners, b.priority)
         && a.http_only_hosts == b.http_only_hosts
         && a.path_regex.as_ref().map(regex::Regex::as_str) == b.path_regex.as_ref().map(regex::Regex::as_str)
@@ -125,7 +125,7 @@ impl<'a> Search<'a> {
 }
 
 /// Whether the first route gets a request that both match. They are routes of the same table.
-fn precedes(a: &Route, b: &Route) -> bool {
+pub(crate) fn precedes(a: &Route, b: &Route) -> bool {
     precedence_order(&a.matcher, &b.matcher).then(a.index.cmp(&b.index)).is_lt()
 }
 

@@ -2,9 +2,14 @@
 //!
 //! One missing file can do that: without any `[auth.NAME]`, routes that name no provider ask for nothing.
 
+mod moved_requests;
+
 use crate::{GatewayConfig, HostPattern, ListenerName, PathSegment, Route, RouteAction, RoutingRequest, ValueMatch};
 use http::{HeaderMap, Method};
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 /// Returns the ids of the opened routes. For one that is gone, the text also names the open route that now takes its requests.
 pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
@@ -20,8 +25,25 @@ pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> 
     old_routes.iter().filter(|was| was.is_protected()).filter_map(opened).collect()
 }
 
-/// As [`opened_routes`], and with the open routes that are new or match more, and so take requests of a protected one.
+/// As [`opened_routes`], and with the protected routes that lose some of their requests to an open one.
 pub fn opened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
+    let mut opened = opened_for_typical_requests(old, new);
+    let Some(moves) = moved_requests::moved_requests(old, new) else {
+        opened.push("perhaps others (too many routes overlap to compare them)".into());
+        return opened;
+    };
+    let mut named: HashSet<Arc<str>> = opened.iter().cloned().collect();
+    for (was, is) in moves {
+        let text: Arc<str> = if was.id == is.id { was.id.as_str().into() } else { format!("{} (by {})", was.id, is.id).into() };
+        if named.insert(text.clone()) {
+            opened.push(text);
+        }
+    }
+    opened
+}
+
+/// As [`opened_routes`], and with the open routes whose typical request a protected one has had, whatever their services are.
+fn opened_for_typical_requests(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
     let takes_protected = |is: &Arc<Route>| {
         let was = successor(is, old).filter(|was| was.id != is.id && was.is_protected() && has_lost_protection(was, is))?;
         // An example may not meet a regular expression, so a route that the old configuration has as it is takes nothing.
@@ -34,7 +56,7 @@ pub fn opened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str
 }
 
 fn has_lost_protection(was: &Route, is: &Route) -> bool {
-    !is.requires_credentials() && (was.requires_credentials() || is.networks.allow.is_empty())
+    !is.requires_credentials() && (was.requires_credentials() || !is.networks.is_restricted())
 }
 
 /// The route of a configuration that takes a typical request of another route.

@@ -5,9 +5,9 @@ use crate::{
     NamedHeaders, RetryPolicy, RouteId, RouteImportance, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
 };
 use http::{HeaderName, HeaderValue, Method};
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv6Net};
 use serde::Serialize;
-use std::{sync::Arc, time::Duration};
+use std::{net::Ipv6Addr, sync::Arc, time::Duration};
 
 /// A route with its match, action and policies.
 #[derive(Clone, Debug)]
@@ -83,7 +83,7 @@ impl Route {
 
     /// Whether the route requires credentials, or allows only some networks.
     pub fn is_protected(&self) -> bool {
-        self.requires_credentials() || !self.networks.allow.is_empty()
+        self.requires_credentials() || self.networks.is_restricted()
     }
 
     /// Whether the route may read or change this header of a request: it is named by the route, by `[defaults]`, or by a limit, service,
@@ -230,6 +230,19 @@ pub enum PathTemplatePart {
 pub struct NetworkRules {
     pub allow: Vec<IpNet>,
     pub deny: Vec<IpNet>,
+}
+
+impl NetworkRules {
+    /// Whether `allow` keeps the internet out. It does not if its networks add up to all of IPv4, or to all public addresses of IPv6.
+    pub fn is_restricted(&self) -> bool {
+        const PUBLIC_V6: IpNet = IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3));
+        let Some(halvings) = self.allow.len().checked_ilog2() else { return false };
+        // So few networks that are all so small cannot add up to that, which saves merging them.
+        if self.allow.iter().all(|network| u32::from(network.prefix_len()) > u32::from(PUBLIC_V6.prefix_len()) + halvings) {
+            return true;
+        }
+        !IpNet::aggregate(&self.allow).iter().any(|network| network.prefix_len() == 0 || network.contains(&PUBLIC_V6))
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -6,9 +6,9 @@ use super::route_index::literal;
 use crate::{ListenerName, PathPattern, PathSegment, RouteMatcher, ValueMatch};
 use http::Method;
 
-pub(super) struct CommonRequests<'a> {
+pub(crate) struct CommonRequests<'a> {
     both: [&'a RouteMatcher; 2],
-    pub(super) path: PathPattern,
+    pub(crate) path: PathPattern,
     /// The only path, if `path` has only literals.
     only_path: Option<String>,
     /// Empty means any.
@@ -19,7 +19,7 @@ pub(super) struct CommonRequests<'a> {
 
 impl<'a> CommonRequests<'a> {
     /// Returns `None` if no request matches both.
-    pub(super) fn of(a: &'a RouteMatcher, b: &'a RouteMatcher) -> Option<Self> {
+    pub(crate) fn of(a: &'a RouteMatcher, b: &'a RouteMatcher) -> Option<Self> {
         if are_exclusive(&a.headers, &b.headers) || are_exclusive(&a.query, &b.query) {
             return None;
         }
@@ -35,7 +35,7 @@ impl<'a> CommonRequests<'a> {
     }
 
     /// Whether each of the requests matches one of these routes. Different routes may do so for different methods.
-    pub(super) fn are_matched_by<'m>(&self, routes: impl Iterator<Item = &'m RouteMatcher>) -> bool {
+    pub(crate) fn are_matched_by<'m>(&self, routes: impl Iterator<Item = &'m RouteMatcher>) -> bool {
         let routes: Vec<_> = routes.filter(|route| self.meet_all_but_methods(route)).collect();
         let is_matched = |method: &&Method| routes.iter().any(|route| route.methods.contains(method));
         routes.iter().any(|route| route.methods.is_empty()) || !self.methods.is_empty() && self.methods.iter().all(is_matched)

@@ -4,7 +4,7 @@ use crate::{HostPattern, PathPattern, PathSegment, Route};
 use std::collections::{BTreeMap, HashMap};
 
 /// A tree of path segments for each host.
-pub(super) struct RouteIndex<'a> {
+pub(crate) struct RouteIndex<'a> {
     /// The root of each tree, as an index into `nodes`.
     hosts: HashMap<&'a HostPattern, usize>,
     nodes: Vec<IndexNode<'a>>,
@@ -19,7 +19,7 @@ struct IndexNode<'a> {
 }
 
 impl<'a> RouteIndex<'a> {
-    pub(super) fn new(routes: &[&'a Route]) -> Self {
+    pub(crate) fn new(routes: &[&'a Route]) -> Self {
         let (mut hosts, mut nodes) = (HashMap::new(), Vec::<IndexNode<'a>>::new());
         for route in routes {
             let mut at = *hosts.entry(&route.matcher.host).or_insert(nodes.len());
@@ -35,7 +35,7 @@ impl<'a> RouteIndex<'a> {
     }
 
     /// Returns the routes that match every host of `host` and may match a path of `path`. Adds the work that this took to `steps`.
-    pub(super) fn overlapping(&self, host: &HostPattern, path: &PathPattern, steps: &mut usize) -> Vec<&'a Route> {
+    pub(crate) fn overlapping(&self, host: &HostPattern, path: &PathPattern, steps: &mut usize) -> Vec<&'a Route> {
         let mut found = Vec::new();
         let mut waiting: Vec<(usize, usize)> = covering(host).filter_map(|host| Some((*self.hosts.get(&host)?, 0))).collect();
         while let Some((at, depth)) = waiting.pop() {
@@ -60,7 +60,7 @@ impl<'a> RouteIndex<'a> {
     }
 }
 
-pub(super) fn literal(segment: &PathSegment) -> Option<&str> {
+pub(crate) fn literal(segment: &PathSegment) -> Option<&str> {
     match segment {
         PathSegment::Literal(text) => Some(text),
         PathSegment::Capture(_) => None,

@@ -1,7 +1,7 @@
 //! How routes name their providers, and addresses that do not fit the protocol of a service.
 
 use crate::{BASE, Files, gateway};
-use shoal_config::diff;
+use shoal_config::{diff, opened_by_change};
 
 const STAFF: &str = "[auth.staff]\ntype = \"jwt\"\nissuer = \"https://login.example\"\naudiences = \"shop\"\n";
 
@@ -59,4 +59,72 @@ fn a_change_names_the_routes_that_it_opens() {
     assert_eq!(opened(&protected, &protected.replace("id = \"base\"\nmatch = \"/base\"", "match = \"/other\"")), ["base (by rest)"]);
     assert_eq!(opened(&protected, &protected.replace("id = \"base\"", "id = \"renamed\"")), [""; 0]);
     assert_eq!(opened(&format!("{BASE}allow = [\"10.0.0.0/8\"]\n"), BASE), ["base"]);
+}
+
+/// Each route has its id, its `match`, its service and further lines. It needs a token unless they say otherwise.
+type Routes<'a> = &'a [(&'a str, &'a str, &'a str, &'a str)];
+
+const OPEN: &str = "auth = \"none\"";
+
+#[track_caller]
+fn opens(before: Routes<'_>, after: Routes<'_>, expected: &[&str]) {
+    let with = |routes: Routes<'_>| {
+        let services = [("shop", 1), ("alias", 1), ("site", 2)];
+        let services = services.map(|(name, port)| format!("[service.{name}]\nendpoints = [\"http://127.0.0.1:{port}\"]\n")).concat();
+        let routes =
+            routes.iter().map(|(id, path, to, more)| format!("[[route]]\nid = {id:?}\nmatch = {path:?}\nservice = {to:?}\n{more}\n"));
+        let text = format!("{STAFF}{services}{}", routes.collect::<String>());
+        let loaded = Files::new(&[("shoal.toml", &text)]).load("shoal.toml");
+        loaded.gateway.unwrap_or_else(|| panic!("{:#?}", loaded.problems))
+    };
+    assert_eq!(opened_by_change(&with(before), &with(after)).iter().map(|id| &**id).collect::<Vec<_>>(), expected, "{after:?}");
+}
+
+#[test]
+fn a_protected_route_that_matches_less_is_opened_if_an_open_one_gets_the_rest() {
+    let (adm, rest) = (("adm", "/adm/**", "shop", ""), ("rest", "/**", "site", OPEN));
+    for (path, more) in [
+        ("/adm", ""),
+        ("/adm/{page}", ""),
+        ("GET /adm/**", ""),
+        ("a.test/adm/**", ""),
+        ("/other/**", ""),
+        ("/adm/**", "headers = { x-staff = \"1\" }"),
+        ("/adm/**", "path_regex = \"/adm/[0-9]+\""),
+    ] {
+        let narrow = ("adm", path, "shop", more);
+        opens(&[adm, rest], &[narrow, rest], &["adm (by rest)"]);
+        opens(&[adm], &[narrow], &[]);
+        opens(&[adm, rest], &[narrow, ("others", "/adm/**", "shop", ""), rest], &[]);
+    }
+    opens(&[("adm", "GET /adm/**", "shop", ""), rest], &[adm, rest], &[]);
+    opens(&[adm, rest], &[("new", "GET /adm/**", "shop", ""), rest], &["adm (by rest)"]);
+    let public = ("public", "/adm/logo", "shop", OPEN);
+    opens(&[adm, public], &[("adm", "GET /adm/**", "shop", ""), public], &[]);
+}
+
+#[test]
+fn a_new_open_route_opens_the_protected_ones_whose_endpoints_it_reaches() {
+    let adm = ("adm", "/adm/**", "shop", "");
+    opens(&[adm], &[adm, ("a", "a.test/**", "shop", OPEN)], &["adm (by a)"]);
+    opens(&[adm], &[adm, ("a", "*.test/**", "alias", OPEN)], &["adm (by a)"]);
+    opens(&[adm], &[adm, ("a", "a.test/**", "site", OPEN)], &[]);
+    opens(&[adm], &[adm, ("a", "/**", "shop", OPEN)], &[]);
+    opens(&[adm], &[adm, ("a", "a.test/**", "shop", OPEN), ("a-adm", "a.test/adm/**", "shop", "")], &[]);
+    opens(&[adm], &[adm, ("a", "/adm/logo", "site", OPEN)], &["adm (by a)"]);
+    opens(&[adm, ("a", "a.test/**", "shop", OPEN)], &[adm, ("renamed", "a.test/**", "shop", OPEN)], &[]);
+}
+
+#[test]
+fn networks_that_add_up_to_the_internet_protect_nothing() {
+    let allowing = |networks: &str| format!("{OPEN}\nallow = {:?}", networks.split(' ').collect::<Vec<_>>());
+    for (networks, expected) in [
+        ("0.0.0.0/0", &["a"][..]),
+        ("0.0.0.0/1 128.0.0.0/1", &["a"]),
+        ("10.0.0.0/8 ::/0", &["a"]),
+        ("2000::/4 3000::/4", &["a"]),
+        ("10.0.0.0/8 192.168.0.0/16 fc00::/7", &[]),
+    ] {
+        opens(&[("a", "/a", "shop", &allowing("10.0.0.0/8"))], &[("a", "/a", "shop", &allowing(networks))], expected);
+    }
 }

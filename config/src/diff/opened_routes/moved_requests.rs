@@ -1,0 +1,93 @@
+//! Finds requests that a change moves from a protected route to an open one, because one of the two matches other requests than before.
+//!
+//! Requests are not enumerated. Of those that both routes match, each must have had a better route than the protected one before, or have
+//! a better one than the open one now. Where that cannot be shown, as with two different regular expressions, they count as moved.
+
+use super::has_lost_protection;
+use crate::{
+    GatewayConfig, Route, RouteAction, ServiceConfig,
+    trespass::{
+        COMPARISONS_MAX,
+        common_requests::CommonRequests,
+        is_same, precedes,
+        route_index::{RouteIndex, literal},
+    },
+};
+use std::{cell::OnceCell, collections::HashSet, sync::Arc};
+
+/// A protected route of the old configuration, and the open route of the new one that gets requests of it.
+pub(super) type Move<'g> = (&'g Route, &'g Route);
+
+/// Returns `None` if too many routes overlap to compare them all.
+pub(super) fn moved_requests<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig) -> Option<Vec<Move<'g>>> {
+    let (old_routes, new_routes) = crate::diff::routes_that_may_differ(old, new);
+    let matches_otherwise = |route: &Route, other: &GatewayConfig| {
+        other.routes.get(route.id.as_str()).is_none_or(|other| !other.is_copy_of(route) && !is_same(&other.matcher, &route.matcher))
+    };
+    let narrowed: Vec<&Route> = old_routes.iter().map(|it| &**it).filter(|it| it.is_protected() && matches_otherwise(it, new)).collect();
+    let widened: Vec<&Route> = new_routes.iter().map(|it| &**it).filter(|it| is_open(it) && matches_otherwise(it, old)).collect();
+    if narrowed.is_empty() && widened.is_empty() {
+        return Some(Vec::new());
+    }
+    let changed: Vec<&Route> = narrowed.iter().chain(&widened).copied().collect();
+    let (before, after) = (RouteIndex::new(&near(old, &changed)), OnceCell::new());
+    let after = || after.get_or_init(|| RouteIndex::new(&near(new, &changed)));
+    let (mut moves, mut steps) = (Vec::new(), 0);
+    // The index finds the routes whose host is the same or less specific. One with a more specific host wins for as long as it stays, so
+    // it matters only if it has changed itself.
+    for (route, is_narrowed) in narrowed.iter().map(|it| (*it, true)).chain(widened.iter().map(|it| (*it, false))) {
+        let host = &route.matcher.host;
+        let others = if is_narrowed { after() } else { &before }.overlapping(host, &route.matcher.path, &mut steps);
+        for other in others {
+            let (was, is) = if is_narrowed { (route, other) } else { (other, route) };
+            // A new site with endpoints of its own exposes nothing of the protected routes whose paths it also has.
+            let is_exposed = is_open(is) && was.is_protected() && has_lost_protection(was, is) && (is_narrowed || share_endpoints(was, is));
+            let Some(common) = is_exposed.then(|| CommonRequests::of(&was.matcher, &is.matcher)).flatten() else { continue };
+            let better_before = before.overlapping(host, &common.path, &mut steps).into_iter().filter(|it| precedes(it, was));
+            let better_now = after().overlapping(host, &common.path, &mut steps).into_iter().filter(|it| precedes(it, is));
+            if !common.are_matched_by(better_before.chain(better_now).map(|it| &it.matcher)) {
+                moves.push((was, is));
+            }
+            if steps > COMPARISONS_MAX {
+                return None;
+            }
+        }
+        if steps > COMPARISONS_MAX {
+            return None;
+        }
+    }
+    Some(moves)
+}
+
+/// Leaves out the routes whose first segment shows that they have no request in common with a changed one. Mostly, that is nearly all.
+fn near<'g>(gateway: &'g GatewayConfig, changed: &[&Route]) -> Vec<&'g Route> {
+    fn first(route: &Route) -> Option<&str> {
+        route.matcher.path.segments.first().and_then(literal)
+    }
+    let wanted: Option<HashSet<&str>> = changed.iter().map(|route| first(route)).collect();
+    let is_near = |route: &&Route| wanted.as_ref().zip(first(route)).is_none_or(|(wanted, first)| wanted.contains(first));
+    gateway.routes.iter().map(|route| &**route).filter(is_near).collect()
+}
+
+fn is_open(route: &Route) -> bool {
+    !route.requires_credentials() && services(route).next().is_some()
+}
+
+fn share_endpoints(a: &Route, b: &Route) -> bool {
+    let overlap = |a: &ServiceConfig, b: &ServiceConfig| {
+        a.name == b.name
+            || a.endpoints.iter().any(|one| b.endpoints.iter().any(|other| (&one.host, one.port) == (&other.host, other.port)))
+            || a.pods.iter().any(|one| b.pods.iter().any(|other| one.service == other.service))
+            || a.discovery.srv.is_some() && a.discovery.srv == b.discovery.srv
+    };
+    services(a).any(|one| services(b).any(|other| overlap(one, other)))
+}
+
+fn services(route: &Route) -> impl Iterator<Item = &Arc<ServiceConfig>> {
+    let versions = route.versions.iter().flat_map(|versions| &versions.routes).map(|version| &version.action);
+    let splits = std::iter::once(&route.action).chain(versions).flat_map(|action| match action {
+        RouteAction::Forward(forward) => &forward.split[..],
+        RouteAction::Redirect(_) | RouteAction::Respond(_) => &[],
+    });
+    splits.map(|(service, _)| service)
+}

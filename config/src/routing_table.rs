@@ -115,6 +115,11 @@ impl RoutingTable {
         self.routes.is_empty()
     }
 
+    /// Whether any route is only for some hosts.
+    pub fn names_hosts(&self) -> bool {
+        !self.exact.is_empty() || !self.wildcards.is_empty()
+    }
+
     pub fn get(&self, id: &str) -> Option<&Arc<Route>> {
         self.ids.get(id).map(|index| &self.routes[*index])
     }

@@ -6,10 +6,11 @@
 use super::Definitions;
 use crate::{
     Endpoint, HostHeaderPolicy, HostPattern, ListenerConfig, ListenerName, PathSegment, Route, RouteAction, RoutingRequest, RoutingTable,
-    ServiceConfig, ValueMatch, file::ConfigReader, problem::codes,
+    ServiceConfig, ValueMatch, file::ConfigReader, problem::codes, routing_table::SegmentHashBuilder,
 };
 use http::{HeaderMap, HeaderValue, Method};
 use std::{
+    collections::HashMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
@@ -24,13 +25,16 @@ pub(super) fn report(
     r: &mut ConfigReader<'_>,
 ) {
     let listeners: Vec<&Arc<ListenerConfig>> = listeners.all.iter().filter_map(|definition| definition.value.as_ref()).collect();
-    for definition in &services.all {
-        let Some(service) = &definition.value else { continue };
-        // Most services have no endpoint that is a listener.
-        if target_listener(service, &listeners).is_none() {
-            continue;
-        }
-        let looping = routes.iter().find_map(|route| Some((route, returning_listener(route, service, routes, &listeners)?)));
+    let suspects = services.all.iter().filter_map(|definition| Some((definition, definition.value.as_ref()?)));
+    let suspects: Vec<_> = suspects.filter(|(_, service)| target_listener(service, &listeners).is_some()).collect();
+    // Most configurations have no endpoint that is a listener.
+    if suspects.is_empty() {
+        return;
+    }
+    let by_service = routes_by_service(routes);
+    for (definition, service) in suspects {
+        let mut forwarding = by_service.get(service.name.as_str()).into_iter().flatten();
+        let looping = forwarding.find_map(|route| Some((route, returning_listener(route, service, routes, &listeners)?)));
         if let Some((route, listener)) = looping {
             let message =
                 format!("service `{}` leads back to this gateway: listener `{listener}` has route `{}` again", service.name, route.id);
@@ -40,6 +44,18 @@ pub(super) fn report(
     }
 }
 
+/// The routes that send requests to each service, in their order.
+fn routes_by_service(routes: &RoutingTable) -> HashMap<&str, Vec<&Arc<Route>>, SegmentHashBuilder> {
+    let mut by_service: HashMap<_, Vec<_>, _> = HashMap::default();
+    for route in routes.iter() {
+        let RouteAction::Forward(forward) = &route.action else { continue };
+        for (service, _) in forward.split.iter().filter(|(_, weight)| *weight > 0) {
+            by_service.entry(service.name.as_str()).or_default().push(route);
+        }
+    }
+    by_service
+}
+
 /// Returns the listener through which requests that the route sends to the service return to the same route.
 fn returning_listener(
     start: &Arc<Route>,
@@ -47,13 +63,6 @@ fn returning_listener(
     routes: &RoutingTable,
     listeners: &[&Arc<ListenerConfig>],
 ) -> Option<ListenerName> {
-    let forwards = |route: &Route, service: &ServiceConfig| match &route.action {
-        RouteAction::Forward(forward) => forward.split.iter().any(|(to, weight)| to.name == service.name && *weight > 0),
-        _ => false,
-    };
-    if !forwards(start, service) {
-        return None;
-    }
     let mut sample = SampleRequest::new(start)?;
     let mut service = service;
     let mut route = start;

@@ -28,7 +28,8 @@ pub fn opened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str
         let is_new = old.routes.get(is.id.as_str()).is_none_or(|before| !before.eq_ignoring_place(is));
         (is_new && new.routes.get(was.id.as_str()).is_some()).then(|| format!("{} (by {})", was.id, is.id).into())
     };
-    let open = new.routes.iter().filter(|is| matches!(is.action, RouteAction::Forward(_)) && !is.requires_credentials());
+    let (_, new_routes) = super::routes_that_may_differ(old, new);
+    let open = new_routes.iter().filter(|is| matches!(is.action, RouteAction::Forward(_)) && !is.requires_credentials());
     let has_protected = old.routes.iter().any(|was| was.is_protected());
     opened_routes(old, new).into_iter().chain(open.filter(|_| has_protected).filter_map(takes_protected)).collect()
 }

@@ -7,7 +7,7 @@ mod comparison;
 mod draft;
 mod replay;
 
-use crate::{node::Node, telemetry::impact_report::ImpactReport};
+use crate::{live::snapshot::Snapshot, node::Node, telemetry::impact_report::ImpactReport};
 use config::GatewayConfig;
 use draft::PreparedDraft;
 use replay::Replayer;
@@ -17,13 +17,19 @@ use std::sync::Arc;
 /// prepared.
 pub(crate) fn judge(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactReport, String> {
     let served = node.snapshot.load_full();
-    let draft = PreparedDraft::new(node, &served, draft)?;
+    let report = replay_sample(node, &served, &PreparedDraft::new(node, &served, draft)?);
+    // The draft's routes have made themselves known to the services that it leaves as they are.
+    served.services.iter().for_each(|service| service.load.forget_unused_routes());
+    Ok(report)
+}
+
+fn replay_sample(node: &Node, served: &Snapshot, draft: &PreparedDraft) -> ImpactReport {
     if served.gateway.telemetry.requests.memory.0 == 0 {
-        return Ok(ImpactReport::without_sample());
+        return ImpactReport::without_sample();
     }
     let (now, wall) = (node.world.now(), node.world.wall_time());
-    let (before, after) = (Replayer::new(&served, &[], wall), Replayer::new(&draft.snapshot, &draft.providers_with_new_files, wall));
+    let (before, after) = (Replayer::new(served, &[], wall), Replayer::new(&draft.snapshot, &draft.providers_with_new_files, wall));
     // The newest first, because the first requests become the examples.
     let requests = node.telemetry.request_sample.requests(now).into_iter().rev();
-    Ok(ImpactReport::of(requests.filter_map(|request| comparison::compare(&request, &before, &after, now))))
+    ImpactReport::of(requests.filter_map(|request| comparison::compare(&request, &before, &after, now)))
 }

@@ -13,6 +13,9 @@ use std::{
 /// How long a configuration that was assembled for a change is used again. Its secrets may change meanwhile.
 const ASSEMBLED_FRESH: Duration = Duration::from_secs(5);
 
+/// Changes overlap: one is stored while the next is judged, and a member on trial serves both together.
+const ASSEMBLED_KEPT: usize = 3;
+
 /// Codes of problems in one value or table, which no other document can cause.
 const WITHIN_A_DOCUMENT: &str = "E1";
 
@@ -25,7 +28,17 @@ pub(crate) struct Composer {
     assembler: Mutex<Assembler>,
     /// With the generation of the library that it follows from. Held during a merge.
     current: Mutex<Option<(u64, Arc<Version>)>>,
-    assembled: Mutex<Option<(Contents, Instant, Assembled)>>,
+    /// The latest first.
+    assembled: Mutex<Vec<(Contents, Instant, Assembled)>>,
+    /// The last changes that were found to fit. Those on trial are merged again whenever anything happens.
+    fitting: Mutex<Option<Addition>>,
+}
+
+/// Changes that are added to a configuration.
+#[derive(PartialEq, Eq)]
+struct Addition {
+    before: Contents,
+    changes: Vec<BlobId>,
 }
 
 /// One state of the cluster's configuration.
@@ -67,7 +80,14 @@ impl Unusable {
 
 impl Composer {
     pub(crate) fn new(library: Library, own_source: OwnSource) -> Self {
-        Self { library: Arc::new(library), own_source, assembler: Mutex::default(), current: Mutex::default(), assembled: Mutex::default() }
+        Self {
+            library: Arc::new(library),
+            own_source,
+            assembler: Mutex::default(),
+            current: Mutex::default(),
+            assembled: Mutex::default(),
+            fitting: Mutex::default(),
+        }
     }
 
     /// What follows from the changes that this node has.
@@ -115,6 +135,15 @@ impl Composer {
 
     /// Whether changes fit documents that their authors did not know. Nothing here depends on the node.
     fn fits(&self, before: &Contents, after: &Contents, changes: &[Arc<Head>]) -> Result<(), String> {
+        let addition = Addition { before: before.clone(), changes: changes.iter().map(|change| change.id).collect() };
+        if lock(&self.fitting).as_ref() != Some(&addition) {
+            self.check_addition(before, after, changes)?;
+            *lock(&self.fitting) = Some(addition);
+        }
+        Ok(())
+    }
+
+    fn check_addition(&self, before: &Contents, after: &Contents, changes: &[Arc<Head>]) -> Result<(), String> {
         let after = match self.check(after) {
             Ok(after) => after.gateway,
             // A later release has written it. This node holds, rather than serve something else than the others.
@@ -151,17 +180,22 @@ impl Composer {
         let is_same = |(of, at, it): &&(Contents, Instant, Assembled)| {
             of == contents && now.saturating_duration_since(*at) < ASSEMBLED_FRESH && it.gateway.sources == own.sources
         };
-        if let Some((_, _, assembled)) = lock(&self.assembled).as_ref().filter(is_same) {
+        if let Some((_, _, assembled)) = lock(&self.assembled).iter().find(is_same) {
             return Ok(assembled.clone());
         }
         let assembled = self.assemble(own, contents)?;
-        let _earlier = lock(&self.assembled).replace((contents.clone(), now, assembled.clone()));
+        // Freed without the lock.
+        let _oldest = {
+            let mut kept = lock(&self.assembled);
+            kept.insert(0, (contents.clone(), now, assembled.clone()));
+            if kept.len() > ASSEMBLED_KEPT { kept.pop() } else { None }
+        };
         Ok(assembled)
     }
 
-    /// Frees the memory of a draft, and has secrets read again.
+    /// Frees the memory of drafts, and has secrets read again.
     pub(super) fn forget_assembled(&self) {
-        let _earlier = lock(&self.assembled).take();
+        let _earlier = std::mem::take(&mut *lock(&self.assembled));
     }
 
     fn documents(&self, contents: &Contents) -> Result<Vec<config::Document>, Unusable> {

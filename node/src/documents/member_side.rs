@@ -226,7 +226,11 @@ impl Documents {
 
     async fn prepare(self: &Arc<Self>, head: &Arc<Head>) -> Result<Arc<GatewayConfig>, String> {
         let gateway = self.draft_gateway(head).await?;
-        self.host()?.prepare(gateway.clone()).await.map(|()| gateway)
+        // A member that has it on trial has prepared it.
+        if !Arc::ptr_eq(&gateway, &self.gateway()) {
+            self.host()?.prepare(gateway.clone()).await?;
+        }
+        Ok(gateway)
     }
 
     /// Returns the [`Observation`] from before the draft was served, or `{"refused": …}` for an endpoint that accepts no connection.

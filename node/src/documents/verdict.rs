@@ -1,7 +1,7 @@
 //! Judges a draft on trial: which endpoints have to accept a connection, and whether errors have risen.
 
 use crate::telemetry::answer_counts::{AnswerCounts, RouteAnswers};
-use config::{Endpoint, GatewayConfig, Route, RouteAction, ServiceConfig};
+use config::{Endpoint, GatewayConfig, Route, RouteAction, ServiceConfig, ServiceName};
 use std::{
     collections::{BTreeMap, HashSet},
     ops::RangeInclusive,
@@ -133,18 +133,19 @@ pub(super) fn endpoints_to_try(served: &GatewayConfig, draft: &GatewayConfig) ->
     fn active(service: &ServiceConfig) -> impl Iterator<Item = &Endpoint> {
         service.endpoints.iter().filter(|endpoint| !endpoint.drain && endpoint.weight > 0)
     }
-    let used = |gateway: &GatewayConfig| -> BTreeMap<_, _> {
-        gateway.routes.iter().flat_map(|route| services(route)).map(|service| (service.name.clone(), service.clone())).collect()
-    };
-    let before = used(served);
+    // A route that is the same object has the same services, with the same endpoints.
+    let is_new = |(route, before): &(&Arc<Route>, Option<&Arc<Route>>)| before.is_none_or(|before| !Arc::ptr_eq(route, before));
+    let at_same_position = served.routes.iter().map(Some).chain(std::iter::repeat(None));
+    let changed: Vec<&Arc<Route>> = draft.routes.iter().zip(at_same_position).filter(is_new).map(|(route, _)| route).collect();
+    let before = used_services(served.routes.iter());
     let mut known: HashSet<(Arc<str>, u16)> = before.values().flat_map(|it| active(it)).map(|it| (it.host.clone(), it.port)).collect();
     let mut groups = Vec::new();
-    for service in used(draft).into_values() {
-        let new = active(&service).filter(|endpoint| known.insert((endpoint.host.clone(), endpoint.port)));
+    for service in used_services(changed.iter().copied()).into_values() {
+        let new = active(service).filter(|endpoint| known.insert((endpoint.host.clone(), endpoint.port)));
         groups.extend(new.map(|endpoint| (service.clone(), vec![endpoint.clone()])));
     }
     let mut gained = HashSet::new();
-    for route in draft.routes.iter() {
+    for route in changed {
         let had = served.routes.get(route.id.as_str()).map(|route| services(route)).unwrap_or_default();
         for service in services(route).into_iter().filter(|service| !had.iter().any(|had| had.name == service.name)) {
             if before.contains_key(&service.name) && gained.insert(&service.name) {
@@ -153,6 +154,13 @@ pub(super) fn endpoints_to_try(served: &GatewayConfig, draft: &GatewayConfig) ->
         }
     }
     groups
+}
+
+fn used_services<'r>(routes: impl Iterator<Item = &'r Arc<Route>>) -> BTreeMap<&'r ServiceName, &'r Arc<ServiceConfig>> {
+    let mut used = BTreeMap::new();
+    // Unlike `collect`, this does not sort one entry for each route.
+    used.extend(routes.flat_map(|route| services(route)).map(|service| (&service.name, service)));
+    used
 }
 
 fn services(route: &Route) -> Vec<&Arc<ServiceConfig>> {

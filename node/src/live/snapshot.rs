@@ -77,8 +77,19 @@ impl Snapshot {
         read: ReadFile<'_>,
         wall: SystemTime,
     ) -> Result<Self, Vec<StartProblem>> {
+        Self::prepare_beside(shared.previous, gateway, shared, read, wall)
+    }
+
+    /// Shares the parts that have not changed with `other`. The rest inherits state only from [`SharedState::previous`].
+    pub(crate) fn prepare_beside(
+        other: Option<&Self>,
+        gateway: Arc<GatewayConfig>,
+        shared: &SharedState<'_>,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Self, Vec<StartProblem>> {
         // Services and providers also depend on these sections.
-        let previous = shared.previous.filter(|it| it.gateway.node == gateway.node && it.gateway.kubernetes == gateway.kubernetes);
+        let previous = other.filter(|it| it.gateway.node == gateway.node && it.gateway.kubernetes == gateway.kubernetes);
         let mut services = ServicesByName::with_capacity(gateway.services.len());
         let mut problems = Vec::new();
         for service in &gateway.services {

@@ -85,7 +85,7 @@ impl Metrics {
 
     /// Returns all gauges of a family whose first label has this value, with the values of all labels.
     fn gauges(&self, family: &'static MetricFamily, first: &str) -> Vec<(Box<[Box<str>]>, Gauge)> {
-        let cells = self.family_series(family).cells(|values| values.first().is_some_and(|value| **value == *first));
+        let cells = self.family_series(family).cells(|values, _| values.first().is_some_and(|value| **value == *first));
         cells
             .into_iter()
             .filter_map(|(values, cell)| if let MetricCell::Gauge(gauge) = cell { Some((values, gauge)) } else { None })
@@ -94,10 +94,9 @@ impl Metrics {
 
     /// Returns route, status and number of the responses that there have been, also for routes beyond the maximum number of series.
     pub(crate) fn response_counts(&self) -> impl Iterator<Item = (Box<str>, u16, u64)> {
-        self.family_series(&HTTP_RESPONSES).cells(|_| true).into_iter().filter_map(|(values, cell)| match (&*values, cell) {
-            ([route, status], MetricCell::Counter(counter)) if counter.get() > 0 => {
-                Some((route.clone(), status.parse().ok()?, counter.get()))
-            }
+        let used = self.family_series(&HTTP_RESPONSES).cells(|_, cell| matches!(cell, MetricCell::Counter(counter) if counter.get() > 0));
+        used.into_iter().filter_map(|(values, cell)| match (&*values, cell) {
+            ([route, status], MetricCell::Counter(counter)) => Some((route.clone(), status.parse().ok()?, counter.get())),
             _ => None,
         })
     }

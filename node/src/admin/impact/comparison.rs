@@ -99,7 +99,8 @@ impl Comparison<'_> {
         if before.path.is_empty() {
             return Some("the head cannot be read without a header that is redacted".into());
         }
-        if self.request.headers.hides(&header::HOST) && (self.served.routes_by_host || self.draft.routes_by_host) {
+        if self.request.headers.hides(&header::HOST) && [self.served, self.draft].iter().any(|it| it.snapshot.routing_table().names_hosts())
+        {
             return Some("routes match by the host, which is redacted".into());
         }
         let is_same = |(old, new): (&(Arc<Route>, _), &(Arc<Route>, _))| old.0.eq_ignoring_place(&new.0);

@@ -1,4 +1,5 @@
-//! Prepares a draft apart from the node: with a limiter, metrics and pools of its own, which nothing uses.
+//! Prepares a draft apart from the node. What it leaves as it is comes from the served snapshot, which a replay only reads; the rest gets a
+//! limiter, metrics and pools of its own, which nothing uses.
 
 use crate::{
     live::{
@@ -34,11 +35,11 @@ impl PreparedDraft {
             keys: &Arc::default(),
             pods: &PodWatches::new(world.clone()),
             now: world.now(),
-            // The services of what is served would learn of the draft's routes.
+            // A changed service or provider must not share health, budgets or keys with the one that is served.
             previous: None,
         };
         let read = |path: &Path| draft.carried.read(path).unwrap_or_else(|| disk.read(path));
-        let prepared = catch_panic(|| Snapshot::prepare(draft.clone(), &shared, &read, world.wall_time()))
+        let prepared = catch_panic(|| Snapshot::prepare_beside(Some(served), draft.clone(), &shared, &read, world.wall_time()))
             .map_err(|why| format!("shoal has failed while preparing the draft: {why}; report this as a bug"))?;
         let snapshot =
             prepared.map_err(|problems| problems.iter().map(|problem| problem.error.to_string()).collect::<Vec<_>>().join("\n"))?;

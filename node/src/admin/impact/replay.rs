@@ -29,8 +29,8 @@ use actors::{
     overload::Verdict,
 };
 use config::{
-    AuthMethod, AuthProvider, HostPattern, Importance, KeyPart, LimitName, MismatchObserver, MissingKeyPolicy, ProviderName, Route,
-    RouteMismatch, RoutingRequest, RoutingTable, ServiceConfig, VersionSource,
+    AuthMethod, AuthProvider, Importance, KeyPart, LimitName, MismatchObserver, MissingKeyPolicy, ProviderName, Route, RouteMismatch,
+    RoutingRequest, RoutingTable, ServiceConfig, VersionSource,
 };
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header, request::Parts, uri::PathAndQuery};
@@ -51,8 +51,6 @@ pub(super) struct Replayer<'a> {
     wall: SystemTime,
     /// Stands for a caller's cookies: it has each that a limit insists on. `None` if there is no such limit.
     required_cookies: Option<HeaderValue>,
-    /// Whether any route names a host.
-    pub(super) routes_by_host: bool,
 }
 
 /// What has become of a request, and the steps that led there.
@@ -102,7 +100,6 @@ impl<'a> Replayer<'a> {
             outdated_providers,
             wall,
             required_cookies: HeaderValue::try_from(Vec::from_iter(cookies).join("; ")).ok().filter(|cookies| !cookies.is_empty()),
-            routes_by_host: snapshot.routing_table().iter().any(|route| route.matcher.host != HostPattern::Any),
         }
     }
 

@@ -54,10 +54,14 @@ impl FamilySeries {
         lock(&self.series).own.insert(values, cell);
     }
 
-    /// Returns the cells whose values match.
-    pub(super) fn cells(&self, matches_values: impl Fn(&[Box<str>]) -> bool) -> Vec<(Box<[Box<str>]>, MetricCell)> {
+    /// Returns the cells that are wanted, with their values.
+    pub(super) fn cells(&self, is_wanted: impl Fn(&[Box<str>], &MetricCell) -> bool) -> Vec<(Box<[Box<str>]>, MetricCell)> {
         let SeriesGroups { own, beyond, .. } = &*lock(&self.series);
-        own.iter().chain(beyond).filter(|(values, _)| matches_values(values)).map(|(values, cell)| (values.clone(), cell.clone())).collect()
+        own.iter()
+            .chain(beyond)
+            .filter(|(values, cell)| is_wanted(values, cell))
+            .map(|(values, cell)| (values.clone(), cell.clone()))
+            .collect()
     }
 
     /// Removes series. Returns how many of them had lines of their own.

@@ -105,25 +105,32 @@ impl Allowances {
     pub fn check_path(&self, document: &str, path: &Path, real_path: RealPath<'_>) -> Result<(), NotAllowed> {
         let shown = path.display().to_string();
         let missing = || self.missing(document, format!("name the node's `{shown}`"), "files", &shown);
+        let private = || self.private_paths.iter().map(PathBuf::as_path).chain([Path::new(PROCESS_FOLDER)]);
+        // Advice to allow a private path would lead only to the next refusal. The document's path counts as written, not by its links.
+        let is_named_private = || {
+            let Ok(here) = real_path(Path::new(".")) else { return false };
+            let written = |path: &Path| without_dots(&here.join(path));
+            private().flat_map(|it| real_path(it).into_iter().chain([written(it)])).any(|it| written(path).starts_with(it))
+        };
+        let missing = || if is_named_private() { never(&shown, "file") } else { missing() };
         let real = real_path(path).map_err(|_| missing())?;
         let is_within = |outer: &Path| real_path(outer).map(|outer| real.starts_with(outer));
         // Outside the allowed folders all refusals are alike, so that they do not show where links lead.
         if !self.of(document).flat_map(|allowance| &allowance.files).any(|allowed| is_within(allowed).unwrap_or(false)) {
             return Err(missing());
         }
-        let mut private = self.private_paths.iter().map(PathBuf::as_path).chain([Path::new(PROCESS_FOLDER)]);
-        if private.any(|private| is_within(private).unwrap_or(true)) {
+        if private().any(|private| is_within(private).unwrap_or(true)) {
             return Err(never(&shown, "file"));
         }
         Ok(())
     }
 
     fn check_variable(&self, document: &str, name: &str) -> Result<(), NotAllowed> {
-        if !self.of(document).flat_map(|allowance| &allowance.env).any(|pattern| matches_document(pattern, name)) {
-            return Err(self.missing(document, format!("name the node's variable `{name}`"), "env", name));
-        }
         if SECRET_VARIABLES.contains(&name) || self.private_variables.iter().any(|private| **private == *name) {
             return Err(never(name, "variable"));
+        }
+        if !self.of(document).flat_map(|allowance| &allowance.env).any(|pattern| matches_document(pattern, name)) {
+            return Err(self.missing(document, format!("name the node's variable `{name}`"), "env", name));
         }
         Ok(())
     }

@@ -114,9 +114,11 @@ token = { file = "/run/shop/join" }"#;
         "/srv/a/.local/state/shoal/admin-127.0.0.1-9901.token",
     ] {
         check(allow, &sending(&format!("file = \"{path}\"")), &["E3022"]);
+        check(&allow.replace("files = \"/\"", ""), &sending(&format!("file = \"{path}\"")), &["E3022"]);
     }
     for name in ["SHOP_ADMIN", "SHOP_HS", "SHOAL_JOIN_TOKEN"] {
         check(allow, &sending(&format!("env = \"{name}\"")), &["E3022"]);
+        check(&allow.replace("env = \"*\"", ""), &sending(&format!("env = \"{name}\"")), &["E3022"]);
     }
     check(allow, &sending("file = \"/run/shop/ca\""), &[]);
     check(allow, &sending("env = \"SHOP_KEY\""), &[]);

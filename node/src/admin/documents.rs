@@ -116,8 +116,10 @@ impl<'a> AdminRequest<'a> {
         let documents = self.documents()?;
         let replaces_files = !documents.is_source() && !documents.current().contents.contains_key(name);
         let document = if replaces_files { config::MAIN_DOCUMENT } else { name }.into();
+        // A confined operator is told here what `apply` would refuse. Files have no owners, so a comparison with them is free.
+        let confinement = if replaces_files || self.operator.documents.is_none() { None } else { self.confinement_for(name)? };
         let request = options::read(self.query, &["impact"])?;
-        Ok(self.pending(ChangeRequest { document, content: Some(self.content()?), dry_run: true, replaces_files, ..request }))
+        Ok(self.pending(ChangeRequest { document, content: Some(self.content()?), dry_run: true, replaces_files, confinement, ..request }))
     }
 
     pub(super) fn roll_back(self, name: &str) -> AdminResult {
@@ -146,13 +148,18 @@ impl<'a> AdminRequest<'a> {
     /// The options of a change that the operator may make.
     fn change_of(&self, name: &str) -> Result<ChangeRequest, AdminError> {
         check_name(name)?;
+        let confinement = self.confinement_for(name)?;
+        Ok(ChangeRequest { document: name.into(), confinement, ..options::read(self.query, options::ALL)? })
+    }
+
+    /// Refuses an operator who is confined to other documents.
+    fn confinement_for(&self, name: &str) -> Result<Option<Arc<[Arc<str>]>>, AdminError> {
         if !self.operator.may_change(name) {
             let patterns = self.operator.documents.as_deref().unwrap_or_default().join(", ");
             let why = format!("`{}` may change only the documents {patterns}, and this is `{name}`", self.operator.name);
             return Err(AdminError::Change(ChangeError::Confined(why)));
         }
-        let options = options::read(self.query, options::ALL)?;
-        Ok(ChangeRequest { document: name.into(), confinement: self.operator.documents.clone(), ..options })
+        Ok(self.operator.documents.clone())
     }
 
     fn expected_document(&self, name: &str) -> Result<Expectation, AdminError> {

@@ -106,6 +106,9 @@ async fn only_a_config_admin_changes_documents_and_a_confined_one_only_its_own()
     send(&team, "DELETE /v1/documents/carts", String::new()).await.refuses(403, "E9056");
     let below = "[[route]]\nmatch = \"/carts/pay\"\nrespond = { body = \"mine\" }\n";
     send(&team, "PUT /v1/documents/orders-2", below.into()).await.refuses(403, "E9056");
+    send(&team, "POST /v1/documents/orders-2/diff", below.into()).await.refuses(403, "E9056");
+    send(&team, "POST /v1/documents/carts/diff", below.into()).await.refuses(403, "E9056");
+    assert_eq!(send(&team, "POST /v1/documents/orders/diff", saying("orders", "2")).await.status, 200);
 }
 
 #[tokio::test]

@@ -344,6 +344,7 @@ pub(super) const CONNECTION_REFUSED: &str = "connection refused";
 fn describe(error: &HttpClientError, address: &HostAddress) -> String {
     match error {
         HttpClientError::Connect(error) => describe_connect_error(error),
+        HttpClientError::Head(error) if !error.is_parse() => "it closed the connection without an answer".to_string(),
         HttpClientError::Head(error) if address.tls => format!("it does not speak HTTP: {error}"),
         HttpClientError::Head(error) => {
             format!("it does not speak HTTP: {error}; if it speaks TLS, write https://{}", address.authority())

@@ -6,6 +6,7 @@
 mod comparison;
 mod draft;
 mod replay;
+mod unjudged;
 
 use crate::{live::snapshot::Snapshot, node::Node, telemetry::impact_report::ImpactReport};
 use config::GatewayConfig;
@@ -17,7 +18,8 @@ use std::sync::Arc;
 /// prepared.
 pub(crate) fn judge(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactReport, String> {
     let served = node.snapshot.load_full();
-    let report = replay_sample(node, &served, &PreparedDraft::new(node, &served, draft)?);
+    let mut report = replay_sample(node, &served, &PreparedDraft::new(node, &served, draft.clone())?);
+    report.add_unjudged(unjudged::changes(&served.gateway, &draft));
     // The draft's routes have made themselves known to the services that it leaves as they are.
     served.services.iter().for_each(|service| service.load.forget_unused_routes());
     Ok(report)

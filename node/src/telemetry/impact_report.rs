@@ -16,6 +16,9 @@ const FINDINGS_MAX: usize = 40;
 const EXAMPLES_MAX: usize = 3;
 const CLIENTS_MAX: usize = 5;
 
+/// Changes that are named as not judged. One more is kept, to show that there are others.
+const UNJUDGED_MAX: usize = 8;
+
 /// Routes for which a share can be foretold, and the sets of statuses for each.
 const ROUTES_MAX: usize = 500;
 const STATUS_SETS_MAX: usize = 16;
@@ -32,6 +35,8 @@ pub(crate) struct ImpactReport {
     nodes_without_sample: u64,
     requests: RequestCount,
     findings: Vec<Finding>,
+    /// What the draft changes and no replay shows, such as "endpoints of service `shop`".
+    unjudged: BTreeSet<String>,
     all: StatusForecast,
     /// By the route's id in the draft; "" for requests without a route.
     routes: BTreeMap<String, StatusForecast>,
@@ -150,11 +155,21 @@ impl ImpactReport {
         Self { nodes_without_sample: 1, ..Self::default() }
     }
 
+    pub(crate) fn add_unjudged(&mut self, changes: impl IntoIterator<Item = String>) {
+        for change in changes {
+            self.unjudged.insert(change);
+            if self.unjudged.len() > UNJUDGED_MAX + 1 {
+                self.unjudged.pop_last();
+            }
+        }
+    }
+
     /// Adds the report of another node.
     pub(crate) fn merge(&mut self, other: Self) {
         self.oldest_s = self.oldest_s.max(other.oldest_s);
         self.nodes_without_sample = self.nodes_without_sample.saturating_add(other.nodes_without_sample);
         self.requests.add(other.requests);
+        self.add_unjudged(other.unjudged);
         self.all.merge(other.all);
         other.routes.into_iter().for_each(|(route, forecast)| self.routes.entry(route).or_default().merge(forecast));
         let mut findings = BTreeMap::new();

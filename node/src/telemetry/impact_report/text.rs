@@ -1,6 +1,6 @@
 //! A report for the terminal. Numbers that come from a share of the requests are rounded, and marked with "about".
 
-use super::{ExampleRequest, Finding, FindingKind, ImpactReport, RequestCount, clipped};
+use super::{ExampleRequest, Finding, FindingKind, ImpactReport, RequestCount, UNJUDGED_MAX, clipped};
 
 impl ImpactReport {
     /// Each line ends with a line feed, and has no other control character.
@@ -12,12 +12,17 @@ impl ImpactReport {
             lines.push(self.basis());
             let (open, changes): (Vec<_>, Vec<_>) = self.findings.iter().partition(|finding| finding.kind == FindingKind::NotJudged);
             if changes.is_empty() {
-                let judged = if open.is_empty() { "" } else { ", as far as they can be judged" };
+                let judged = if open.is_empty() && self.unjudged.is_empty() { "" } else { ", as far as they can be judged" };
                 lines.push(format!("None of them would be routed, refused or rewritten differently{judged}."));
             }
             for finding in changes.into_iter().chain(open) {
                 lines.push(self.sentence(finding));
                 lines.extend(finding.examples.iter().map(|example| example_line(&example.clipped())));
+            }
+            if !self.unjudged.is_empty() {
+                let named: Vec<String> = self.unjudged.iter().take(UNJUDGED_MAX).map(|change| clipped(change)).collect();
+                let more = if self.unjudged.len() > UNJUDGED_MAX { ", and more" } else { "" };
+                lines.push(format!("Changed and not judged: {}{more}.", named.join(", ")));
             }
         }
         if self.nodes_without_sample > 0 {

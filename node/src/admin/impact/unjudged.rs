@@ -1,0 +1,28 @@
+//! Names the changes of a draft that a replay does not show, because it ends before an endpoint is chosen and asked.
+
+use config::{GatewayConfig, Route, ServiceConfig};
+use std::collections::HashMap;
+
+pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<String> {
+    let (diff, mut changes) = (config::diff(served, draft), Vec::new());
+    let [before, after] =
+        [served, draft].map(|gateway| gateway.services.iter().map(|it| (it.name.as_str(), &**it)).collect::<HashMap<_, _>>());
+    for (was, is) in diff.services.changed.iter().filter_map(|name| Some((*before.get(&**name)?, *after.get(&**name)?))) {
+        let with_endpoints = ServiceConfig { endpoints: is.endpoints.clone(), pods: is.pods.clone(), ..was.clone() };
+        let parts = [("endpoints", with_endpoints != *was), ("settings", !with_endpoints.eq_ignoring_place(is))];
+        changes.extend(parts.into_iter().filter(|(_, differs)| *differs).map(|(part, _)| format!("{part} of service `{}`", is.name)));
+    }
+    for (was, is) in diff.routes.changed.iter().filter_map(|id| Some((served.routes.get(id)?, draft.routes.get(id)?))) {
+        changes.extend(route_parts(was, is).map(|part| format!("{part} of route `{}`", is.id)));
+    }
+    changes
+}
+
+fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
+    let parts = [
+        ("headers", was.request.headers != is.request.headers || was.response != is.response),
+        ("CORS", was.cors != is.cors),
+        ("deadlines or retries", was.deadlines != is.deadlines || was.retry != is.retry),
+    ];
+    parts.into_iter().filter(|(_, differs)| *differs).map(|(part, _)| part)
+}

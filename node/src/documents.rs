@@ -16,12 +16,13 @@ mod serving;
 pub(crate) mod spec;
 mod transfer;
 mod trial;
+mod trial_watch;
 mod verdict;
 
 pub(crate) use change::{ChangeError, ChangeRequest, Expectation};
 pub(crate) use composer::{Composer, OwnSource, Unusable};
 pub(crate) use follower::Follower;
-pub(crate) use reports::{content_json, problems_json};
+pub(crate) use reports::{content_json, hold_sentence, problems_json};
 pub(crate) use serving::Serving;
 
 use crate::{

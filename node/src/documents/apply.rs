@@ -11,7 +11,7 @@ use super::{
     lock,
     member_side::{Call, Task, Uptake},
     members::{CallError, MemberNote, Survey, notes_json},
-    reports::{describe, problems_json},
+    reports::{describe, hold_sentence, member_json, problems_json},
     trial::Trial,
 };
 use crate::{
@@ -78,8 +78,11 @@ impl Documents {
         let mut report = self.report(&draft);
         report["against_files"] = request.replaces_files.into();
         report["stages"] = self.gateway().config.trial.iter().map(ToString::to_string).collect();
-        if request.impact && !draft.is_same {
+        if draft.is_same {
+            report["members"] = holding(&self.survey().await);
+        } else if request.impact {
             let survey = self.survey().await;
+            report["members"] = holding(&survey);
             report["impact"] = self.impact(&survey.present, draft.head.id).await.to_json(&survey);
         }
         let (before, after) = (draft.base.contents.get(&request.document).copied(), request.clone());
@@ -101,7 +104,9 @@ impl Documents {
         let claim = Claim(self.clone(), request.document.clone());
         let draft = self.draft_offloaded(request).await?;
         if !draft.is_needed() {
-            return Ok(self.report(&draft));
+            let mut report = self.report(&draft);
+            report["members"] = holding(&self.survey().await);
+            return Ok(report);
         }
         if !draft.diff.opened.is_empty() && !request.allow_open {
             return Err(ChangeError::Opens(draft.diff.opened));
@@ -234,11 +239,12 @@ impl Documents {
             }
         };
         let (mut serving, mut with_files, mut missing) = (Vec::new(), Vec::new(), [survey.away, skipped].concat());
+        let empty: BTreeSet<Arc<str>> = survey.present.iter().filter(|it| it.status.serves_nothing).map(|it| it.name.clone()).collect();
         for (name, uptake) in join_all(survey.present.into_iter().map(|member| wait(member.name))).await {
             match uptake {
                 Ok(Uptake::Serves) => serving.push(name),
                 Ok(Uptake::ServesFiles) => with_files.push(name),
-                Ok(Uptake::Holds(why)) => missing.push((name, format!("it holds its last configuration: {why}"))),
+                Ok(Uptake::Holds(why)) => missing.push((name.clone(), format!("it {}", hold_sentence(empty.contains(&name), &why)))),
                 Ok(Uptake::NotYet) => missing.push((name, "it does not serve the change yet".into())),
                 Err(error) => missing.push((name, error.sentence())),
             }
@@ -268,6 +274,11 @@ impl Documents {
             "problems": problems_json(&draft.warnings),
         })
     }
+}
+
+/// The members that do not serve what is stored, against which a draft is compared.
+fn holding(survey: &Survey) -> Value {
+    survey.present.iter().filter(|member| member.status.hold.is_some()).map(member_json).collect()
 }
 
 /// Takes the members out that the operator skips, and returns them. Members of an older release have to be among them.

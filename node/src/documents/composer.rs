@@ -64,6 +64,14 @@ pub(crate) enum Unusable {
 }
 
 impl Unusable {
+    /// The document of the first error, if all errors lie in other documents than this one.
+    pub(super) fn other_document(&self, document: &str) -> Option<&str> {
+        let Self::Problems(problems) = self else { return None };
+        let errors = || problems.iter().filter(|problem| problem.is_error());
+        let mut places = errors().flat_map(|problem| [&problem.place].into_iter().chain(&problem.also));
+        errors().next()?.place.document().filter(|_| places.all(|at| at.document().is_some_and(|it| it != document)))
+    }
+
     /// The first error, in a line.
     pub(crate) fn summary(&self) -> String {
         match self {

@@ -80,14 +80,20 @@ impl Documents {
         let refused = |unusable| refusal(unusable, &request.document);
         let own = self.gateway();
         if self.is_source() && !request.skip.iter().any(|name| **name == *self.name) || request.replaces_files {
-            let new = self.composer.assemble_once(&own, contents, self.world.now()).map_err(refused)?;
-            if let Some(served) = if request.replaces_files { Some(own.clone()) } else { self.served_gateway(&base.contents) } {
-                return Ok((served, new));
-            }
-            // Loading what the node has crashed with would keep a rollback from ever passing.
-            let has_crashed = self.serving.state().hold.as_ref().is_some_and(Hold::is_after_crashes);
-            if !has_crashed && let Ok(old) = self.composer.assemble(&own, &base.contents) {
-                return Ok((old.gateway, new));
+            match self.composer.assemble_once(&own, contents, self.world.now()) {
+                Ok(new) => {
+                    if let Some(served) = if request.replaces_files { Some(own.clone()) } else { self.served_gateway(&base.contents) } {
+                        return Ok((served, new));
+                    }
+                    // Loading what the node has crashed with would keep a rollback from ever passing.
+                    let has_crashed = self.serving.state().hold.as_ref().is_some_and(Hold::is_after_crashes);
+                    if !has_crashed && let Ok(old) = self.composer.assemble(&own, &base.contents) {
+                        return Ok((old.gateway, new));
+                    }
+                }
+                // If the documents fit each other, this node lacks a secret of another one. It says so when it is asked to prepare.
+                Err(unusable) if unusable.other_document(&request.document).is_some() => {}
+                Err(unusable) => return Err(unusable.into()),
             }
         }
         let new = self.composer.check(contents).map_err(refused)?;
@@ -113,11 +119,9 @@ fn with_content(base: &Version, name: &Arc<str>, content: Option<BlobId>) -> Res
 }
 
 fn refusal(unusable: Unusable, document: &str) -> ChangeError {
-    let is_elsewhere = |problem: &ConfigProblem| {
-        [&problem.place].into_iter().chain(&problem.also).all(|at| at.document().is_some_and(|it| it != document))
-    };
+    let is_elsewhere = unusable.other_document(document).is_some();
     match unusable {
-        Unusable::Problems(problems) if problems.iter().filter(|it| it.is_error()).all(is_elsewhere) => ChangeError::InUse(problems),
+        Unusable::Problems(problems) if is_elsewhere => ChangeError::InUse(problems),
         other => other.into(),
     }
 }

@@ -5,10 +5,11 @@ use super::{
     jobs::{CALL_WAIT, JobResult},
     serving::Hold,
     transfer::{BLOBS_PAGE, blobs_page},
+    trial_watch::TrialWatch,
     verdict::endpoints_to_try,
 };
 use crate::{
-    live::answer_counts::answer_counts,
+    live::{answer_counts::answer_counts, endpoint_watch::WaitingEndpoint},
     membership::member_pages::DocumentPages,
     outbound::upstream::{ConnectTarget, ConnectionPurpose},
     telemetry::answer_counts::AnswerCounts,
@@ -26,7 +27,11 @@ use config::{Endpoint, GatewayConfig, ServiceConfig};
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 pub(super) const CALL_PAGE: &str = "call";
 
@@ -82,6 +87,8 @@ pub(super) struct MemberStatus {
     pub(super) follows: bool,
     pub(super) revision: String,
     pub(super) hold: Option<String>,
+    /// Whether it is to serve the documents and has no configuration, not even an earlier one.
+    pub(super) serves_nothing: bool,
     pub(super) disk: Option<String>,
     /// Drafts on trial there.
     pub(super) trials: Vec<String>,
@@ -96,6 +103,10 @@ pub(super) struct MemberStatus {
 pub(super) struct Observation {
     pub(super) answers: AnswerCounts,
     pub(super) panics: u64,
+    /// The rest is only from a member on trial. See [`TrialWatch`].
+    pub(super) changed_routes: BTreeSet<String>,
+    pub(super) waiting: Vec<WaitingEndpoint>,
+    pub(super) earlier_failures: BTreeMap<String, u64>,
 }
 
 /// What a member has made of a change.
@@ -132,7 +143,7 @@ impl Documents {
             Call::Continue { job } => self.job_reply(job).await,
             Call::Observe { trial } => {
                 trial.map_or(Ok(()), |trial| self.renew_trial(trial))?;
-                Ok(self.offload(|it| json!(it.observation())).await)
+                Ok(self.offload(move |it| json!(it.observation(trial))).await)
             }
             Call::Renew { trial } => self.renew_trial(trial).map(|()| Value::Null),
             Call::EndTrial { trial } => {
@@ -160,6 +171,7 @@ impl Documents {
             follows: self.is_source(),
             revision: self.gateway().revision.to_string(),
             hold: state.hold.as_ref().map(|hold| hold.why.clone()),
+            serves_nothing: self.is_source() && state.served.is_none(),
             disk: self.library.trouble().map(|trouble| trouble.to_string()),
             trials: state.trials.values().map(|(head, _)| format!("{} {}", head.revision.document, head.id.short())).collect(),
             fetching,
@@ -179,11 +191,18 @@ impl Documents {
         }
     }
 
-    fn observation(&self) -> Observation {
+    fn observation(&self, trial: Option<BlobId>) -> Observation {
         let restarts =
             self.node.supervision.upgrade().into_iter().flat_map(|it| it.tree().restarts()).filter(|(_, reason, _)| *reason == "panicked");
         let panics = restarts.map(|(_, _, count)| count).sum::<u64>() + self.node.connections.panics();
-        Observation { answers: answer_counts(&self.node.snapshot.load(), &self.node.telemetry), panics }
+        let snapshot = self.node.snapshot.load_full();
+        // Endpoints count a failure before its route does, so they are read last.
+        let mut seen = Observation { answers: answer_counts(&snapshot, &self.node.telemetry), panics, ..Observation::default() };
+        if let Some(watch) = trial.and_then(|trial| self.serving.state().watches.get(&trial).cloned()) {
+            (seen.changed_routes, seen.waiting) = (watch.changed_routes(), watch.waiting(&snapshot));
+            seen.earlier_failures = watch.earlier_failures(&snapshot, &seen.answers);
+        }
+        seen
     }
 
     async fn work(self: Arc<Self>, task: Task, revision: BlobId, from: Arc<str>) -> JobResult {
@@ -219,7 +238,14 @@ impl Documents {
             it.library.touch(head.id, now);
             let mut list = it.library.list(head.revision.list).ok_or("it cannot read the list of the change")?;
             list.serve(&head);
-            it.composer.assemble_once(&it.gateway(), &list.contents(), now).map(|it| it.gateway).map_err(|unusable| unusable.summary())
+            it.composer.assemble_once(&it.gateway(), &list.contents(), now).map(|it| it.gateway).map_err(|unusable| {
+                match unusable.other_document(&head.revision.document) {
+                    Some(other) => {
+                        format!("it cannot serve the document `{other}`, which this change does not touch: {}", unusable.summary())
+                    }
+                    None => unusable.summary(),
+                }
+            })
         })
         .await
     }
@@ -236,13 +262,17 @@ impl Documents {
     /// Returns the [`Observation`] from before the draft was served, or `{"refused": …}` for an endpoint that accepts no connection.
     async fn begin_trial(self: &Arc<Self>, head: Arc<Head>) -> JobResult {
         let draft = self.prepare(&head).await?;
-        if let Some(why) = self.first_dead_endpoint(draft).await.filter(|_| !planted("dead-endpoints-pass")) {
+        if let Some(why) = self.first_dead_endpoint(draft.clone()).await.filter(|_| !planted("dead-endpoints-pass")) {
             return Ok(json!({ "refused": why }));
         }
-        let before = self.offload(Self::observation).await;
+        let begin =
+            move |it: &Self| (TrialWatch::begin(&it.node.snapshot.load_full(), &draft, &it.node.outbound.upstreams), it.observation(None));
+        let (mut watch, before) = self.offload(begin).await;
         // Loading may take longer than a lease.
         self.serving.state().trials.insert(head.id, (head.clone(), self.world.now() + 12 * LEASE));
         self.refresh().await;
+        watch.endpoints.switched();
+        self.serving.state().watches.insert(head.id, Arc::new(watch));
         self.serving.work_available.notify_one();
         if let Err(why) = self.renew_trial(head.id) {
             self.end_trial(head.id).await;

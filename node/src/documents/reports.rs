@@ -1,6 +1,11 @@
 //! What operators see of documents, their history and their conflicts. Calls that are not `async` may block.
 
-use super::{ChangeRequest, Documents, composer::Version, lock, members::notes_json};
+use super::{
+    ChangeRequest, Documents,
+    composer::Version,
+    lock,
+    members::{Participant, notes_json},
+};
 use crate::{
     records::clients::format_date,
     telemetry::metrics::{CONFIG_CONFLICTS, CONFIG_DOCUMENTS, CONFIG_HELD},
@@ -24,6 +29,21 @@ pub(super) fn describe(head: &Head) -> String {
     let removed = if revision.content.is_none() { " (removed)" } else { "" };
     let why = if revision.message.is_empty() { String::new() } else { format!(": {}", revision.message) };
     format!("{} {}{removed} by {} at {}{why}", revision.document, head.id.short(), revision.author, revision.node)
+}
+
+/// What a member that holds does, to follow its name.
+pub(crate) fn hold_sentence(serves_nothing: bool, why: &str) -> String {
+    let what = if serves_nothing { "serves no route, because it has no configuration" } else { "holds its last configuration" };
+    format!("{what}: {why}")
+}
+
+pub(super) fn member_json(member: &Participant) -> Value {
+    let status = &member.status;
+    let source = if status.follows { "cluster" } else { "file" };
+    json!({
+        "name": member.name, "source": source, "revision": status.revision, "hold": status.hold, "serves_nothing": status.serves_nothing,
+        "disk": status.disk, "trials": status.trials, "fetching": status.fetching,
+    })
 }
 
 /// The errors first.
@@ -161,14 +181,7 @@ impl Documents {
         });
         let (items, mut survey) = tokio::join!(conflicts, self.survey());
         survey.present.sort_by(|a, b| a.name.cmp(&b.name));
-        let members = survey.present.iter().map(|member| {
-            let status = &member.status;
-            let source = if status.follows { "cluster" } else { "file" };
-            json!({
-                "name": member.name, "source": source, "revision": status.revision, "hold": status.hold, "disk": status.disk,
-                "trials": status.trials, "fetching": status.fetching,
-            })
-        });
+        let members = survey.present.iter().map(member_json);
         json!({ "items": items, "members": members.collect::<Value>(), "older": survey.older, "silent": notes_json(&survey.away) })
     }
 

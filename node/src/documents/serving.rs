@@ -8,6 +8,7 @@ use super::{
     composer::{Unusable, Version},
     lock,
     reports::describe,
+    trial_watch::TrialWatch,
 };
 use cluster::documents::{BlobId, Contents, CrashGuard, Head};
 use config::{ConfigDiff, ConfigOrigin, GatewayConfig};
@@ -45,6 +46,8 @@ pub(super) struct ServingState {
     guarded: Option<BlobId>,
     /// Drafts with the end of their lease.
     pub(super) trials: BTreeMap<BlobId, (Arc<Head>, Instant)>,
+    /// For those of `trials` that are served.
+    pub(super) watches: BTreeMap<BlobId, Arc<TrialWatch>>,
 }
 
 #[derive(Clone)]
@@ -122,6 +125,8 @@ impl Documents {
             let is_stored =
                 |head: &Head| self.library.with_heads(|heads| heads.has(&head.revision.document, &head.revision.node, head.revision.stamp));
             state.trials.retain(|_, (head, until)| *until > now && !is_stored(head));
+            let ServingState { trials, watches, .. } = &mut *state;
+            watches.retain(|id, _| trials.contains_key(id));
             state.trials.values().map(|(head, _)| head.clone()).collect()
         };
         self.offload(move |it| (it.composer.current(now), it.composer.with_drafts(&drafts, now))).await

@@ -4,13 +4,16 @@ use super::{
     ChangeError, Documents,
     member_side::{Call, Observation, Task},
     members::{CallError, Impact, Participant, Survey},
+    trial_watch::without_version,
     verdict::{self, Evidence, REQUESTS_MIN},
 };
+use crate::live::endpoint_watch::WaitingEndpoint;
 use cluster::documents::{BlobId, Head};
 use config::{TrialScope, TrialStage};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -23,7 +26,7 @@ const LOOKS_MAX: u32 = 120;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Members that are watched for comparison.
+/// Members that are watched for comparison, beside this node.
 const CONTROLS_MAX: usize = 3;
 
 pub(super) struct Trial {
@@ -37,6 +40,18 @@ pub(super) struct Trial {
 
 /// A member with its counters from before the stage.
 type Watched = (Arc<str>, Observation);
+
+/// What a stage has seen so far.
+struct Look {
+    /// Requests that the draft has answered.
+    requests: u64,
+    /// Those of them that changed routes have got. `None` if these are not known.
+    changed_requests: Option<u64>,
+    /// The member for comparison at which the changed routes have got most, if that is enough to judge. This node comes last.
+    busiest: Option<Arc<str>>,
+    /// For each member on trial.
+    waiting: Vec<Vec<WaitingEndpoint>>,
+}
 
 impl Trial {
     pub(super) fn new(documents: &Arc<Documents>, draft: &Head) -> Self {
@@ -56,36 +71,62 @@ impl Trial {
             }
             None => self.impact = Some(impact),
         }
-        for stage in stages {
-            // This node has to outlive the trial, unless it is the only one.
+        let mut better = None;
+        for stage in &stages {
+            // This node should outlive the trial, so it is tried only if it is alone or has the requests.
             let is_in_region = |member: &Participant| member.region == first.region && member.name != self.documents.name;
             let is_tried = |member: &&Participant| member.name == first.name || stage.scope == TrialScope::Region && is_in_region(member);
             let (tried, others): (Vec<&Participant>, Vec<&Participant>) = following.iter().partition(is_tried);
-            let report = self.during(self.stage(&stage, &tried, &others)).await?;
+            let (report, look) = self.during(self.stage(stage, &tried, &others)).await?;
+            self.stages.push(report);
+            better = look.busiest.filter(|_| look.changed_requests.is_some_and(|requests| requests < REQUESTS_MIN));
+        }
+        if let Some(better) = better {
+            let (tried, others): (Vec<&Participant>, Vec<&Participant>) =
+                following.iter().partition(|member| member.name == first.name || member.name == better);
+            let (report, _) = self.during(self.stage(&stages[0], &tried, &others)).await?;
             self.stages.push(report);
         }
         Ok(())
     }
 
-    async fn stage(&self, stage: &TrialStage, tried: &[&Participant], others: &[&Participant]) -> Result<Value, ChangeError> {
+    async fn stage(&self, stage: &TrialStage, tried: &[&Participant], others: &[&Participant]) -> Result<(Value, Look), ChangeError> {
         let world = &self.documents.world;
         let on_trial = super::lock(&self.members).clone();
-        let others = others.iter().map(|member| member.name.clone()).filter(|name| !on_trial.contains(name)).take(CONTROLS_MAX);
+        let others = others.iter().map(|member| member.name.clone()).filter(|name| !on_trial.contains(name));
+        let others = others.enumerate().filter(|(at, name)| *at < CONTROLS_MAX || *name == self.documents.name).map(|(_, name)| name);
         let controls = self.observe(others.collect(), None).await;
         let controls: Vec<Watched> = controls.into_iter().filter_map(|(name, seen)| Some((name, seen.ok()?))).collect();
         let watched = join_all(tried.iter().map(|member| self.begin(member.name.clone())).collect::<Vec<_>>()).await;
         let watched = watched.into_iter().collect::<Result<Vec<Watched>, ChangeError>>()?;
         let (ends, interval) = (world.now() + stage.duration, LOOK_INTERVAL.max(stage.duration / LOOKS_MAX));
+        // The first look in the second half.
+        let mut halfway = None;
         loop {
             sleep(interval.min(ends.saturating_duration_since(world.now()))).await;
             let is_last = world.now() >= ends;
-            let requests = self.look(&watched, &controls).await?;
-            if is_last {
-                let names: Vec<&Arc<str>> = watched.iter().map(|(name, _)| name).collect();
-                return Ok(
-                    json!({ "stage": stage.to_string(), "members": names, "requests": requests, "judged": requests >= REQUESTS_MIN }),
-                );
+            let asked_at = world.now();
+            let look = self.look(&watched, &controls).await?;
+            if !is_last {
+                if halfway.is_none() && ends.saturating_duration_since(asked_at) <= stage.duration / 2 {
+                    halfway = Some((world.now(), look.waiting));
+                }
+                continue;
             }
+            // After slow looks too little time may lie between the two.
+            if let Some((at, earlier)) = halfway.filter(|(at, _)| asked_at.saturating_duration_since(*at) >= stage.duration / 4) {
+                for (((name, _), then), now) in watched.iter().zip(&earlier).zip(&look.waiting) {
+                    if let Some(why) = verdict::hang(then, now, asked_at.saturating_duration_since(at)) {
+                        return Err(ChangeError::TakenBack((name.clone(), why)));
+                    }
+                }
+            }
+            let names: Vec<&Arc<str>> = watched.iter().map(|(name, _)| name).collect();
+            let report = json!({
+                "stage": stage.to_string(), "members": names, "requests": look.requests, "changed_requests": look.changed_requests,
+                "judged": look.requests >= REQUESTS_MIN,
+            });
+            return Ok((report, look));
         }
     }
 
@@ -105,25 +146,35 @@ impl Trial {
         }
     }
 
-    /// Returns how many requests the draft has answered so far.
-    async fn look(&self, watched: &[Watched], controls: &[Watched]) -> Result<u64, ChangeError> {
+    async fn look(&self, watched: &[Watched], controls: &[Watched]) -> Result<Look, ChangeError> {
         let names = |members: &[Watched]| members.iter().map(|(name, _)| name.clone()).collect();
         let (tried, others) = tokio::join!(self.observe(names(watched), Some(self.revision)), self.observe(names(controls), None));
-        let mut evidence = Evidence::default();
+        let (mut evidence, mut changed, mut changed_requests, mut waiting) = (Evidence::default(), BTreeSet::new(), 0, Vec::new());
         for ((name, before), (_, now)) in watched.iter().zip(tried) {
             let now = now.map_err(|error| taken_back(name, &error))?;
             if now.panics > before.panics {
                 return Err(ChangeError::TakenBack((name.clone(), "it has panicked; its log says where".into())));
             }
-            evidence.add_tried(&before.answers, &now.answers);
+            let earlier = |seen: &Observation, route: &str| seen.earlier_failures.get(route).copied().unwrap_or(0);
+            evidence.add_tried(&before.answers, &now.answers, |route| earlier(&now, route).saturating_sub(earlier(before, route)));
+            changed_requests += requests_to(&now.changed_routes, before, &now);
+            changed.extend(now.changed_routes);
+            waiting.push(now.waiting);
         }
-        for ((_, before), (_, now)) in controls.iter().zip(others) {
-            now.iter().for_each(|now| evidence.add_other(&before.answers, &now.answers));
+        let mut busy = Vec::new();
+        for ((name, before), (_, now)) in controls.iter().zip(others) {
+            let Ok(now) = now else { continue };
+            evidence.add_other(&before.answers, &now.answers);
+            busy.push((*name != self.documents.name, requests_to(&changed, before, &now), name.clone()));
         }
+        let busiest = busy.into_iter().filter(|(_, requests, _)| *requests >= REQUESTS_MIN).max().map(|(.., name)| name);
         let impact = self.impact.as_ref().map(|impact| &impact.report);
         match verdict::rise(&evidence, |route, statuses| impact.map_or(0.0, |report| report.foretold_share(route, statuses))) {
             Some(why) => Err(ChangeError::TakenBack((names(watched).into_iter().collect::<Vec<Arc<str>>>().join(", ").into(), why))),
-            None => Ok(evidence.requests()),
+            None => {
+                let changed_requests = (!changed.is_empty()).then_some(changed_requests);
+                Ok(Look { requests: evidence.requests(), changed_requests, busiest, waiting })
+            }
         }
     }
 
@@ -164,6 +215,11 @@ impl Trial {
     pub(super) fn report(&self, survey: &Survey) -> (Value, Value) {
         (json!(self.stages), json!(self.impact.as_ref().map(|impact| impact.to_json(survey))))
     }
+}
+
+fn requests_to(routes: &BTreeSet<String>, before: &Observation, now: &Observation) -> u64 {
+    let answers = now.answers.iter().filter(|(id, _)| routes.contains(*id) || routes.contains(without_version(id)));
+    answers.map(|(id, answers)| answers.total.saturating_sub(before.answers.get(id).map_or(0, |before| before.total))).sum()
 }
 
 fn taken_back(member: &Arc<str>, error: &CallError) -> ChangeError {

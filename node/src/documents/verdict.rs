@@ -1,11 +1,18 @@
-//! Judges a draft on trial: which endpoints have to accept a connection, and whether errors have risen.
+//! Judges a draft on trial: which endpoints have to accept a connection, whether errors have risen, and whether requests hang.
 
-use crate::telemetry::answer_counts::{AnswerCounts, RouteAnswers};
+use crate::{
+    live::endpoint_watch::WaitingEndpoint,
+    telemetry::{
+        answer_counts::{AnswerCounts, RouteAnswers},
+        histogram::REQUEST_BOUNDS,
+    },
+};
 use config::{Endpoint, GatewayConfig, Route, RouteAction, ServiceConfig, ServiceName};
 use std::{
     collections::{BTreeMap, HashSet},
     ops::RangeInclusive,
     sync::Arc,
+    time::Duration,
 };
 
 /// With fewer requests, a trial that has found nothing says that it is not judged.
@@ -23,6 +30,9 @@ const CLEAR: f64 = 4.5;
 /// The sample that foretells a share is not the traffic of the trial.
 const FORETOLD_MARGIN: f64 = 1.5;
 
+/// A new endpoint that answers nothing fails if its service would be so slow so often with at most this probability.
+const BY_CHANCE_MAX: f64 = 0.001;
+
 struct ErrorClass {
     name: &'static str,
     statuses: RangeInclusive<u16>,
@@ -31,11 +41,12 @@ struct ErrorClass {
     counts_on_new_routes: bool,
 }
 
-const CLASSES: [ErrorClass; 4] = [
+const CLASSES: [ErrorClass; 5] = [
     ErrorClass { name: "5xx", statuses: 500..=599, count: |it| it.failed, counts_on_new_routes: true },
     ErrorClass { name: "401 or 403", statuses: 401..=403, count: |it| it.refused, counts_on_new_routes: false },
     ErrorClass { name: "404", statuses: 404..=404, count: |it| it.not_found, counts_on_new_routes: false },
     ErrorClass { name: "429", statuses: 429..=429, count: |it| it.limited, counts_on_new_routes: false },
+    ErrorClass { name: "400 or another 4xx", statuses: 400..=428, count: |it| it.invalid, counts_on_new_routes: false },
 ];
 
 #[derive(Default)]
@@ -49,8 +60,15 @@ pub(super) struct Evidence {
 }
 
 impl Evidence {
-    pub(super) fn add_tried(&mut self, before: &AnswerCounts, now: &AnswerCounts) {
-        add_growth(&mut self.tried, before, now);
+    /// `earlier_failures` says how many answers 5xx of a route may belong to requests that began before the trial.
+    pub(super) fn add_tried(&mut self, before: &AnswerCounts, now: &AnswerCounts, earlier_failures: impl Fn(&str) -> u64) {
+        let mut tried = AnswerCounts::new();
+        add_growth(&mut tried, before, now);
+        for (route, answers) in &mut tried {
+            let earlier = earlier_failures(route).min(answers.failed);
+            (answers.failed, answers.total) = (answers.failed - earlier, answers.total.saturating_sub(earlier));
+        }
+        add_growth(&mut self.tried, &AnswerCounts::new(), &tried);
         add_growth(&mut self.earlier, &AnswerCounts::new(), before);
     }
 
@@ -70,6 +88,7 @@ fn add_growth(sum: &mut AnswerCounts, before: &AnswerCounts, now: &AnswerCounts)
         sum.refused += now.refused.saturating_sub(before.refused);
         sum.not_found += now.not_found.saturating_sub(before.not_found);
         sum.limited += now.limited.saturating_sub(before.limited);
+        sum.invalid += now.invalid.saturating_sub(before.invalid);
         sum.failed += now.failed.saturating_sub(before.failed);
     }
 }
@@ -127,6 +146,27 @@ pub(super) fn rise(evidence: &Evidence, foretold: impl Fn(Option<&str>, &RangeIn
     })
 }
 
+/// Says which endpoint has left requests unanswered for `waited`, clearly more often than its service used to. `then` is from that long
+/// ago. Any answer since counts as one to a request from before, so the number is never too high.
+pub(super) fn hang(then: &[WaitingEndpoint], now: &[WaitingEndpoint], waited: Duration) -> Option<String> {
+    let bucket = REQUEST_BOUNDS.partition_point(|bound| u128::from(*bound) <= waited.as_nanos()).checked_sub(1)?;
+    now.iter().find_map(|now| {
+        let then = then.iter().find(|then| (&then.service, &then.endpoint) == (&now.service, &now.endpoint))?;
+        let unanswered = Share(then.sent.saturating_sub(now.ended + now.in_flight_before), then.sent);
+        let all = now.usual[REQUEST_BOUNDS.len()];
+        let usual = Share(all.saturating_sub(now.usual[bucket]), all);
+        // Callers that wait for each answer send few requests to an endpoint that hangs, and so does the balancer.
+        let by_chance = ((usual.0 + 1) as f64 / (usual.1 + 2) as f64).powf(unanswered.0 as f64);
+        let is_silent = now.is_new && now.ended == 0 && unanswered.0 >= 2 && by_chance <= BY_CHANCE_MAX;
+        (is_silent || unanswered.exceeds(usual, 0.0)).then(|| {
+            let (Share(unanswered, sent), usual) = (unanswered, 100.0 * usual.ratio());
+            let to = format!("{} of service `{}`", now.endpoint, now.service);
+            let waited = waited.as_secs_f64();
+            format!("{unanswered} of {sent} requests to {to} had no answer after {waited:.1} s, against {usual:.1} % without the change")
+        })
+    })
+}
+
 /// Groups of endpoints of which one has to accept a connection: each endpoint that gets requests for the first time, and the endpoints
 /// of each service that a route has newly.
 pub(super) fn endpoints_to_try(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<(Arc<ServiceConfig>, Vec<Endpoint>)> {
@@ -156,14 +196,14 @@ pub(super) fn endpoints_to_try(served: &GatewayConfig, draft: &GatewayConfig) ->
     groups
 }
 
-fn used_services<'r>(routes: impl Iterator<Item = &'r Arc<Route>>) -> BTreeMap<&'r ServiceName, &'r Arc<ServiceConfig>> {
+pub(super) fn used_services<'r>(routes: impl Iterator<Item = &'r Arc<Route>>) -> BTreeMap<&'r ServiceName, &'r Arc<ServiceConfig>> {
     let mut used = BTreeMap::new();
     // Unlike `collect`, this does not sort one entry for each route.
     used.extend(routes.flat_map(|route| services(route)).map(|service| (&service.name, service)));
     used
 }
 
-fn services(route: &Route) -> Vec<&Arc<ServiceConfig>> {
+pub(super) fn services(route: &Route) -> Vec<&Arc<ServiceConfig>> {
     match (&route.versions, &route.action) {
         (Some(versions), _) => versions.routes.iter().flat_map(|route| services(route)).collect(),
         (None, RouteAction::Forward(forward)) => {
@@ -206,6 +246,34 @@ mod tests {
         assert!(judged(&[("a", 1_000, 0, 900)], &calm, &calm, 0.2).is_some(), "far more than foretold");
         assert_eq!(judged(&[("a", 4, 4, 0)], &calm, &calm, 0.0), None, "too few");
         assert_eq!(judged(&[("a", 1_000, 62, 0)], &[("a", 900, 45, 0)], &[("a", 3_000, 150, 0)], 0.0), None, "chance");
+    }
+
+    #[test]
+    fn failures_of_requests_from_before_the_trial_do_not_count() {
+        let counts = |total, failed| AnswerCounts::from([("a".into(), RouteAnswers { total, failed, ..RouteAnswers::default() })]);
+        let judged = |earlier_failures| {
+            let mut evidence = Evidence::default();
+            evidence.add_tried(&counts(1_000, 0), &counts(1_160, 80), |_| earlier_failures);
+            (rise(&evidence, |_, _| 0.0).is_some(), evidence.requests())
+        };
+        assert_eq!([0, 20, 80, 500].map(judged), [(true, 160), (true, 140), (false, 80), (false, 80)]);
+    }
+
+    #[test]
+    fn requests_that_hang_count_unless_the_service_is_known_to_be_slow() {
+        // `usual` has the earlier answers that were quick, and those that took more than ten seconds.
+        let hangs = |sent_then, ended, in_flight_before, usual: (u64, u64)| {
+            let usual = std::array::from_fn(|bucket| if bucket < REQUEST_BOUNDS.len() { usual.0 } else { usual.0 + usual.1 });
+            let is_new = in_flight_before == 0;
+            let now = WaitingEndpoint { sent: 2 * sent_then, ended, in_flight_before, is_new, usual, ..WaitingEndpoint::default() };
+            hang(&[WaitingEndpoint { sent: sent_then, ended: 0, ..now.clone() }], &[now], Duration::from_secs(5)).is_some()
+        };
+        assert!(hangs(40, 0, 0, (1_000, 0)) && hangs(40, 0, 0, (0, 0)) && hangs(40, 20, 3, (1_000, 0)));
+        assert!(hangs(2, 0, 0, (1_000, 0)), "two callers that wait for each answer");
+        assert!(!hangs(1, 0, 0, (1_000, 0)) && !hangs(2, 0, 0, (0, 0)), "too few");
+        assert!(!hangs(40, 48, 0, (1_000, 0)), "four seconds are slow, and no more");
+        assert!(!hangs(40, 0, 0, (10, 990)), "long polls");
+        assert!(!hangs(40, 5, 240, (1_000, 0)), "as many were open before");
     }
 
     #[test]

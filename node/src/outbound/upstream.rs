@@ -118,6 +118,12 @@ impl Upstreams {
         upstream
     }
 
+    /// The state of every endpoint that a revision or a request still uses, with the name of its service.
+    pub(crate) fn states(&self) -> Vec<(ServiceName, Arc<EndpointState>)> {
+        let known = self.known.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        known.iter().filter_map(|(key, upstream)| Some((key.service.clone(), upstream.upgrade()?.load.clone()))).collect()
+    }
+
     /// Counts ticks for as long as the node runs. No actor does this, so that connections age even while actors restart.
     pub(crate) async fn count_ticks(&self) {
         // An interval makes up for late ticks. With sleeps, the count would fall behind the clocks of endpoints.

@@ -12,7 +12,10 @@ use shoal_tests::{
     regions::RegionLink,
     wait::within,
 };
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
 
 const EU: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 1));
 const US: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
@@ -117,6 +120,70 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
     assert_eq!(get(nodes[1].main(), "/shop/a").await.status, 200);
     assert_eq!(nodes[1].get("/v1/revisions").await.json()["items"].as_array().map(Vec::len), Some(1));
     assert_eq!(nodes[0].metric("shoal_config_changes_total{result=\"taken_back\"}").await, 2.0);
+}
+
+/// Sends a request to each of the nodes every 20 ms for as long as `work` takes, without waiting for answers.
+async fn under_open_load<T>(nodes: &[Node], path: &'static str, work: impl Future<Output = T>) -> T {
+    let load = async {
+        for _ in 0..1_500 {
+            nodes.iter().map(Node::main).for_each(|address| drop(tokio::spawn(async move { get(address, path).await.status })));
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        done = work => done,
+        () = load => panic!("the work has outlasted the load"),
+    }
+}
+
+fn forwarding_within(endpoint: &str, first_byte: &str) -> String {
+    forwarding(endpoint).replace("[[route]]", &format!("deadlines.first_byte = \"{first_byte}\"\n[[route]]"))
+}
+
+#[tokio::test]
+async fn an_endpoint_that_hangs_fails_the_trial_and_its_timeouts_do_not_fail_the_next_one() {
+    let (cluster, good, hanging) = (Cluster::new(), Origin::ok().await, Origin::start(|exchange| Box::pin(exchange.silence())).await);
+    let nodes = [cluster.three()[0].clone().with(&own_file("trial = [\"node 2s\"]")).start().await];
+    applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
+    let changes = async {
+        // The second attempt meets the requests of the first.
+        for _ in 0..2 {
+            let refused = put(&nodes[0], "shop", &forwarding_within(&hanging.url(), "5s")).await;
+            refused.refuses(409, "E9058");
+            assert!(refused.text().contains("of service `shop` had no answer after"), "{}", refused.text());
+        }
+        let report = applied(&nodes[0], "shop", &forwarding_within(&good.url(), "5s")).await;
+        assert_eq!(report["trial"][0]["judged"], true, "{report}");
+    };
+    under_open_load(&nodes, "/shop/a", changes).await;
+}
+
+#[tokio::test]
+async fn a_change_that_replaces_a_hanging_endpoint_passes_while_its_requests_time_out() {
+    let (cluster, good, hanging) = (Cluster::new(), Origin::ok().await, Origin::start(|exchange| Box::pin(exchange.silence())).await);
+    let nodes = [cluster.three()[0].clone().with(&own_file("trial = [\"node 2s\"]")).start().await];
+    applied(&nodes[0], "shop?now", &forwarding_within(&hanging.url(), "2s")).await;
+    let mended = async {
+        within("requests that hang", async {
+            while hanging.count() < 40 {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+        applied(&nodes[0], "shop", &forwarding(&good.url())).await
+    };
+    assert_eq!(under_open_load(&nodes, "/shop/a", mended).await["trial"][0]["judged"], true);
+}
+
+#[tokio::test]
+async fn a_trial_goes_on_at_the_node_that_has_the_requests_and_fails_there_for_answers_400() {
+    let (cluster, good, bad) = (Cluster::new(), Origin::ok().await, Origin::saying("400 Bad Request", "no").await);
+    let nodes = three(&cluster, "trial = [\"node 2s\"]").await;
+    applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
+    let refused = under_open_load(&nodes[..1], "/shop/a", put(&nodes[0], "shop", &forwarding(&bad.url()))).await;
+    refused.refuses(409, "E9058");
+    assert!(refused.text().contains("of route `shop` were 400 or another 4xx"), "{}", refused.text());
+    assert_eq!(get(nodes[0].main(), "/shop/a").await.status, 200);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! The answers about documents as text for a terminal.
 
-use crate::cli::table::aligned;
+use crate::{cli::table::aligned, documents::hold_sentence};
 use serde_json::Value;
 use std::fmt::Write;
 
@@ -41,6 +41,7 @@ pub(super) fn draft(draft: &Value) -> String {
     out += draft["text_diff"].as_str().unwrap_or_default();
     let about = if draft["against_files"] == true { "the files of the node".into() } else { word(&draft["document"]) };
     let _ = match (draft["same"] == true, word(&draft["summary"])) {
+        (true, _) if !items(&draft["members"]).is_empty() => writeln!(out, "{about}: no difference from what the cluster has stored"),
         (true, _) => writeln!(out, "{about}: no difference"),
         (false, summary) if summary == "nothing" => {
             writeln!(out, "{about}: its files differ, and no key of a route, service or limit does")
@@ -57,6 +58,7 @@ pub(super) fn draft(draft: &Value) -> String {
     if !items(&draft["diff"]["opened"]).is_empty() {
         let _ = writeln!(out, "protected now, and then open to every caller: {}", names(&draft["diff"]["opened"]));
     }
+    out += &member_notes(draft);
     if !items(&draft["settles"]).is_empty() {
         let _ = writeln!(out, "this ends the conflict with {}, which stays in the history", names(&draft["settles"]));
     }
@@ -80,14 +82,16 @@ pub(super) fn report(report: &Value) -> String {
     let mut out = String::new();
     for stage in items(&report["trial"]) {
         let (members, requests) = (names(&stage["members"]), word(&stage["requests"]));
+        let changed = stage["changed_requests"].as_u64().filter(|changed| Some(*changed) < stage["requests"].as_u64());
+        let changed = changed.map(|changed| format!(", {changed} of them to changed routes and services")).unwrap_or_default();
         let _ = match stage["judged"] == true {
-            true => writeln!(out, "trial on {members}: passed with {requests} requests"),
+            true => writeln!(out, "trial on {members}: passed with {requests} requests{changed}"),
             false => writeln!(out, "trial on {members}: not judged, because {requests} requests are too few"),
         };
     }
     let (document, revision) = (word(&report["document"]), word(&report["revision"]));
     if report["stored"] != true {
-        return format!("{document}: no difference\n");
+        return format!("{document}: no difference\n{}", member_notes(report));
     }
     let _ = match &report["conflict"] {
         Value::Null if items(&report["served_by"]).is_empty() => {
@@ -158,7 +162,7 @@ pub(in crate::cli) fn member_notes(page: &Value) -> String {
     let has_followers = items(&page["members"]).iter().any(|member| member["source"] == "cluster");
     for member in items(&page["members"]) {
         let notes = [
-            member["hold"].as_str().map(|why| format!("holds its last configuration: {why}")),
+            member["hold"].as_str().map(|why| hold_sentence(member["serves_nothing"] == true, why)),
             member["disk"].as_str().map(|why| format!("cannot store documents: {why}")),
             (!items(&member["trials"]).is_empty()).then(|| format!("tries {}", names(&member["trials"]))),
             member["fetching"].as_u64().filter(|count| *count > 0).map(|count| format!("still fetches changes: {count}")),

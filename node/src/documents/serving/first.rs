@@ -92,7 +92,8 @@ fn after_crashes(guard: &CrashGuard, crashed: &Version, served: Option<&Version>
     let named: Vec<&str> = suspects.iter().take(5).map(|(name, _)| &**name).collect();
     let more = if suspects.len() > named.len() { " and others" } else { "" };
     let why = format!(
-        "it has ended uncleanly {} times soon after it had loaded the current version of {}{more}; `shoal rollback` takes a change back",
+        "it has ended uncleanly {} times soon after it had loaded the current version of {}{more}; `shoal rollback` takes a change back, \
+         and any other change of such a document, even of a comment, has it try again at once",
         guard.unclean_ends(),
         named.join(", ")
     );

@@ -338,6 +338,16 @@ async fn judging_changes_nothing_on_the_node() {
 }
 
 #[tokio::test]
+async fn changes_that_no_replay_shows_are_named() {
+    let shop = Shop::start().await;
+    shop.get("/items/1", "").await;
+    let moved = ("[service.catalog]\nendpoints = [\"http://ENDPOINT\"]", "[service.catalog]\nendpoints = [\"http://127.0.0.1:9\"]");
+    let edited = ("id = \"items\"", "id = \"items\"\nrequest.remove = [\"x-a\"]\ncors.origins = [\"https://a.test\"]");
+    let named = "Changed and not judged: CORS of route `items`, endpoints of service `catalog`, headers of route `items`.";
+    shop.check(&[moved, edited], &[UNCHANGED_SO_FAR, named]);
+}
+
+#[tokio::test]
 async fn a_node_without_requests_says_so() {
     let shop = Shop::start().await;
     assert_eq!(shop.get("/readyz", "").await, 200);
@@ -368,9 +378,9 @@ async fn answers_are_counted_by_route_whether_shoal_or_the_endpoint_made_them() 
     shop.apply(&[("orders:read", "orders:write")]).await;
     let node = &shop.running.node;
     let expected = json!({
-        "": { "total": 1, "refused": 0, "not_found": 1, "limited": 0, "failed": 0 },
-        "items": { "total": 2, "refused": 0, "not_found": 0, "limited": 0, "failed": 1 },
-        "orders": { "total": 1, "refused": 1, "not_found": 0, "limited": 0, "failed": 0 },
+        "": { "total": 1, "refused": 0, "not_found": 1, "limited": 0, "invalid": 0, "failed": 0 },
+        "items": { "total": 2, "refused": 0, "not_found": 0, "limited": 0, "invalid": 0, "failed": 1 },
+        "orders": { "total": 1, "refused": 1, "not_found": 0, "limited": 0, "invalid": 0, "failed": 0 },
     });
     assert_eq!(json!(answer_counts(&node.snapshot.load(), &node.telemetry)), expected);
 }

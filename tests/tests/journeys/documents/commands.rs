@@ -94,6 +94,9 @@ async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_
     node.start(&shoal, None).await;
     assert_eq!(get(node.main(), "/a").await.text(), "good");
     says(&node, &shoal, "members", 0, &["a holds its last configuration: it has ended uncleanly 3 times"]).await;
+    for command in ["diff a.toml", "apply a.toml"] {
+        says(&node, &shoal, command, 0, &["no difference from what the cluster has stored", "a holds its last", "shoal rollback"]).await;
+    }
     says(&node, &shoal, "rollback a", 0, &["served by a"]).await;
     assert!(!says(&node, &shoal, "members", 0, &[]).await.contains("holds"));
 }
@@ -114,4 +117,33 @@ async fn a_member_of_the_previous_release_stops_a_change_unless_it_is_skipped_an
     switch_to_cluster(&older);
     older.launch(&shoal, None);
     until_says(&older, "cluster").await;
+}
+
+#[tokio::test]
+async fn a_secret_that_is_gone_is_named_with_its_document_and_not_blamed_on_another_change() {
+    let Some(shoal) = Release::current() else { return };
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut node = founder(&shoal, folder.path(), 131).await;
+    says(&node, &shoal, "apply a/shoal.toml --name a", 0, &[]).await;
+    let (file, secret) = (node.folder().join("shoal.toml"), folder.path().join("orders-key"));
+    let allowed = format!("{FROM_CLUSTER}[[config.allow]]\nfiles = [{secret:?}]\n");
+    fs::write(&file, fs::read_to_string(&file).expect("its file").replace(&saying("a", "file"), &allowed)).expect("a file");
+    says(&node, &shoal, "reload", 0, &[]).await;
+    let orders = saying("orders", "1") + &format!("response.set = {{ x-key = {{ file = {secret:?} }} }}\n");
+    for (name, text) in [("orders-key", "k"), ("orders.toml", &orders), ("a.toml", &saying("a", "1"))] {
+        fs::write(folder.path().join(name), text).expect("a file");
+    }
+    says(&node, &shoal, "apply orders.toml --now", 0, &[]).await;
+    fs::remove_file(&secret).expect("the secret");
+    says(&node, &shoal, "diff a.toml", 0, &["~ route a"]).await;
+    let refusal = ["E9059", "a: it cannot serve the document `orders`, which this change does not touch", "orders-key"];
+    says(&node, &shoal, "apply a.toml --now", 1, &refusal).await;
+
+    node.stop().await;
+    node.launch(&shoal, None);
+    within("the admin API", async { while node.ask(&shoal, &["members"]).await.0 != 0 {} }).await;
+    says(&node, &shoal, "members", 0, &["a serves no route, because it has no configuration", "document[orders]", "orders-key"]).await;
+    says(&node, &shoal, "config remove orders --now", 0, &[]).await;
+    says(&node, &shoal, "apply a.toml --now", 0, &["served by a"]).await;
+    until_says(&node, "1").await;
 }

@@ -1,0 +1,77 @@
+//! What a member notes when it begins a trial, so that it can tell what the draft has caused from what was under way before.
+
+use super::verdict::{services, used_services};
+use crate::{
+    live::{
+        endpoint_watch::{EndpointWatch, WaitingEndpoint},
+        snapshot::Snapshot,
+    },
+    outbound::upstream::Upstreams,
+    telemetry::answer_counts::AnswerCounts,
+};
+use config::{GatewayConfig, Route, ServiceName};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// With more changed routes, all count as changed.
+const CHANGED_ROUTES_MAX: usize = 1_000;
+
+pub(super) struct TrialWatch {
+    served: Arc<GatewayConfig>,
+    /// The services to which routes of `served` lead.
+    used: BTreeSet<ServiceName>,
+    /// Routes that are new or changed, or whose service is.
+    changed_routes: BTreeSet<String>,
+    pub(super) endpoints: EndpointWatch,
+}
+
+impl TrialWatch {
+    /// To be called right before the draft is served. Blocks.
+    pub(super) fn begin(served: &Snapshot, draft: &GatewayConfig, upstreams: &Upstreams) -> Self {
+        let diff = config::diff(&served.gateway, draft);
+        let changed_services: BTreeSet<&str> = diff.services.changed.iter().map(|name| &**name).collect();
+        let leads_to_changed = |route: &&Arc<Route>| services(route).iter().any(|it| changed_services.contains(it.name.as_str()));
+        let mut changed: Vec<&Arc<Route>> =
+            diff.routes.added.iter().chain(&diff.routes.changed).filter_map(|id| draft.routes.get(id)).collect();
+        if !changed_services.is_empty() {
+            changed.extend(draft.routes.iter().filter(leads_to_changed));
+        }
+        let used = used_services(served.gateway.routes.iter()).into_keys().cloned().collect();
+        let watched = used_services(changed.iter().copied()).into_keys().cloned().collect();
+        let changed_routes = changed.iter().map(|route| route.id.to_string()).collect();
+        Self { endpoints: EndpointWatch::begin(served, upstreams, &used, watched), served: served.gateway.clone(), used, changed_routes }
+    }
+
+    /// Empty if there are none or very many.
+    pub(super) fn changed_routes(&self) -> BTreeSet<String> {
+        if self.changed_routes.len() > CHANGED_ROUTES_MAX { BTreeSet::new() } else { self.changed_routes.clone() }
+    }
+
+    pub(super) fn waiting(&self, draft: &Snapshot) -> Vec<WaitingEndpoint> {
+        self.endpoints.waiting(draft)
+    }
+
+    /// How many answers 5xx of each route may belong to requests that began before the trial. Endpoints do not count by route, so each
+    /// route of a service gets all of that service's, and every route those of a service whose routes are no longer known.
+    pub(super) fn earlier_failures(&self, draft: &Snapshot, answers: &AnswerCounts) -> BTreeMap<String, u64> {
+        let failures = self.endpoints.earlier_failures(draft);
+        if failures.is_empty() {
+            return BTreeMap::new();
+        }
+        let of_any: u64 = failures.iter().filter(|(service, _)| !self.used.contains(*service)).map(|(_, count)| count).sum();
+        let of_route = |id: &str| {
+            let route = self.served.routes.get(id).or_else(|| self.served.routes.get(without_version(id)));
+            let names: BTreeSet<&ServiceName> = route.into_iter().flat_map(|route| services(route)).map(|it| &it.name).collect();
+            of_any + names.into_iter().filter_map(|name| failures.get(name)).sum::<u64>()
+        };
+        let failing = answers.iter().filter(|(_, answers)| answers.failed > 0);
+        failing.map(|(id, _)| (id.clone(), of_route(id))).filter(|(_, count)| *count > 0).collect()
+    }
+}
+
+/// A route with versions answers under their ids, which are its own with `@` and the version.
+pub(super) fn without_version(id: &str) -> &str {
+    id.rsplit_once('@').map_or(id, |(route, _)| route)
+}

@@ -187,6 +187,7 @@ impl Documents {
     }
 
     async fn work(self: Arc<Self>, task: Task, revision: BlobId, from: Arc<str>) -> JobResult {
+        self.wait_until_known(&from).await;
         self.fetch_revisions(&[revision], true, &from).await?;
         let head = self.library.head(revision).ok_or("it cannot read the change")?;
         if Hlc::from_bits(head.revision.stamp).is_ahead(self.world.wall_time()) {

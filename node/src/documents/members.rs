@@ -14,6 +14,9 @@ use std::{sync::Arc, time::Duration};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long a member that is called waits to hear of its caller by gossip.
+const GOSSIP_WAIT: Duration = Duration::from_secs(3);
+
 /// How long a member may take to fetch and load a draft.
 const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -96,6 +99,15 @@ impl Documents {
         let Some(view) = self.node.cluster_node.as_ref().map(|node| node.membership().view()) else { return Vec::new() };
         let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
         others.map(|it| OtherMember { name: it.name.clone(), region: it.info.region.clone(), is_alive: it.is_alive() }).collect()
+    }
+
+    /// A node that has just joined may be called by a member of which gossip has not told it yet, and which it cannot ask until then.
+    pub(super) async fn wait_until_known(&self, member: &str) {
+        let ends = self.world.now() + GOSSIP_WAIT;
+        let is_known = || *member == *self.name || self.other_members().iter().any(|other| other.is_alive && *other.name == *member);
+        while !is_known() && self.world.now() < ends {
+            tokio::time::sleep(GOSSIP_WAIT / 50).await;
+        }
     }
 
     pub(super) async fn ask(&self, member: &str, page: &str, query: &str, within: Duration) -> Result<Bytes, CallError> {

@@ -18,6 +18,7 @@ pub mod peer_authenticator;
 pub mod peers;
 pub mod per_worker;
 mod planted;
+pub mod purges;
 pub mod remembered_peers;
 pub mod replica;
 mod stable_hash;

@@ -8,13 +8,15 @@
 //! one peer, `outbox.rs` queues frames, `receive_limiter.rs` limits what a peer may send, `link_clock.rs` evaluates
 //! heartbeats, and `connection_limiter.rs` limits connections without a link. The others do input and output: `dial.rs`
 //! and `accept.rs` open and accept connections, `link_session.rs` runs a link from its first frame to its last,
-//! `frame_receiver.rs` reads its frames, and `link_state.rs` hands over those to send.
+//! `frame_receiver.rs` reads its frames, and `link_state.rs` hands over those to send. `exchange.rs` carries large
+//! messages on connections of their own.
 
 mod accept;
 mod closable_stream;
 mod connection_limiter;
 mod counters;
 mod dial;
+mod exchange;
 mod frame_receiver;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -33,6 +35,7 @@ mod tests;
 pub use connection_limiter::ConnectionLimits;
 pub use counters::{FrameCounters, PeerCounters, RefusalCounters};
 pub use dial::{PeerCallError, enrol};
+pub use exchange::{Exchange, ExchangeConnection};
 use hello::INTRODUCED_MAX;
 pub use hello::{LinkRefusal, NAME_MAX, PeerInfo, is_name, refusal};
 pub use link_clock::{LinkLiveness, SilenceTimeouts};
@@ -120,6 +123,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn on_link_refused(&self, refused: &LinkRefusal);
 
     fn ask(&self, from: &PeerIdentity, ask: AskRequest) -> BoxFuture<'_, AskReply>;
+
+    /// Takes part in an exchange that a peer has opened. The exchange ends with the future.
+    fn exchange(&self, _from: &PeerIdentity, _exchange: Exchange) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
 
     /// `from` is the member that forwards the request or renews its own certificate; `None` if the node has no
     /// certificate yet.
@@ -343,6 +351,11 @@ impl Peers {
     /// Sends a request to a peer: on the connection of the link if this node dialed it, otherwise on a new one.
     pub async fn ask(&self, to: &str, ask: AskRequest) -> Result<AskReply, PeerCallError> {
         dial::ask(&self.0, to, ask).await
+    }
+
+    /// Opens a connection for exchanges to a linked peer. The peer closes it after `unlinked_connection_timeout` without a new exchange.
+    pub async fn connect_for_exchanges(&self, to: &str) -> Result<ExchangeConnection, PeerCallError> {
+        dial::connect_for_exchanges(&self.0, to).await
     }
 
     /// Forwards a request for a certificate to a peer, or asks the peer to renew this node's own.

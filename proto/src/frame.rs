@@ -73,6 +73,8 @@ pub enum Frame {
     Load(Bytes),
     /// Reports and shares of limits on requests at once.
     Places(Vec<PlaceItem>),
+    /// Purges of cached responses, or how many the sender has. [`crate::purges`] decodes them.
+    Purges(Bytes),
     /// A frame of a kind that this build does not know, with the length of its body.
     Unknown {
         kind: u16,
@@ -116,6 +118,7 @@ pub enum FrameKind {
     Records,
     Load,
     Places,
+    Purges,
     Unknown,
 }
 
@@ -173,6 +176,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
         }
         FrameKind::Load => Ok(Frame::Load(Bytes::copy_from_slice(body))),
         FrameKind::Places => PlaceItem::read_all(body).map(Frame::Places).ok_or(FrameError::TooShort { length: body.len() }),
+        FrameKind::Purges => Ok(Frame::Purges(Bytes::copy_from_slice(body))),
         FrameKind::Unknown => Ok(Frame::Unknown { kind: number, size: body.len() }),
     }
 }
@@ -203,7 +207,7 @@ impl Frame {
                 into.put_u128_le(*root);
                 into.put_slice(batch);
             }
-            Self::Load(bytes) => into.put_slice(bytes),
+            Self::Load(bytes) | Self::Purges(bytes) => into.put_slice(bytes),
             Self::Places(items) => items.iter().for_each(|item| item.write(&mut into)),
             // Only tests send this kind, to check that it is skipped.
             Self::Unknown { size, .. } => into.put_bytes(0, *size),
@@ -223,7 +227,7 @@ impl Frame {
                 Self::Leave => 0,
                 Self::Limits(message) => message.size(),
                 Self::Records { batch, .. } => ROOT + batch.len(),
-                Self::Load(bytes) => bytes.len(),
+                Self::Load(bytes) | Self::Purges(bytes) => bytes.len(),
                 Self::Places(items) => items.len() * places::ITEM_BYTES,
                 Self::Unknown { size, .. } => *size,
             }
@@ -240,6 +244,7 @@ impl Frame {
             Self::Records { .. } => FrameKind::Records,
             Self::Load(_) => FrameKind::Load,
             Self::Places(_) => FrameKind::Places,
+            Self::Purges(_) => FrameKind::Purges,
             Self::Unknown { .. } => FrameKind::Unknown,
         }
     }
@@ -255,13 +260,14 @@ impl Frame {
             Self::Records { .. } => 7,
             Self::Load(_) => 8,
             Self::Places(_) => 9,
+            Self::Purges(_) => 10,
             Self::Unknown { kind, .. } => *kind,
         }
     }
 }
 
 impl FrameKind {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Hello,
         Self::Refusal,
         Self::Gossip,
@@ -271,6 +277,7 @@ impl FrameKind {
         Self::Records,
         Self::Load,
         Self::Places,
+        Self::Purges,
         Self::Unknown,
     ];
 
@@ -285,6 +292,7 @@ impl FrameKind {
             7 => Self::Records,
             8 => Self::Load,
             9 => Self::Places,
+            10 => Self::Purges,
             _ => return None,
         })
     }
@@ -299,6 +307,7 @@ impl FrameKind {
             Self::Records => RECORDS_MAX,
             Self::Load => crate::load::BYTES_MAX,
             Self::Places => places::ITEMS_MAX * places::ITEM_BYTES,
+            Self::Purges => crate::purges::BYTES_MAX,
             Self::Gossip | Self::Unknown => BYTES_MAX - ENVELOPE,
         }
     }
@@ -320,6 +329,7 @@ impl fmt::Display for FrameKind {
             Self::Records => "records",
             Self::Load => "load",
             Self::Places => "places",
+            Self::Purges => "purges",
             Self::Unknown => "unknown",
         })
     }

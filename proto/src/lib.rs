@@ -4,6 +4,7 @@
 //! a link carries, [`limits`] and [`places`] its messages about limits, and [`records`] its batches of records. [`codec`] connects
 //! both to tonic, with a size limit for each type of message.
 
+pub mod cache;
 pub mod codec;
 pub mod external_auth;
 pub mod frame;
@@ -11,6 +12,7 @@ pub mod limits;
 pub mod load;
 pub mod otlp;
 pub mod places;
+pub mod purges;
 pub mod records;
 pub mod rpc_status;
 

@@ -4,6 +4,7 @@ use super::{
     PeersInner,
     closable_stream::ClosableStream,
     connection_limiter::ConnectionStage,
+    exchange::{self, Exchange, ReplyFrames},
     frame_receiver::FrameReceiver,
     hello::{LinkRefusal, refusal},
     link_session::LinkSession,
@@ -26,7 +27,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::mpsc,
+    sync::{Notify, mpsc},
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -35,7 +36,7 @@ use tonic::{Request, Response, Status, Streaming, transport::Server};
 /// The delay after a failed accept, which nearly always means too many open files.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 
-/// Streams of one connection: the link and calls beside it.
+/// Streams of a connection without a certificate. A member's may have [`exchange::OPEN_MAX`].
 const STREAMS_MAX: u32 = 16;
 
 const STREAM_WINDOW: u32 = 512 << 10;
@@ -93,24 +94,27 @@ async fn handle_connection(inner: Arc<PeersInner>, stream: BoxStream, from: Sock
 
     let (closable, mut handle) = ClosableStream::new(stream);
     let (links, mut link) = mpsc::channel(1);
-    let service = PeerService { inner: Arc::clone(&inner), identity: identity.clone(), from, links };
+    let exchanged = Arc::new(Notify::new());
+    let streams_max = if identity.is_some() { exchange::OPEN_MAX } else { STREAMS_MAX };
+    let service = PeerService { inner: Arc::clone(&inner), identity: identity.clone(), from, links, exchanged: Arc::clone(&exchanged) };
     let service = PeerServer::new(service).max_decoding_message_size(frame::BYTES_MAX);
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(streams_max)
         .http2_max_header_list_size(8 << 10)
-        .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
-        .http2_max_local_error_reset_streams(Some(STREAMS_MAX as usize));
+        .http2_max_pending_accept_reset_streams(Some(streams_max as usize))
+        .http2_max_local_error_reset_streams(Some(streams_max as usize));
     // tonic would end the server, and with it this connection, as soon as no further connection can arrive. The stream
     // therefore never ends.
     let incoming = stream::once(async { Ok::<_, Infallible>(closable) }).chain(stream::once(pending()));
+    let unused = async { while timeout(inner.options.unlinked_connection_timeout, exchanged.notified()).await.is_ok() {} };
     let opened = tokio::select! {
         biased;
         _ = server.serve_with_incoming(service, incoming) => None,
         () = handle.gone() => None,
         opened = link.recv() => opened,
-        () = sleep(inner.options.unlinked_connection_timeout) => None,
+        () = unused => None,
     };
     // A second link on the same connection is refused.
     drop(link);
@@ -127,6 +131,8 @@ struct PeerService {
     identity: Option<PeerIdentity>,
     from: SocketAddr,
     links: mpsc::Sender<(Streaming<RawFrame>, Arc<LinkState>)>,
+    /// Notified of each exchange, which keeps the connection open.
+    exchanged: Arc<Notify>,
 }
 
 impl PeerService {
@@ -149,6 +155,14 @@ impl Peer for PeerService {
         let opened = self.links.try_send((request.into_inner(), Arc::clone(&state)));
         opened.map_err(|_| Status::already_exists("a connection carries one link"))?;
         Ok(Response::new(OutgoingFrames::new(&self.inner, &state).map(Ok)))
+    }
+
+    type ExchangeStream = ReplyFrames;
+
+    async fn exchange(&self, request: Request<Streaming<RawFrame>>) -> Result<Response<ReplyFrames>, Status> {
+        let identity = self.identity()?;
+        self.exchanged.notify_one();
+        Ok(Response::new(Exchange::accept(request.into_inner(), |exchange| self.inner.handler.exchange(identity, exchange))))
     }
 
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {

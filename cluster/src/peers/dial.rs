@@ -3,6 +3,7 @@
 use super::{
     AskReply, AskRequest, EnrolReply, EnrolRequest, FailedLink, PeersInner, WantedLinks,
     closable_stream::{ClosableStream, SingleConnector, StreamHandle},
+    exchange::ExchangeConnection,
     frame_receiver::FrameReceiver,
     hello::{self, LinkRefusal, refusal},
     link::CloseReason,
@@ -442,11 +443,22 @@ async fn client(inner: &PeersInner, to: &str) -> Result<(PeerClient<Channel>, Op
         Some((None, address)) => address,
         None => inner.wanted.borrow().targets.get(to).copied().ok_or(PeerCallError::Unknown)?,
     };
+    let open = open_to(inner, to, address).await?;
+    Ok((open.client, Some(open.handle)))
+}
+
+pub(super) async fn connect_for_exchanges(inner: &PeersInner, to: &str) -> Result<ExchangeConnection, PeerCallError> {
+    let address = inner.table().get(to).map(|link| link.peer.address).ok_or(PeerCallError::Unknown)?;
+    let open = timeout(inner.options.handshake, open_to(inner, to, address)).await.unwrap_or(Err(PeerCallError::TimedOut))?;
+    Ok(ExchangeConnection::new(open.client, open.handle))
+}
+
+async fn open_to(inner: &PeersInner, to: &str, address: SocketAddr) -> Result<OpenConnection, PeerCallError> {
     let open = open(&*inner.world, &*inner.authenticator, address).await.map_err(|error| not_open(&error))?;
     if *open.identity.node != *to {
         return Err(PeerCallError::Failed(format!("found {} at {address} instead", open.identity.node)));
     }
-    Ok((open.client, Some(open.handle)))
+    Ok(open)
 }
 
 fn not_open(error: &io::Error) -> PeerCallError {

@@ -214,7 +214,13 @@ impl LinkSession {
                 }
                 None
             }
-            Frame::Gossip { .. } | Frame::Leave | Frame::Limits(_) | Frame::Records { .. } | Frame::Load(_) | Frame::Places(_) => {
+            Frame::Gossip { .. }
+            | Frame::Leave
+            | Frame::Limits(_)
+            | Frame::Records { .. }
+            | Frame::Load(_)
+            | Frame::Places(_)
+            | Frame::Purges(_) => {
                 self.inner.handler.on_frame(peer, frame);
                 None
             }
@@ -238,7 +244,13 @@ impl LinkSession {
             while let Ok(frame) = self.receiver.next_frame(&self.inner, &self.state).await {
                 if matches!(
                     frame,
-                    Frame::Gossip { .. } | Frame::Leave | Frame::Limits(_) | Frame::Records { .. } | Frame::Load(_) | Frame::Places(_)
+                    Frame::Gossip { .. }
+                        | Frame::Leave
+                        | Frame::Limits(_)
+                        | Frame::Records { .. }
+                        | Frame::Load(_)
+                        | Frame::Places(_)
+                        | Frame::Purges(_)
                 ) {
                     self.inner.handler.on_frame(&link.peer, frame);
                 }

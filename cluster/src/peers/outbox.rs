@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// The maximum number of control frames, which are rare and must not be dropped.
 pub(super) const CONTROL_MAX: usize = 64;
 
-/// The maximum number and length of queued gossip frames for each ring, and of queued records, load and places. Older ones are dropped:
+/// The maximum number and length of queued gossip frames for each ring, and of queued records, load, places and purges. Older ones are dropped:
 /// their content is outdated or will be requested again.
 pub(super) const GOSSIP_MAX: usize = 16;
 pub(super) const GOSSIP_BYTES_MAX: usize = 512 << 10;
@@ -22,6 +22,7 @@ pub(super) struct Outbox {
     limit_messages: LimitMessageQueue,
     load: FrameQueue,
     places: FrameQueue,
+    purges: FrameQueue,
     records: FrameQueue,
     gossip: [FrameQueue; Ring::ALL.len()],
     /// The ring that sends next.
@@ -65,6 +66,7 @@ impl Outbox {
             Frame::Load(_) => self.load.put(frame),
             Frame::Records { .. } => self.records.put(frame),
             Frame::Places(_) => self.places.put(frame),
+            Frame::Purges(_) => self.purges.put(frame),
             Frame::Limits(message) => match self.limit_messages.put(message) {
                 0 => PutResult::Kept,
                 dropped => PutResult::Displaced(dropped),
@@ -83,7 +85,7 @@ impl Outbox {
         self.beat = !self.ending;
     }
 
-    /// Only sends the queued control frames and records from now on, and then ends. Gossip, load and limit messages are
+    /// Only sends the queued control frames, purges and records from now on, and then ends. Gossip, load and limit messages are
     /// dropped, because they would be outdated.
     pub(super) fn end(&mut self) {
         self.ending = true;
@@ -101,9 +103,8 @@ impl Outbox {
         if std::mem::take(&mut self.beat) {
             return NextFrame::Beat;
         }
-        if let Some(frame) =
-            self.limit_messages.take().or_else(|| self.load.take()).or_else(|| self.places.take()).or_else(|| self.records.take())
-        {
+        let queues = [&mut self.load, &mut self.places, &mut self.purges, &mut self.records];
+        if let Some(frame) = self.limit_messages.take().or_else(|| queues.into_iter().find_map(FrameQueue::take)) {
             return NextFrame::Frame(frame);
         }
         for _ in Ring::ALL {
@@ -122,6 +123,7 @@ impl Outbox {
             || self.limit_messages.waits()
             || !self.load.waiting.is_empty()
             || !self.places.waiting.is_empty()
+            || !self.purges.waiting.is_empty()
             || !self.records.waiting.is_empty()
             || self.gossip.iter().any(|gossip| !gossip.waiting.is_empty())
     }

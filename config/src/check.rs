@@ -6,6 +6,7 @@
 mod allowances;
 mod api;
 mod auth;
+mod cache;
 mod cluster;
 mod config_settings;
 mod cors;
@@ -40,7 +41,7 @@ pub(crate) use node_sections::NodeSections;
 pub(crate) use part::{Part, SharedTables};
 
 use crate::{
-    GatewayConfig, LimitBackend, Revision, RoutingTable, SourceLocation,
+    GatewayConfig, LimitBackend, RegionTier, Revision, RoutingTable, SourceLocation,
     file::{ConfigReader, ConfigValue, value::SpannedMap},
     problem::codes,
     source_text::{Span, Spanned},
@@ -51,12 +52,14 @@ use std::{collections::HashMap, sync::Arc};
 
 /// Builds the configuration from the node's own sections and the parts of all sources. It may be used only if no error was reported.
 pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut ConfigReader<'_>) -> Option<GatewayConfig> {
-    let NodeSections { at: main, node, config, cluster, listeners, mut admin, operators, telemetry, drills, kubernetes, allowed: _ } = own;
+    let NodeSections { at: main, node, config, cluster, listeners, mut admin, operators, telemetry, drills, cache, kubernetes, allowed: _ } =
+        own;
     let has_documents = matches!(operators, Operators::Own(_));
     let defaults = first(parts.iter().flat_map(|part| part.defaults.clone()).collect(), "[defaults]", r);
     let tokens = tokens::tokens(first(parts.iter().flat_map(|part| part.tokens.clone()).collect(), "[tokens]", r), r);
     let redis = first(parts.iter().flat_map(|part| part.redis.clone()).collect(), "[redis]", r);
     let redis = redis.map(|redis| (redis.at, redis::redis(redis, r)));
+    let cache = cache::node_cache(&cache, redis.is_some(), r);
     let mut known = ConfigDefinitions {
         listeners,
         services: Definitions::joined("service", "[service.NAME]", parts.iter().flat_map(|part| &part.services), r),
@@ -84,7 +87,9 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         known.apis.report_unused(r);
         auth::check_plans(&routes, &known, r);
         let mut limits = known.limits.all.iter().filter_map(|limit| limit.value.as_ref());
-        if let Some((at, _)) = redis.as_ref().filter(|_| !limits.any(|limit| limit.backend == LimitBackend::Redis)) {
+        // A document that is checked alone does not know the `[cache]` of the nodes.
+        let may_hold_responses = cache.region == RegionTier::Redis || r.is_for_any_node && routes.iter().any(|it| it.cache.is_some());
+        if let Some((at, _)) = redis.as_ref().filter(|_| !may_hold_responses && !limits.any(|limit| limit.backend == LimitBackend::Redis)) {
             r.problems
                 .warning(codes::UNUSED, *at, "no limit is counted by this Redis")
                 .help("write `backend = \"redis\"` into a [limit.NAME]");
@@ -123,6 +128,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         apis: known.apis.into_values().iter().map(|api| api.config.clone()).collect(),
         tokens,
         routes,
+        cache,
         redis: match redis {
             Some((_, redis)) => Some(redis?),
             None => None,

@@ -27,6 +27,8 @@ pub struct ConfigDiff {
     /// `[config]`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub config: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cache: bool,
     pub admin: bool,
     pub telemetry: bool,
     pub drills: bool,
@@ -62,6 +64,7 @@ pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
         node: old.node != new.node,
         cluster: old.cluster != new.cluster,
         config: old.config.differs_in_effect(&new.config),
+        cache: old.cache != new.cache,
         admin: old.admin != new.admin,
         telemetry: old.telemetry != new.telemetry,
         drills: old.drills != new.drills,
@@ -191,6 +194,7 @@ impl fmt::Display for ConfigDiff {
             ("node", self.node),
             ("cluster", self.cluster),
             ("config", self.config),
+            ("cache", self.cache),
             ("admin", self.admin),
             ("telemetry", self.telemetry),
             ("drills", self.drills),

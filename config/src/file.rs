@@ -6,6 +6,7 @@
 pub(crate) mod allowance;
 pub(crate) mod api;
 pub(crate) mod auth;
+pub(crate) mod cache;
 pub(crate) mod choice;
 pub(crate) mod cluster;
 pub(crate) mod config_settings;
@@ -43,6 +44,7 @@ pub(crate) use service::{DiscoveryTable, EndpointTable, HashTable, PoolTable, Re
 
 use api::ApiTable;
 use auth::ProviderTable;
+use cache::NodeCacheTable;
 use config_settings::ConfigTable;
 use defaults::DefaultsTable;
 use kubernetes::KubernetesTable;
@@ -89,7 +91,10 @@ section! {
         defaults: DefaultsTable,
         /// A rate limit or quota, shared by all routes that name it.
         limit: SpannedMap<LimitTable> = {},
-        /// The Redis that counts limits with `backend = "redis"`. While it does not answer, the nodes count them.
+        /// The memory for the responses that routes with `cache` store, and how the nodes of a region share them.
+        cache: NodeCacheTable,
+        /// The Redis that counts limits with `backend = "redis"`, and holds responses for `[cache] region = "redis"`. While it does not
+        /// answer, the nodes do without it.
         redis: RedisTable,
         /// The API server of Kubernetes, from which services with `k8s://` endpoints learn of their pods. In a pod, the defaults are right.
         kubernetes: KubernetesTable,

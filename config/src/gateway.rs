@@ -5,6 +5,7 @@
 mod admin;
 mod api;
 mod auth;
+mod cache;
 mod cluster;
 mod config_settings;
 mod credentials;
@@ -29,6 +30,7 @@ mod value_template;
 pub use admin::*;
 pub use api::*;
 pub use auth::*;
+pub use cache::*;
 pub use cluster::*;
 pub use config_settings::*;
 pub use credentials::*;
@@ -76,7 +78,8 @@ pub struct GatewayConfig {
     /// What this cluster's own tokens are like.
     pub tokens: TokensConfig,
     pub routes: RoutingTable,
-    /// Counts the limits that have `backend = "redis"`.
+    pub cache: CacheConfig,
+    /// Counts the limits that have `backend = "redis"`, and may hold the cached responses of a region.
     pub redis: Option<RedisConfig>,
     /// `None` if no service has pods as its endpoints.
     pub kubernetes: Option<KubernetesConfig>,

@@ -11,7 +11,7 @@ mod value_template;
 pub(crate) use limit::{BURST_MAX, is_inline_limit, parse_inline_limit, parse_key_part};
 pub(crate) use lookalikes::{lookalikes, meant_placeholder};
 pub(crate) use path::{ParsedPathTemplate, parse_path, parse_path_template};
-pub(crate) use value_template::{parse_value_template, placeholder};
+pub(crate) use value_template::{is_claim_name, parse_value_template, placeholder};
 
 use crate::{HostPattern, PathPattern, file::ConfigReader, problem::codes, source_text::Span};
 use http::Method;

@@ -4,7 +4,7 @@ use crate::{MAIN_DOCUMENT, file::ConfigReader, problem::codes, source_text::Span
 use toml::de::DeTable;
 
 /// The sections that differ between nodes.
-pub(crate) const NODE_SECTIONS: [&str; 8] = ["node", "cluster", "config", "listen", "kubernetes", "admin", "telemetry", "drills"];
+pub(crate) const NODE_SECTIONS: [&str; 9] = ["node", "cluster", "config", "listen", "cache", "kubernetes", "admin", "telemetry", "drills"];
 /// The shared sections that apply to all documents.
 const MAIN_SECTIONS: [&str; 4] = ["defaults", "auth", "tokens", "redis"];
 /// The shared sections that any document may have.

@@ -11,6 +11,7 @@ mod access;
 mod actors;
 mod auth;
 mod backend;
+mod cache;
 mod clients;
 mod connections;
 mod console;
@@ -47,6 +48,8 @@ pub(crate) mod watch;
 
 pub use access::{AccessPolicy, AdminHosts};
 pub(crate) use backend::NodeBackend;
+pub use cache::PendingPurge;
+pub(crate) use cache::RouteCacheReport;
 pub use clients::PendingChange;
 pub use console::{Console, DemoControl};
 pub use documents::DocumentWork;
@@ -126,6 +129,11 @@ pub trait AdminBackend: Send + Sync {
 
     /// All APIs with versions, and who has called each of them since the start.
     fn versions(&self) -> Value;
+
+    /// What the cache holds and has done, by route.
+    fn cache(&self) -> Value {
+        Value::Null
+    }
 
     /// All providers that authenticate callers, with the keys of their issuers.
     fn auth(&self) -> Value;
@@ -239,6 +247,8 @@ pub enum AdminReply {
     KeyUsage(KeyUsageReport),
     /// Tell the other nodes and stores that this key was reset.
     KeyReset(PendingKeyReset),
+    /// Purge cached responses, and wait for the other members.
+    Purge(PendingPurge),
     /// Read the configuration again.
     Reload {
         /// Accept a configuration that serves nothing.
@@ -427,6 +437,7 @@ fn audit_event(who: Arc<str>, head: &Parts, answer: &AdminReply) -> AuditEvent {
         made,
         changed: match answer {
             AdminReply::KeyReset(reset) => reset.changes.clone(),
+            AdminReply::Purge(purge) => Some(purge.changes.clone()),
             _ => response.and_then(|response| response.extensions().get().cloned()),
         },
         status: response.map_or(StatusCode::OK, Response::status).as_u16(),

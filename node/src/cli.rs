@@ -9,6 +9,7 @@ mod admin_client;
 mod auth;
 mod backup;
 mod banner;
+mod cache;
 mod check;
 mod cluster;
 mod completions;
@@ -110,6 +111,8 @@ enum Verb {
     Upstreams(upstreams::Args),
     /// Show the counters of all limits, or the usage of one key in the whole cluster.
     Limits(limits::Args),
+    /// Show what the caches of all nodes hold and have done, by route, or purge responses.
+    Cache(cache::Args),
     /// Show requests per second, latencies and errors of all nodes, by route.
     Traffic(traffic::Args),
     /// Show recent requests of all nodes that failed, were refused or slow, or tell what became of one.
@@ -282,6 +285,7 @@ impl Verb {
             Self::Actors(verb) => actors::perform(&verb, context, terminal),
             Self::Drill(verb) => drill::perform(&verb, context, terminal),
             Self::Upstreams(args) => upstreams::upstreams(&args, context, terminal),
+            Self::Cache(args) => cache::cache(&args, context, terminal),
             Self::Limits(args) => limits::limits(&args, context, terminal),
             Self::Traffic(args) => traffic::traffic(&args, context, terminal),
             Self::Requests(args) => requests::requests(&args, context, terminal),

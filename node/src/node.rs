@@ -2,6 +2,7 @@
 //! parts that they use.
 
 use crate::{
+    cache::ResponseCache,
     documents::Documents,
     live::{
         current_snapshot::CurrentSnapshot,
@@ -37,6 +38,7 @@ pub(crate) struct Node {
     pub(crate) records: Arc<ReplicatedRecords>,
     pub(crate) logins: Arc<Logins>,
     pub(crate) limiter: Arc<Limiter>,
+    pub(crate) cache: Arc<ResponseCache>,
     pub(crate) snapshot: Arc<CurrentSnapshot>,
     pub(crate) listeners: Arc<Listeners>,
     pub(crate) status: Arc<NodeStatus>,

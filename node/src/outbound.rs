@@ -16,6 +16,7 @@ use self::{
 };
 use crate::protocol::tls::SystemRoots;
 use cluster::World;
+use config::{GatewayConfig, LimitBackend, RedisConfig, RegionTier};
 use std::sync::Arc;
 
 /// What a node needs to reach others. It outlives revisions.
@@ -26,15 +27,24 @@ pub(crate) struct Outbound {
     pub(crate) pods: PodWatches,
     /// Counts the limits with `backend = "redis"`.
     pub(crate) redis_store: Arc<RedisStore>,
+    /// The same server on a connection of its own, so that cached responses delay no limit.
+    pub(crate) redis_responses: Arc<RedisStore>,
     pub(crate) system_roots: SystemRoots,
     /// For [`fetch`](http_client::fetch).
     pub(crate) proxy: ProxySettings,
 }
 
 impl Outbound {
-    /// Keeps the connection to Redis open until the future is dropped.
+    pub(crate) fn configure_redis(&self, gateway: &GatewayConfig) {
+        let for_responses = gateway.redis.as_ref().filter(|_| gateway.cache.region == RegionTier::Redis);
+        let counts_limits = for_responses.is_none() || gateway.limits.iter().any(|limit| limit.backend == LimitBackend::Redis);
+        self.redis_store.configure(gateway.redis.as_ref().filter(|_| counts_limits));
+        self.redis_responses.configure(for_responses.map(|it| RedisConfig { wait: gateway.cache.wait, ..it.clone() }).as_ref());
+    }
+
+    /// Keeps the connections to Redis open until the future is dropped.
     pub(crate) async fn maintain_redis(self: Arc<Self>) {
         let dialer = RedisDialer { world: &*self.world, roots: &self.system_roots, upstreams: &self.upstreams, proxy: &self.proxy };
-        self.redis_store.maintain_connection(dialer).await;
+        tokio::join!(self.redis_store.maintain_connection(dialer), self.redis_responses.maintain_connection(dialer));
     }
 }

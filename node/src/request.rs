@@ -5,6 +5,7 @@
 
 mod action;
 mod api_version;
+pub(crate) mod cache;
 mod caller_body;
 mod compression;
 pub(crate) mod connection;
@@ -47,7 +48,7 @@ pub(crate) use context::RequestContext;
 pub(crate) use early_answer::EarlyAnswer;
 pub(crate) use head::{Arrival, CheckedRequest};
 pub(crate) use hooks::AdmitHooks;
-pub(crate) use identify::{MatchedRequest, PendingIdentity};
+pub(crate) use identify::{GRANTED, MatchedRequest, PendingIdentity};
 pub(crate) use limits::{KeyInputs, LimitResult};
 pub(crate) use listener_pages::{ListenerPage, ListenerPages};
 pub(crate) use places::{HeldPlaces, PLACE_RETRY_AFTER, PlaceVerdict};
@@ -113,12 +114,14 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     when(caller_body::is_declared_empty(&body, parts, admitted), || caller_body::confirm_empty(&mut body, connection)).await?;
     let compression = ResponseCompression::of_route(admitted.live_route, parts);
     let mut action = prepare::action(admitted, parts, body, context);
+    when(cache::takes(admitted.live_route, &parts.method), || cache::answer(&mut action, admitted, parts, context)).await?;
     when(grpc_call::is_wanted(&action), || grpc_call::begin(&mut action, parts, context)).await?;
 
     // Act: gets the head of a response.
     let mut response = match &mut action {
         PreparedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
         PreparedAction::Redirect(status, location) => redirect::response(*status, location.clone()),
+        PreparedAction::Cached(response) => response.take().expect("the cache has put it there"),
         PreparedAction::Forward(prepared) => {
             let context = &mut context.for_forwarding(prepared, &admitted.checked);
             forward::forward(&prepared.to, &mut prepared.request, context).await.inspect_err(|_| prepared.return_headers(parts))?
@@ -127,6 +130,7 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
 
     // Finish: changes the response for its caller.
     when(grpc_call::is_open(&action, context), || grpc_call::finish(&mut action, &mut response, context)).await?;
+    cache::finish(&mut response, admitted, context);
     finish::edit_response(&mut response, admitted, context);
     Ok(if let Some(compression) = compression { compression.apply(response, &connection.environment) } else { response })
 }

@@ -14,6 +14,7 @@ mod journeys {
     mod basic_authentication;
     mod bounds;
     mod browsers;
+    mod cache;
     mod cluster;
     mod cluster_failover;
     mod cluster_limits;

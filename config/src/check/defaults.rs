@@ -22,6 +22,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) {
     with_default(&mut route.limit_headers, "limit_headers", &route.meta, &defaults.limit_headers);
     with_default(&mut route.importance, "importance", &route.meta, &defaults.importance);
     with_default(&mut route.compress, "compress", &route.meta, &defaults.compress);
+    with_default(&mut route.cache, "cache", &route.meta, &defaults.cache);
     with_default(&mut route.max_body, "max_body", &route.meta, &defaults.max_body);
     if defaults.max_body.is_some() {
         route.meta.mark_written("max_body");

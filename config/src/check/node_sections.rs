@@ -4,7 +4,7 @@ use super::{Definitions, SharedTables, allowances, cluster, config_settings, fir
 use crate::{
     AdminConfig, AuthProvider, ClusterConfig, ConfigOrigin, ConfigSettings, DrillsConfig, ListenerConfig, NodeConfig, TelemetryConfig,
     allowances::Allowance,
-    file::{ConfigReader, OperatorTable, Root, kubernetes::KubernetesTable, value::SpannedList},
+    file::{ConfigReader, OperatorTable, Root, cache::NodeCacheTable, kubernetes::KubernetesTable, value::SpannedList},
     loader::LoadedFiles,
     sections::{FileRole, SharedSection},
     source_text::{Span, Spanned},
@@ -26,6 +26,8 @@ pub(crate) struct NodeSections {
     pub(super) operators: Operators,
     pub(super) telemetry: Option<TelemetryConfig>,
     pub(super) drills: DrillsConfig,
+    /// It is checked with `[redis]`.
+    pub(super) cache: Spanned<NodeCacheTable>,
     /// It is checked with the services that need it.
     pub(super) kubernetes: Option<Spanned<KubernetesTable>>,
 }
@@ -54,6 +56,7 @@ impl NodeSections {
         let config = single(take(&mut roots, |root| root.config.take()), "[config]", at, r);
         let telemetry = single(take(&mut roots, |root| root.telemetry.take()), "[telemetry]", at, r);
         let drills = single(take(&mut roots, |root| root.drills.take()), "[drills]", at, r);
+        let cache = single(take(&mut roots, |root| root.cache.take()), "[cache]", at, r);
         let kubernetes = first(take(&mut roots, |root| root.kubernetes.take()), "[kubernetes]", r);
         let cluster = first(take(&mut roots, |root| root.cluster.take()), "[cluster]", r);
         r.has_cluster = cluster.is_some() || r.is_for_any_node;
@@ -92,6 +95,7 @@ impl NodeSections {
             operators,
             telemetry,
             drills: DrillsConfig { allow: drills.value.allow.value },
+            cache,
             kubernetes,
         };
         Some((sections, shared))

@@ -1,7 +1,7 @@
 //! Checks one `[[route]]` and builds its route.
 
 use super::{
-    ConfigDefinitions, api, auth, cors,
+    ConfigDefinitions, api, auth, cache, cors,
     header_edits::{header_edits, value_template},
     limit,
     matcher::matcher,
@@ -83,6 +83,8 @@ pub(super) fn route(
     };
     let request = request(&table.request, path, r);
     let response = ResponseRewrite { headers: header_edits(&table.response.set, &table.response.add, &table.response.remove, path, r) };
+    let cache = providers.as_ref().and_then(|providers| cache::policy(&table, providers, request.as_ref(), r));
+    let purge = cache::purged_tags(&table, r);
     let matched = matched.map(|(matcher, at)| {
         let http_only = match &action {
             Some(RouteAction::Redirect(redirect)) => redirect.https_upgrade_hosts(),
@@ -118,6 +120,8 @@ pub(super) fn route(
         request,
         response,
         compress: table.compress.value,
+        cache,
+        purge,
         max_body: table.max_body.0,
         is_max_body_written: table.meta.is_written("max_body"),
         deadlines,

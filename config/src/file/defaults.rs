@@ -3,6 +3,7 @@
 use super::{
     DeadlinesOverride, RetryOverride,
     auth::AuthChoice,
+    cache::CacheChoice,
     choice::CorsChoice,
     overload::ImportanceChoice,
     quantity::SizeOrUnlimited,
@@ -30,6 +31,8 @@ section! {
         cors: CorsChoice,
         /// As for a route.
         compress: bool,
+        /// As for a route.
+        cache: CacheChoice,
         /// As for a route.
         max_body: SizeOrUnlimited,
         /// As for a route.

@@ -2,6 +2,7 @@
 
 use super::{
     auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
+    cache::CacheChoice,
     choice::CorsChoice,
     endpoint::ServerName,
     overload::ImportanceChoice,
@@ -85,6 +86,11 @@ section! {
         /// Whether text in responses is compressed with zstd, Brotli or gzip, as the caller's `Accept-Encoding` asks. Unsafe where a response
         /// has both a secret and text from the request: see routing.md.
         compress: bool = false,
+        /// Whether responses to GET are stored and served again, as their `Cache-Control` allows. A table also says how.
+        cache: CacheChoice = false,
+        /// Tags that are purged from the caches of all nodes when a write (not GET, HEAD or OPTIONS) is answered with 2xx or 3xx, with the
+        /// placeholders of `request.set`. The path of the write is purged in any case.
+        purge: OneOrMany<SharedStr> = [],
         /// Maximum size of a request body. Larger ones get 413. Unless it is written, it does not count for a method that the definitions in
         /// `grpc` of the service call a client stream: each of its messages may have `message_max`.
         max_body: SizeOrUnlimited = "1MiB",

@@ -23,6 +23,7 @@ impl GatewayConfig {
             "auth": self.providers,
             "tokens": self.tokens,
             "routes": self.routes.iter().map(|route| route.describe()).collect::<Vec<_>>(),
+            "cache": self.cache,
             "redis": self.redis,
             "kubernetes": self.kubernetes,
             "admin": self.admin,
@@ -140,6 +141,8 @@ impl Route {
             request,
             response,
             compress,
+            cache,
+            purge,
             max_body,
             is_max_body_written,
             deadlines,
@@ -235,6 +238,12 @@ impl Route {
         }
         if *compress {
             route["compress"] = json!(true);
+        }
+        if let Some(cache) = cache {
+            route["cache"] = json!(cache);
+        }
+        if !purge.is_empty() {
+            route["purge"] = json!(purge);
         }
         route["max_body"] = max_body.map_or(json!("unlimited"), |size| json!(size));
         route["deadlines"] = json!(deadlines);

@@ -1,8 +1,8 @@
 //! Routes: which requests match, where they go, and how requests and responses are changed.
 
 use crate::{
-    AccessRules, AuthMethod, AuthProvider, AuthRule, ByteSize, Deadlines, HeaderEditValue, KeyPart, Limit, LimitMode, ListenerName,
-    NamedHeaders, RetryPolicy, RouteId, RouteImportance, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
+    AccessRules, AuthMethod, AuthProvider, AuthRule, ByteSize, CachePolicy, Deadlines, HeaderEditValue, KeyPart, Limit, LimitMode,
+    ListenerName, NamedHeaders, RetryPolicy, RouteId, RouteImportance, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
 };
 use http::{HeaderName, HeaderValue, Method};
 use ipnet::{IpNet, Ipv6Net};
@@ -43,6 +43,10 @@ pub struct Route {
     pub response: ResponseRewrite,
     /// Whether responses are compressed for callers that accept it.
     pub compress: bool,
+    /// `None` if no response is stored.
+    pub cache: Option<Arc<CachePolicy>>,
+    /// The tags that a successful write purges.
+    pub purge: Vec<ValueTemplate>,
     /// `None` is unlimited.
     pub max_body: Option<ByteSize>,
     /// Whether the route or `[defaults]` has `max_body`. If not, it does not count for client streams of gRPC.

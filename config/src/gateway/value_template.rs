@@ -14,7 +14,7 @@ pub enum HeaderEditValue {
     },
 }
 
-/// Text with at least one placeholder in braces.
+/// Text with placeholders in braces.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ValueTemplate(pub Vec<ValueTemplatePart>);
 
@@ -42,7 +42,7 @@ pub enum RequestVariable {
 }
 
 impl RequestVariable {
-    pub(crate) const ALL: [Self; 6] = [Self::Client, Self::ClientRef, Self::ClientIp, Self::RequestId, Self::Host, Self::Route];
+    pub const ALL: [Self; 6] = [Self::Client, Self::ClientRef, Self::ClientIp, Self::RequestId, Self::Host, Self::Route];
 
     /// Returns the name that is written in braces.
     pub const fn as_str(self) -> &'static str {
@@ -58,6 +58,12 @@ impl RequestVariable {
 
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|variable| variable.as_str() == name)
+    }
+}
+
+impl serde::Serialize for ValueTemplate {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 

@@ -268,7 +268,7 @@ codes! {
     /// A key in the file of a provider has a size with which shoal verifies no signatures, so its tokens are refused. RSA keys need 2048 to
     /// 8192 bits; have the issuer make a new one.
     KEY_SIZE = "W4023";
-    /// `[node]`, `[cluster]`, `[config]`, `[listen]`, `[kubernetes]`, `[admin]`, `[telemetry]` and `[drills]` belong to one node, and are
+    /// `[node]`, `[cluster]`, `[config]`, `[listen]`, `[cache]`, `[kubernetes]`, `[admin]`, `[telemetry]` and `[drills]` belong to one node, and are
     /// skipped in a document. Write them into the file of each node.
     NODE_SECTION = "W4024";
 }

@@ -31,6 +31,7 @@ const PLAIN_KEYS: &str = "
     defaults.auth defaults.auth.all defaults.auth.any defaults.auth.optional defaults.cors.expose defaults.cors.headers
     defaults.cors.origins defaults.limit defaults.listen defaults.request.add.* defaults.request.remove defaults.request.set.*
     defaults.response.add.* defaults.response.remove defaults.response.set.*
+    defaults.cache.per defaults.cache.tags defaults.cache.vary route.[].cache.per route.[].cache.tags route.[].cache.vary route.[].purge
     limit.*.key limit.*.plan
     redis.credentials.audience redis.credentials.client_id redis.credentials.name redis.credentials.parameters.*
     redis.credentials.resource redis.credentials.scopes redis.credentials.tenant redis.credentials.user redis.prefix redis.user

@@ -1,7 +1,7 @@
 //! Implements [`AdminBackend`] for the node.
 
 use super::{
-    AdminBackend, Console, EventFilter, KeyLookupError, NodeHealth, PendingKeyReset, RequestFilter, auth, events, limits,
+    AdminBackend, Console, EventFilter, KeyLookupError, NodeHealth, PendingKeyReset, RequestFilter, auth, cache, events, limits,
     node_metrics::update_metrics, requests, traffic, upstreams, versions,
 };
 use crate::{
@@ -86,6 +86,10 @@ impl AdminBackend for NodeBackend {
 
     fn versions(&self) -> Value {
         versions::versions_json(&self.node.snapshot.load().gateway.apis, &self.node.telemetry.version_calls)
+    }
+
+    fn cache(&self) -> Value {
+        cache::cache_json(&self.node)
     }
 
     fn auth(&self) -> Value {

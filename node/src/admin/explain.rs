@@ -15,6 +15,7 @@ pub use explanation::*;
 pub use request::{ExplainRequest, HeaderValues};
 
 use crate::{
+    cache::ResponseCache,
     live::{
         listeners::ListenerSettings,
         snapshot::{LiveAction, LiveRoute, RouteService, Snapshot},
@@ -23,6 +24,7 @@ use crate::{
     protocol::field_values::seconds_rounded_up,
     request::{
         Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, PLACE_RETRY_AFTER, Rejection, ResolvedAction, admit,
+        cache::{self, CacheProspect},
         connection::ConnectionInfo,
         limits::key_text::{key_part_name, key_part_value},
     },
@@ -70,6 +72,7 @@ pub(crate) fn explain(node: &Node, request: &ExplainRequest) -> Result<Explanati
         world: &*node.world,
         snapshot: &snapshot,
         limiter: &node.limiter,
+        cache: Some(&node.cache),
         keys: &node.records.keys,
         login_throttle: &node.logins.throttle,
         region_silence: node.requests.region_silence(),
@@ -83,6 +86,8 @@ pub(crate) struct ExplainContext<'a> {
     pub(crate) world: &'a dyn World,
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) limiter: &'a Limiter,
+    /// `None` where no node runs.
+    pub(crate) cache: Option<&'a ResponseCache>,
     pub(crate) keys: &'a ApiKeyRegistry,
     pub(crate) login_throttle: &'a LoginThrottle,
     /// How long a region has been unreachable.
@@ -120,6 +125,11 @@ impl ExplainContext<'_> {
             }
             _ => None,
         };
+        let cache = decision.as_ref().and_then(|decision| decision.as_ref().ok()).and_then(|admitted| {
+            let prospect =
+                cache::prospect(admitted, (&parsed.parts, &arrival), (&trace.accepted, self.keys), self.cache, self.region_silence, began);
+            explained_cache(prospect, &admitted.live_route.route)
+        });
         let missing = matches!(decision, Some(Err(EarlyAnswer::Rejected(Rejection::LimitKey))));
         let limits = trace.route.as_ref().map(|live| self.limits(live, &parsed.parts, &trace, missing)).unwrap_or_default();
         let is_shed = matches!(decision, Some(Err(EarlyAnswer::Rejected(Rejection::Overloaded { .. }))));
@@ -138,6 +148,7 @@ impl ExplainContext<'_> {
             understood: trace.understood,
             limits,
             service,
+            cache,
             config: self.snapshot.gateway.revision.to_string(),
             node: self.snapshot.gateway.node.name.to_string(),
             elapsed_us: u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX),
@@ -270,6 +281,21 @@ pub(crate) fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
             retry_after_s: rejection.retry_after().map(seconds_rounded_up),
         },
     }
+}
+
+fn explained_cache(prospect: CacheProspect, route: &Route) -> Option<ExplainedCache> {
+    let CacheProspect { result, not_stored, needs_public, key, ttl, tags, purges } = prospect;
+    (result.is_some() || !purges.is_empty()).then(|| ExplainedCache {
+        result: result.map(|result| result.as_str().to_string()),
+        per: route.cache.as_ref().map(|policy| policy.per.to_string()),
+        key: key.map(|key| format!("{key:032x}")),
+        ttl_s: ttl,
+        needs_public,
+        not_stored: not_stored.map(|why| why.as_str().to_string()),
+        reason: not_stored.map(|why| why.text().to_string()),
+        tags,
+        purges,
+    })
 }
 
 fn matched_route(route: &Route, path: &str) -> MatchedRoute {

@@ -187,6 +187,7 @@ pub fn peer_page_status(path: &str, query: &str, now: Instant) -> Option<u16> {
         | admin::AdminReply::KeyUsage(_)
         | admin::AdminReply::QuotaAccount(_) => None,
         admin::AdminReply::KeyReset(_)
+        | admin::AdminReply::Purge(_)
         | admin::AdminReply::Reload { .. }
         | admin::AdminReply::AwaitMembers(_)
         | admin::AdminReply::Documents(_) => {

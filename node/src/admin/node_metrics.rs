@@ -4,8 +4,8 @@ use crate::{
     live::snapshot::LiveService,
     node::Node,
     telemetry::metrics::{
-        API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, ConfigObject, LimitMetrics, OVERLOADED, RATELIMIT_DECISIONS, RATELIMIT_IN_FLIGHT,
-        RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE,
+        API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, CACHE_MEMORY, CACHE_PURGE_COLLISIONS, CACHE_USED, ConfigObject, LimitMetrics,
+        OVERLOADED, RATELIMIT_DECISIONS, RATELIMIT_IN_FLIGHT, RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE,
     },
 };
 use actors::{
@@ -30,6 +30,11 @@ pub(crate) fn update_metrics(node: &Node) {
         update_service_metrics(node, live, &snapshot.gateway.node.region);
     }
     update_actor_metrics(node);
+    if snapshot.uses_cache {
+        node.telemetry.metrics.gauge(&CACHE_USED, &[]).set(node.cache.store.used() as f64);
+        node.telemetry.metrics.gauge(&CACHE_MEMORY, &[]).set(node.cache.store.memory() as f64);
+        node.telemetry.metrics.gauge(&CACHE_PURGE_COLLISIONS, &[]).set(node.cache.purge_collisions());
+    }
     node.documents.update_metrics();
     node.telemetry.metrics.gauge(&API_KEYS, &[]).set(node.records.keys.len() as f64);
     node.telemetry.metrics.gauge(&API_KEYS_UNPROVABLE, &[]).set(node.records.keys.count_unverifiable(node.world.wall_time()) as f64);

@@ -1,7 +1,9 @@
 //! The OpenAPI 3.0.3 document of the admin API. Paths, methods and roles come from `page_table`; parameters and schemas are described here.
 
 use super::{
-    AdminRequest, AdminResult, is_read,
+    AdminRequest, AdminResult,
+    cache::PURGED_MAX,
+    is_read,
     page_table::{AdminOperation, AdminPage, PageScope, pages},
     query::PageRequest,
 };
@@ -216,6 +218,13 @@ fn schemas() -> Value {
         },
         "Spec": { "type": "object", "description": "The keys of the part's table in a configuration file. A GET has them as `spec`." },
         "Rollback": object(&[], json!({ "revision": word() })),
+        "Purge": object(&[], json!({
+            "tags": { "type": "array", "maxItems": PURGED_MAX, "items": text() },
+            "urls": { "type": "array", "maxItems": PURGED_MAX, "items": text(), "example": ["https://shop.example.com/products/7"] },
+            "routes": { "type": "array", "maxItems": PURGED_MAX, "items": text() },
+            "all": { "type": "boolean" },
+            "soft": { "type": "boolean", "description": "Only lets the responses expire." },
+        })),
         "Reload": object(&[], json!({ "allow_empty": { "type": "boolean" } })),
         "Address": object(&["address"], json!({ "address": { "type": "string", "example": "192.0.2.7:7900" } })),
         "Gone": object(&[], json!({ "name": text(), "region": text() })),

@@ -2,6 +2,7 @@
 //!
 //! A new page is one entry in [`PAGES`] and one method of [`AdminRequest`] for each operation.
 
+mod cache;
 mod documents;
 
 use super::{AdminRequest, AdminResult, health::HealthProbe};
@@ -160,7 +161,7 @@ const ADMINS: AdminPage = AdminPage { read_roles: &[AdminRole::Admin], write_rol
 const TOKENS: AdminPage = AdminPage { changes: PageChanges::Records, ..ADMINS };
 
 pub(super) fn pages() -> impl Iterator<Item = &'static AdminPage> {
-    PAGES.iter().chain(documents::PAGES)
+    PAGES.iter().chain(documents::PAGES).chain(cache::PAGES)
 }
 
 static PAGES: &[AdminPage] = &[

@@ -1,6 +1,9 @@
 //! Tells in words what became of one request.
 
-use crate::protocol::error_codes;
+use crate::{
+    cache::outcome::{CacheResult, NotStored},
+    protocol::error_codes,
+};
 use serde_json::{Value, json};
 
 /// Topics and sentences. A topic is empty if the sentence continues the one before.
@@ -11,6 +14,7 @@ pub(crate) fn lines(record: &Value) -> Vec<(&'static str, String)> {
     if let Some(limit) = limit(record) {
         lines.push(("limit", limit));
     }
+    lines.extend(cache(record).map(|line| ("cache", line)));
     lines.extend(endpoints(record).into_iter().enumerate().map(|(number, line)| (if number == 0 { "endpoint" } else { "" }, line)));
     lines.push(("response", response(record)));
     lines.push(("trace", or_dash(text(&record["trace_id"]))));
@@ -77,6 +81,12 @@ fn limit(record: &Value) -> Option<String> {
     }
     let remaining = record["remaining"].as_object()?;
     Some(format!("{} had {} of {} left", text(&remaining["limit"]), remaining["left"], remaining["of"]))
+}
+
+fn cache(record: &Value) -> Option<String> {
+    let result = CacheResult::from_word(record["cache"].as_str()?)?;
+    let why = record["not_stored"].as_str().and_then(NotStored::from_word).map(|why| format!("; not stored: {}", why.text()));
+    Some(format!("{}: {}{}", result.as_str(), result.text(), why.unwrap_or_default()))
 }
 
 /// One line for each attempt.

@@ -192,6 +192,7 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
             let done = reset.notify_others(&server.backend.node).await;
             server.api.json_response(&head, &done, request_id.as_str())
         }
+        AdminReply::Purge(purge) => server.api.json_response(&head, &purge.make(&server.backend.node).await, request_id.as_str()),
         AdminReply::Reload { allow_empty } => {
             let reloaded = reload(&server.backend.node, allow_empty).await;
             let response =
@@ -274,6 +275,7 @@ async fn serve_peer_page(backend: Arc<NodeBackend>, path: String, query: String,
         | AdminReply::AskAllMembers(_)
         | AdminReply::CollectViews
         | AdminReply::KeyReset(_)
+        | AdminReply::Purge(_)
         | AdminReply::Reload { .. }
         | AdminReply::Documents(_)
         | AdminReply::AwaitMembers(_) => {

@@ -202,6 +202,7 @@ fn whole(reply: AdminReply) -> Response<Bytes> {
         AdminReply::AskMember(asked) => panic!("this needs the member {}", asked.member),
         AdminReply::AskAllMembers(_) | AdminReply::CollectViews => panic!("this needs all members"),
         AdminReply::KeyUsage(usage) => panic!("this needs the owner of {}", usage.local),
+        AdminReply::Purge(purge) => panic!("this needs other nodes: {purge:?}"),
         AdminReply::KeyReset(reset) => panic!("this needs other nodes: {reset:?}"),
         AdminReply::Documents(_) => panic!("this needs a node"),
         AdminReply::Reload { .. } => panic!("this reads the files"),

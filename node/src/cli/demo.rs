@@ -252,6 +252,7 @@ const DEMO_REQUESTS: &[DemoRequest] = &[
         status: 200,
         note: "the request as the service got it",
     },
+    demo_request("cache", "/v1/news/today", 200, "the same for 30 s; Cache-Status says where it came from"),
 ];
 
 impl DemoGuide {
@@ -291,6 +292,8 @@ impl DemoGuide {
             format!("explain GET http://{gateway}/v1/catalog/3"),
             "upstreams".to_string(),
             "versions stock".to_string(),
+            "cache".to_string(),
+            "cache purge --tag news:today".to_string(),
             "actors tree".to_string(),
         ] {
             writeln!(out, "{:<9}{program} {command}", "")?;

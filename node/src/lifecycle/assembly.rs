@@ -2,6 +2,7 @@
 
 use crate::{
     admin::node_metrics::update_metrics,
+    cache::ResponseCache,
     documents::{Composer, DocumentEnvironment, Documents, Serving},
     live::{current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, status::NodeStatus, supervision::Supervision},
     membership::{cluster_node::ClusterNode, limit_usage::LimitUsage, quotas::QuotaTask},
@@ -23,6 +24,7 @@ pub(super) struct OpenedParts {
     pub(super) outbound: Arc<Outbound>,
     pub(super) records: Arc<ReplicatedRecords>,
     pub(super) limiter: Arc<Limiter>,
+    pub(super) cache: Arc<ResponseCache>,
     pub(super) cluster_node: Option<Arc<ClusterNode>>,
     pub(super) node_store: Option<Arc<NodeStore>>,
     pub(super) composer: Arc<Composer>,
@@ -31,7 +33,7 @@ pub(super) struct OpenedParts {
 
 /// Nothing runs yet.
 pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
-    let OpenedParts { telemetry, outbound, records, limiter, cluster_node, node_store, composer, serving } = opened;
+    let OpenedParts { telemetry, outbound, records, limiter, cache, cluster_node, node_store, composer, serving } = opened;
     let world = outbound.world.clone();
     let startup_settings = StartupSettings::new(&first.gateway);
     let snapshot = Arc::new(CurrentSnapshot::new(first));
@@ -81,6 +83,8 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             login_throttle: logins.throttle.clone(),
             limiter: limiter.clone(),
             redis_store: outbound.redis_store.clone(),
+            cache: cache.clone(),
+            redis_responses: outbound.redis_responses.clone(),
             cluster_node: cluster_node.clone(),
             pages: ListenerPages::new(token_service, limit_usage.clone(), refresh_metrics),
         };
@@ -91,6 +95,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             records,
             logins,
             limiter,
+            cache,
             snapshot,
             listeners,
             status,

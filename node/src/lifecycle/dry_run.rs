@@ -179,6 +179,7 @@ impl DryRun {
             world: &*self.world,
             snapshot: &self.rollout.snapshot,
             limiter: &self.limiter,
+            cache: None,
             // API keys are records of a running node. Here every key is unknown.
             keys: &ApiKeyRegistry::default(),
             login_throttle: &LoginThrottle::default(),

@@ -104,7 +104,8 @@ impl Rollout {
         node.telemetry.access_log.set_exported(self.snapshot.otlp.sends_logs());
         node.outbound.upstreams.name_servers.set(&gateway.node.dns);
         node.outbound.upstreams.name_servers.guard.follow(&gateway);
-        node.outbound.redis_store.configure(gateway.redis.as_ref());
+        node.outbound.configure_redis(&gateway);
+        node.cache.store.set_config(&gateway.cache);
         if node.cluster_node.is_none() {
             set_limiter_seed(&node.limiter, &gateway);
         }

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     admin::{Console, DemoControl, NodeBackend, server},
+    cache::ResponseCache,
     documents::Composer,
     lifecycle::{
         rollout::{self, HeldAddresses, Preparation},
@@ -22,7 +23,13 @@ use crate::{
     },
     membership::cluster_node::{ClusterNode, JoinOptions},
     node::Node,
-    outbound::{Outbound, http_client::ProxySettings, kubernetes::PodWatches, redis::RedisStore, upstream::Upstreams},
+    outbound::{
+        Outbound,
+        http_client::ProxySettings,
+        kubernetes::PodWatches,
+        redis::{RedisPurpose, RedisStore},
+        upstream::Upstreams,
+    },
     protocol::tls::SystemRoots,
     records::{ReplicatedRecords, clients::format_date},
     telemetry::{
@@ -78,7 +85,8 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
         world: world.clone(),
         upstreams: Upstreams::new(events.clone()),
         pods: PodWatches::new(world.clone()),
-        redis_store: RedisStore::new(gateway.redis.as_ref()),
+        redis_store: RedisStore::new(RedisPurpose::Limits),
+        redis_responses: RedisStore::new(RedisPurpose::Responses),
         system_roots: SystemRoots::default(),
         proxy: options.proxy,
     });
@@ -110,12 +118,14 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     }
     let gateway = rollout.snapshot.gateway.clone();
     let join = JoinOptions { insecure_dev: options.insecure_dev, token: options.token };
-    let cluster_node = ClusterNode::open(&world, &gateway, &join, node_store.as_ref(), &limiter, &keys).await;
+    outbound.configure_redis(&gateway);
+    let cache = Arc::new(ResponseCache::new(&world, &gateway.cache, &metrics, gateway.cluster.is_some()));
+    let cluster_node = ClusterNode::open(&world, &gateway, &join, node_store.as_ref(), &limiter, &keys, &cache).await;
     let cluster_node = cluster_node.map_err(|error| StartError::Cluster(Box::new(error)))?;
     let records = Arc::new(open_records(&world, &gateway, node_store.clone(), cluster_node.is_none(), keys).await);
     let telemetry = Arc::new(Telemetry::new(metrics, events, gateway.node.workers.unwrap_or(8), &*world));
     let node = assemble(
-        OpenedParts { telemetry, outbound, records, limiter, cluster_node, node_store, composer, serving },
+        OpenedParts { telemetry, outbound, records, limiter, cache, cluster_node, node_store, composer, serving },
         rollout.snapshot.clone(),
     );
     let console = Console::new(world.clone(), &gateway.node.name, &gateway.node.region, gateway.admin.tls.is_some(), options.demo);

@@ -54,6 +54,7 @@ impl NodeTasks {
             windows: node.requests.windows.clone(),
             telemetry: node.telemetry.clone(),
             pressure: node.requests.pressure.clone(),
+            cache: node.cache.clone(),
         };
         tasks.add(pressure.run());
         tasks

@@ -6,10 +6,12 @@
 //! Parts that the configuration has taken over from the previous one are taken over from the previous snapshot, unless their files have changed.
 
 mod files_read;
+mod live_cache;
 mod live_provider;
 mod live_route;
 mod live_service;
 
+pub(crate) use live_cache::LiveCache;
 pub(crate) use live_provider::LiveProvider;
 pub(crate) use live_route::*;
 pub(crate) use live_service::*;
@@ -43,6 +45,8 @@ pub(crate) struct Snapshot {
     pub(crate) otlp: OtlpSettings,
     /// Whether a route matches by a header that shoal adds, which then has to be there before the route is known.
     pub(crate) routes_by_added_header: bool,
+    /// Whether a route has `cache` or `purge`.
+    pub(crate) uses_cache: bool,
 }
 
 type ServicesByName = HashMap<ServiceName, Arc<LiveService>>;
@@ -142,7 +146,18 @@ impl Snapshot {
         let log = access_log::AccessLogPolicy::new(&gateway.telemetry.access_log, &gateway.node, &gateway.revision, otlp.sends_logs());
         let routes_by_added_header =
             gateway.routes.iter().flat_map(|route| &route.matcher.headers).any(|(name, _)| added_names().contains(name));
-        Ok(Self { routes_by_added_header, gateway, routes, services: in_order, services_by_name: services, providers, log, otlp })
+        let uses_cache = gateway.routes.iter().any(|route| route.cache.is_some() || !route.purge.is_empty());
+        Ok(Self {
+            routes_by_added_header,
+            uses_cache,
+            gateway,
+            routes,
+            services: in_order,
+            services_by_name: services,
+            providers,
+            log,
+            otlp,
+        })
     }
 
     /// The route of this snapshot that a route of the next configuration is a copy of, if it can be taken over.

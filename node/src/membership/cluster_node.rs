@@ -16,9 +16,12 @@
 //! | `memory`      | stores the known peers, and reloads a keyring that an operator has changed              |
 //! | `news`        | publishes changes of this node by gossip                                                |
 //! | `places`      | counts requests at once together with other nodes                                       |
+//! | `cache`       | spreads purges, and keeps the connections over which the region shares responses        |
 
 mod admin_backend;
 mod background_tasks;
+mod cache_owner;
+mod cache_tier;
 mod certificate;
 mod departed_peers;
 mod document_pages;
@@ -35,6 +38,7 @@ mod mutual_view;
 mod own_info;
 mod peer_handler;
 mod place_messages;
+mod purge_messages;
 mod quota_fetch;
 mod record_sync;
 mod seeds;
@@ -46,6 +50,7 @@ use super::{
     tls::TlsAuthenticator,
 };
 use crate::{
+    cache::{ResponseCache, key::CacheSecret},
     live::{connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision},
     membership::member_pages::{AdminPages, DocumentPages},
     outbound::Outbound,
@@ -66,6 +71,7 @@ use actors::{
     },
 };
 use background_tasks::ClusterTask;
+use cache_tier::TierPeers;
 use cluster::{
     BoxFuture, BoxStream, FileStamp, Listener, World,
     gossip::{self, Gossip, Membership},
@@ -161,6 +167,11 @@ pub(crate) struct ClusterNode {
     received_batches: ReceivedBatches,
     /// Gets the peppers of the keyring.
     keys: Arc<ApiKeyRegistry>,
+    /// Gets its secret from the keyring, too.
+    cache: Arc<ResponseCache>,
+    tier_peers: TierPeers,
+    /// Whether a peer has ever sent a message about purges.
+    has_purging_peers: AtomicBool,
     remote_decisions: RemoteDecisions,
     place_sync: Mutex<PlaceSync>,
     /// How many other nodes this one knew when it was stopped, and when it was started.
@@ -215,6 +226,7 @@ impl ClusterNode {
         store: Option<&Arc<NodeStore>>,
         limiter: &Arc<Limiter>,
         keys: &Arc<ApiKeyRegistry>,
+        cache: &Arc<ResponseCache>,
     ) -> Result<Option<Arc<Self>>, ClusterStartError> {
         let (Some(cluster_config), Some(store)) = (gateway.cluster.clone(), store.cloned()) else { return Ok(None) };
         let node_config = gateway.node.clone();
@@ -267,6 +279,7 @@ impl ClusterNode {
         if let Some(keyring) = &keyring {
             limiter.set_cluster_seed(keyring.limit_hash_seed());
             keys.set_peppers(keyring);
+            cache.secret.store(Arc::new(CacheSecret::of_cluster(keyring)));
         }
         let me = local_node(&cluster_config, &node_config, generation, address, keyring.as_ref());
         let info = member_info(&cluster_config, &node_config, address, gateway.shared_revision().0, MemberState::Joining);
@@ -288,6 +301,9 @@ impl ClusterNode {
             message_routes: Mutex::default(),
             received_batches: ReceivedBatches::default(),
             keys: keys.clone(),
+            cache: cache.clone(),
+            tier_peers: TierPeers::default(),
+            has_purging_peers: AtomicBool::new(false),
             remote_decisions: RemoteDecisions::new(node_config.name.clone(), node_config.region.clone()),
             place_sync: Mutex::new(PlaceSync::new(limiter, &node_config.name, stored_peers.len(), world.now())),
             known_at_start: (stored_peers.len(), world.now()),
@@ -365,6 +381,7 @@ impl ClusterNode {
         if planted("no-goodbye") {
             return;
         }
+        self.push_purges();
         self.gossip.leave();
         self.peers.leave();
         if !self.peers.links().is_empty() {
@@ -376,6 +393,7 @@ impl ClusterNode {
     fn use_keyring(&self, keyring: &Keyring) {
         self.limiter.set_cluster_seed(keyring.limit_hash_seed());
         self.keys.set_peppers(keyring);
+        self.cache.secret.store(Arc::new(CacheSecret::of_cluster(keyring)));
         self.report_missing_peppers();
         let me = self.peers.me();
         self.peers.set_local_peer(local_node(&self.cluster_config, &self.node_config, self.generation, me.address, Some(keyring)));

@@ -1,4 +1,4 @@
-//! Counts the limits with `backend = "redis"` in a Redis.
+//! Counts the limits with `backend = "redis"` in a Redis. `responses.rs` keeps cached responses there, by a second [`RedisStore`].
 //!
 //! One connection carries the commands of all requests. While there is none, and when a reply takes longer than `wait`, the node's own count
 //! decides. After an error or [`MISSES_MAX`] late replies in a row the connection is closed. A new one is used once it has replied within `wait`.
@@ -7,6 +7,7 @@
 
 mod bounded_stream;
 mod dialer;
+mod responses;
 mod sign_in;
 
 pub(crate) use dialer::{RedisDialer, check_files};
@@ -82,7 +83,15 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a connection is probed. One that passes the first of these probes counts as stable.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// What a connection is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RedisPurpose {
+    Limits,
+    Responses,
+}
+
 pub(crate) struct RedisStore {
+    purpose: RedisPurpose,
     settings: ArcSwapOption<config::RedisConfig>,
     connection: ArcSwapOption<RedisConnection>,
     script: Script,
@@ -101,9 +110,10 @@ struct RedisConnection {
 }
 
 impl RedisStore {
-    pub(crate) fn new(settings: Option<&config::RedisConfig>) -> Arc<Self> {
+    pub(crate) fn new(purpose: RedisPurpose) -> Arc<Self> {
         Arc::new(Self {
-            settings: ArcSwapOption::from_pointee(settings.cloned()),
+            purpose,
+            settings: ArcSwapOption::empty(),
             connection: ArcSwapOption::empty(),
             script: Script::new(TAKE),
             changed: Notify::new(),
@@ -147,13 +157,17 @@ impl RedisStore {
                 Some(answers)
             }
             Err(why) => {
-                // Requests do not wait until another connection has replied in time.
-                connection.failure.get_or_init(|| why);
-                connection.given_up.notify_one();
-                self.connection.compare_and_swap(&connection, None);
+                self.give_up(&connection, why);
                 None
             }
         }
+    }
+
+    /// Requests do not wait until another connection has replied in time.
+    fn give_up(&self, connection: &Arc<RedisConnection>, why: String) {
+        connection.failure.get_or_init(|| why);
+        connection.given_up.notify_one();
+        self.connection.compare_and_swap(connection, None);
     }
 
     /// Fills the bucket of one key again. Returns whether Redis has done so.
@@ -191,6 +205,10 @@ impl RedisStore {
         let (mut retries, mut turn) = (Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX), 0);
         // Other settings may fail for another reason, which gets a line of its own.
         let mut has_reported = false;
+        let (again, meanwhile) = match self.purpose {
+            RedisPurpose::Limits => ("counts limits again", "each node counts these limits by itself"),
+            RedisPurpose::Responses => ("holds cached responses again", "each node fetches for its own cache"),
+        };
         loop {
             let server = servers[turn % servers.len()].clone();
             let mut target = RedisTarget { configured: server.host.clone(), server };
@@ -200,7 +218,7 @@ impl RedisStore {
                     retries.reset();
                     has_reported = false;
                     if std::mem::take(is_reported) {
-                        log_change(&target.server, "counts limits again");
+                        log_change(&target.server, again);
                     }
                 };
                 let ended = self.run_connection(sign_in, &target, dialer, on_stable).await;
@@ -215,7 +233,7 @@ impl RedisStore {
                 sleep(RETRY_WAIT_MIN).await;
             };
             if !has_reported {
-                log_change(&target.server, &format!("{why}; each node counts these limits by itself until it replies"));
+                log_change(&target.server, &format!("{why}; {meanwhile} until it replies"));
                 (has_reported, *is_reported) = (true, true);
             }
             turn += 1;
@@ -233,7 +251,7 @@ impl RedisStore {
     ) -> Result<String, ServerFailure> {
         let (settings, server) = (sign_in.settings, &target.server);
         let login = sign_in.login().await?;
-        let (link, mut driver) = dialer.dial(sign_in, target, &login).await?;
+        let (link, mut driver) = dialer.dial(sign_in, target, &login, self.purpose).await?;
         let proved = async {
             // The first probe also loads the script, which may take longer.
             self.probe(&link, settings, server, PROBE_TIMEOUT).await?;

@@ -1,11 +1,11 @@
 //! The codes of the errors that a request may end with, and what they mean.
 
 /// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 53] = [
+pub(crate) const REJECTION_CODES: [&str; 55] = [
     "E4000", "E4001", "E4002", "E4010", "E4011", "E4012", "E4013", "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037",
-    "E4040", "E4041", "E4042", "E4050", "E4051", "E4080", "E4081", "E4100", "E4130", "E4140", "E4150", "E4210", "E4290", "E4291", "E4292",
-    "E4293", "E4310", "E4990", "E5010", "E5020", "E5021", "E5022", "E5023", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035", "E5036",
-    "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5080", "E5300",
+    "E4040", "E4041", "E4042", "E4050", "E4051", "E4080", "E4081", "E4100", "E4130", "E4140", "E4150", "E4160", "E4210", "E4290", "E4291",
+    "E4292", "E4293", "E4310", "E4990", "E5010", "E5020", "E5021", "E5022", "E5023", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035",
+    "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300",
 ];
 
 pub(crate) fn meaning(code: &str) -> Option<&'static str> {
@@ -115,6 +115,7 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
          Methods with a stream take `application/connect+json` and `application/connect+proto`, others `application/json` and \
          `application/proto`. JSON needs definitions in `grpc` of the service.",
     ),
+    ("E4160", "The `Range` of the request begins beyond the end of the cached response. `Content-Range` has its length."),
     (
         "E4210",
         "The connection was opened for one host, but the request is for another one that the certificate of the connection does not \
@@ -230,6 +231,7 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
         "The endpoint paused within its response for longer than `deadlines.idle`. For streams with long pauses, set a longer value, or \
          let the endpoint send something regularly.",
     ),
+    ("E5043", "The request says `Cache-Control: only-if-cached`, and this node has no response that it may use."),
     (
         "E5080",
         "The request came back to the route that had forwarded it: an endpoint of the service is this gateway, or forwards to it. Set \

@@ -13,9 +13,12 @@ mod memory;
 pub(crate) use compressor::Compressor;
 pub(crate) use memory::CompressionMemory;
 
-use super::response_body::ResponseBody;
-use crate::{live::snapshot::LiveRoute, protocol::content_coding::ContentCoding, request::environment::RequestEnvironment};
+use super::{cache::StoredBodyId, response_body::ResponseBody};
+use crate::{
+    cache::store::Item, live::snapshot::LiveRoute, protocol::content_coding::ContentCoding, request::environment::RequestEnvironment,
+};
 use accepted_codings::AcceptedCodings;
+use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use http_body::Body as _;
 use std::str;
@@ -98,9 +101,22 @@ impl ResponseCompression {
             describe_coding(coding, response.headers_mut());
             return response;
         }
+        // The compressed forms of a stored body are stored beside it.
+        let (store, stored) = (&environment.cache.store, response.extensions().get::<StoredBodyId>().copied());
+        let key = stored.map(|body| u128::from(body.id) << 64 | u128::from(body.id ^ coding as u64));
+        if let Some(Item::Compressed(body, _)) = key.and_then(|key| store.get(key)) {
+            describe_coding(coding, response.headers_mut());
+            return response.map(|_| ResponseBody::whole(body));
+        }
         let Some(memory) = environment.compression_memory.reserve(encoder::memory_max(coding)) else { return response };
         describe_coding(coding, response.headers_mut());
-        response.map(|body| body.compressed(Compressor::new(coding, length, environment.telemetry.stats.node.compression(coding), memory)))
+        let compressor = Compressor::new(coding, length, environment.telemetry.stats.node.compression(coding), memory);
+        let response = response.map(|body| body.compressed(compressor));
+        if let (Some(key), Some(stored), Some(body)) = (key, stored, response.body().as_whole()) {
+            // Copied, because the encoder's buffer has spare room.
+            store.insert(key, Item::Compressed(Bytes::copy_from_slice(body), stored.route));
+        }
+        response
     }
 
     /// Returns the coding that the response should get. `length` is that of the original body, if it is known in advance. The head then

@@ -12,6 +12,7 @@ use crate::{
     outbound::added_headers::AddedHeaders,
     protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{
+        cache::AcceptedCaller,
         connection::ConnectionContext,
         environment::RequestEnvironment,
         forward::{self, Attempts, Caller, ForwardContext},
@@ -38,13 +39,15 @@ pub(crate) struct RequestContext {
     pub(crate) report: RequestReport,
     pub(crate) attempts: Attempts,
     /// Where interim responses go, if the caller accepts any.
-    interims: Option<Arc<InterimResponses>>,
+    pub(super) interims: Option<Arc<InterimResponses>>,
     /// Whether the caller has sent a call of gRPC.
     pub(crate) is_grpc: bool,
     /// The request's `Origin`, which browsers send for a page, if the route lets pages call.
     pub(crate) page_origin: Option<HeaderValue>,
     /// The `index` of the provider that has accepted the caller.
     pub(crate) accepted_by: Option<u32>,
+    /// All that have accepted it, on a route with a cache.
+    pub(super) accepted_callers: Vec<AcceptedCaller>,
     /// What an external service changes in the headers of the response, such as a renewed cookie.
     pub(crate) service_edits: Vec<HeaderEdit>,
     /// Whether the caller has more to send of a body that is not read.
@@ -68,6 +71,7 @@ impl RequestContext {
                 is_grpc: is_grpc(request.version, &request.method, &request.headers),
                 page_origin: None,
                 accepted_by: None,
+                accepted_callers: Vec::new(),
                 service_edits: Vec::new(),
                 has_unread_body: false,
                 is_guessing: false,
@@ -109,6 +113,11 @@ impl RequestContext {
         &self.report.trace
     }
 
+    /// `None` if endpoints are not told of a trace.
+    pub(super) fn told_trace(&self) -> Option<&Trace> {
+        self.report.told_trace()
+    }
+
     /// What shoal adds to the request.
     pub(super) fn added_headers(&self, checked: &CheckedRequest<'_>) -> AddedHeaders<'_> {
         added_headers(&self.report, &self.connection, checked)
@@ -125,7 +134,8 @@ impl RequestContext {
             started: report.started,
             added: (!prepared.to.route.names_added_header).then(|| added_headers(report, connection, checked)),
             trace: report.told_trace(),
-            caller: Some(Caller { connection, version: report.version, method: &report.method, interims: interims.as_ref() }),
+            caller: Some(Caller { connection, version: report.version, method: &report.method }),
+            interims: interims.as_ref(),
             attempts,
         }
     }

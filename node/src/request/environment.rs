@@ -1,6 +1,10 @@
 //! What all connections and requests of a node share.
 
 use crate::{
+    cache::{
+        ResponseCache,
+        tier::{TierAnswer, TierQuestion},
+    },
     live::{
         connection_counts::{ConnectionCountLimits, ConnectionCounts},
         current_snapshot::CurrentSnapshot,
@@ -18,6 +22,7 @@ use actors::{
     limiter::Limiter,
 };
 use cluster::World;
+use config::RegionTier;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 pub(crate) struct RequestEnvironment {
@@ -34,6 +39,8 @@ pub(crate) struct RequestEnvironment {
     pub(crate) login_throttle: Arc<LoginThrottle>,
     pub(crate) limiter: Arc<Limiter>,
     pub(crate) redis_store: Arc<RedisStore>,
+    pub(crate) cache: Arc<ResponseCache>,
+    pub(crate) redis_responses: Arc<RedisStore>,
     /// `None` without a `[cluster]`.
     pub(crate) cluster_node: Option<Arc<ClusterNode>>,
     pub(crate) pages: ListenerPages,
@@ -67,6 +74,32 @@ impl RequestEnvironment {
                 &UnreadableLine { wall: self.world.wall_time(), request_id: None, client_ip, cause, count },
             );
         }
+    }
+
+    /// Asks the tier of the region for a response that this node lacks.
+    pub(crate) async fn ask_region(&self, question: TierQuestion) -> TierAnswer {
+        let until = self.world.now() + question.fetch_time;
+        match self.ask_tier(question).await {
+            // The key has another owner now, which the other nodes ask as well.
+            TierAnswer::Failed => {
+                self.ask_tier(TierQuestion { fetch_time: until.saturating_duration_since(self.world.now()), ..question }).await
+            }
+            answer => answer,
+        }
+    }
+
+    async fn ask_tier(&self, question: TierQuestion) -> TierAnswer {
+        let tier = self.snapshot.load().gateway.cache.region;
+        let answer = match (tier, &self.cluster_node) {
+            (RegionTier::Peers, Some(cluster)) => cluster.ask_cache_owner(question).await,
+            (RegionTier::Redis, Some(cluster)) => {
+                self.redis_responses
+                    .ask_for_response(question, cluster.region().clone(), self.cache.secret.load_full(), self.world.clone())
+                    .await
+            }
+            (RegionTier::None, _) | (_, None) => None,
+        };
+        answer.inspect(|answer| self.cache.metrics.count_question(answer.as_str())).unwrap_or(TierAnswer::Nothing)
     }
 
     /// How long the region that has been silent for longest has been so.

@@ -69,6 +69,8 @@ pub(crate) struct ForwardContext<'a> {
     pub(crate) trace: Option<&'a Trace>,
     /// `None` for a request that the node sends on its own.
     pub(crate) caller: Option<Caller<'a>>,
+    /// Where interim responses go, if a caller accepts any.
+    pub(crate) interims: Option<&'a Arc<InterimResponses>>,
     /// To be kept until the body of the response has ended.
     pub(crate) attempts: &'a mut Attempts,
 }
@@ -79,13 +81,11 @@ pub(crate) struct Caller<'a> {
     pub(crate) connection: &'a Arc<ConnectionContext>,
     pub(crate) version: Version,
     pub(crate) method: &'a Method,
-    /// Where interim responses go, if it accepts any.
-    pub(crate) interims: Option<&'a Arc<InterimResponses>>,
 }
 
 impl ForwardContext<'_> {
     fn interims(&self) -> Option<Arc<InterimResponses>> {
-        self.caller?.interims.cloned()
+        self.interims.cloned()
     }
 
     fn attempt_failed(&mut self, failure: Option<EndpointFailure>, outcome: Option<AttemptOutcome>) {

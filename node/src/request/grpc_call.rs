@@ -9,21 +9,22 @@ pub(crate) use translated_body::TranslatedBody;
 use crate::{
     live::{
         grpc_methods::GrpcMethods,
-        snapshot::{LiveAction, LiveRoute, LiveService},
+        snapshot::{LiveAction, LiveRoute, LiveService, Snapshot},
     },
-    outbound::request_body::{LimitedUpload, ReplayBuffer, UploadBody},
+    outbound::request_body::{LimitedUpload, ReplayBuffer, UploadBody, UploadStatus},
     protocol::{
         header_map::remove_all,
         transcoding::{self, BadAnswer, CallRefusal, ConnectCall, ConnectForm, GrpcCall, RequestStream, StreamForm, Transcoder},
     },
     request::{
         RequestContext,
-        forward::{AttemptBody, UpstreamRequest},
+        forward::{AttemptBody, Destination, UpstreamRequest},
         grpc_web::WebForm,
         prepare::PreparedAction,
         rejection::Rejection,
         response_body::ResponseError,
     },
+    telemetry::request_id::RequestId,
 };
 use bytes::{Bytes, BytesMut};
 use config::{Route, VersionSource};
@@ -58,7 +59,21 @@ struct CallRequest<'a> {
     service: &'a LiveService,
     live: &'a LiveRoute,
     request: &'a mut UpstreamRequest,
-    context: &'a RequestContext,
+    context: CallContext<'a>,
+}
+
+/// What a call needs of the request that it is made for.
+#[derive(Clone, Copy)]
+pub(super) struct CallContext<'a> {
+    pub(super) snapshot: &'a Snapshot,
+    pub(super) upload: Option<&'a Arc<UploadStatus>>,
+    pub(super) request_id: &'a RequestId,
+}
+
+impl<'a> CallContext<'a> {
+    fn of(context: &'a RequestContext) -> Self {
+        Self { snapshot: &context.snapshot, upload: context.attempts.upload.as_ref(), request_id: context.request_id() }
+    }
 }
 
 /// Whether the request goes to a service with `grpc`.
@@ -70,16 +85,21 @@ pub(super) fn is_wanted(action: &PreparedAction<'_>) -> bool {
 /// Makes the request a call, once its body has come or its first message can.
 pub(super) async fn begin(action: &mut PreparedAction<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
     let PreparedAction::Forward(forward) = action else { return Ok(()) };
-    let (live, service) = (forward.to.route, forward.to.service);
-    let Some(methods) = &service.methods else { return Ok(()) };
-    let begun = begin_call(CallRequest { methods, service, live, request: &mut forward.request, context }, &mut parts.extensions).await;
+    let begun = begin_request(&forward.to, &mut forward.request, CallContext::of(context), &mut parts.extensions).await;
     forward.call = begun.inspect_err(|_| forward.return_headers(parts))?.map(Box::new);
     Ok(())
 }
 
-/// `None` if the request is a call already. The form of a call by Connect is noted in `notes` for [`connect_form`], because its headers do
+/// `None` if the request is a call already, or its service has no `grpc`. The form of a call by Connect is noted in `notes` for [`connect_form`], because its headers do
 /// not show it afterwards.
-async fn begin_call(mut call: CallRequest<'_>, notes: &mut Extensions) -> Result<Option<PendingCall>, Rejection> {
+pub(super) async fn begin_request(
+    to: &Destination<'_>,
+    request: &mut UpstreamRequest,
+    context: CallContext<'_>,
+    notes: &mut Extensions,
+) -> Result<Option<PendingCall>, Rejection> {
+    let Some(methods) = &to.service.methods else { return Ok(None) };
+    let mut call = CallRequest { methods, service: to.service, live: to.route, request, context };
     let transcoder = call.methods.transcoder();
     let request = &*call.request;
     let by_name = || transcoder.as_ref().and_then(|transcoder| transcoder.method(request.path.path()));
@@ -205,7 +225,7 @@ impl CallRequest<'_> {
         let mut body = self.take_upload().map_or(UploadBody::Empty, UploadBody::Once);
         let mut whole = BytesMut::new();
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-            let rejection = || self.context.attempts.upload.as_deref().and_then(Rejection::of_upload);
+            let rejection = || self.context.upload.and_then(|upload| Rejection::of_upload(upload));
             let frame = frame.map_err(|_| rejection().unwrap_or(Rejection::CallerGone))?;
             let data = frame.data_ref().map_or(&[][..], |data| data);
             if whole.len() + data.len() > max {

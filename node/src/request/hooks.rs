@@ -74,8 +74,8 @@ pub(crate) trait AdmitHooks {
     /// The result of one authentication provider.
     fn provider_tried(&mut self, _provider: &LiveProvider, _result: &'static str, _why: Option<&CredentialRefusal>) {}
 
-    /// A provider has accepted the caller.
-    fn provider_accepted(&mut self, provider: &LiveProvider) {
+    /// A provider has accepted the caller as this identity.
+    fn provider_accepted(&mut self, provider: &LiveProvider, _identity: &Arc<Identity>) {
         self.provider_tried(provider, identify::GRANTED, None);
     }
 

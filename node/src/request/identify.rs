@@ -13,7 +13,9 @@ pub(super) use credentials::remove_credentials;
 pub(super) use recorded::answers_of_all_providers;
 
 use super::{
-    AdmitHooks, CheckedRequest, RequestContext, limits,
+    AdmitHooks, CheckedRequest, RequestContext,
+    cache::ServiceHeaders,
+    limits,
     rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
 };
 use crate::{
@@ -43,7 +45,7 @@ use std::{
 use tally::Tally;
 
 /// The result of a provider that accepts a caller, in metrics and explanations.
-pub(super) const GRANTED: &str = "granted";
+pub(crate) const GRANTED: &str = "granted";
 
 /// After this many unknown keys on one connection, each further one is answered after `WRONG_KEY_DELAY`, which slows down guessing. Trusted
 /// proxies are exempt, because all their callers would wait.
@@ -237,8 +239,8 @@ impl PendingIdentity {
             Ok(identity)
         });
         match &answer {
-            Ok(_) => {
-                hooks.provider_accepted(provider);
+            Ok(identity) => {
+                hooks.provider_accepted(provider, identity);
                 self.moved_tokens.extend(inquiry.route.and_then(|live| inquiry.request.moved_token(provider, live)));
             }
             Err(why) => hooks.provider_tried(provider, why.as_str(), why.credential()),
@@ -286,6 +288,9 @@ impl PendingIdentity {
                 // A service may have accepted a caller that the route's rules refuse.
                 edits.clear();
             }
+        }
+        if live.cache.is_some() && !edits.is_empty() {
+            parts.extensions.insert(ServiceHeaders(edits.iter().map(|edit| edit.name().clone()).collect()));
         }
         edits.append(&mut self.moved_tokens);
         apply_edits(parts, request.checked, live, edits);

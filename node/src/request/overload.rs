@@ -1,6 +1,10 @@
 //! Refuses a request for which its service has no room. It comes before the limits, so that a refusal uses up none of them.
+//! On a route with a cache it comes before a fetch instead: a stored response costs the service nothing.
 
-use super::{AdmitHooks, CheckedRequest, KeyInputs, Rejection, identify::Identification, importance};
+use super::{
+    AdmitHooks, AdmittedRequest, CheckedRequest, KeyInputs, Rejection, cache, identify::Identification, importance,
+    prepare::PreparedForward,
+};
 use crate::{
     live::snapshot::{LiveRoute, LiveService, RouteService},
     protocol::caller_address::address_key,
@@ -24,11 +28,20 @@ pub(super) fn check(
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
     match chosen {
-        Some(chosen) if chosen.service.service.overload.is_some() && !caller.is_refused() => {
+        Some(chosen) if chosen.service.service.overload.is_some() && !caller.is_refused() && !cache::takes(live, &parts.method) => {
             decide(&chosen.service, &checked.key_inputs(&parts.headers, &live.route, caller.identity()), hooks)
         }
         _ => Ok(()),
     }
+}
+
+pub(super) fn check_before_fetch(
+    forward: &PreparedForward<'_>,
+    admitted: &AdmittedRequest<'_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
+    let keys = admitted.checked.key_inputs(&forward.request.headers, &admitted.live_route.route, admitted.identity.as_deref());
+    forward.to.service.service.overload.map_or(Ok(()), |_| decide(forward.to.service, &keys, hooks))
 }
 
 fn decide(service: &Arc<LiveService>, request: &KeyInputs<'_>, hooks: &mut impl AdmitHooks) -> Result<(), Rejection> {

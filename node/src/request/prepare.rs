@@ -9,7 +9,7 @@ use crate::{
         request_target::RawTarget,
     },
     request::{
-        AdmittedRequest,
+        AdmittedRequest, ResponseBody,
         action::{ForwardTarget, ResolvedAction},
         context::RequestContext,
         forward::{AttemptBody, Destination, UpstreamRequest},
@@ -22,16 +22,17 @@ use crate::{
 };
 use actors::credentials::identity::Identity;
 use config::DirectResponse;
-use http::{HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
+use http::{HeaderValue, Method, Response, header, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use std::sync::Arc;
 
-#[expect(clippy::large_enum_variant, reason = "nearly every request is forwarded, and needs no allocation for it")]
 pub(super) enum PreparedAction<'a> {
     Respond(&'a DirectResponse),
     Redirect(u16, HeaderValue),
     Forward(PreparedForward<'a>),
+    /// In place of `Forward`, once the cache has a response.
+    Cached(Option<Response<ResponseBody>>),
 }
 
 pub(super) struct PreparedForward<'a> {

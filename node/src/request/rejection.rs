@@ -92,6 +92,10 @@ pub(crate) enum Rejection {
     BadGateway,
     FirstByteTimeout,
     DeadlinePassed,
+    /// The caller has asked for nothing but a stored response, and there is none.
+    NotCached,
+    /// The range lies beyond the end of a stored response of this length.
+    Range(u64),
     UpgradeNotAllowed,
     /// This node has already forwarded the request by the same route.
     Loop,
@@ -239,6 +243,8 @@ impl Rejection {
             Self::NoEndpoint => shape(StatusCode::SERVICE_UNAVAILABLE, "E5034", "service has no endpoint", 14),
             Self::NoCredentials => shape(StatusCode::SERVICE_UNAVAILABLE, "E5036", "gateway has no credentials for the service", 14),
             Self::FirstByteTimeout => shape(StatusCode::GATEWAY_TIMEOUT, "E5040", "endpoint did not answer in time", 4),
+            Self::NotCached => shape(StatusCode::GATEWAY_TIMEOUT, "E5043", "response is not in the cache", 14),
+            Self::Range(_) => shape(StatusCode::RANGE_NOT_SATISFIABLE, "E4160", "range is beyond the end", 11),
             Self::DeadlinePassed => shape(StatusCode::GATEWAY_TIMEOUT, "E5041", "deadline passed", 4),
             Self::Loop => shape(StatusCode::LOOP_DETECTED, "E5080", "request goes in a loop", 13),
             Self::UpgradeNotAllowed => shape(StatusCode::FORBIDDEN, "E4031", "upgrade not allowed on this route", 7),
@@ -319,6 +325,8 @@ impl Rejection {
             Self::ConnectionsBusy | Self::ServiceFull | Self::WaitingFull | Self::BreakersOpen | Self::NoEndpoint | Self::NoCredentials => {
                 "try again later"
             }
+            Self::NotCached => "send the request without `only-if-cached`",
+            Self::Range(_) => "ask for a range within the length that Content-Range gives",
             Self::FirstByteTimeout | Self::DeadlinePassed => "the service at this address took too long to respond",
             Self::Loop => "the service at this address leads back to the gateway, so the request would loop",
             Self::UpgradeNotAllowed => "this address does not accept WebSockets",
@@ -396,6 +404,9 @@ impl Rejection {
             }
             Self::TokenForbidden(_, challenge) => {
                 headers.insert(header::WWW_AUTHENTICATE, challenge.clone());
+            }
+            Self::Range(length) => {
+                headers.insert(header::CONTENT_RANGE, format!("bytes */{length}").try_into().expect("a number is a value"));
             }
             Self::Method => {
                 headers.insert(header::ALLOW, HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"));

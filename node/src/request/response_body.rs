@@ -8,6 +8,7 @@ use crate::{
     protocol::http2::ReceivedBody,
     request::{
         RequestContext,
+        cache::RelayedBody,
         compression::Compressor,
         connection_timer::{StalledResponse, has_fired},
         forward::{CallBody, InFlightGuard},
@@ -91,6 +92,8 @@ pub(crate) enum UpstreamBody {
         body: Box<UpstreamBody>,
         translation: Box<TranslatedBody>,
     },
+    /// Read by a fetch of the cache.
+    Relayed(Box<RelayedBody>),
     /// The body is complete or failed, and its connection was released.
     Ended,
 }
@@ -112,6 +115,7 @@ impl Body for UpstreamBody {
             Self::Call(body) => body.is_end_stream(),
             Self::Compressed(body) => body.compressor.is_ended(),
             Self::Translated { translation, .. } => translation.is_finished(),
+            Self::Relayed(body) => body.is_end_stream(),
             Self::Ended => true,
         }
     }
@@ -123,6 +127,7 @@ impl Body for UpstreamBody {
             Self::Call(body) => body.size_hint(),
             Self::Compressed(_) => SizeHint::default(),
             Self::Translated { .. } => SizeHint::default(),
+            Self::Relayed(body) => body.size_hint(),
             Self::Ended => SizeHint::with_exact(0),
         }
     }
@@ -157,6 +162,7 @@ impl Body for UpstreamBody {
                     Err(error) => return Poll::Ready(Some(translation.break_off(error))),
                 }
             },
+            Self::Relayed(body) => body.poll_frame(cx),
             Self::Ended => Poll::Ready(None),
         }
     }
@@ -329,6 +335,11 @@ impl ResponseBody {
             return Self::whole(Bytes::new());
         }
         Self { source: ResponseSource::Streamed(streamed), context: None, is_held: false }
+    }
+
+    /// Its bytes, if it is in memory and not empty.
+    pub(crate) fn as_whole(&self) -> Option<&Bytes> {
+        if let ResponseSource::Whole(body) = &self.source { body.as_ref() } else { None }
     }
 
     pub(crate) fn compressed(mut self, compressor: Compressor) -> Self {

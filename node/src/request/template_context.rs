@@ -41,15 +41,20 @@ impl TemplateContext<'_> {
         match value {
             HeaderEditValue::Fixed(value) => Some(value.clone()),
             HeaderEditValue::Template { template, sensitive } => {
-                let mut text = String::with_capacity(64);
-                for part in &template.0 {
-                    text.push_str(&self.part(part)?);
-                }
-                let mut value = HeaderValue::try_from(text).ok()?;
+                let mut value = HeaderValue::try_from(self.render(template)?).ok()?;
                 value.set_sensitive(*sensitive);
                 Some(value)
             }
         }
+    }
+
+    /// `None` where a part of the template has no value.
+    pub(crate) fn render(&self, template: &ValueTemplate) -> Option<String> {
+        let mut text = String::with_capacity(64);
+        for part in &template.0 {
+            text.push_str(&self.part(part)?);
+        }
+        Some(text)
     }
 
     /// The value of a query parameter, escaped. `None` where a part of the template has no value.
@@ -67,7 +72,7 @@ impl TemplateContext<'_> {
         Some(text)
     }
 
-    fn part<'p>(&'p self, part: &'p ValueTemplatePart) -> Option<Cow<'p, str>> {
+    pub(super) fn part<'p>(&'p self, part: &'p ValueTemplatePart) -> Option<Cow<'p, str>> {
         let variable = match part {
             ValueTemplatePart::Literal(literal) => return Some(Cow::Borrowed(literal)),
             ValueTemplatePart::Capture(name) => return self.route.matcher.path.capture(&self.checked.path.text, name).map(Cow::Borrowed),

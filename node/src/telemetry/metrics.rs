@@ -6,6 +6,7 @@
 //!
 //! The number of series is bounded by `max_series`, however large the configuration is: see [`LabelValues`].
 
+mod cache;
 mod cells;
 mod exposition;
 mod families;
@@ -14,6 +15,7 @@ mod handles;
 mod overload;
 mod process;
 
+pub use cache::{CacheMetrics, RouteCacheMetrics};
 pub use cells::{Counter, Gauge, GaugeGuard};
 pub use exposition::CONTENT_TYPE;
 pub use families::*;

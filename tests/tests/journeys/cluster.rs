@@ -289,7 +289,7 @@ async fn whatever_fails_below_the_cluster_costs_no_request_and_comes_back() {
             served
         }
     });
-    let ids = ["certificate", "door", "links", "seeds", "membership", "records", "course", "memory", "news", "places"]
+    let ids = ["certificate", "door", "links", "seeds", "membership", "records", "course", "memory", "news", "places", "cache"]
         .map(|duty| format!("root/cluster/{duty}"));
     for id in ids.iter().chain([&"root/cluster".to_string()]) {
         let killed = a.post("/v1/drills", json!({ "actor": id, "do": "kill" })).await;

@@ -18,6 +18,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "live",
             "records",
             "outbound",
+            "cache",
             "telemetry",
             "protocol",
             "world",
@@ -43,7 +44,7 @@ fn an_import_that_points_upwards_is_found_however_it_is_written() {
     check("telemetry.rs", "use crate::RunningNode;", 1);
     check("request/forward.rs", "use super::super::admin; use super::cors;", 1);
     check("request.rs", "use super::admin;\n#[cfg(test)]\nmod tests { use super::*; }", 1);
-    check("cache.rs", "", 1);
+    check("unlisted.rs", "", 1);
 }
 
 fn upward_imports(file: &File) -> Vec<String> {

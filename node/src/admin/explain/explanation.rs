@@ -19,10 +19,33 @@ pub struct Explanation {
     pub others_left_out: usize,
     pub limits: Vec<ExplainedLimit>,
     pub service: Option<ChosenService>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<ExplainedCache>,
     /// Revision of the configuration.
     pub config: String,
     pub node: String,
     pub elapsed_us: u64,
+}
+
+/// What the cache of this node would do with the request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ExplainedCache {
+    /// `hit`, `stale`, `miss` or `bypass`. `None` if the route only purges.
+    pub result: Option<String>,
+    /// Which callers share a response.
+    pub per: Option<String>,
+    /// Equal for requests that get the same response. `None` where no node runs.
+    pub key: Option<String>,
+    /// The seconds for which the stored response stays fresh; negative once it is stale.
+    pub ttl_s: Option<i64>,
+    /// Whether the request has a credential, so that only a response that says `public` is stored or used.
+    pub needs_public: bool,
+    /// Why the request goes past the cache, or why the last response to it was not stored: as a word, and as a sentence.
+    pub not_stored: Option<String>,
+    pub reason: Option<String>,
+    pub tags: Vec<String>,
+    /// The tags that the request purges if it succeeds.
+    pub purges: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -7,7 +7,8 @@ use crate::{
         snapshot::{LiveProvider, LiveRoute, LiveService},
     },
     request::{
-        AdmitHooks, CheckedRequest, CredentialRefusal, KeyInputs, LimitResult, MatchedRequest, PendingIdentity, PlaceVerdict, Rejection,
+        AdmitHooks, CheckedRequest, CredentialRefusal, GRANTED, KeyInputs, LimitResult, MatchedRequest, PendingIdentity, PlaceVerdict,
+        Rejection, cache::AcceptedCaller,
     },
     telemetry::request_id::RequestId,
 };
@@ -44,6 +45,7 @@ pub(super) struct DecisionTrace {
     pub(super) left_out: usize,
     pub(super) route: Option<Arc<LiveRoute>>,
     identity: Option<Arc<Identity>>,
+    pub(super) accepted: Vec<AcceptedCaller>,
     pub(super) importance: Option<Importance>,
     /// The service that has no room for the request.
     pub(super) overloaded: Option<ServiceName>,
@@ -137,6 +139,11 @@ impl AdmitHooks for ExplainHooks<'_> {
             key: None,
             reason: why.map(ToString::to_string),
         });
+    }
+
+    fn provider_accepted(&mut self, provider: &LiveProvider, identity: &Arc<Identity>) {
+        self.trace.accepted.push((provider.index, identity.clone()));
+        self.provider_tried(provider, GRANTED, None);
     }
 
     fn provider_tried(&mut self, provider: &LiveProvider, result: &'static str, why: Option<&CredentialRefusal>) {

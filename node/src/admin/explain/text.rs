@@ -1,8 +1,8 @@
 //! An explanation as text: one line for each reason, and the result at the end.
 
 use super::{
-    AuthAttempt, ChosenService, ExcludedEndpoint, ExplainVerdict, ExplainedLimit, ExplainedLimitResult, Explanation, OtherRouteReason,
-    ServiceChoiceReason,
+    AuthAttempt, ChosenService, ExcludedEndpoint, ExplainVerdict, ExplainedCache, ExplainedLimit, ExplainedLimitResult, Explanation,
+    OtherRouteReason, ServiceChoiceReason,
 };
 use std::fmt;
 
@@ -37,6 +37,10 @@ impl fmt::Display for Explanation {
             }
         }
         self.limits.iter().for_each(|limit| limit.row(&mut table));
+        if let Some(cache) = &self.cache {
+            cache.rows(&mut table);
+            reasons.extend(cache.reasons().map(|reason| format!("{:<LABEL$}cache: {reason}", "")));
+        }
         if let Some(service) = &self.service {
             service.rows(&mut table);
         }
@@ -47,7 +51,13 @@ impl fmt::Display for Explanation {
             Some(understood) => format!("from {} on `{}`", understood.client_ip, self.listener),
             None => format!("on `{}`", self.listener),
         };
-        writeln!(f, "{:<LABEL$}{}", "verdict", self.verdict)?;
+        let is_stored = self.cache.as_ref().is_some_and(|cache| matches!(cache.result.as_deref(), Some("hit" | "stale")));
+        writeln!(
+            f,
+            "{:<LABEL$}{}",
+            "verdict",
+            if is_stored { &"would answer from the cache" as &dyn fmt::Display } else { &self.verdict }
+        )?;
         writeln!(f, "{:<LABEL$}{by} · config {config} · decided on {node} in {elapsed_us} µs", "")
     }
 }
@@ -86,6 +96,37 @@ impl ExplainedLimit {
         }
         let key: Vec<_> = self.key.iter().map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or("-"))).collect();
         table.row(["limit", &self.name, answer, &left, &format!("{} per {}", self.rate, key.join(" "))]);
+    }
+}
+
+impl ExplainedCache {
+    fn rows(&self, table: &mut TextTable) {
+        if let (Some(result), Some(per)) = (&self.result, &self.per) {
+            let state = match self.ttl_s {
+                Some(ttl @ 0..) => format!("fresh for {ttl} s"),
+                Some(ttl) => format!("stale for {} s", -ttl - 1),
+                None => String::new(),
+            };
+            table.row([
+                "cache",
+                result,
+                &format!("per {per}"),
+                &state,
+                &self.key.as_ref().map_or(String::new(), |key| format!("key {key}")),
+            ]);
+        }
+        for (label, tags) in [("  tags", &self.tags), ("purges", &self.purges)].into_iter().filter(|(_, tags)| !tags.is_empty()) {
+            table.row([label, &tags.join(" "), "", "", ""]);
+        }
+    }
+
+    fn reasons(&self) -> impl Iterator<Item = String> {
+        let start = if self.result.as_deref() == Some("bypass") { "nothing is stored" } else { "the last response was not stored" };
+        let credential = "the request has a credential or a cookie, so only a response that says `public` is stored or used";
+        self.reason
+            .iter()
+            .map(move |reason| format!("{start}: {reason}"))
+            .chain((self.needs_public && self.reason.is_none()).then(|| credential.into()))
     }
 }
 
@@ -169,6 +210,7 @@ mod tests {
             reason: reason.into(),
         };
         let explanation = Explanation {
+            cache: None,
             verdict: ExplainVerdict::Forward,
             understood: Some(NormalizedRequest {
                 client_ip: Ipv4Addr::LOCALHOST.into(),

@@ -22,6 +22,7 @@ fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
     let parts = [
         ("headers", was.request.headers != is.request.headers || was.response != is.response),
         ("CORS", was.cors != is.cors),
+        ("cache", was.cache != is.cache || was.purge != is.purge),
         ("deadlines or retries", was.deadlines != is.deadlines || was.retry != is.retry),
     ];
     parts.into_iter().filter(|(_, differs)| *differs).map(|(part, _)| part)

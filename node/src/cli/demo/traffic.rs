@@ -90,7 +90,8 @@ pub(super) fn search_request(_: u64, host: &HeaderValue) -> Request<Empty<Bytes>
 pub(super) fn mixed_request(chance: u64, host: &HeaderValue) -> Request<Empty<Bytes>> {
     let (draw, number) = (chance % 20, chance >> 32 & 7);
     let path = match draw {
-        0..=9 => format!("/v1/catalog/{number}"),
+        0..=7 => format!("/v1/catalog/{number}"),
+        8..=9 => format!("/v1/news/{number}"),
         10..=14 => "/v1/orders".to_string(),
         15..=16 => format!("/api/users/{number}"),
         17 => format!("/old/{number}"),

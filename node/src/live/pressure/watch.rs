@@ -10,6 +10,7 @@ use super::{
     worker_delay::{self, WorkerDelay},
 };
 use crate::{
+    cache::ResponseCache,
     live::{current_snapshot::CurrentSnapshot, listeners::Listeners},
     protocol::http2::WindowBudget,
     telemetry::{
@@ -43,6 +44,7 @@ pub(crate) struct PressureWatch {
     pub(crate) windows: Arc<WindowBudget>,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) pressure: Arc<NodePressure>,
+    pub(crate) cache: Arc<ResponseCache>,
 }
 
 impl PressureWatch {
@@ -174,6 +176,7 @@ impl MemoryWatch {
         parts.pressure.update(|pressure| Pressure { memory: step, ..pressure });
         // The task is woken once the step is published, and finds the cause whenever it finds the step.
         self.cause.send_if_modified(|_| step != before);
+        parts.cache.store.set_node_memory(reading.map(|reading| reading.bound), step > PressureStep::NONE, now);
         parts.windows.set_frozen(step > PressureStep::NONE);
         parts.windows.set_out_of_memory(step == PressureStep::EVERYTHING);
         if step >= PressureStep::NORMAL && is_due(&mut self.swept_at, SWEEP_INTERVAL, now) {

@@ -1,6 +1,6 @@
 //! A route of a snapshot, with its services, limits, providers and metrics at hand.
 
-use super::{LiveProvider, LiveService, ServicesByName, SharedState};
+use super::{LiveCache, LiveProvider, LiveService, ServicesByName, SharedState};
 use crate::{
     live::{auth::LiveAuthMethod, loop_marks::LoopMarks},
     outbound::added_headers::added_names,
@@ -36,6 +36,7 @@ pub(crate) struct LiveRoute {
     pub(crate) concurrent_limits: Vec<LiveLimit>,
     /// The value of `RateLimit-Policy`. `None` if no limit is enforced.
     pub(crate) limit_policies: Option<HeaderValue>,
+    pub(crate) cache: Option<Arc<LiveCache>>,
     pub(crate) metrics: RouteMetrics,
     pub(crate) loop_marks: LoopMarks,
     /// Whether the headers that shoal adds to requests have to be among the caller's.
@@ -112,19 +113,30 @@ impl LiveRoute {
     }
 
     pub(super) fn prepare(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
-        let mut live = Self::without_versions(route, setup);
+        let mut live = Self::without_versions(route, setup).with_cache(route, setup);
         if let Some(versions) = &route.versions {
+            let base = route;
             let routes = versions.routes.iter().zip(&versions.api.versions).map(|(route, version)| {
                 Arc::new(Self {
                     version: Some((versions.api.name.clone(), version.name.clone())),
                     limits: live.limits.clone(),
                     concurrent_limits: live.concurrent_limits.clone(),
-                    ..Self::without_versions(route, setup)
+                    ..Self::without_versions(route, setup).with_cache(base, setup)
                 })
             });
             live.versions = routes.collect();
         }
         live
+    }
+
+    /// `base` is the route itself, or the one of which it is a version.
+    fn with_cache(mut self, base: &Route, setup: &RouteSetup<'_>) -> Self {
+        if self.route.cache.is_some() {
+            let previous = setup.shared.previous.and_then(|it| Some(it.live_route(it.gateway.routes.get(base.id.as_str())?)));
+            let before = previous.and_then(|it| [it].into_iter().chain(&it.versions).find(|live| live.route.id == self.route.id));
+            self.cache = LiveCache::prepare(&self, base, before.map(|live| &**live), setup.shared.metrics, setup.shared.now).map(Arc::new);
+        }
+        self
     }
 
     fn without_versions(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
@@ -193,6 +205,7 @@ impl LiveRoute {
             limits,
             concurrent_limits,
             limit_policies,
+            cache: None,
             metrics: RouteMetrics::new(shared.metrics, route.id.as_str(), path_template(route)),
             loop_marks: LoopMarks::new(node, route, listeners),
             names_added_header: names_added_header(route),

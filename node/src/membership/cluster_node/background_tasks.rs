@@ -32,10 +32,11 @@ pub(super) enum ClusterTask {
     Memory,
     News,
     Places,
+    Cache,
 }
 
 impl ClusterTask {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Certificate,
         Self::Door,
         Self::Links,
@@ -46,6 +47,7 @@ impl ClusterTask {
         Self::Memory,
         Self::News,
         Self::Places,
+        Self::Cache,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -60,6 +62,7 @@ impl ClusterTask {
             Self::Memory => "memory",
             Self::News => "news",
             Self::Places => "places",
+            Self::Cache => "cache",
         }
     }
 }
@@ -91,6 +94,7 @@ impl BackgroundTask for ClusterBackgroundTask {
                 ClusterTask::Memory => cluster_node.update_store().await,
                 ClusterTask::News => cluster_node.publish_own_info().await,
                 ClusterTask::Places => cluster_node.sync_places().await,
+                ClusterTask::Cache => match tokio::join!(cluster_node.spread_purges(), cluster_node.connect_cache_peers()).0 {},
             }
         })
     }
@@ -113,6 +117,7 @@ impl BackgroundTask for ClusterBackgroundTask {
             }
             ClusterTask::News => json!({ "state": cluster_node.state().name() }),
             ClusterTask::Places => json!({ "nodes": cluster_node.place_sync().member_count() }),
+            ClusterTask::Cache => json!({ "peers": cluster_node.cache_peer_count() }),
         }
     }
 }

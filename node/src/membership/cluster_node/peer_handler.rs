@@ -1,6 +1,6 @@
 //! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
 
-use super::{ClusterNode, document_pages, issuer_keys, quota_fetch, record_sync};
+use super::{ClusterNode, document_pages, issuer_keys, purge_messages, quota_fetch, record_sync};
 use crate::{
     membership::{
         enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
@@ -15,8 +15,8 @@ use cluster::{
     offload,
     peer_authenticator::PeerIdentity,
     peers::{
-        AskReply, AskRequest, EnrolReply, EnrolRequest, Frame, LinkEndReason, LinkRefusal, PeerCallError, PeerHandler, PeerInfo, Reason,
-        Refusal, Ring, refusal,
+        AskReply, AskRequest, EnrolReply, EnrolRequest, Exchange, Frame, LinkEndReason, LinkRefusal, PeerCallError, PeerHandler, PeerInfo,
+        Reason, Refusal, Ring, refusal,
     },
     topology::next_hops,
 };
@@ -51,6 +51,7 @@ impl PeerHandler for ClusterPeerHandler {
             Frame::Limits(message) => cluster_node.receive_limit_message(from, message),
             Frame::Load(bytes) => cluster_node.receive_load(from, &bytes),
             Frame::Places(items) => cluster_node.receive_places(from, items),
+            Frame::Purges(bytes) => cluster_node.receive_purges(from, &bytes),
             Frame::Records { root, batch } => cluster_node.receive_batch(from, root, batch),
             // The link handles the other kinds of frames, and counts unknown ones.
             _ => {}
@@ -61,6 +62,7 @@ impl PeerHandler for ClusterPeerHandler {
         if let Some(cluster_node) = self.0.upgrade() {
             cluster_node.update_linked_peers();
             cluster_node.send_root(&peer.node);
+            cluster_node.tell_purge_positions([&*peer.node]);
         }
     }
 
@@ -106,6 +108,13 @@ impl PeerHandler for ClusterPeerHandler {
                 None => to_peer_reply(MemberPageReply::Unreachable { why: "the node ends".into(), gone: None }),
             }
         })
+    }
+
+    fn exchange(&self, from: &PeerIdentity, exchange: Exchange) -> BoxFuture<'static, ()> {
+        match self.0.upgrade() {
+            Some(cluster_node) => Box::pin(cluster_node.answer_cache_question(from.node.clone(), exchange)),
+            None => Box::pin(async {}),
+        }
     }
 
     fn enrol(&self, from: Option<&PeerIdentity>, request: EnrolRequest) -> BoxFuture<'_, Result<EnrolReply, Refusal>> {
@@ -202,6 +211,9 @@ impl ClusterNode {
         }
         if ask.path == issuer_keys::PAGE_PATH {
             return reply_with(issuer_keys::page(&environment.snapshot, &*self.world, &ask.query).await);
+        }
+        if ask.path == purge_messages::PAGE_PATH {
+            return reply_with(Some(self.purge_page(&ask.query).await));
         }
         if ask.path == quota_fetch::PAGE_PATH {
             return reply_with(quota_fetch::page(self, &ask.query).await);

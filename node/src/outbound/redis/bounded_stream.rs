@@ -1,5 +1,6 @@
 //! A connection that fails when the server sends more than its commands can have asked for. The Redis client would keep all of it in memory.
 
+use super::RedisPurpose;
 use cluster::BoxStream;
 use std::{
     io::{Error, Result},
@@ -14,15 +15,19 @@ const SPARE: usize = 4 << 10;
 /// How many bytes may come in all while replies are outstanding.
 const ALLOWANCE_MAX: usize = 4 << 20;
 
+/// The same after any command that may ask for a cached response: twice the largest `body_max`.
+const RESPONSES_ALLOWANCE: usize = 128 << 20;
+
 pub(super) struct BoundedStream {
+    purpose: RedisPurpose,
     stream: BoxStream,
     /// How many bytes may still come. Each byte that is written allows one more, because a reply is shorter than its command.
     allowance: usize,
 }
 
 impl BoundedStream {
-    pub(super) fn new(stream: BoxStream) -> Self {
-        Self { stream, allowance: SPARE }
+    pub(super) fn new(stream: BoxStream, purpose: RedisPurpose) -> Self {
+        Self { purpose, stream, allowance: SPARE }
     }
 }
 
@@ -39,7 +44,10 @@ impl AsyncRead for BoundedStream {
 impl AsyncWrite for BoundedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf))?;
-        self.allowance = (self.allowance + written).min(ALLOWANCE_MAX);
+        self.allowance = match self.purpose {
+            RedisPurpose::Limits => (self.allowance + written).min(ALLOWANCE_MAX),
+            RedisPurpose::Responses => RESPONSES_ALLOWANCE,
+        };
         Poll::Ready(Ok(written))
     }
 
@@ -60,7 +68,7 @@ mod tests {
     #[tokio::test]
     async fn a_reply_may_be_as_long_as_its_command_and_a_little_more() {
         let (mut store, node) = tokio::io::duplex(1 << 20);
-        let mut node = BoundedStream::new(Box::new(node));
+        let mut node = BoundedStream::new(Box::new(node), RedisPurpose::Limits);
         let mut received = vec![0; 3 * SPARE];
         node.write_all(&[0; SPARE]).await.expect("there is room");
         store.write_all(&[0; 3 * SPARE]).await.expect("there is room");

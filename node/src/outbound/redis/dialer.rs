@@ -4,7 +4,7 @@
 //! configure. Others give each shard a certificate of its own. So after a redirection either name will do.
 
 use super::{
-    PROBE_TIMEOUT,
+    PROBE_TIMEOUT, RedisPurpose,
     bounded_stream::BoundedStream,
     sign_in::{RedisLogin, SignIn},
 };
@@ -48,9 +48,10 @@ impl RedisDialer<'_> {
         sign_in: SignIn<'_>,
         target: &RedisTarget,
         login: &RedisLogin,
+        purpose: RedisPurpose,
     ) -> Result<(MultiplexedConnection, BoxFuture<'static, ()>), String> {
         let settings = sign_in.settings;
-        let stream = BoundedStream::new(self.open(settings, target).await?);
+        let stream = BoundedStream::new(self.open(settings, target).await?, purpose);
         // Requests have a shorter time limit of their own.
         let config = AsyncConnectionConfig::new()
             .set_response_timeout(Some(PROBE_TIMEOUT.max(settings.wait)))

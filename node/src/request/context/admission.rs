@@ -95,8 +95,11 @@ impl AdmitHooks for RequestContext {
         provider.metrics.count_result(result);
     }
 
-    fn provider_accepted(&mut self, provider: &LiveProvider) {
+    fn provider_accepted(&mut self, provider: &LiveProvider, identity: &Arc<Identity>) {
         self.accepted_by = Some(provider.index);
+        if self.report.route.as_ref().is_some_and(|live| live.cache.is_some()) {
+            self.accepted_callers.push((provider.index, identity.clone()));
+        }
         provider.metrics.count_result(identify::GRANTED);
     }
 

@@ -1,6 +1,7 @@
 //! What is recorded of a request when it has ended: in metrics, the access log, the recent requests and traces.
 
 use crate::{
+    cache::outcome::CacheOutcome,
     live::snapshot::{LiveRoute, Snapshot},
     request::{connection::ConnectionContext, context::tracing::RequestTracing, forward::Attempts, rejection::Rejection},
     telemetry::{
@@ -44,6 +45,8 @@ pub(crate) struct RequestReport {
     pub(super) limit: Option<config::LimitName>,
     /// What was left of the limit with the least, after this request.
     pub(crate) remaining: Option<RemainingLimit>,
+    /// `None` unless the route has a cache for the request.
+    pub(crate) cache: Option<CacheOutcome>,
     /// Whether the head could not be read. The access log has separate lines for such requests.
     pub(crate) is_unread_request: bool,
     /// `None` until the head of the response is ready.
@@ -106,6 +109,7 @@ impl RequestReport {
             identity: None,
             limit: None,
             remaining: None,
+            cache: None,
             is_unread_request: false,
             status: None,
             time_to_head: Duration::ZERO,
@@ -195,6 +199,7 @@ impl RequestReport {
             upstream: attempt.and_then(|attempt| attempt.upstream.target.authority.to_str().ok()),
             retries: attempts.retries,
             attempts: &listed,
+            cache: self.cache.as_ref().map(CacheOutcome::words),
             limit: self.limit.as_ref().map(config::LimitName::as_str),
             client: self.identity.as_ref().map(|identity| &*identity.client.name),
             key: self.identity.as_ref().map(|identity| identity.credential.id()),

@@ -207,6 +207,11 @@ impl Attempts {
         self.earlier_duration + self.last.as_ref().map_or(Duration::ZERO, |attempt| attempt.head_duration(now))
     }
 
+    /// The request has waited this long in all, also for the fetches of others.
+    pub(crate) fn count_as_waited(&mut self, time: Duration, now: Instant) {
+        self.earlier_duration += time.saturating_sub(self.waited(now));
+    }
+
     /// The body of the response has ended with an error.
     pub(crate) fn break_off(&mut self, error: &ResponseError) {
         let is_upload_failed = self.upload.as_ref().is_some_and(|upload| upload.failure().is_some());

@@ -1,7 +1,12 @@
 use super::*;
 use crate::{
     live::snapshot::{SharedState, Snapshot},
-    outbound::{Outbound, kubernetes::PodWatches, redis::RedisStore, upstream::Upstreams},
+    outbound::{
+        Outbound,
+        kubernetes::PodWatches,
+        redis::{RedisPurpose, RedisStore},
+        upstream::Upstreams,
+    },
     telemetry::metrics::Metrics,
     world::RealWorld,
 };
@@ -44,7 +49,8 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         world: world.clone(),
         upstreams: Upstreams::new(Arc::default()),
         pods: PodWatches::new(world.clone()),
-        redis_store: RedisStore::new(None),
+        redis_store: RedisStore::new(RedisPurpose::Limits),
+        redis_responses: RedisStore::new(RedisPurpose::Responses),
         system_roots: Default::default(),
         proxy: Default::default(),
     };
@@ -67,8 +73,15 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         upgrade: None,
     };
     let mut attempts = Attempts::default();
-    let context =
-        &mut ForwardContext { world: &world, started: world.now(), added: None, trace: None, caller: None, attempts: &mut attempts };
+    let context = &mut ForwardContext {
+        world: &world,
+        started: world.now(),
+        added: None,
+        trace: None,
+        caller: None,
+        interims: None,
+        attempts: &mut attempts,
+    };
     let response = forward(&to, &mut request, context).await.expect("a response");
     assert_eq!((response.status().as_u16(), attempts.retries), (200, 1));
     let seen = response.into_body().collect().await.expect("a whole body").to_bytes();

@@ -1,7 +1,7 @@
 //! Makes the response for a caller of the answer of a gRPC service.
 
 use super::{
-    JsonCall, PendingCall, is_about_encoding,
+    CallContext, JsonCall, PendingCall, is_about_encoding,
     translated_body::{Answers, CallUpload, TranslatedBody},
 };
 use crate::{
@@ -36,15 +36,19 @@ pub(in crate::request) async fn finish(
     let PreparedAction::Forward(forward) = action else { return Ok(()) };
     let answer = std::mem::replace(response, Response::new(ResponseBody::whole(Bytes::new())));
     *response = match forward.call.take() {
-        Some(call) => call.finish(answer, context).await?,
-        None => watch_upload(answer, context),
+        Some(call) => call.finish(answer, CallContext::of(context)).await?,
+        None => watch_upload(answer, CallContext::of(context)),
     };
     Ok(())
 }
 
 impl PendingCall {
     /// The response is complete if the method sends one message, and otherwise goes on as messages come.
-    async fn finish(self, response: Response<ResponseBody>, context: &RequestContext) -> Result<Response<ResponseBody>, Rejection> {
+    pub(in crate::request) async fn finish(
+        self,
+        response: Response<ResponseBody>,
+        context: CallContext<'_>,
+    ) -> Result<Response<ResponseBody>, Rejection> {
         if !transcoding::is_grpc_content(response.headers()) {
             // Something before the service has answered, and has not done so by gRPC.
             return Ok(response);
@@ -60,7 +64,7 @@ impl PendingCall {
 }
 
 /// Has a call of gRPC end with a status if the rest of its body is refused. Other responses stay as they are.
-fn watch_upload(response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
+fn watch_upload(response: Response<ResponseBody>, context: CallContext<'_>) -> Response<ResponseBody> {
     let kind = response.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
     let has_fixed_end = || response.headers().contains_key(STATUS) || response.headers().contains_key(header::CONTENT_LENGTH);
     if kind.is_none_or(|rest| rest.starts_with(b"-")) || has_fixed_end() {

@@ -3,7 +3,7 @@
 use crate::{
     outbound::request_body::{UploadFailure, UploadStatus},
     protocol::transcoding::{AnswerStream, BadAnswer, ConnectStream, DEADLINE_EXCEEDED, GrpcStatus, UNAVAILABLE, end_of_stream},
-    request::{RequestContext, grpc_web::WebForm, rejection::Rejection, response_body::ResponseError},
+    request::{grpc_call::CallContext, grpc_web::WebForm, rejection::Rejection, response_body::ResponseError},
     telemetry::request_id::RequestId,
 };
 use bytes::Bytes;
@@ -28,8 +28,8 @@ pub(super) struct CallUpload {
 }
 
 impl CallUpload {
-    pub(super) fn of(context: &RequestContext) -> Self {
-        Self { status: context.attempts.upload.clone(), request_id: context.request_id().clone() }
+    pub(super) fn of(context: CallContext<'_>) -> Self {
+        Self { status: context.upload.cloned(), request_id: context.request_id.clone() }
     }
 
     /// Why shoal has ended the body. `None` if it has not.

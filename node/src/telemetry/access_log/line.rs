@@ -50,6 +50,8 @@ pub struct AccessLogLine<'a> {
     pub retries: u32,
     /// All attempts if there was more than one or one failed, else none.
     pub attempts: &'a [AttemptRecord],
+    /// What the cache did, and why it did not store the response.
+    pub cache: Option<(&'static str, Option<&'static str>)>,
     /// The limit that refused.
     pub limit: Option<&'a str>,
     /// Name of the client, and id of its API key.
@@ -211,6 +213,10 @@ impl AccessLogPolicy {
         optional(out, b",\"upstream\":", line.upstream);
         count(out, b",\"retries\":", line.retries.into());
         attempts::encode(line.attempts, out);
+        if let Some((result, not_stored)) = line.cache {
+            field(out, b",\"cache\":", result);
+            optional(out, b",\"not_stored\":", not_stored);
+        }
         optional(out, b",\"limit\":", line.limit);
         optional(out, b",\"client\":", line.client);
         optional(out, b",\"key\":", line.key);

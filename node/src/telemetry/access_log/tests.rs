@@ -146,6 +146,7 @@ fn write(log: &AccessLog, policy: &AccessLogPolicy, path: &str) {
         upstream: None,
         retries: 0,
         attempts: &[],
+        cache: None,
         limit: None,
         client: None,
         key: None,

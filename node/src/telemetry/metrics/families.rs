@@ -260,6 +260,21 @@ families! {
     /// Series beyond `max_series`, which are counted under `_other`.
     METRICS_SERIES_DROPPED: Counter, Count, "shoal_metrics_series_dropped_total" {};
 
+    /// Requests with GET or HEAD on routes with `cache`: `hit`, `region` (another node had fetched it), `collapsed` (it waited for the fetch of another), `stale`, `revalidated`, `miss`, `bypass`.
+    CACHE_REQUESTS: Counter, Count, "shoal_cache_requests_total" { route: Named(Route), result: Fixed };
+    /// Responses that were not stored, by the reasons that `shoal cache` explains.
+    CACHE_NOT_STORED: Counter, Count, "shoal_cache_not_stored_total" { route: Named(Route), reason: Fixed };
+    /// Memory that stored responses and fetches under way take.
+    CACHE_USED: Gauge, Bytes, "shoal_cache_used_bytes" {};
+    /// Memory that they may take now.
+    CACHE_MEMORY: Gauge, Bytes, "shoal_cache_memory_bytes" {};
+    /// Tags that were purged: `own` by this node, `peer` by others; `gap` counts how often the cache was emptied because purges were lost.
+    CACHE_PURGES: Counter, Count, "shoal_cache_purges_total" { source: Fixed };
+    /// The share of older responses, from 0 to 1, that the purges of the last minute have removed although they were meant for others.
+    CACHE_PURGE_COLLISIONS: Gauge, Count, "shoal_cache_purge_collisions" {};
+    /// What the tier of the region has answered: `found`, `fetch` (this node fetches for all), `nothing`, or `failed`.
+    CACHE_REGION_QUESTIONS: Counter, Count, "shoal_cache_region_questions_total" { result: Fixed };
+
     /// How much the node refuses for its own sake, by cause (`memory`, `workers`): 0 nothing, 1 background requests, 2 also low ones, 3 to 12 also one to ten tenths of normal ones, 13 also new connections, 14 also critical requests.
     NODE_OVERLOAD_STEP: Gauge, Count, "shoal_node_overload_step" { cause: Fixed };
     /// Memory that counts towards the node's bound; 0 without a bound.

@@ -42,6 +42,8 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
         to.own("upstream", line.upstream);
         to.number("shoal.retries", line.retries);
         attempts(line.attempts, &mut to);
+        to.own("cache", line.cache.map(|(result, _)| result));
+        to.own("not_stored", line.cache.and_then(|(_, why)| why));
         to.own("limit", line.limit);
         to.own("client", line.client);
         to.own("key", line.key);

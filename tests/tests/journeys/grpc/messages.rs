@@ -123,3 +123,14 @@ async fn the_version_parameter_of_an_api_is_no_unknown_field() {
     assert_eq!(send(&gateway, "POST /notes.Notes/Add?api-version=v1", &[], "{\"text\":\"b\"}").await.json(), json!({ "text": "b" }));
     get(gateway.main(), "/notes/a?api-version=1&other=1").await.refuses(400, "E4002");
 }
+
+#[tokio::test]
+async fn the_json_of_a_method_is_cached_and_outlasts_its_service() {
+    let Some(notes) = Notes::start().await else { return };
+    let gateway = notes.behind(PROTO, "cache = { ttl = \"1m\" }").await;
+    let first = send(&gateway, "GET /notes/a", &[], "").await;
+    notes.server.end().await;
+    let second = send(&gateway, "GET /notes/a", &[], "").await;
+    assert_eq!((first.status, second.status, second.json()), (200, 200, first.json()));
+    assert!(second.fields.get("cache-status").is_some_and(|status| status.starts_with("shoal; hit")), "{second:?}");
+}

@@ -15,7 +15,7 @@ pub(crate) enum HeaderEdit {
 }
 
 impl HeaderEdit {
-    fn name(&self) -> &HeaderName {
+    pub(crate) fn name(&self) -> &HeaderName {
         match self {
             Self::Remove(name) | Self::Set(name, _) | Self::Add(name, _) | Self::AddIfAbsent(name, _) | Self::SetIfPresent(name, _) => name,
         }

@@ -116,6 +116,7 @@ fn line(headers: &HeaderMap) -> AccessLogLine<'_> {
         upstream_duration: None,
         service: None,
         upstream: None,
+        cache: None,
         retries: 0,
         attempts: &[],
         limit: None,

@@ -1,0 +1,153 @@
+//! Checks `[cache]`, and `cache` and `purge` of a route.
+
+use super::header_edits::value_template;
+use crate::{
+    AuthMethod, AuthProvider, CacheConfig, CachePolicy, CacheSharing, HeaderEditValue, LimitMode, PathPattern, RegionTier, RequestRewrite,
+    RequestVariable, ValueTemplate, ValueTemplatePart,
+    file::{ConfigReader, RouteTable, cache::NodeCacheTable},
+    problem::codes,
+    source_text::{Span, Spanned},
+};
+use http::{HeaderName, Method};
+use std::{sync::Arc, time::Duration};
+
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The most entries of `tags` or `purge`.
+const TAGS_MAX: usize = 16;
+
+pub(super) fn node_cache(table: &NodeCacheTable, has_redis: bool, r: &mut ConfigReader<'_>) -> CacheConfig {
+    if table.wait.value > WAIT_MAX {
+        let problem = r.problems.error(codes::OUT_OF_RANGE, table.wait.at, "a request waits at most 1s for the tier of its region");
+        problem.help("write a shorter time, such as \"100ms\"");
+    }
+    if table.region.value == RegionTier::Redis && !r.has_cluster {
+        let message = "region = \"redis\" needs a [cluster], whose key encrypts the entries and whose members tell each other of purges";
+        r.problems.error(codes::MISSING_KEY, table.region.at, message).help("add [cluster], or take `region` away");
+    } else if table.region.value == RegionTier::Redis && !has_redis {
+        let problem = r.problems.warning(codes::NO_EFFECT, table.region.at, "there is no [redis], so each node fetches for itself");
+        problem.help("add [redis] with address = \"redis.internal:6379\"");
+    }
+    let memory = table.memory.map(|size| size.value.0);
+    if memory.is_some_and(|memory| table.body_max.0.0 > memory.0 / 16) && table.meta.is_written("body_max") {
+        let problem = r.problems.warning(codes::NO_EFFECT, table.body_max.at, "no body is stored that takes over a sixteenth of `memory`");
+        problem.help("raise `memory`, or lower `body_max`");
+    }
+    CacheConfig {
+        memory,
+        body_max: table.body_max.0,
+        region: table.region.value,
+        wait: table.wait.value,
+        stale_ok: table.stale_ok.map(|it| it.value),
+    }
+}
+
+/// `None` if the route stores nothing.
+pub(super) fn policy(
+    route: &RouteTable,
+    providers: &[Arc<AuthProvider>],
+    request: Option<&RequestRewrite>,
+    r: &mut ConfigReader<'_>,
+) -> Option<Arc<CachePolicy>> {
+    let (table, at) = (route.cache.0.as_ref()?, route.cache.at);
+    let matched = &route.r#match.as_ref()?.parsed;
+    let useless = if route.redirect.is_some() || route.respond.is_some() {
+        Some(("`cache` has no effect on a route without a service", "take it away"))
+    } else if !matched.methods.is_empty() && !matched.methods.contains(&Method::GET) {
+        Some(("only responses to GET are stored, which this route does not take", "take it away; a write purges its path without it"))
+    } else {
+        None
+    };
+    if let Some((message, help)) = useless {
+        // `[defaults]` is meant for the routes that can use it.
+        if route.meta.is_written("cache") {
+            r.problems.warning(codes::NO_EFFECT, at, message).help(help);
+        }
+        return None;
+    }
+    let per = match &table.per {
+        Some(written) => written.value.clone(),
+        None if providers.is_empty() => CacheSharing::Anonymous,
+        None => CacheSharing::Caller,
+    };
+    check_sharing(&per, table.per.as_ref().map_or(at, |written| written.at), providers, request, r);
+    let vary = table.vary.0.iter().filter_map(|name| varied_header(name, providers, r)).collect();
+    Some(Arc::new(CachePolicy {
+        ttl: table.ttl.map(|it| it.value),
+        per,
+        vary,
+        tags: tags(&table.tags.0, Some(&matched.path), r),
+        stale_while_revalidate: table.stale_while_revalidate.0,
+        stale_if_error: table.stale_if_error.0,
+    }))
+}
+
+fn varied_header(name: &Spanned<Arc<str>>, providers: &[Arc<AuthProvider>], r: &mut ConfigReader<'_>) -> Option<HeaderName> {
+    let header = r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some)?;
+    if let Some(provider) = providers.iter().find(|provider| provider.header == header) {
+        let message = format!("provider `{}` may remove `{header}` before the cache sees it", provider.name);
+        r.problems.error(codes::CONTRADICTION, name.at, message).help("take it away, and write per = \"caller\"");
+    }
+    Some(header)
+}
+
+fn check_sharing(
+    per: &CacheSharing,
+    at: Span,
+    providers: &[Arc<AuthProvider>],
+    request: Option<&RequestRewrite>,
+    r: &mut ConfigReader<'_>,
+) {
+    let names_callers = !matches!(per, CacheSharing::Anonymous | CacheSharing::All);
+    let has_tokens = providers.iter().any(|provider| matches!(provider.method, AuthMethod::Token(_)));
+    if names_callers && providers.is_empty() {
+        let message = format!("per = \"{per}\" needs to know the caller, and this route has no authentication");
+        r.problems.error(codes::CONTRADICTION, at, message).help("add `auth`, or take `per` away");
+    } else if matches!(per, CacheSharing::Claim(_)) && !has_tokens {
+        let problem = r.problems.error(codes::CONTRADICTION, at, "only tokens have claims, and no provider of this route takes any");
+        problem.help("write per = \"client\" or \"caller\"");
+    } else if let Some(shadow) = providers.iter().find(|provider| provider.mode == LimitMode::Shadow && *per == CacheSharing::Caller) {
+        let message = format!("nothing is stored for single callers while provider `{}` is in shadow mode", shadow.name);
+        r.problems.warning(codes::NO_EFFECT, at, message).help("write per = \"all\" if all callers get the same response");
+    }
+    let edits = request.iter().flat_map(|request| request.headers.set.iter().chain(&request.headers.add));
+    let templates =
+        edits.filter_map(|(_, value)| if let HeaderEditValue::Template { template, .. } = value { Some(template) } else { None });
+    let mut parts = templates.chain(request.iter().flat_map(|request| &request.query_templates).map(|(_, it)| it)).flat_map(|it| &it.0);
+    let is_personal = |part: &&ValueTemplatePart| {
+        use RequestVariable::{Client, ClientIp, ClientRef};
+        matches!(part, ValueTemplatePart::Claim(_) | ValueTemplatePart::Variable(Client | ClientRef | ClientIp))
+    };
+    if let Some(part) = parts.find(is_personal).filter(|_| *per == CacheSharing::All) {
+        let message =
+            format!("the endpoint is sent {}, so only callers with the same value share a response", ValueTemplate(vec![part.clone()]));
+        r.problems
+            .warning(codes::NO_EFFECT, at, message)
+            .help("take the placeholder out of `request` if the response does not depend on it");
+    }
+}
+
+/// The tags that a write by this route purges.
+pub(super) fn purged_tags(route: &RouteTable, r: &mut ConfigReader<'_>) -> Vec<ValueTemplate> {
+    let Some(matched) = route.r#match.as_ref().map(|written| &written.parsed) else { return Vec::new() };
+    if !route.purge.0.is_empty() && !matched.methods.is_empty() && matched.methods.iter().all(Method::is_safe) {
+        let problem = r.problems.warning(codes::NO_EFFECT, route.purge.at, "only writes purge, and this route takes none");
+        problem.help("write `purge` into the route for POST, PUT, PATCH or DELETE");
+    }
+    tags(&route.purge.0, Some(&matched.path), r)
+}
+
+fn tags(written: &[Spanned<Arc<str>>], path: Option<&PathPattern>, r: &mut ConfigReader<'_>) -> Vec<ValueTemplate> {
+    if let Some(excess) = written.get(TAGS_MAX) {
+        let problem = r.problems.error(codes::OUT_OF_RANGE, excess.at, format!("a route has at most {TAGS_MAX} tags"));
+        problem.help("have the endpoint send more in `Cache-Tag`");
+    }
+    let tag = |text: &Spanned<Arc<str>>| {
+        if text.is_empty() || text.contains(|it: char| it.is_whitespace() || it == ',') {
+            let problem = r.problems.error(codes::BAD_TEXT, text.at, "a tag cannot be empty or have spaces or commas");
+            problem.help("write each tag on its own, as in [\"products\", \"product:{id}\"]");
+        }
+        value_template(text, text.at, false, path, r).unwrap_or_else(|| ValueTemplate(vec![ValueTemplatePart::Literal(text.value.clone())]))
+    };
+    written.iter().map(tag).collect()
+}

@@ -1,0 +1,87 @@
+//! Which responses a route stores and for whom, and what a node spends on them.
+
+use super::{serialize_duration, serialize_duration_or_forever, serialize_duration_or_none};
+use crate::{ByteSize, ValueTemplate};
+use http::HeaderName;
+use serde::{Serialize, Serializer};
+use std::{fmt, sync::Arc, time::Duration};
+
+/// `cache` of a route.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct CachePolicy {
+    /// How long a response is fresh if its endpoint does not say.
+    #[serde(serialize_with = "serialize_duration_or_none")]
+    pub ttl: Option<Duration>,
+    pub per: CacheSharing,
+    /// Headers of the request that are in every key.
+    #[serde(serialize_with = "super::header_names")]
+    pub vary: Vec<HeaderName>,
+    pub tags: Vec<ValueTemplate>,
+    /// These two count where a response has no directive of that name.
+    #[serde(serialize_with = "serialize_duration")]
+    pub stale_while_revalidate: Duration,
+    #[serde(serialize_with = "serialize_duration")]
+    pub stale_if_error: Duration,
+}
+
+/// Which callers get the same stored response.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum CacheSharing {
+    /// On a route without authentication: all, unless a request has a credential for the endpoint.
+    #[default]
+    Anonymous,
+    Caller,
+    Client,
+    /// Callers whose tokens have the same value of this claim.
+    Claim(Arc<str>),
+    All,
+}
+
+/// `[cache]`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct CacheConfig {
+    /// `None` means [`CacheConfig::MEMORY_DEFAULT`], or less on a node with little memory.
+    pub memory: Option<ByteSize>,
+    pub body_max: ByteSize,
+    pub region: RegionTier,
+    #[serde(serialize_with = "serialize_duration")]
+    pub wait: Duration,
+    #[serde(serialize_with = "serialize_duration_or_forever")]
+    pub stale_ok: Option<Duration>,
+}
+
+/// What a node asks before it fetches a response itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RegionTier {
+    Peers,
+    Redis,
+    None,
+}
+
+impl CacheConfig {
+    pub const MEMORY_DEFAULT: u64 = 256 << 20;
+
+    /// The bytes that the cache may take on a node with this bound for all of its memory.
+    pub fn memory_within(&self, node_bound: Option<u64>) -> u64 {
+        self.memory.map_or_else(|| node_bound.map_or(u64::MAX, |bound| bound / 4).min(Self::MEMORY_DEFAULT), |written| written.0)
+    }
+}
+
+impl fmt::Display for CacheSharing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Anonymous => f.write_str("anonymous"),
+            Self::Caller => f.write_str("caller"),
+            Self::Client => f.write_str("client"),
+            Self::Claim(name) => write!(f, "claim:{name}"),
+            Self::All => f.write_str("all"),
+        }
+    }
+}
+
+impl Serialize for CacheSharing {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}

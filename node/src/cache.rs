@@ -1,0 +1,163 @@
+//! The responses that a node has stored, and the rules of RFC 9111 by which it stores and uses them. `request/cache.rs` runs them for a
+//! request.
+//!
+//! `directives`, `storing`, `reuse`, `conditions` and `vary` decide. `store` has the memory, `fetches` the fetches under way, and
+//! `purge_times` what was purged when. `tier` is what the nodes of a region share responses by.
+
+pub(crate) mod conditions;
+pub(crate) mod directives;
+pub(crate) mod fetches;
+pub(crate) mod key;
+pub(crate) mod outcome;
+mod purge_times;
+pub(crate) mod reuse;
+pub(crate) mod store;
+pub(crate) mod stored_response;
+pub(crate) mod storing;
+pub(crate) mod tags;
+pub(crate) mod tier;
+pub(crate) mod vary;
+
+use self::{
+    fetches::Fetches,
+    key::{CacheKey, CacheSecret},
+    purge_times::PurgeTimes,
+    store::{Item, Store},
+    stored_response::StoredResponse,
+    tags::Tag,
+    tier::SharedItem,
+};
+use crate::telemetry::metrics::{CacheMetrics, Metrics};
+use arc_swap::ArcSwap;
+use cluster::{
+    World, planted,
+    purges::{Purge, PurgeLogs, PurgeMessage, PurgePosition, REMEMBERED_FOR},
+};
+use config::CacheConfig;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::sync::Notify;
+
+/// How long after the beginning of its fetch a response is used at most. A node that is cut off for longer would miss purges.
+const USED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+const _: () = assert!(USED_FOR.as_secs() < REMEMBERED_FOR.as_secs());
+
+/// It outlives revisions.
+pub(crate) struct ResponseCache {
+    world: Arc<dyn World>,
+    /// That of the cluster, once the node has its keyring.
+    pub(crate) secret: ArcSwap<CacheSecret>,
+    pub(crate) store: Store,
+    pub(crate) fetches: Arc<Fetches>,
+    pub(crate) metrics: CacheMetrics,
+    purge_times: PurgeTimes,
+    /// `None` without a cluster.
+    logs: Option<Mutex<PurgeLogs>>,
+    /// Notifies all that wait whenever the logs have grown.
+    pub(crate) logs_grown: Notify,
+}
+
+/// A response that has not been purged, unless softly.
+pub(crate) struct Usable {
+    pub(crate) response: Arc<StoredResponse>,
+    pub(crate) softly_purged: Option<Instant>,
+}
+
+impl ResponseCache {
+    pub(crate) fn new(world: &Arc<dyn World>, config: &CacheConfig, metrics: &Arc<Metrics>, has_cluster: bool) -> Self {
+        Self {
+            world: world.clone(),
+            secret: ArcSwap::from_pointee(CacheSecret::random(&**world)),
+            store: Store::new(config),
+            fetches: Arc::default(),
+            metrics: CacheMetrics::new(metrics),
+            purge_times: PurgeTimes::new(world.now(), world.random_u64()),
+            logs: has_cluster.then(Mutex::default),
+            logs_grown: Notify::new(),
+        }
+    }
+
+    /// `None` if the response was purged or is too old.
+    #[inline]
+    pub(crate) fn check(&self, response: Arc<StoredResponse>, now: Instant) -> Option<Usable> {
+        let (tags, began) = (&response.tags, response.began);
+        let is_usable = now.saturating_duration_since(began) < USED_FOR && !self.purge_times.is_purged(tags, began);
+        let softly_purged = self.purge_times.softly_purged(tags, began);
+        is_usable.then_some(Usable { response, softly_purged })
+    }
+
+    /// What has one of these tags is purged, if only softly, unless its fetch began after this time.
+    pub(crate) fn last_purge(&self, tags: &[Tag]) -> Instant {
+        self.purge_times.last(tags)
+    }
+
+    /// Stores a response, unless it was purged while it was fetched. Returns whether it did.
+    pub(crate) fn insert(&self, response: &Arc<StoredResponse>) -> bool {
+        let is_current = !self.purge_times.is_purged(&response.tags, response.began);
+        if is_current {
+            self.store.insert_response(response);
+        }
+        is_current
+    }
+
+    /// Stores what another node has fetched.
+    pub(crate) fn insert_shared(&self, item: SharedItem, asked_for: CacheKey) {
+        match item {
+            SharedItem::Response(response) if response.variant == asked_for || response.key == asked_for => _ = self.insert(&response),
+            SharedItem::Response(_) => {}
+            SharedItem::Varies(names) => self.store.insert(asked_for, Item::Varies(names)),
+        }
+    }
+
+    /// Purges here at once, and has the other members told. Returns the position that they have to reach.
+    pub(crate) fn purge(&self, purges: &[Purge]) -> Option<PurgePosition> {
+        let now = self.world.now();
+        self.purge_times.record(purges, now);
+        self.metrics.count_purges("own", purges.len());
+        let position = self.logs()?.add(purges, self.world.random_u64(), now);
+        self.logs_grown.notify_waiters();
+        Some(position)
+    }
+
+    /// Makes the purges that a peer has sent. Returns the replies.
+    pub(crate) fn receive_purges(&self, message: PurgeMessage, is_from_other_region: bool) -> Vec<PurgeMessage> {
+        // The lock is held until they are made, so that no position is confirmed before.
+        let Some(mut logs) = self.logs() else { return Vec::new() };
+        let now = self.world.now();
+        let mut received = logs.receive(message, is_from_other_region, now);
+        self.metrics.count_purges("peer", received.purges.len());
+        if received.has_gap {
+            received.purges.push(Tag::ALL.purge(false));
+            self.metrics.count_purges("gap", 1);
+        }
+        if !received.purges.is_empty() {
+            if !planted("purges-unmade") {
+                self.purge_times.record(&received.purges, now);
+            }
+            self.logs_grown.notify_waiters();
+        }
+        received.replies
+    }
+
+    /// Waits until this node has made all purges before the position.
+    pub(crate) async fn reach(&self, position: PurgePosition) {
+        loop {
+            let grown = self.logs_grown.notified();
+            if self.logs().is_none_or(|logs| logs.has_reached(position)) {
+                return;
+            }
+            grown.await;
+        }
+    }
+
+    pub(crate) fn logs(&self) -> Option<MutexGuard<'_, PurgeLogs>> {
+        self.logs.as_ref().map(|logs| logs.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The share of responses, from 0 to 1, that the purges of the last minute have removed although they were meant for others.
+    pub(crate) fn purge_collisions(&self) -> f64 {
+        self.purge_times.collisions(self.world.now())
+    }
+}

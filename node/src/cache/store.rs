@@ -1,0 +1,268 @@
+//! The memory of the cache: what is stored under which key, and how much of it there may be.
+//!
+//! quick_cache evicts what was asked for once before what was asked for often, so endless URLs or variants do not push that out.
+
+use super::{
+    key::CacheKey,
+    stored_response::{StoredResponse, allocated},
+    tags::Tag,
+};
+use bytes::Bytes;
+use config::CacheConfig;
+use http::HeaderName;
+use quick_cache::{OptionsBuilder, Weighter, sync::DefaultLifecycle};
+use std::{
+    hash::{BuildHasherDefault, Hasher},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+/// The number of shards does not follow the machine, which would make simulations differ.
+const SHARDS_MAX: u64 = 4;
+
+/// The share of a shard for what has been asked for again. An item that does not fit into the rest pushes some of that out.
+const HOT_SHARE: f64 = 0.8;
+
+/// What quick_cache takes for an item and for the memory of an evicted one, with its spare room.
+const ITEM_OVERHEAD: usize = 320;
+
+/// The size of an item by which quick_cache reckons how many evicted keys it remembers.
+const USUAL_ITEM: usize = 4096;
+
+/// How long the cache stays at a quarter of its size after the node was short of memory.
+const SHRUNK_FOR: Duration = Duration::from_secs(60);
+
+pub(super) type KeyedCache<V, W> = quick_cache::sync::Cache<CacheKey, V, W, BuildHasherDefault<KeyHasher>>;
+
+pub(crate) struct Store {
+    items: KeyedCache<Item, ItemWeight>,
+    sizing: Mutex<Sizing>,
+    memory: AtomicUsize,
+    body_max: AtomicUsize,
+    /// The bytes of fetches under way, which may take an eighth of the memory.
+    reserved: Arc<AtomicUsize>,
+}
+
+#[derive(Clone)]
+pub(crate) enum Item {
+    Response(Arc<StoredResponse>),
+    /// The responses of this URL are stored under keys that also have these headers of the request.
+    Varies(Arc<[HeaderName]>),
+    /// A body in one coding, and the tag of its route.
+    Compressed(Bytes, Tag),
+}
+
+struct Sizing {
+    config: CacheConfig,
+    node_bound: Option<u64>,
+    shrunk_until: Option<Instant>,
+}
+
+/// Memory for a body that is being fetched, until it is dropped.
+pub(crate) struct Reservation {
+    reserved: Arc<AtomicUsize>,
+    bytes: usize,
+    max: usize,
+}
+
+impl Store {
+    pub(super) fn new(config: &CacheConfig) -> Self {
+        let memory = config.memory_within(None);
+        let shards = 1 << (memory / 16 / config.body_max.0).clamp(1, SHARDS_MAX).ilog2();
+        let store = Self {
+            items: keyed_cache(shards, memory as usize / USUAL_ITEM, memory, ItemWeight),
+            sizing: Mutex::new(Sizing { config: config.clone(), node_bound: None, shrunk_until: None }),
+            memory: 0.into(),
+            body_max: 0.into(),
+            reserved: Arc::default(),
+        };
+        store.resize(|_| {});
+        store
+    }
+
+    pub(crate) fn set_config(&self, config: &CacheConfig) {
+        self.resize(|sizing| sizing.config = config.clone());
+    }
+
+    /// Tells it the bound for all memory of the node, and whether the node is near it.
+    pub(crate) fn set_node_memory(&self, bound: Option<u64>, is_short: bool, now: Instant) {
+        self.resize(|sizing| {
+            sizing.node_bound = bound;
+            sizing.shrunk_until = if is_short { Some(now + SHRUNK_FOR) } else { sizing.shrunk_until.filter(|until| now < *until) };
+        });
+    }
+
+    fn resize(&self, change: impl FnOnce(&mut Sizing)) {
+        let mut sizing = self.sizing.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut sizing);
+        let memory = sizing.config.memory_within(sizing.node_bound) as usize / if sizing.shrunk_until.is_some() { 4 } else { 1 };
+        self.body_max.store((sizing.config.body_max.0 as usize).min(memory / 16), Relaxed);
+        if self.memory.swap(memory, Relaxed) != memory {
+            // The rest is for fetches, and for what the allocator keeps of evicted bodies: a share, and some pages for each worker.
+            self.items.set_capacity((memory / 4 * 3 - (memory / 8).min(8 << 20)) as u64);
+        }
+    }
+
+    pub(crate) fn memory(&self) -> usize {
+        self.memory.load(Relaxed)
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.items.weight() as usize + self.reserved.load(Relaxed)
+    }
+
+    pub(crate) fn body_max(&self) -> usize {
+        self.body_max.load(Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, key: CacheKey) -> Option<Item> {
+        self.items.get(&key)
+    }
+
+    /// Does not count as a use.
+    pub(crate) fn peek(&self, key: CacheKey) -> Option<Item> {
+        self.items.peek(&key)
+    }
+
+    pub(crate) fn insert(&self, key: CacheKey, item: Item) {
+        self.items.insert(key, item);
+    }
+
+    /// Of two fetches that end in the other order, the later one stays.
+    pub(super) fn insert_response(&self, response: &Arc<StoredResponse>) {
+        if matches!(self.peek(response.variant), Some(Item::Response(known)) if known.began > response.began) {
+            return;
+        }
+        self.insert(response.variant, Item::Response(response.clone()));
+        if !response.vary.is_empty() {
+            self.insert(response.key, Item::Varies(response.vary.clone()));
+        }
+    }
+
+    pub(crate) fn remove(&self, response: &Arc<StoredResponse>) {
+        self.items.remove_if(&response.variant, |item| matches!(item, Item::Response(known) if Arc::ptr_eq(known, response)));
+    }
+
+    pub(crate) fn reserve(&self) -> Reservation {
+        Reservation { reserved: self.reserved.clone(), bytes: 0, max: self.memory() / 8 }
+    }
+
+    /// All items, with the bytes that each takes.
+    pub(crate) fn items(&self) -> impl Iterator<Item = (Item, u64)> {
+        self.items.iter().map(|(key, item)| (ItemWeight.weight(&key, &item), item)).map(|(bytes, item)| (item, bytes))
+    }
+}
+
+impl Reservation {
+    /// Makes it this large. Returns `false` if there is no room.
+    pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
+        let more = bytes.saturating_sub(self.bytes);
+        let has_room = self.reserved.fetch_update(Relaxed, Relaxed, |all| Some(all + more).filter(|all| *all <= self.max)).is_ok();
+        self.bytes += if has_room { more } else { 0 };
+        has_room
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.reserved.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+pub(super) fn keyed_cache<V: Clone, W: Weighter<CacheKey, V> + Clone>(
+    shards: usize,
+    items: usize,
+    weight: u64,
+    weighter: W,
+) -> KeyedCache<V, W> {
+    let mut options = OptionsBuilder::new();
+    options.shards(shards).estimated_items_capacity(items).weight_capacity(weight).hot_allocation(HOT_SHARE);
+    KeyedCache::with_options(options.build().expect("both sizes are set"), weighter, BuildHasherDefault::new(), DefaultLifecycle::default())
+}
+
+#[derive(Clone)]
+struct ItemWeight;
+
+impl Weighter<CacheKey, Item> for ItemWeight {
+    fn weight(&self, _: &CacheKey, item: &Item) -> u64 {
+        let own = match item {
+            Item::Response(response) => response.weight(),
+            Item::Varies(names) => names.iter().map(|name| name.as_str().len() + 80).sum(),
+            Item::Compressed(body, _) => allocated(body.len()) + 32,
+        };
+        (own + ITEM_OVERHEAD) as u64
+    }
+}
+
+/// A key is a hash already.
+#[derive(Default)]
+pub(super) struct KeyHasher(u64);
+
+impl Hasher for KeyHasher {
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("a key is a number");
+    }
+
+    fn write_u128(&mut self, key: u128) {
+        self.0 = key as u64;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "an instant to count from")]
+mod tests {
+    use super::*;
+    use crate::cache::key::KeyWriter;
+    use config::{ByteSize, RegionTier};
+
+    const MIB: usize = 1 << 20;
+
+    fn store(memory: Option<usize>) -> Store {
+        let (memory, body_max) = (memory.map(|it| ByteSize(it as u64)), ByteSize(MIB as u64));
+        Store::new(&CacheConfig { memory, body_max, region: RegionTier::None, wait: Duration::ZERO, stale_ok: None })
+    }
+
+    #[test]
+    fn endless_keys_stay_within_the_memory_and_do_not_push_out_what_is_asked_for_often() {
+        for (size, count) in [(1000, 50_000), (MIB, 200)] {
+            let (store, bytes) = (store(Some(16 * MIB)), Bytes::from(vec![0; size]));
+            let ask = |name: String, size| {
+                let key = KeyWriter::without_secret().add(name).finish();
+                store.get(key).is_some() || (store.insert(key, Item::Compressed(bytes.slice(..size), Tag::ALL)), false).1
+            };
+            let often = || (0..500).filter(|number| ask(format!("often {number}"), 1000)).count();
+            assert_eq!([often(), often(), often()], [0, 500, 500]);
+            (0..count).for_each(|number| _ = ask(format!("once {number}"), size));
+            assert_eq!(often(), 500, "after bodies of {size} bytes");
+            assert!(store.used() <= 16 * MIB);
+        }
+    }
+
+    #[test]
+    fn the_cache_gives_way_on_a_node_with_little_memory() {
+        let (store, now) = (store(None), Instant::now());
+        let after = |is_short, later| (store.set_node_memory(Some(64 * MIB as u64), is_short, now + later), store.memory() / MIB).1;
+        assert_eq!(store.memory() / MIB, 256);
+        assert_eq!(
+            [after(false, Duration::ZERO), after(true, Duration::ZERO), after(false, SHRUNK_FOR / 2), after(false, SHRUNK_FOR)],
+            [16, 4, 4, 16]
+        );
+    }
+
+    #[test]
+    fn fetches_under_way_take_at_most_an_eighth() {
+        let store = store(Some(8 * MIB));
+        let (mut first, mut second) = (store.reserve(), store.reserve());
+        assert!(first.grow_to(MIB) && !second.grow_to(1));
+        drop(first);
+        assert!(second.grow_to(MIB));
+    }
+}

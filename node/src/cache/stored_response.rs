@@ -1,0 +1,95 @@
+//! A response in the cache, and the memory that it takes.
+
+use super::{key::CacheKey, storing::Freshness, tags::Tag};
+use crate::protocol::header_map;
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use std::{sync::Arc, time::Instant};
+
+/// Room for the headers that each response gets on its way to the caller.
+const ADDED_MAX: usize = 6;
+
+/// It never changes. A validation makes another one with the same body.
+pub(crate) struct StoredResponse {
+    /// The key of the URL, and that of this variant. They are equal if `vary` is empty.
+    pub(crate) key: CacheKey,
+    pub(crate) variant: CacheKey,
+    pub(crate) vary: Arc<[HeaderName]>,
+    pub(crate) status: StatusCode,
+    pub(crate) head: StoredHead,
+    pub(crate) body: StoredBody,
+    /// The first is that of the route.
+    pub(crate) tags: Box<[Tag]>,
+    /// Not later than the beginning of its fetch. Purges are compared with it.
+    pub(crate) began: Instant,
+    /// When its head came.
+    pub(crate) received: Instant,
+    pub(crate) freshness: Freshness,
+}
+
+/// Headers whose values lie in one block of their own. Those of a received head would keep the buffer of its connection alive.
+pub(crate) struct StoredHead {
+    /// Names and values in turn, each followed by a line feed.
+    pub(super) block: Bytes,
+    fields: Box<[(HeaderName, HeaderValue)]>,
+}
+
+#[derive(Clone)]
+pub(crate) struct StoredBody {
+    pub(crate) bytes: Bytes,
+    /// Random. Its compressed forms are stored under it.
+    pub(crate) id: u64,
+}
+
+impl StoredHead {
+    /// Leaves out what each response gets anew.
+    pub(crate) fn new(headers: &HeaderMap) -> Self {
+        let kept = headers.iter().filter(|(name, _)| ![header::AGE, header::CONTENT_LENGTH].contains(name));
+        let pieces: Vec<&[u8]> = kept.flat_map(|(name, value)| [name.as_str().as_bytes(), b"\n", value.as_bytes(), b"\n"]).collect();
+        Self::parse(pieces.concat().into_boxed_slice().into()).expect("no name or value has a line feed")
+    }
+
+    pub(super) fn parse(block: Bytes) -> Option<Self> {
+        let (mut lines, mut fields) = (block.split(|byte| *byte == b'\n'), Vec::new());
+        while let (Some(name), Some(value)) = (lines.next(), lines.next()) {
+            fields.push((HeaderName::from_bytes(name).ok()?, HeaderValue::from_maybe_shared(block.slice_ref(value)).ok()?));
+        }
+        Some(Self { fields: fields.into(), block })
+    }
+
+    pub(crate) fn get(&self, wanted: &HeaderName) -> Option<&HeaderValue> {
+        self.fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| value)
+    }
+
+    pub(crate) fn to_headers(&self) -> HeaderMap {
+        let mut headers = header_map::with_capacity(self.fields.len() + ADDED_MAX);
+        self.fields.iter().for_each(|(name, value)| _ = headers.append(name, value.clone()));
+        headers
+    }
+
+    /// With the headers of a 304 in place of its own (RFC 9111, section 3.2), except those that describe the stored bytes.
+    pub(crate) fn updated_by(&self, newer: &HeaderMap) -> HeaderMap {
+        let mut headers = self.to_headers();
+        let newer =
+            || newer.iter().filter(|(name, _)| ![header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::CONTENT_RANGE].contains(name));
+        newer().for_each(|(name, _)| _ = headers.remove(name));
+        newer().for_each(|(name, value)| _ = headers.append(name, value.clone()));
+        headers
+    }
+}
+
+impl StoredResponse {
+    /// The bytes of all its allocations.
+    pub(super) fn weight(&self) -> usize {
+        let StoredHead { block, fields } = &self.head;
+        // A name that is no standard one has an allocation and a count of references.
+        let names: usize = fields.iter().map(|(name, _)| name).chain(&*self.vary).map(|name| name.as_str().len() + 40).sum();
+        let parts = [size_of::<Self>() + 16, block.len(), size_of_val(&**fields), self.body.bytes.len(), size_of_val(&*self.tags)];
+        parts.into_iter().map(allocated).sum::<usize>() + names + size_of_val(&*self.vary) + 96
+    }
+}
+
+/// What the allocator takes for so many bytes: it has four sizes between two powers of two.
+pub(super) fn allocated(bytes: usize) -> usize {
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
+}

@@ -1,0 +1,144 @@
+//! What a node asks of its region before it fetches a response, and the form in which responses travel. The other nodes answer
+//! (`membership/cluster_node/cache_tier.rs`), or a Redis does (`outbound/redis/responses.rs`).
+//!
+//! A response travels with the time since its fetch began, which is subtracted from the time of asking. So no clocks are compared, the
+//! receiver never takes it for newer than it is, and a node that has purged refuses the old copy of one that has not.
+
+use super::{
+    fetches::{FetchFailure, FetchKey},
+    key::CacheKey,
+    stored_response::{StoredBody, StoredHead, StoredResponse},
+    storing::Freshness,
+    tags::{ENDPOINT_TAGS_MAX, Tag},
+    vary,
+};
+use bytes::Bytes;
+use cluster::BoxFuture;
+use http::{HeaderName, StatusCode};
+use prost::Message as _;
+use proto::cache::SharedResponse;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+#[derive(Clone, Copy)]
+pub(crate) struct TierQuestion {
+    pub(crate) key: FetchKey,
+    /// It decides the owner, so that all variants of a URL are at the node that has got the first.
+    pub(crate) url_key: CacheKey,
+    /// A response whose fetch began before this time is of no use.
+    pub(crate) newer_than: Instant,
+    /// How long the tier may take to say anything.
+    pub(crate) wait: Duration,
+    /// How long a fetch may take, that of another node or that of this one.
+    pub(crate) fetch_time: Duration,
+}
+
+pub(crate) enum TierAnswer {
+    /// The node fetches for itself.
+    Nothing,
+    /// The same, because the tier has not answered in time.
+    Failed,
+    Unstorable,
+    Found(SharedItem),
+    /// The node fetches for the region. Dropping the lease lets another node do that.
+    Fetch(Box<dyn TierLease>),
+}
+
+pub(crate) trait TierLease: Send + Sync {
+    fn end(self: Box<Self>, result: Result<Arc<StoredResponse>, FetchFailure>) -> BoxFuture<'static, ()>;
+}
+
+pub(crate) enum SharedItem {
+    Response(Arc<StoredResponse>),
+    Varies(Arc<[HeaderName]>),
+}
+
+impl TierAnswer {
+    /// The result in metrics.
+    pub(crate) fn as_str(&self) -> &'static str {
+        match self {
+            Self::Nothing | Self::Unstorable => "nothing",
+            Self::Failed => "failed",
+            Self::Found(_) => "found",
+            Self::Fetch(_) => "fetch",
+        }
+    }
+}
+
+impl SharedItem {
+    pub(crate) fn encode(&self) -> Bytes {
+        let names = |names: &[HeaderName]| names.iter().map(ToString::to_string).collect();
+        let message = match self {
+            Self::Varies(vary) => SharedResponse { vary: names(vary), ..SharedResponse::default() },
+            Self::Response(response) => {
+                let Freshness { initial_age, lifetime, stale_while_revalidate, stale_if_error, must_revalidate, is_public } =
+                    response.freshness;
+                SharedResponse {
+                    vary: names(&response.vary),
+                    key: key_bytes(response.key),
+                    variant: key_bytes(response.variant),
+                    status: response.status.as_u16().into(),
+                    headers: response.head.block.clone(),
+                    body: response.body.bytes.clone(),
+                    tags: response.tags.iter().map(|tag| tag.0).collect(),
+                    delay: micros(response.received.saturating_duration_since(response.began)),
+                    initial_age: micros(initial_age),
+                    lifetime: micros(lifetime),
+                    stale_while_revalidate: micros(stale_while_revalidate),
+                    stale_if_error: micros(stale_if_error),
+                    must_revalidate,
+                    is_public,
+                }
+            }
+        };
+        message.encode_to_vec().into()
+    }
+
+    /// `began` is not later than the beginning of its fetch. `random` becomes the id of its body.
+    pub(crate) fn decode(bytes: Bytes, began: Instant, now: Instant, random: u64) -> Option<Self> {
+        let message = SharedResponse::decode(bytes).ok()?;
+        if message.vary.len() > vary::NAMES_MAX || message.tags.len() > 2 * ENDPOINT_TAGS_MAX {
+            return None;
+        }
+        let vary = message.vary.iter().map(|name| name.parse().ok()).collect::<Option<_>>()?;
+        if message.status == 0 {
+            return Some(Self::Varies(vary));
+        }
+        let time = Duration::from_micros;
+        Some(Self::Response(Arc::new(StoredResponse {
+            key: read_key(&message.key)?,
+            variant: read_key(&message.variant)?,
+            vary,
+            status: StatusCode::from_u16(message.status.try_into().ok()?).ok()?,
+            // Copied, because slices would keep the whole message alive.
+            head: StoredHead::parse(Bytes::copy_from_slice(&message.headers))?,
+            body: StoredBody { bytes: Bytes::copy_from_slice(&message.body), id: random },
+            tags: message.tags.into_iter().map(Tag).collect(),
+            began,
+            received: began.checked_add(time(message.delay))?.min(now),
+            freshness: Freshness {
+                initial_age: time(message.initial_age),
+                lifetime: time(message.lifetime),
+                stale_while_revalidate: time(message.stale_while_revalidate),
+                stale_if_error: time(message.stale_if_error),
+                must_revalidate: message.must_revalidate,
+                is_public: message.is_public,
+            },
+        })))
+    }
+}
+
+pub(crate) fn key_bytes(key: CacheKey) -> Bytes {
+    Bytes::copy_from_slice(&key.to_le_bytes())
+}
+
+pub(crate) fn read_key(bytes: &[u8]) -> Option<CacheKey> {
+    bytes.try_into().ok().map(CacheKey::from_le_bytes)
+}
+
+/// Rounded up.
+pub(crate) fn micros(time: Duration) -> u64 {
+    time.as_nanos().div_ceil(1000).try_into().unwrap_or(u64::MAX)
+}

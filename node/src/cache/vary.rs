@@ -1,0 +1,80 @@
+//! Decides by which headers the responses to one URL differ, and which of them a request gets (RFC 9111, section 4.1).
+
+use super::key::{CacheKey, KeyWriter};
+use http::{HeaderMap, HeaderName, header};
+use smallvec::SmallVec;
+
+pub(super) const NAMES_MAX: usize = 32;
+
+/// The names, sorted. `None` if the response varies by everything, or by too much.
+pub(crate) fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
+    let listed =
+        response.get_all(header::VARY).into_iter().flat_map(|line| line.as_bytes().split(|byte| matches!(byte, b',' | b' ' | b'\t')));
+    let name = |text: &[u8]| HeaderName::from_bytes(text).ok().filter(|_| text != b"*");
+    let mut names: Vec<HeaderName> = listed.filter(|text| !text.is_empty()).map(name).collect::<Option<_>>()?;
+    // Endpoints often forget this one.
+    names.extend(response.contains_key(header::CONTENT_ENCODING).then_some(header::ACCEPT_ENCODING));
+    names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+    names.dedup();
+    (names.len() <= NAMES_MAX).then_some(names)
+}
+
+/// The key of the response for a request with these headers.
+pub(crate) fn variant(mut writer: KeyWriter, key: CacheKey, names: &[HeaderName], request: &HeaderMap) -> CacheKey {
+    if names.is_empty() {
+        return key;
+    }
+    writer.add(key.to_le_bytes());
+    for name in names {
+        let lines = request.get_all(name).into_iter().map(|line| line.as_bytes());
+        writer.add(name);
+        if *name == header::ACCEPT_ENCODING || *name == header::ACCEPT_LANGUAGE {
+            let entries = lines.flat_map(|line| line.split(|byte| *byte == b','));
+            let normal = |entry: &[u8]| entry.iter().filter(|byte| !byte.is_ascii_whitespace()).map(u8::to_ascii_lowercase).collect();
+            let mut entries: SmallVec<[SmallVec<[u8; 24]>; 8]> = entries.map(normal).collect();
+            // Endpoints take the first of equally weighted languages, so their order stays.
+            if *name == header::ACCEPT_ENCODING {
+                entries.sort_unstable();
+            }
+            writer.add_list(entries);
+        } else {
+            // Spaces around commas mean nothing, except within quotes.
+            writer.add_list(lines.flat_map(|line| {
+                let is_list = !line.contains(&b'"');
+                line.split(move |byte| is_list && *byte == b',').map(<[u8]>::trim_ascii)
+            }));
+        }
+    }
+    writer.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::directives::tests::headers;
+
+    #[test]
+    fn requests_share_a_variant_only_if_their_headers_mean_the_same() {
+        for (response, first, second, is_shared) in [
+            ("vary: a, B", "a: 1 | c: 1", "c: 2 | a: 1", true),
+            ("vary: a", "a: 1,2", "a: 1 | a: 2", true),
+            ("vary: a", "a: 1", "a: 2", false),
+            ("vary: a", "a: ", "", false),
+            ("vary: a, b", "a: 1", "b: 1", false),
+            ("vary: a", "a: \"1, 2\"", "a: \"1,2\"", false),
+            ("vary: accept-language", "accept-language: de, EN; q=0.5", "accept-language: de,en;q=0.5", true),
+            ("vary: accept-language", "accept-language: de, en", "accept-language: en, de", false),
+            ("content-encoding: gzip", "accept-encoding: gzip, br", "accept-encoding: br,gzip", true),
+            ("content-encoding: gzip", "accept-encoding: gzip", "", false),
+        ] {
+            let names = names(&headers(response)).expect("names");
+            let [a, b] = [first, second].map(|lines| variant(KeyWriter::without_secret(), 1, &names, &headers(lines)));
+            assert_eq!(a == b, is_shared, "{response}: {first} and {second}");
+        }
+    }
+
+    #[test]
+    fn a_response_that_varies_by_everything_has_no_variants() {
+        assert!(["vary: *", "vary: a, *", "vary:  | vary: *"].iter().all(|lines| names(&headers(lines)).is_none()));
+    }
+}

@@ -1,0 +1,144 @@
+//! `shoal cache`: what the caches of all nodes hold and do, and purges.
+
+use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, table::aligned, upstreams::report_silent};
+use crate::{
+    admin::{RouteCacheReport, request_story::text},
+    cache::outcome::{CacheResult, NotStored},
+};
+use serde_json::{Value, json};
+use std::{cmp::Reverse, fmt::Write as _};
+
+#[derive(clap::Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    #[command(flatten)]
+    admin: AdminClient,
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Verb {
+    /// Remove responses from the caches of all nodes.
+    Purge(PurgeArgs),
+}
+
+#[derive(clap::Args, Debug)]
+#[command(group = clap::ArgGroup::new("purged").required(true).multiple(true))]
+struct PurgeArgs {
+    /// A URL, or a path for all hosts. Without a query, it stands for the path with any query. May be repeated.
+    #[arg(long, group = "purged")]
+    url: Vec<String>,
+    /// A tag from `tags` of a route, or from Cache-Tag, Surrogate-Key or Cache-Groups. May be repeated.
+    #[arg(long, group = "purged")]
+    tag: Vec<String>,
+    /// The id of a route. May be repeated.
+    #[arg(long, group = "purged")]
+    route: Vec<String>,
+    /// Everything.
+    #[arg(long, group = "purged")]
+    all: bool,
+    /// Only let the responses expire, so that they can be validated, or served stale where that is allowed.
+    #[arg(long)]
+    soft: bool,
+    /// Exit with 0 instead of 7 if some members have not confirmed.
+    #[arg(long)]
+    accept_missing: bool,
+    #[command(flatten)]
+    admin: AdminClient,
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+pub(super) fn cache(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    if let Some(Verb::Purge(args)) = &args.verb {
+        return purge(args, context, terminal);
+    }
+    let page = args.admin.get("/v1/cluster/cache", context)?;
+    let routes: Vec<RouteCacheReport> = serde_json::from_value(page["routes"].clone()).unwrap_or_default();
+    match args.output {
+        OutputFormat::Json => writeln!(terminal.out, "{page:#}")?,
+        OutputFormat::Text if routes.is_empty() => {
+            writeln!(terminal.out, "no route has a cache; `cache = true` in a [[route]] gives it one")?
+        }
+        OutputFormat::Text => write!(terminal.out, "{}\n{}{}", routes_text(&routes), not_stored_text(&routes), nodes_text(&page["nodes"]))?,
+    }
+    report_silent(&page, terminal)?;
+    Ok(Exit::Ok)
+}
+
+fn purge(args: &PurgeArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let order = json!({ "urls": args.url, "tags": args.tag, "routes": args.route, "all": args.all, "soft": args.soft });
+    let done = args.admin.post("/v1/cache/purge", &order, context)?;
+    let [confirmed, unconfirmed] = ["confirmed", "unconfirmed"].map(|key| done[key].as_array().cloned().unwrap_or_default());
+    match args.output {
+        OutputFormat::Json => writeln!(terminal.out, "{done:#}")?,
+        OutputFormat::Text => writeln!(terminal.out, "purged on {}", confirmed.iter().map(text).collect::<Vec<_>>().join(", "))?,
+    }
+    for member in &unconfirmed {
+        let (name, why) = (text(&member["name"]), text(&member["why"]));
+        writeln!(terminal.err, "{name} has not confirmed: {why}; it purges once it is reachable again")?;
+    }
+    Ok(if unconfirmed.is_empty() || args.accept_missing { Exit::Ok } else { Exit::TimedOut })
+}
+
+fn routes_text(routes: &[RouteCacheReport]) -> String {
+    let words = || CacheResult::ALL.iter().map(|result| result.as_str());
+    let mut rows: Vec<Vec<String>> =
+        vec![["route", "per", "responses", "size", "spared"].into_iter().chain(words()).map(String::from).collect()];
+    for route in routes {
+        let count = |word: &str| route.requests.get(word).copied().unwrap_or_default();
+        let all: u64 = route.requests.values().sum();
+        let spared =
+            [CacheResult::Hit, CacheResult::Region, CacheResult::Collapsed, CacheResult::Stale].map(|result| count(result.as_str()));
+        let share = (100 * spared.iter().sum::<u64>()).checked_div(all).map_or("-".into(), |percent| format!("{percent} %"));
+        let first = [route.route.clone(), route.per.clone(), route.responses.to_string(), size(route.bytes), share];
+        rows.push(first.into_iter().chain(words().map(|word| count(word).to_string())).collect());
+    }
+    aligned(&rows)
+}
+
+fn not_stored_text(routes: &[RouteCacheReport]) -> String {
+    let mut reasons: Vec<_> =
+        routes.iter().flat_map(|route| route.not_stored.iter().map(|(word, count)| (&route.route, count, word))).collect();
+    reasons.sort_by_key(|(route, count, _)| (*route, Reverse(**count)));
+    let mut rows = vec![["route", "not stored", "reason", ""].map(String::from)];
+    for (route, count, word) in reasons {
+        rows.push([route.clone(), count.to_string(), word.clone(), NotStored::from_word(word).map_or("", NotStored::text).to_string()]);
+    }
+    if rows.len() > 1 { aligned(&rows) + "\n" } else { String::new() }
+}
+
+fn nodes_text(nodes: &Value) -> String {
+    let mut rows = vec![["node", "used", "of", "shares"].map(String::from)];
+    let mut notes = String::new();
+    for node in nodes.as_array().into_iter().flatten() {
+        let shares = match (node["peers"].as_u64(), node["redis_connected"].as_bool()) {
+            (Some(1), _) => "with 1 peer".to_string(),
+            (Some(peers), _) => format!("with {peers} peers"),
+            (_, Some(true)) => "by Redis".to_string(),
+            (_, Some(false)) => "nothing while Redis fails; the node's log says why".to_string(),
+            (None, None) => "nothing".to_string(),
+        };
+        let [used, memory] = ["used", "memory"].map(|key| size(node[key].as_u64().unwrap_or_default()));
+        rows.push([text(&node["name"]), used, memory, shares]);
+        if let Some(share) = node["purge_collisions"].as_f64().filter(|share| *share >= 0.05) {
+            let _ = writeln!(
+                notes,
+                "on {}, the many purges of the last minute also remove {:.0} % of other responses",
+                text(&node["name"]),
+                share * 100.0
+            );
+        }
+    }
+    aligned(&rows) + &notes
+}
+
+fn size(bytes: u64) -> String {
+    match bytes {
+        ..0x10_0000 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        _ => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+    }
+}

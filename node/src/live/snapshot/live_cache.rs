@@ -1,0 +1,154 @@
+//! What a route with `cache` puts into the keys of its responses, so that a change of the configuration invalidates what it affects and
+//! nothing else.
+
+use super::{LiveAction, LiveProvider, LiveRoute, LiveService};
+use crate::{
+    cache::{
+        key::{CacheKey, KeyWriter},
+        tags::Tag,
+    },
+    outbound::upstream_credentials::ServiceCredentials,
+    telemetry::metrics::{Metrics, RouteCacheMetrics},
+};
+use config::{CachePolicy, HeaderEditValue, HeaderEdits, Route, ServiceConfig, ServiceName};
+use serde_json::{Value, json};
+use std::{sync::Arc, time::Instant};
+
+pub(crate) struct LiveCache {
+    pub(crate) policy: Arc<CachePolicy>,
+    /// The tag of the route, and for a version also that of its API's route.
+    pub(crate) tags: Vec<Tag>,
+    /// Responses from before this time are not used: writes may not have purged them while the route was another.
+    pub(crate) since: Instant,
+    pub(crate) metrics: RouteCacheMetrics,
+    route: CacheKey,
+    services: Vec<(ServiceName, CacheKey)>,
+}
+
+impl LiveCache {
+    /// `before` is the route of this id in the previous revision.
+    pub(super) fn prepare(
+        live: &LiveRoute,
+        base: &Route,
+        before: Option<&LiveRoute>,
+        metrics: &Arc<Metrics>,
+        now: Instant,
+    ) -> Option<Self> {
+        let (policy, LiveAction::Forward(forward)) = (live.route.cache.clone()?, &live.action) else { return None };
+        let route = route_hash(&live.route, &live.providers);
+        let with_service = |service| KeyWriter::without_secret().add(route.to_le_bytes()).add(service_hash(service).to_le_bytes()).finish();
+        let mut tags = vec![Tag::route(live.route.id.as_str()), Tag::route(base.id.as_str())];
+        tags.dedup();
+        Some(Self {
+            policy,
+            tags,
+            since: before.and_then(|live| live.cache.as_ref()).filter(|cache| cache.route == route).map_or(now, |cache| cache.since),
+            metrics: RouteCacheMetrics::new(metrics, live.route.id.as_str()),
+            route,
+            services: forward.split.iter().map(|to| (to.service.service.name.clone(), with_service(&to.service))).collect(),
+        })
+    }
+
+    /// The hash of all that the configuration does to the requests for this service of the route. Only a keyed hash may show it.
+    #[inline]
+    pub(crate) fn settings_for(&self, service: &LiveService) -> CacheKey {
+        match &self.services[..] {
+            [(_, only)] => *only,
+            split => split.iter().find(|(name, _)| *name == service.service.name).expect("the route has chosen the service").1,
+        }
+    }
+}
+
+/// No pattern here has `..`, so that a new setting does not compile until it is known whether it can change a response.
+fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
+    let Route {
+        id,
+        matcher,
+        cache,
+        auth_rule,
+        request,
+        // These are hashed on their own.
+        action: _,
+        providers: _,
+        versions: _,
+        // These decide whether a request is served, before the cache is asked.
+        limits: _,
+        cost: _,
+        importance: _,
+        networks: _,
+        access: _,
+        max_body: _,
+        is_max_body_written: _,
+        encoded_slash: _,
+        semicolon: _,
+        double_slash: _,
+        double_escape: _,
+        websocket: _,
+        // These change a response after it has left the cache.
+        announcements: _,
+        limit_headers: _,
+        cors: _,
+        response: _,
+        compress: _,
+        // These change no response.
+        purge: _,
+        deadlines: _,
+        retry: _,
+        index: _,
+        build: _,
+        named_headers: _,
+        place: _,
+    } = route;
+    let mut writer = KeyWriter::without_secret();
+    writer.add(id.as_str()).add(&*matcher.match_text).add(json!([cache, auth_rule]).to_string());
+    writer.add_list(providers.iter().map(|live| without_place(json!(live.provider))));
+    // The path and the query are in each key as the endpoint gets them.
+    let HeaderEdits { remove, set, add } = &request.headers;
+    writer.add_list(remove);
+    for edits in [set, add] {
+        writer.add_list(edits.iter().map(|(name, _)| name));
+        writer.add_list(edits.iter().map(|(_, value)| match value {
+            HeaderEditValue::Fixed(value) => value.as_bytes().to_vec(),
+            HeaderEditValue::Template { template, .. } => template.to_string().into_bytes(),
+        }));
+    }
+    writer.finish()
+}
+
+fn service_hash(live: &LiveService) -> CacheKey {
+    let ServiceConfig {
+        name,
+        host,
+        query,
+        via,
+        credentials,
+        grpc,
+        // These choose among endpoints that answer alike, or say how they are reached.
+        endpoints: _,
+        pods: _,
+        discovery: _,
+        balance: _,
+        spread: _,
+        protocol: _,
+        tls: _,
+        deadlines: _,
+        retry: _,
+        pool: _,
+        health: _,
+        outlier: _,
+        breaker: _,
+        overload: _,
+        place: _,
+    } = &*live.service;
+    let secret = if let Some(ServiceCredentials::Fixed { value, .. }) = &live.credentials { Some(value) } else { None };
+    let settings = [json!([name, host, query, via]), json!(credentials), json!(grpc)].map(without_place);
+    KeyWriter::without_secret().add_list(settings).add_optional(secret).finish()
+}
+
+/// Leaves out what differs between nodes, or changes when a line is added to the file.
+fn without_place(mut settings: Value) -> String {
+    if let Value::Object(members) = &mut settings {
+        members.retain(|name, _| !matches!(name.as_str(), "place" | "from_environment"));
+    }
+    settings.to_string()
+}

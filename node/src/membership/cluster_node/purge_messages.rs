@@ -1,0 +1,94 @@
+//! Sends and receives purges of cached responses, and asks members whether they have made one. `cluster::purges` decides.
+
+use super::{ClusterNode, peer_handler::HOPS};
+use bytes::Bytes;
+use cluster::{
+    peers::{AskRequest, Frame, PeerInfo},
+    purges::{PurgeMessage, PurgePosition},
+};
+use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Duration};
+use tokio::time::{sleep, timeout};
+
+pub(super) const PAGE_PATH: &str = "/purges/reached";
+
+/// The least time between two pushes. Purges that come meanwhile go together.
+const PUSH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How often peers are told the positions of this node.
+const POSITIONS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a member waits for a purge before it says that it lacks it. A lost frame is sent again within this time.
+const CONFIRM_WAIT: Duration = Duration::from_millis(2500);
+
+impl ClusterNode {
+    pub(super) async fn spread_purges(&self) -> Infallible {
+        let mut tell_at = self.world.now();
+        loop {
+            let grown = self.cache.logs_grown.notified();
+            self.push_purges();
+            if self.world.now() >= tell_at {
+                self.tell_purge_positions(self.linked_peers().iter().map(|peer| &**peer));
+                tell_at = self.world.now() + POSITIONS_INTERVAL;
+            }
+            sleep(PUSH_INTERVAL).await;
+            let _ = timeout(tell_at.saturating_duration_since(self.world.now()), grown).await;
+        }
+    }
+
+    pub(super) fn push_purges(&self) {
+        let Some(pushed) = self.cache.logs().map(|mut logs| logs.take_pushed(self.world.now())) else { return };
+        if pushed.to_region.is_empty() && pushed.to_other_regions.is_empty() {
+            return;
+        }
+        let [to_region, to_others] =
+            [pushed.to_region, pushed.to_other_regions].map(|it| it.iter().map(PurgeMessage::encode).collect::<Vec<_>>());
+        for link in self.peers.links() {
+            let messages = if link.peer.region == self.node_config.region { &to_region } else { &to_others };
+            // What is lost is sent again when the peer tells its positions.
+            messages.iter().for_each(|bytes| _ = self.peers.send_to_node(&link.peer.node, Frame::Purges(bytes.clone())));
+        }
+    }
+
+    /// A cluster without a cache sends nothing. A node without one still passes on the purges of others.
+    pub(super) fn tell_purge_positions<'a>(&self, peers: impl IntoIterator<Item = &'a str>) {
+        let is_concerned = self.has_purging_peers.load(Relaxed) || self.environment().is_some_and(|it| it.snapshot.load().uses_cache);
+        let Some(bytes) = self.cache.logs().filter(|_| is_concerned).map(|mut logs| logs.positions(self.world.now()).encode()) else {
+            return;
+        };
+        peers.into_iter().for_each(|peer| _ = self.peers.send_to_node(peer, Frame::Purges(bytes.clone())));
+    }
+
+    pub(super) fn receive_purges(&self, from: &PeerInfo, bytes: &[u8]) {
+        let Some(message) = PurgeMessage::decode(bytes) else {
+            return self.log(&format!("purges of {}", from.node), &format!("{} sent an invalid message about purges", from.node));
+        };
+        self.has_purging_peers.store(true, Relaxed);
+        for reply in self.cache.receive_purges(message, from.region != self.node_config.region) {
+            self.peers.send_to_node(&from.node, Frame::Purges(reply.encode()));
+        }
+    }
+
+    /// Waits until a member has made the purges before the position. The error says why it is not known to have.
+    pub(crate) async fn confirm_purge(&self, member: &str, position: PurgePosition) -> Result<(), String> {
+        let ask =
+            AskRequest { to: member.into(), path: PAGE_PATH.into(), query: format!("{}&{}", position.log, position.next), hops_left: HOPS };
+        match timeout(CONFIRM_WAIT + Duration::from_millis(500), self.forward_ask(None, ask)).await {
+            Ok(Ok(reply)) if reply.status == 200 && reply.body.is_empty() => Ok(()),
+            // A release without this page has no cache.
+            Ok(Ok(reply)) if matches!(reply.status, 400 | 404) => Ok(()),
+            Ok(Ok(reply)) => Err(String::from_utf8_lossy(&reply.body).trim_end().into()),
+            Ok(Err(why)) => Err(why.to_string()),
+            Err(_) => Err("it does not answer in time".into()),
+        }
+    }
+
+    /// Empty if this node has reached the position in the query.
+    pub(super) async fn purge_page(&self, query: &str) -> Bytes {
+        let position =
+            query.split_once('&').and_then(|(log, next)| Some(PurgePosition { log: log.parse().ok()?, next: next.parse().ok()? }));
+        match position {
+            Some(position) if timeout(CONFIRM_WAIT, self.cache.reach(position)).await.is_ok() => Bytes::new(),
+            _ => Bytes::from_static(b"the purge has not reached it yet"),
+        }
+    }
+}

@@ -1,0 +1,385 @@
+//! Asks an endpoint for a response and stores it. A fetch is a task of its own, so it goes on if its caller leaves or reads slowly.
+
+use super::{
+    miss::is_error,
+    relay::{Relay, RelayedFrame},
+};
+use crate::{
+    cache::{
+        conditions::Conditions,
+        fetches::{FetchFailure, FetchKey, FetchLead},
+        key::CacheKey,
+        outcome::NotStored,
+        store::Reservation,
+        stored_response::{StoredBody, StoredHead, StoredResponse},
+        storing::{self, Freshness, StoringTerms},
+        tags::{self, Tag},
+        tier::TierLease,
+        vary,
+    },
+    live::snapshot::{LiveCache, LiveRoute, RouteService, Snapshot},
+    protocol::{head_checks, incoming_body::InterimResponses},
+    request::{
+        Rejection, ResponseBody,
+        environment::RequestEnvironment,
+        forward::{self, AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
+        grpc_call::{self, CallContext},
+    },
+    telemetry::{request_id::RequestId, traces::Trace},
+};
+use bytes::Bytes;
+use cluster::planted;
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, response::Parts, uri::PathAndQuery};
+use http_body::{Body as _, Frame};
+use http_body_util::BodyExt as _;
+use proto::cache::HEAD_BYTES_MAX;
+use std::{
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::{sync::oneshot, time::sleep};
+
+/// How long the caller's response is held back for the rest of the body. After that the caller gets the body as it comes.
+const HELD_FOR: Duration = Duration::from_millis(50);
+
+/// How long other requests wait for a body of unknown length, which may never end.
+const STREAM_AWAITED_FOR: Duration = Duration::from_secs(5);
+
+pub(super) struct Fetch {
+    pub(super) environment: Arc<RequestEnvironment>,
+    pub(super) snapshot: Arc<Snapshot>,
+    pub(super) live: Arc<LiveRoute>,
+    pub(super) to: RouteService,
+    pub(super) affinity: Option<u64>,
+    pub(super) path: PathAndQuery,
+    pub(super) raw_query: Option<Bytes>,
+    pub(super) headers: HeaderMap,
+    pub(super) request_id: RequestId,
+    pub(super) trace: Option<Trace>,
+    /// Deadlines count from here.
+    pub(super) started: Instant,
+    pub(super) interims: Option<Arc<InterimResponses>>,
+    pub(super) url_key: CacheKey,
+    /// What other requests wait for.
+    pub(super) key: FetchKey,
+    pub(super) tags: Vec<Tag>,
+    /// The stored response that is validated, and whether it is preferred to an error.
+    pub(super) stale: Option<Arc<StoredResponse>>,
+    pub(super) keeps_stale: bool,
+    /// Whether the endpoint gets the caller's conditions and range.
+    pub(super) keeps_conditions: bool,
+    /// Whether the caller has said `no-store`.
+    pub(super) is_forbidden: bool,
+    pub(super) lead: Option<FetchLead>,
+    pub(super) lease: Option<Box<dyn TierLease>>,
+}
+
+pub(super) struct FetchReply {
+    pub(super) fetched: Result<Fetched, Rejection>,
+    pub(super) attempts: Attempts,
+}
+
+#[expect(clippy::large_enum_variant, reason = "there is one for each fetch, which is sent once")]
+pub(super) enum Fetched {
+    Whole {
+        response: Arc<StoredResponse>,
+        is_revalidated: bool,
+        not_stored: Option<NotStored>,
+    },
+    /// Without a reason, it is stored once its body has come.
+    Streamed(Response<ResponseBody>, Option<NotStored>),
+}
+
+/// What the head of a response has decided.
+struct Storable {
+    freshness: Freshness,
+    vary: Vec<HeaderName>,
+    tags: Vec<Tag>,
+}
+
+/// The times of a fetch.
+#[derive(Clone, Copy)]
+struct Timing {
+    began: Instant,
+    received: Instant,
+}
+
+/// The request that has caused a fetch, until it has got its reply.
+struct WaitingCaller {
+    reply: Option<oneshot::Sender<FetchReply>>,
+    /// They go with the reply, and come back if the caller has left.
+    attempts: Attempts,
+}
+
+impl Fetch {
+    pub(super) async fn run(mut self, mut reply: oneshot::Sender<FetchReply>) {
+        let (began, mut attempts) = (self.now(), Attempts::default());
+        let answer = tokio::select! {
+            biased;
+            answer = self.ask_endpoint(&mut attempts) => answer,
+            // No other request waits for it, and its response is not likely to be stored.
+            () = reply.closed(), if self.lead.is_none() => return attempts.end(self.now(), false, None),
+        };
+        let mut caller = WaitingCaller { reply: Some(reply), attempts };
+        let (mut head, body) = match answer {
+            Ok(response) => response.into_parts(),
+            Err(rejection) => return self.fail(rejection, &mut caller),
+        };
+        let received = self.now();
+        let timing = Timing { began: if planted("purge-misses-fetches") { received } else { began }, received };
+        self.prepare_head(&mut head.headers);
+        if let Some(stale) = self.stale.take_if(|_| head.status == StatusCode::NOT_MODIFIED) {
+            return self.refresh(&stale, &head.headers, timing, &mut caller);
+        }
+        let mut memory = self.environment.cache.store.reserve();
+        let judged = self.judge(head.status, &head.headers, timing).and_then(|storable| {
+            // A stream of gRPC tells its errors within its body.
+            let is_stream = self.to.service.methods.is_some() && body.size_hint().exact().is_none();
+            if is_stream { Err(NotStored::Stream) } else { self.make_room(&mut memory, body.size_hint().lower()).map(|()| storable) }
+        });
+        match judged {
+            Ok(storable) => self.read_body(head, body, storable, timing, memory, &mut caller).await,
+            Err(why) => {
+                self.end_unstored(why, head.status);
+                caller.send(Ok(Fetched::Streamed(Response::from_parts(head, body), Some(why))));
+            }
+        }
+    }
+
+    async fn ask_endpoint(&self, attempts: &mut Attempts) -> Result<Response<ResponseBody>, Rejection> {
+        let mut headers = self.headers.clone();
+        if !self.keeps_conditions {
+            Conditions::remove_from(&mut headers);
+        }
+        for (validator, condition) in [(header::ETAG, header::IF_NONE_MATCH), (header::LAST_MODIFIED, header::IF_MODIFIED_SINCE)] {
+            if let Some(value) = self.stale.as_ref().and_then(|stale| stale.head.get(&validator)) {
+                headers.insert(condition, value.clone());
+            }
+        }
+        let (path, query, body) = (self.path.clone(), self.raw_query.clone(), AttemptBody::Empty);
+        let mut request =
+            UpstreamRequest { method: Method::GET, is_idempotent: true, path, query, headers, identity: None, body, upgrade: None };
+        let to = Destination { route: &self.live, service: &self.to.service, load: &self.to.load, affinity: self.affinity };
+        let call_context = CallContext { snapshot: &self.snapshot, upload: None, request_id: &self.request_id };
+        let call = grpc_call::begin_request(&to, &mut request, call_context, &mut Extensions::new()).await?;
+        let (world, trace, interims) = (&self.environment.world, self.trace.as_ref(), self.interims.as_ref());
+        let mut context = ForwardContext { world, started: self.started, added: None, trace, caller: None, interims, attempts };
+        let response = forward::forward(&to, &mut request, &mut context).await?;
+        match call {
+            Some(call) => call.finish(response, call_context).await,
+            None => Ok(response),
+        }
+    }
+
+    fn prepare_head(&self, headers: &mut HeaderMap) {
+        head_checks::strip_response(headers);
+        if self.live.route.response.headers.removes_original(header::SET_COOKIE.as_str()) {
+            headers.remove(header::SET_COOKIE);
+        }
+        let date = || HeaderValue::try_from(httpdate::fmt_http_date(self.environment.world.wall_time())).expect("a date is a value");
+        headers.entry(header::DATE).or_insert_with(date);
+    }
+
+    fn judge(&self, status: StatusCode, headers: &HeaderMap, timing: Timing) -> Result<Storable, NotStored> {
+        if self.is_forbidden {
+            return Err(NotStored::RequestNoStore);
+        }
+        if self.keeps_stale && is_error(status) {
+            return Err(NotStored::Status);
+        }
+        let (delay, wall) = (timing.received - timing.began, self.environment.world.wall_time());
+        let terms = StoringTerms { policy: &self.route().policy, needs_public: self.key.needs_public, delay, wall };
+        let freshness = storing::judge(status, headers, &terms)?;
+        if headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > HEAD_BYTES_MAX / 2 {
+            return Err(NotStored::TooLarge);
+        }
+        Ok(Storable {
+            freshness,
+            vary: vary::names(headers).ok_or(NotStored::Vary)?,
+            tags: tags::of_response(headers).ok_or(NotStored::Tags)?,
+        })
+    }
+
+    fn make_room(&self, memory: &mut Reservation, length: u64) -> Result<(), NotStored> {
+        if length > self.environment.cache.store.body_max() as u64 {
+            return Err(NotStored::TooLarge);
+        }
+        memory.grow_to(length as usize).then_some(()).ok_or(NotStored::NoMemory)
+    }
+
+    /// The endpoint has confirmed the stored response.
+    fn refresh(&mut self, stale: &Arc<StoredResponse>, confirmation: &HeaderMap, timing: Timing, caller: &mut WaitingCaller) {
+        let headers = stale.head.updated_by(confirmation);
+        let (response, not_stored) = match self.judge(stale.status, &headers, timing) {
+            Ok(storable) => self.store(self.new_response(stale.status, &headers, stale.body.clone(), storable, timing)),
+            Err(why) => {
+                self.stale = Some(stale.clone());
+                self.end_unstored(why, stale.status);
+                let for_caller = Storable { freshness: Freshness::default(), vary: Vec::new(), tags: Vec::new() };
+                (self.new_response(stale.status, &headers, stale.body.clone(), for_caller, timing), Some(why))
+            }
+        };
+        caller.end_attempt(self.now(), false);
+        caller.send(Ok(Fetched::Whole { response, is_revalidated: true, not_stored }));
+    }
+
+    async fn read_body(
+        &mut self,
+        head: Parts,
+        mut body: ResponseBody,
+        storable: Storable,
+        timing: Timing,
+        mut memory: Reservation,
+        caller: &mut WaitingCaller,
+    ) {
+        let length = body.size_hint().exact();
+        let mut whole = Vec::with_capacity(length.unwrap_or_default() as usize);
+        let (mut held, mut awaited) = (pin!(sleep(HELD_FOR)), pin!(sleep(STREAM_AWAITED_FOR)));
+        let mut relay = None::<Relay>;
+        let (why, last) = loop {
+            let frame = tokio::select! {
+                biased;
+                frame = body.frame() => frame,
+                () = &mut held, if relay.is_none() => {
+                    relay = Some(caller.begin_relay(&head, &whole, length, None));
+                    continue;
+                }
+                () = &mut awaited, if length.is_none() && self.lead.is_some() => {
+                    self.end(Err(FetchFailure::Unstorable(Some(NotStored::Stream))));
+                    continue;
+                }
+            };
+            match frame.map(|frame| frame.map(Frame::into_data)) {
+                Some(Ok(Ok(data))) => {
+                    if let Err(why) = self.make_room(&mut memory, (whole.len() + data.len()) as u64) {
+                        break (why, RelayedFrame::Rest(Frame::data(data), body));
+                    }
+                    whole.extend_from_slice(&data);
+                    // Copied, because a slice would keep the buffer of the connection alive.
+                    relay.iter().for_each(|relay| relay.send(RelayedFrame::Data(Bytes::copy_from_slice(&data))));
+                }
+                Some(Ok(Err(trailers))) => break (NotStored::Stream, RelayedFrame::Rest(trailers, body)),
+                Some(Err(error)) => {
+                    caller.attempts.break_off(&error);
+                    self.count(NotStored::BrokenOff);
+                    let Some(relay) = relay else { return self.fail(error.into(), caller) };
+                    caller.end_attempt(self.now(), true);
+                    self.end(Err(FetchFailure::Error));
+                    return relay.send(RelayedFrame::Error(error));
+                }
+                None => {
+                    // Not the vector itself, whose spare room the allocator would keep.
+                    let bytes = if whole.len() == whole.capacity() { whole.into() } else { Bytes::copy_from_slice(&whole) };
+                    let body = StoredBody { bytes, id: self.environment.world.random_u64() };
+                    let (response, not_stored) = self.store(self.new_response(head.status, &head.headers, body, storable, timing));
+                    caller.end_attempt(self.now(), head.status.is_server_error());
+                    caller.send(Ok(Fetched::Whole { response, is_revalidated: false, not_stored }));
+                    return relay.iter().for_each(|relay| relay.send(RelayedFrame::End));
+                }
+            }
+        };
+        self.end_unstored(why, head.status);
+        relay.unwrap_or_else(|| caller.begin_relay(&head, &whole, length, Some(why))).send(last);
+    }
+
+    fn new_response(
+        &self,
+        status: StatusCode,
+        headers: &HeaderMap,
+        body: StoredBody,
+        storable: Storable,
+        timing: Timing,
+    ) -> Arc<StoredResponse> {
+        let Storable { freshness, vary, tags } = storable;
+        Arc::new(StoredResponse {
+            key: self.url_key,
+            variant: vary::variant(self.environment.cache.secret.load().writer(), self.url_key, &vary, &self.headers),
+            vary: vary.into(),
+            status,
+            head: StoredHead::new(headers),
+            body,
+            tags: [&self.tags[..], &tags].concat().into(),
+            began: timing.began,
+            received: timing.received,
+            freshness,
+        })
+    }
+
+    fn store(&mut self, response: Arc<StoredResponse>) -> (Arc<StoredResponse>, Option<NotStored>) {
+        if !self.environment.cache.insert(&response) {
+            self.count(NotStored::Purged);
+            // Those that wait fetch again.
+            (self.lead, self.lease) = (None, None);
+            return (response, Some(NotStored::Purged));
+        }
+        self.end(if response.freshness.is_never_fresh() { Err(FetchFailure::Unstorable(None)) } else { Ok(response.clone()) });
+        (response, None)
+    }
+
+    fn end_unstored(&mut self, why: NotStored, status: StatusCode) {
+        self.count(why);
+        match why {
+            // These say nothing of the next response.
+            NotStored::Partial | NotStored::RequestNoStore => (self.lead, self.lease) = (None, None),
+            _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => self.end(Err(FetchFailure::Error)),
+            _ => {
+                self.stale.iter().for_each(|stale| self.environment.cache.store.remove(stale));
+                self.end(Err(FetchFailure::Unstorable(Some(why))));
+            }
+        }
+    }
+
+    fn fail(&mut self, rejection: Rejection, caller: &mut WaitingCaller) {
+        self.end(Err(if matches!(rejection, Rejection::FirstByteTimeout) { FetchFailure::TimedOut } else { FetchFailure::Error }));
+        caller.end_attempt(self.now(), true);
+        caller.send(Err(rejection));
+    }
+
+    /// Tells the requests that wait, here and in the region.
+    fn end(&mut self, result: Result<Arc<StoredResponse>, FetchFailure>) {
+        self.environment.cache.fetches.end(self.key, self.lead.take(), result.as_ref().err().copied(), self.environment.world.now());
+        if let Some(lease) = self.lease.take() {
+            tokio::spawn(lease.end(result));
+        }
+    }
+
+    fn count(&self, why: NotStored) {
+        self.route().metrics.count_not_stored(why as usize, why.as_str());
+    }
+
+    fn route(&self) -> &LiveCache {
+        self.live.cache.as_ref().expect("only a route with a cache fetches")
+    }
+
+    fn now(&self) -> Instant {
+        self.environment.world.now()
+    }
+}
+
+impl WaitingCaller {
+    /// Only the first reply is sent.
+    fn send(&mut self, fetched: Result<Fetched, Rejection>) {
+        if let Some(reply) = self.reply.take()
+            && let Err(unsent) = reply.send(FetchReply { fetched, attempts: std::mem::take(&mut self.attempts) })
+        {
+            self.attempts = unsent.attempts;
+        }
+    }
+
+    /// Sends the head, and what has come of the body.
+    fn begin_relay(&mut self, head: &Parts, begun: &[u8], length: Option<u64>, not_stored: Option<NotStored>) -> Relay {
+        let (relay, body) = Relay::new(length);
+        if !begun.is_empty() {
+            relay.send(RelayedFrame::Data(Bytes::copy_from_slice(begun)));
+        }
+        self.send(Ok(Fetched::Streamed(Response::from_parts(head.clone(), body), not_stored)));
+        relay
+    }
+
+    /// The endpoint has nothing more to do, however long the caller takes to read.
+    fn end_attempt(&mut self, now: Instant, has_failed: bool) {
+        self.attempts.end(now, has_failed, self.attempts.broken_off.flatten());
+        drop(self.attempts.take_in_flight());
+    }
+}

@@ -1,0 +1,60 @@
+//! Purges what a successful write may have changed (RFC 9111, section 4.4; RFC 9875), before its caller gets the response.
+
+use super::key::template_context;
+use crate::{
+    cache::tags::{self, Tag},
+    protocol::request_target,
+    request::{AdmittedRequest, RequestContext},
+};
+use config::RoutingRequest;
+use http::{HeaderMap, Method, header};
+
+/// `headers` are those of the endpoint's response, if the write went to one.
+pub(super) fn after_write(headers: Option<&HeaderMap>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
+    let (checked, template) = (&admitted.checked, template_context(admitted, context.request_id()));
+    let mut purged: Vec<Tag> = admitted.live_route.route.purge.iter().filter_map(|tag| template.render(tag)).map(Tag::named).collect();
+    if let Some(headers) = headers {
+        let (host, own) = (checked.head.host(), checked.path.match_text());
+        let read = checked.routing_request(&context.connection.settings.listener, &Method::GET, headers);
+        // Most writes concern no route with a cache, and no other node has to hear of them.
+        let is_cached =
+            |path: &str| context.snapshot.routing_table().any_for_path(&RoutingRequest { path, ..read }, |it| it.cache.is_some());
+        let locations = [header::LOCATION, header::CONTENT_LOCATION].map(|name| located_path(headers.get(name)?.to_str().ok()?, host, own));
+        let paths = [own].into_iter().chain(locations.iter().flatten().map(String::as_str));
+        purged.extend(paths.filter(|path| is_cached(path)).map(|path| Tag::path(host, path)));
+        purged.extend(tags::invalidated_by(headers));
+    }
+    purged.sort_unstable();
+    purged.dedup();
+    if !purged.is_empty() {
+        context.connection.environment.cache.purge(&purged.into_iter().map(|tag| tag.purge(false)).collect::<Vec<_>>());
+    }
+}
+
+/// The path that a reference leads to from the path `own`. `None` if it leads to another host, whose responses are not this one's to purge.
+fn located_path(reference: &str, host: &str, own: &str) -> Option<String> {
+    let reference = reference.split(['?', '#']).next().filter(|reference| !reference.is_empty() && !reference.starts_with("//"))?;
+    let path = match tags::split_url(reference) {
+        Some((named, path)) => named.is_none_or(|named| named == host).then(|| path.to_string())?,
+        None => format!("{}/{reference}", own.rsplit_once('/')?.0),
+    };
+    Some(request_target::normalise(&path).ok()?.match_text().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_is_purged_only_on_the_host_of_the_write() {
+        for (reference, expected) in [
+            ("/items/7?full", Some("/items/7")),
+            ("7", Some("/shop/7")),
+            ("https://Shop.Test/items/7", Some("/items/7")),
+            ("https://other.test/items/7", None),
+            ("//other.test/items/7", None),
+        ] {
+            assert_eq!(located_path(reference, "shop.test", "/shop/new").as_deref(), expected, "{reference}");
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Decides which requests get the same stored response.
+//!
+//! The key has the URL, all that shoal adds to a request and that could change its response, and the caller unless sharing is written out.
+//! A credential that the endpoint checks is either in the key, too, or the response has to say `public`.
+
+use crate::{
+    cache::{fetches::FetchKey, key::KeyWriter, outcome::NotStored, tags::Tag},
+    live::snapshot::{LiveCache, LiveProvider, LiveService},
+    outbound::upstream_credentials::ServiceCredentials,
+    request::{AdmittedRequest, template_context::TemplateContext},
+    telemetry::request_id::RequestId,
+};
+use actors::credentials::identity::{Credential, Identity};
+use cluster::planted;
+use config::{CachePolicy, CacheSharing, GatewayConfig, HeaderEditValue, LimitMode, RequestVariable, ValueTemplatePart};
+use http::{HeaderMap, HeaderName, HeaderValue, header, uri::PathAndQuery};
+use std::{sync::Arc, time::Duration};
+
+/// A header is taken for a credential if its name ends like one of these, with or without an `id` after it, or if `redact` names it.
+#[rustfmt::skip]
+const CREDENTIAL_ENDINGS: [&str; 16] = [
+    "authorization", "authentication", "auth", "key", "token", "jwt", "assertion", "secret", "password", "signature", "session",
+    "user", "username", "email", "principal", "tenant",
+];
+
+/// A provider that has accepted the caller, by its `index`, and the identity that it alone has found.
+pub(crate) type AcceptedCaller = (u32, Arc<Identity>);
+
+/// Among the extensions of a request: the headers that external services have changed.
+#[derive(Clone)]
+pub(crate) struct ServiceHeaders(pub(crate) Vec<HeaderName>);
+
+/// A request as its endpoint would get it, and what is known of its caller.
+pub(super) struct KeyedRequest<'a> {
+    pub(super) admitted: &'a AdmittedRequest<'a>,
+    pub(super) service: &'a LiveService,
+    pub(super) path: &'a PathAndQuery,
+    pub(super) raw_query: Option<&'a [u8]>,
+    /// After the route's edits. What shoal adds to every request may be missing.
+    pub(super) headers: &'a HeaderMap,
+    pub(super) has_body: bool,
+    pub(super) accepted: &'a [AcceptedCaller],
+    pub(super) service_headers: Option<&'a ServiceHeaders>,
+    pub(super) gateway: &'a GatewayConfig,
+    pub(super) request_id: &'a RequestId,
+}
+
+/// What a header of a request means for its key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum HeaderRole {
+    /// It counts if the response names it in `Vary`.
+    Ordinary,
+    /// Frameworks follow it without saying so in `Vary`.
+    Keyed,
+    /// `Forwarded`, whose host and scheme count.
+    Forwarded,
+    Credential,
+    /// Only the endpoint can answer it.
+    Precondition,
+}
+
+impl KeyedRequest<'_> {
+    pub(super) fn key(&self, route: &LiveCache, mut writer: KeyWriter, silence: impl FnOnce() -> Duration) -> Result<FetchKey, NotStored> {
+        let checked = &self.admitted.checked;
+        if self.has_body || checked.head.upgrade.is_some() {
+            return Err(NotStored::Request);
+        }
+        if self.gateway.cache.stale_ok.is_some_and(|stale_ok| silence() > stale_ok) {
+            return Err(NotStored::CutOff);
+        }
+        writer.add(route.settings_for(self.service).to_le_bytes()).add(checked.origin.scheme.as_str());
+        writer.add_optional(checked.head.authority.as_ref()).add_optional(checked.origin.host.as_ref());
+        // The caller's path as well, because purges name it.
+        writer
+            .add_optional(Some(&*checked.path.text).filter(|own| *own != self.path.path()))
+            .add(self.path.as_str())
+            .add_optional(self.raw_query);
+        self.write_caller(&route.policy.per, &mut writer)?;
+        self.write_additions(&mut writer);
+        let needs_public = self.write_headers(&route.policy, &mut writer)?;
+        Ok(FetchKey { key: writer.finish(), needs_public })
+    }
+
+    fn write_caller(&self, per: &CacheSharing, writer: &mut KeyWriter) -> Result<(), NotStored> {
+        if matches!(per, CacheSharing::Anonymous | CacheSharing::All) || planted("caller-unkeyed") {
+            return Ok(());
+        }
+        let (live, identity) = (self.admitted.live_route, self.admitted.identity.as_deref().ok_or(NotStored::UnknownCaller)?);
+        let provider_of = |index: &u32| live.providers.iter().find(|provider| provider.index == *index);
+        let accepted = || self.accepted.iter().filter_map(|(index, identity)| Some((&**provider_of(index)?, &**identity)));
+        // The same name may be another caller at another provider, or in another tenant of an issuer.
+        for (provider, own) in accepted() {
+            writer.add(provider.provider.name.as_str());
+            ["iss", "tid"].iter().for_each(|claim| _ = writer.add_optional(own.claims.text(claim).as_deref()));
+        }
+        let is_known = match per {
+            CacheSharing::Caller => {
+                for (_, own) in accepted() {
+                    writer.add(&*own.client.name).add(own.credential.id()).add_optional(own.claims.text("sub").as_deref());
+                }
+                [&identity.scopes, &identity.roles].iter().for_each(|words| _ = writer.add_list(words.iter().map(|word| &**word)));
+                let is_enforced = live.providers.iter().all(|provider| provider.provider.mode == LimitMode::Enforce);
+                is_enforced && accepted().next().is_some() && accepted().all(|(provider, own)| names_caller(provider, own))
+            }
+            CacheSharing::Client => {
+                writer.add(&*identity.client.name);
+                accepted().any(|(provider, own)| Arc::ptr_eq(&own.client, &identity.client) && names_client(provider, own))
+            }
+            CacheSharing::Claim(name) => {
+                identity.claims.text(name).filter(|it| !it.is_empty()).inspect(|it| _ = writer.add(&**it)).is_some()
+            }
+            CacheSharing::Anonymous | CacheSharing::All => true,
+        };
+        is_known.then_some(()).ok_or(NotStored::UnknownCaller)
+    }
+
+    /// What templates and external services have put into headers. Fixed values are among the settings of the route.
+    fn write_additions(&self, writer: &mut KeyWriter) {
+        let (live, template) = (self.admitted.live_route, self.template());
+        for (_, value) in live.route.request.headers.set.iter().chain(&live.route.request.headers.add) {
+            if let HeaderEditValue::Template { template: value, .. } = value {
+                value.0.iter().filter(|part| is_keyed(part)).for_each(|part| _ = writer.add_optional(template.part(part).as_deref()));
+            }
+        }
+        // The identity is among the headers only if the route edits them.
+        let varies = |name: &HeaderName| live.cache.as_ref().is_some_and(|cache| cache.policy.vary.contains(name));
+        for (name, value) in self.admitted.identity.iter().flat_map(|identity| identity.header_fields()).filter(|(name, _)| varies(name)) {
+            writer.add(name).add(value);
+        }
+        for name in self.service_headers.iter().flat_map(|names| &names.0) {
+            writer.add(name).add_list(self.headers.get_all(name));
+        }
+    }
+
+    /// Returns whether only a response that says `public` will do.
+    fn write_headers(&self, policy: &CachePolicy, writer: &mut KeyWriter) -> Result<bool, NotStored> {
+        policy.vary.iter().for_each(|name| _ = writer.add_list(self.headers.get_all(name)));
+        let mut needs_public = false;
+        for (name, value) in self.headers {
+            match role(name, &self.gateway.telemetry.access_log.redact) {
+                HeaderRole::Ordinary => {}
+                HeaderRole::Keyed => _ = writer.add(name).add(value),
+                HeaderRole::Forwarded => _ = writer.add(name).add_list(forwarded_targets(value)),
+                HeaderRole::Precondition => return Err(NotStored::Request),
+                HeaderRole::Credential if self.is_written_by_shoal(name) || policy.vary.contains(name) => {}
+                HeaderRole::Credential => match policy.per {
+                    CacheSharing::Anonymous => needs_public = true,
+                    CacheSharing::Caller => _ = writer.add(name).add(value),
+                    CacheSharing::Client | CacheSharing::Claim(_) | CacheSharing::All => {}
+                },
+            }
+        }
+        Ok(needs_public)
+    }
+
+    fn is_written_by_shoal(&self, name: &HeaderName) -> bool {
+        config::is_identity_header(name.as_str())
+            || self.admitted.live_route.route.request.headers.set.iter().any(|(set, _)| set == name)
+            || matches!(&self.service.credentials, Some(ServiceCredentials::Fixed { name: fixed, .. }) if fixed == name)
+    }
+
+    fn template(&self) -> TemplateContext<'_> {
+        template_context(self.admitted, self.request_id)
+    }
+}
+
+pub(super) fn template_context<'a>(admitted: &'a AdmittedRequest<'a>, request_id: &'a RequestId) -> TemplateContext<'a> {
+    TemplateContext { route: &admitted.live_route.route, checked: &admitted.checked, identity: admitted.identity.as_deref(), request_id }
+}
+
+/// The tags that a response has whatever its endpoint says. The first is that of the route.
+pub(super) fn request_tags(admitted: &AdmittedRequest<'_>, route: &LiveCache, request_id: &RequestId) -> Vec<Tag> {
+    let (checked, template) = (&admitted.checked, template_context(admitted, request_id));
+    let query = (!admitted.live_route.route.request.has_query_edits()).then_some(&*checked.query);
+    let named = route.policy.tags.iter().filter_map(|tag| template.render(tag)).map(Tag::named);
+    route.tags.iter().copied().chain(Tag::of_request(checked.head.host(), checked.path.match_text(), query)).chain(named).collect()
+}
+
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+fn is_keyed(part: &ValueTemplatePart) -> bool {
+    use RequestVariable::{Client, ClientIp, ClientRef, Host, RequestId, Route};
+    match part {
+        ValueTemplatePart::Capture(_) | ValueTemplatePart::Claim(_) => true,
+        ValueTemplatePart::Variable(Client | ClientRef | ClientIp | Host | Route) => true,
+        // The id only names a request, and no two have the same.
+        ValueTemplatePart::Literal(_) | ValueTemplatePart::Variable(RequestId) => false,
+    }
+}
+
+/// Whether the credential tells this caller from all others.
+fn names_caller(provider: &LiveProvider, identity: &Identity) -> bool {
+    match &identity.credential {
+        Credential::ApiKey(_) | Credential::Password(_) => true,
+        Credential::Token(id) => !id.is_empty() && ["oid", "sub"].iter().any(|claim| identity.claims.text(claim).is_some()),
+        Credential::External(_) => names_client(provider, identity),
+    }
+}
+
+/// A service that names no user gives all callers the name of its provider.
+fn names_client(provider: &LiveProvider, identity: &Identity) -> bool {
+    !matches!(&identity.credential, Credential::External(user) if user.is_empty() || **user == *provider.provider.name.as_str())
+}
+
+fn role(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
+    match name.as_str() {
+        "host" | "accept" | "accept-encoding" | "user-agent" | "sec-fetch-user" => HeaderRole::Ordinary,
+        "cookie" => HeaderRole::Credential,
+        // An endpoint may allow the origin of a page without `Vary`, and not mention it to other callers.
+        "origin" => HeaderRole::Keyed,
+        "if-match" | "if-unmodified-since" => HeaderRole::Precondition,
+        "forwarded" => HeaderRole::Forwarded,
+        // The key has the scheme and the host already. With the address in it, no two callers would share a response.
+        "x-forwarded-for" | "x-forwarded-proto" | "x-forwarded-host" => HeaderRole::Ordinary,
+        "x-http-method-override" | "x-http-method" | "x-method-override" | "x-original-url" | "x-rewrite-url" | "x-host" => {
+            HeaderRole::Keyed
+        }
+        text if text.starts_with("x-forwarded-") => HeaderRole::Keyed,
+        text if ends_like_credential(text) => HeaderRole::Credential,
+        _ if *name != header::REFERER && redacted.contains(name) => HeaderRole::Credential,
+        _ => HeaderRole::Ordinary,
+    }
+}
+
+fn ends_like_credential(name: &str) -> bool {
+    let name = name.strip_suffix("id").map_or(name, |rest| rest.trim_end_matches(['-', '_']));
+    CREDENTIAL_ENDINGS.iter().any(|ending| name.ends_with(ending))
+}
+
+fn forwarded_targets(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
+    let is_address =
+        |pair: &[u8]| [&b"for="[..], b"by="].iter().any(|name| pair.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name)));
+    value.as_bytes().split(|byte| matches!(byte, b',' | b';')).map(<[u8]>::trim_ascii).filter(move |pair| !is_address(pair))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_placeholder_but_the_id_of_the_request_is_in_the_key() {
+        for variable in RequestVariable::ALL {
+            assert_eq!(is_keyed(&ValueTemplatePart::Variable(variable)), variable != RequestVariable::RequestId, "{variable:?}");
+        }
+    }
+
+    #[test]
+    fn the_usual_headers_for_credentials_are_known() {
+        let role_of = |name| role(&HeaderName::from_static(name), &[HeaderName::from_static("x-pass")]);
+        for name in [
+            "authorization",
+            "cookie",
+            "x-api-key",
+            "apikey",
+            "private-token",
+            "ocp-apim-subscription-key",
+            "remote-user",
+            "x-userid",
+            "x-tenant-id",
+            "x-pass",
+        ] {
+            assert_eq!(role_of(name), HeaderRole::Credential, "{name}");
+        }
+        for name in ["accept-language", "traceparent", "x-request-id", "referer"] {
+            assert_eq!(role_of(name), HeaderRole::Ordinary, "{name}");
+        }
+        // Browsers send it with every navigation.
+        assert_eq!(role_of("sec-fetch-user"), HeaderRole::Ordinary);
+    }
+}

@@ -1,0 +1,347 @@
+//! Gets the response for a request that has found no fresh one: a stale one, that of another request or node, or one of its own fetch.
+
+use super::{
+    fetch::{Fetch, FetchReply, Fetched},
+    key::request_tags,
+    lookup::{Found, Lookup},
+    respond,
+};
+use crate::{
+    cache::{
+        Usable,
+        conditions::{self, Conditions},
+        directives::RequestDirectives,
+        fetches::{FetchFailure, FetchKey, FetchLead, Turn},
+        outcome::{CacheOutcome, CacheResult, ForwardReason, NotStored},
+        reuse::{ResponseAge, Reuse},
+        storing::{self, StoringTerms},
+        tags::Tag,
+        tier::{SharedItem, TierAnswer, TierLease, TierQuestion},
+    },
+    live::snapshot::LiveCache,
+    request::{
+        AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody, environment::RequestEnvironment, overload,
+        prepare::PreparedForward,
+    },
+};
+use http::{HeaderMap, Method, Response, StatusCode, header};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::{sync::oneshot, time::timeout};
+
+/// How often a request waits for another, or asks its region, before it fetches for itself. The first time may only tell it that the URL
+/// has variants.
+const ROUNDS_MAX: usize = 4;
+
+/// `None` if the request is forwarded as on any other route.
+type Answer = Result<Option<Response<ResponseBody>>, Rejection>;
+
+pub(super) struct Miss<'a> {
+    forward: &'a PreparedForward<'a>,
+    admitted: &'a AdmittedRequest<'a>,
+    route: &'a LiveCache,
+    context: &'a mut RequestContext,
+    environment: Arc<RequestEnvironment>,
+    /// That of the URL.
+    key: FetchKey,
+    asked: RequestDirectives,
+    conditions: Conditions,
+    /// All headers that the endpoint gets.
+    headers: HeaderMap,
+    tags: Vec<Tag>,
+}
+
+impl<'a> Miss<'a> {
+    pub(super) fn new(
+        forward: &'a PreparedForward<'a>,
+        admitted: &'a AdmittedRequest<'a>,
+        route: &'a LiveCache,
+        key: FetchKey,
+        asked: RequestDirectives,
+        conditions: Conditions,
+        context: &'a mut RequestContext,
+    ) -> Self {
+        let (headers, tags) = (sent_headers(forward, admitted, context), request_tags(admitted, route, context.request_id()));
+        Self {
+            forward,
+            admitted,
+            route,
+            environment: context.connection.environment.clone(),
+            context,
+            key,
+            asked,
+            conditions,
+            headers,
+            tags,
+        }
+    }
+
+    pub(super) async fn resolve(mut self) -> Answer {
+        self.context.report.cache = Some(CacheOutcome::of(CacheResult::Miss));
+        let began = self.now();
+        let answer = self.rounds().await;
+        let now = self.now();
+        self.context.attempts.count_as_waited(now.saturating_duration_since(began), now);
+        answer
+    }
+
+    async fn rounds(&mut self) -> Answer {
+        let (cache, until) = (self.environment.cache.clone(), self.context.started() + self.fetch_time());
+        let (mut source, mut asked_at, mut round) = (CacheResult::Hit, self.route.since, 0);
+        loop {
+            let (found, now) = (self.find(), self.now());
+            let failure = cache.fetches.last_failure(found.key, now);
+            if let Some(answer) = self.without_waiting(&found, source, failure) {
+                return answer;
+            }
+            round += 1;
+            if round > ROUNDS_MAX || now >= until || failure.is_some() || !self.may_share_fetch(&found) {
+                return self.fetch(found, None, None).await;
+            }
+            let newer_than = self.newer_than(&found);
+            let lead = match cache.fetches.join(found.key, newer_than, now) {
+                Turn::Fetch(lead) => lead,
+                Turn::Wait(end) => {
+                    // A second wait as long as the first would be of no use to any caller.
+                    if let Ok(Some(FetchFailure::TimedOut)) = timeout(until - now, end.wait()).await {
+                        return self.stale_or(found.usable.as_ref(), Rejection::FirstByteTimeout);
+                    }
+                    source = CacheResult::Collapsed;
+                    continue;
+                }
+            };
+            // Another fetch may have ended between the lookup and the join.
+            if self.has_changed(&found) {
+                continue;
+            }
+            let question = self.question(found.key, newer_than.max(asked_at), until - now);
+            match self.environment.ask_region(question).await {
+                TierAnswer::Found(item) => {
+                    if matches!(item, SharedItem::Response(_)) {
+                        // Should the response be of no use here, the region has to fetch another.
+                        (source, asked_at) = (CacheResult::Region, now);
+                    }
+                    cache.insert_shared(item, found.key.key);
+                }
+                TierAnswer::Unstorable => cache.fetches.end(found.key, Some(lead), Some(FetchFailure::Unstorable(None)), self.now()),
+                TierAnswer::Fetch(lease) => return self.fetch(found, Some(lead), Some(lease)).await,
+                TierAnswer::Nothing | TierAnswer::Failed => return self.fetch(found, Some(lead), None).await,
+            }
+        }
+    }
+
+    /// `source` is where a fresh response has come from.
+    fn without_waiting(&mut self, found: &Found, source: CacheResult, failure: Option<FetchFailure>) -> Option<Answer> {
+        if let Some(usable) = &found.usable {
+            let age = ResponseAge::of(usable, self.now());
+            let has_just_failed = matches!(failure, Some(FetchFailure::Error | FetchFailure::TimedOut));
+            match age.reuse(&self.asked) {
+                Reuse::Fresh => return Some(self.respond(usable, source, None)),
+                Reuse::Validate if !(has_just_failed && age.may_replace_error()) => {}
+                Reuse::Stale | Reuse::Validate => {
+                    self.fetch_in_background(found);
+                    return Some(self.respond(usable, CacheResult::Stale, None));
+                }
+            }
+        }
+        self.asked.only_if_cached.then_some(Err(Rejection::NotCached))
+    }
+
+    /// Whether other requests can use what this one would fetch, and this one what they do.
+    fn may_share_fetch(&self, found: &Found) -> bool {
+        let wants_own = self.asked.no_cache || self.asked.no_store || self.asked.max_age.is_some_and(|max| max.is_zero());
+        // The whole of an unknown response may be far larger than the part.
+        let wants_part = self.conditions.has_range() && found.usable.is_none();
+        let is_never_fresh = found.usable.as_ref().is_some_and(|usable| usable.response.freshness.is_never_fresh());
+        self.forward.request.method == Method::GET && !wants_own && !wants_part && !is_never_fresh
+    }
+
+    async fn fetch(&mut self, found: Found, lead: Option<FetchLead>, lease: Option<Box<dyn TierLease>>) -> Answer {
+        let (stale, reason) = (found.usable.as_ref(), Some(self.forward_reason(&found)));
+        self.context.report.cache = Some(CacheOutcome { forward: reason, ..CacheOutcome::of(CacheResult::Miss) });
+        if let Err(refusal) = overload::check_before_fetch(self.forward, self.admitted, self.context) {
+            return self.stale_or(stale, refusal);
+        }
+        if self.forward.request.method == Method::HEAD && stale.is_none() {
+            self.note_not_stored(Some(NotStored::Method));
+            self.route.metrics.count_not_stored(NotStored::Method as usize, NotStored::Method.as_str());
+            return Ok(None);
+        }
+        let is_unstorable = matches!(self.environment.cache.fetches.last_failure(found.key, self.now()), Some(FetchFailure::Unstorable(_)));
+        let keeps_conditions = stale.is_none() && (is_unstorable || self.asked.no_store || self.conditions.has_range());
+        let mut fetch = self.new_fetch(&found, keeps_conditions);
+        (fetch.lead, fetch.lease, fetch.started, fetch.interims) = (lead, lease, self.context.started(), self.context.interims.clone());
+        let (reply, replied) = oneshot::channel();
+        tokio::spawn(fetch.run(reply));
+        let FetchReply { fetched, mut attempts } = replied.await.map_err(|_| Rejection::BadGateway)?;
+        attempts.places = std::mem::take(&mut self.context.attempts.places);
+        self.context.attempts = attempts;
+        match fetched {
+            Ok(Fetched::Whole { response, is_revalidated, not_stored }) => {
+                let result = if is_revalidated { CacheResult::Revalidated } else { CacheResult::Miss };
+                let answer = self.respond(&Usable { response, softly_purged: None }, result, reason);
+                self.note_not_stored(not_stored);
+                answer
+            }
+            Ok(Fetched::Streamed(response, _)) if is_error(response.status()) && self.replaces_errors(stale) => {
+                let now = self.now();
+                self.context.attempts.end(now, true, None);
+                self.stale_or(stale, Rejection::BadGateway)
+            }
+            Ok(Fetched::Streamed(response, not_stored)) => {
+                self.note_not_stored(not_stored);
+                if !is_unstorable && self.is_part_of_storable(&response) {
+                    self.fetch_in_background(&found);
+                }
+                Ok(Some(respond::from_streamed(response, (!keeps_conditions).then_some(&self.conditions), &self.forward.request.method)))
+            }
+            Err(rejection) => self.stale_or(stale, rejection),
+        }
+    }
+
+    /// Does nothing if the response is being fetched already, or if the service has no room.
+    fn fetch_in_background(&mut self, found: &Found) {
+        let (now, newer_than) = (self.now(), self.newer_than(found));
+        let Turn::Fetch(lead) = self.environment.cache.fetches.join(found.key, newer_than, now) else { return };
+        if self.asked.no_store
+            || self.has_changed(found)
+            || overload::check_before_fetch(self.forward, self.admitted, self.context).is_err()
+        {
+            return;
+        }
+        let (mut fetch, question) = (self.new_fetch(found, false), self.question(found.key, newer_than, self.fetch_time()));
+        fetch.lead = Some(lead);
+        tokio::spawn(async move {
+            match fetch.environment.ask_region(question).await {
+                TierAnswer::Found(item) => return fetch.environment.cache.insert_shared(item, question.key.key),
+                TierAnswer::Fetch(lease) => fetch.lease = Some(lease),
+                TierAnswer::Nothing | TierAnswer::Failed | TierAnswer::Unstorable => {}
+            }
+            fetch.started = fetch.environment.world.now();
+            fetch.run(oneshot::channel().0).await;
+        });
+    }
+
+    fn new_fetch(&self, found: &Found, keeps_conditions: bool) -> Fetch {
+        let ResolvedAction::Forward(target) = &self.admitted.action else { unreachable!("a route with a cache forwards") };
+        let stale = found.usable.as_ref();
+        Fetch {
+            environment: self.environment.clone(),
+            snapshot: self.context.snapshot.clone(),
+            live: self.context.report.route.clone().expect("the request has a route"),
+            to: target.to.clone(),
+            affinity: target.affinity,
+            path: self.forward.request.path.clone(),
+            raw_query: self.forward.request.query.clone(),
+            headers: self.headers.clone(),
+            request_id: self.context.request_id().clone(),
+            trace: self.context.told_trace().cloned(),
+            started: self.now(),
+            interims: None,
+            url_key: self.key.key,
+            key: found.key,
+            tags: self.tags.clone(),
+            stale: stale.map(|usable| usable.response.clone()),
+            keeps_stale: self.replaces_errors(stale),
+            keeps_conditions,
+            is_forbidden: self.asked.no_store,
+            lead: None,
+            lease: None,
+        }
+    }
+
+    /// Whether a 206 is a part of a 200 that would be stored.
+    fn is_part_of_storable(&self, response: &Response<ResponseBody>) -> bool {
+        let (policy, wall) = (&*self.route.policy, self.environment.world.wall_time());
+        let terms = StoringTerms { policy, needs_public: self.key.needs_public, delay: Duration::ZERO, wall };
+        response.status() == StatusCode::PARTIAL_CONTENT
+            && conditions::whole_length(response.headers()).is_some_and(|length| length <= self.environment.cache.store.body_max())
+            && storing::judge(StatusCode::default(), response.headers(), &terms).is_ok()
+    }
+
+    /// A purge since the lookup counts.
+    fn usable_against_errors(&self, stale: Option<&Usable>) -> Option<Usable> {
+        let now = self.now();
+        self.environment.cache.check(stale?.response.clone(), now).filter(|usable| ResponseAge::of(usable, now).may_replace_error())
+    }
+
+    fn replaces_errors(&self, stale: Option<&Usable>) -> bool {
+        self.usable_against_errors(stale).is_some()
+    }
+
+    fn stale_or(&mut self, stale: Option<&Usable>, rejection: Rejection) -> Answer {
+        match self.usable_against_errors(stale) {
+            Some(usable) => self.respond(&usable, CacheResult::Stale, Some(ForwardReason::Stale)),
+            None => Err(rejection),
+        }
+    }
+
+    fn respond(&mut self, usable: &Usable, result: CacheResult, forward: Option<ForwardReason>) -> Answer {
+        let age = ResponseAge::of(usable, self.now());
+        self.context.report.cache = Some(CacheOutcome { result, not_stored: None, forward, ttl: Some(age.ttl()) });
+        respond::from_stored(&usable.response, age.age, &self.conditions, self.admitted.live_route, &self.forward.request.method).map(Some)
+    }
+
+    fn note_not_stored(&mut self, why: Option<NotStored>) {
+        self.context.report.cache.iter_mut().for_each(|outcome| outcome.not_stored = why);
+    }
+
+    fn forward_reason(&self, found: &Found) -> ForwardReason {
+        match &found.usable {
+            Some(usable) if ResponseAge::of(usable, self.now()).stale_for.is_none() => ForwardReason::Request,
+            Some(_) => ForwardReason::Stale,
+            None if found.key == self.key => ForwardReason::UriMiss,
+            None => ForwardReason::VaryMiss,
+        }
+    }
+
+    fn find(&self) -> Found {
+        // The first lookup has counted the use.
+        Lookup::new(&self.environment.cache, self.route, self.key).without_use().find(&self.headers, || self.headers.clone(), self.now())
+    }
+
+    fn has_changed(&self, before: &Found) -> bool {
+        let (now, response) = (self.find(), |found: &Found| found.usable.as_ref().map(|usable| Arc::as_ptr(&usable.response)));
+        now.key != before.key || response(&now) != response(before)
+    }
+
+    /// A response whose fetch began before this time would not be used.
+    fn newer_than(&self, found: &Found) -> Instant {
+        let stale = found.usable.as_ref().map(|usable| &usable.response);
+        let purged = self.environment.cache.last_purge(stale.map_or(&self.tags, |response| &response.tags));
+        purged.max(self.route.since).max(stale.map_or(purged, |response| response.began))
+    }
+
+    fn question(&self, key: FetchKey, newer_than: Instant, fetch_time: Duration) -> TierQuestion {
+        TierQuestion { key, url_key: self.key.key, newer_than, wait: self.context.snapshot.gateway.cache.wait, fetch_time }
+    }
+
+    /// How long the route waits for the head of a response.
+    fn fetch_time(&self) -> Duration {
+        let deadlines = self.admitted.live_route.route.deadlines.unwrap_or(self.forward.to.service.service.deadlines);
+        (deadlines.connect + deadlines.first_byte).min(deadlines.total.unwrap_or(Duration::MAX))
+    }
+
+    fn now(&self) -> Instant {
+        self.environment.world.now()
+    }
+}
+
+/// The errors that a stale response may replace (RFC 5861, section 4).
+pub(super) fn is_error(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 500 | 502..=504)
+}
+
+/// The headers of the request together with those that would be written only with the endpoint's head.
+pub(super) fn sent_headers(forward: &PreparedForward<'_>, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> HeaderMap {
+    let mut headers = forward.request.headers.clone();
+    if !admitted.live_route.names_added_header {
+        let added = context.added_headers(&admitted.checked);
+        added.insert_into(&mut headers);
+        added.host.into_iter().for_each(|host| _ = headers.insert(header::HOST, host.clone()));
+    }
+    forward.request.identity.iter().flat_map(|it| it.header_fields()).for_each(|(name, value)| _ = headers.append(name, value.clone()));
+    headers
+}

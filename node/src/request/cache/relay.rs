@@ -1,0 +1,81 @@
+//! Hands a body to the caller while its fetch reads on at its own pace. No more than `body_max` waits in between.
+
+use crate::request::{
+    ResponseBody,
+    response_body::{ResponseError, StreamedBody, UpstreamBody},
+};
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+use tokio::sync::mpsc;
+
+/// The body that the fetch reads has the route's limit for pauses.
+const NO_IDLE_LIMIT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+pub(super) struct Relay(mpsc::UnboundedSender<RelayedFrame>);
+
+pub(super) enum RelayedFrame {
+    Data(Bytes),
+    /// The body is not stored. After this frame the caller reads it itself.
+    Rest(Frame<Bytes>, ResponseBody),
+    Error(ResponseError),
+    End,
+}
+
+pub(crate) struct RelayedBody {
+    frames: mpsc::UnboundedReceiver<RelayedFrame>,
+    rest: Option<ResponseBody>,
+    /// The bytes that are still to come, if that is known.
+    left: Option<u64>,
+    is_ended: bool,
+}
+
+impl Relay {
+    pub(super) fn new(length: Option<u64>) -> (Self, ResponseBody) {
+        let (sender, frames) = mpsc::unbounded_channel();
+        let body = UpstreamBody::Relayed(Box::new(RelayedBody { frames, rest: None, left: length, is_ended: false }));
+        (Self(sender), ResponseBody::streamed(StreamedBody::new(body, NO_IDLE_LIMIT, None, None)))
+    }
+
+    pub(super) fn send(&self, frame: RelayedFrame) {
+        // The caller may have left.
+        let _ = self.0.send(frame);
+    }
+}
+
+impl RelayedBody {
+    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+        let frame = match &mut self.rest {
+            Some(rest) => ready!(Pin::new(rest).poll_frame(cx)),
+            None if self.is_ended => None,
+            None => match ready!(self.frames.poll_recv(cx)) {
+                Some(RelayedFrame::Data(data)) => Some(Ok(Frame::data(data))),
+                Some(RelayedFrame::Rest(frame, rest)) => {
+                    self.rest = Some(rest);
+                    Some(Ok(frame))
+                }
+                Some(RelayedFrame::Error(error)) => Some(Err(error)),
+                Some(RelayedFrame::End) => None,
+                None => Some(Err(ResponseError::Broken("its fetch has ended".into()))),
+            },
+        };
+        match &frame {
+            Some(Ok(frame)) => self.left = self.left.map(|left| left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64)),
+            Some(Err(_)) => {}
+            None => self.is_ended = true,
+        }
+        Poll::Ready(frame)
+    }
+
+    pub(crate) fn is_end_stream(&self) -> bool {
+        self.is_ended || self.rest.as_ref().is_some_and(Body::is_end_stream)
+    }
+
+    pub(crate) fn size_hint(&self) -> SizeHint {
+        self.left.map(SizeHint::with_exact).unwrap_or_default()
+    }
+}

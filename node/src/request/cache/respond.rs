@@ -1,0 +1,121 @@
+//! Makes a caller's response of a stored one, and says in it what the cache has done (RFC 9211).
+
+use crate::{
+    cache::{
+        conditions::{Conditions, Selection},
+        directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL, directives},
+        outcome::{CacheOutcome, CacheResult, ForwardReason},
+        stored_response::StoredResponse,
+        tags::Tag,
+    },
+    live::snapshot::LiveRoute,
+    request::{Rejection, ResponseBody},
+};
+use bytes::Bytes;
+use config::CacheSharing;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use smallvec::SmallVec;
+use std::time::Duration;
+
+/// Among the extensions of a response: its body is a whole stored one, whose compressed forms are stored, too.
+#[derive(Clone, Copy)]
+pub(in crate::request) struct StoredBodyId {
+    pub(in crate::request) id: u64,
+    pub(in crate::request) route: Tag,
+}
+
+pub(super) fn from_stored(
+    stored: &StoredResponse,
+    age: Duration,
+    conditions: &Conditions,
+    live: &LiveRoute,
+    method: &Method,
+) -> Result<Response<ResponseBody>, Rejection> {
+    let (mut headers, whole, is_head) = (stored.head.to_headers(), &stored.body.bytes, *method == Method::HEAD);
+    headers.append(header::AGE, age.as_secs().into());
+    let (status, body) = match conditions.select(stored.status, &headers, (!is_head).then_some(whole.len())) {
+        Selection::NotModified => return Ok(not_modified(headers)),
+        Selection::Unsatisfiable => return Err(Rejection::Range(whole.len() as u64)),
+        Selection::Whole => (stored.status, whole.clone()),
+        Selection::Part(part) => {
+            let range = format!("bytes {}-{}/{}", part.start, part.end - 1, whole.len());
+            headers.insert(header::CONTENT_RANGE, range.try_into().expect("numbers are a value"));
+            headers.remove("content-digest");
+            (StatusCode::PARTIAL_CONTENT, whole.slice(part))
+        }
+    };
+    if status != StatusCode::NO_CONTENT {
+        headers.append(header::CONTENT_LENGTH, body.len().into());
+    }
+    let mut response = Response::new(ResponseBody::whole(if is_head { Bytes::new() } else { body }));
+    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    if live.route.compress && status == stored.status {
+        response.extensions_mut().insert(StoredBodyId { id: stored.body.id, route: stored.tags[0] });
+    }
+    Ok(response)
+}
+
+/// `conditions` are those that the endpoint has not been told.
+pub(super) fn from_streamed(response: Response<ResponseBody>, conditions: Option<&Conditions>, method: &Method) -> Response<ResponseBody> {
+    if conditions.is_some_and(|conditions| conditions.select(response.status(), response.headers(), None) == Selection::NotModified) {
+        return not_modified(response.into_parts().0.headers);
+    }
+    if *method == Method::HEAD { response.map(|_| ResponseBody::whole(Bytes::new())) } else { response }
+}
+
+fn not_modified(mut headers: HeaderMap) -> Response<ResponseBody> {
+    [header::CONTENT_LENGTH, header::CONTENT_TYPE, header::CONTENT_ENCODING].iter().for_each(|name| _ = headers.remove(name));
+    let mut response = Response::new(ResponseBody::whole(Bytes::new()));
+    (*response.status_mut(), *response.headers_mut()) = (StatusCode::NOT_MODIFIED, headers);
+    response
+}
+
+/// `has_additions` says whether an external service adds something for this caller, such as a cookie.
+pub(super) fn describe(headers: &mut HeaderMap, outcome: &CacheOutcome, live: &LiveRoute, has_additions: bool) {
+    let Some(cache) = &live.cache else { return };
+    headers.append(header::CACHE_STATUS, cache_status(outcome));
+    cache.policy.vary.iter().for_each(|name| _ = headers.append(header::VARY, name.clone().into()));
+    if !live.providers.is_empty() {
+        keep_from_shared_caches(headers, cache.policy.per == CacheSharing::All && !has_additions);
+    }
+}
+
+/// A cache in front of shoal does not authenticate. It may store a response only if the route and the endpoint both say that it is for all.
+fn keep_from_shared_caches(headers: &mut HeaderMap, is_for_all: bool) {
+    let said = || directives(headers, &header::CACHE_CONTROL);
+    if is_for_all && said().any(|it| *it.name == *b"public") {
+        return;
+    }
+    let kept = said().filter(|it| !matches!(&*it.name, b"public" | b"private" | b"s-maxage"));
+    let value: Vec<&[u8]> = [&b"private"[..]].into_iter().chain(kept.map(|it| it.text)).collect();
+    let value = HeaderValue::from_bytes(&value.join(&b", "[..])).expect("parts of values are a value");
+    headers.insert(header::CACHE_CONTROL, value);
+    headers.remove(CDN_CACHE_CONTROL);
+    headers.remove(SURROGATE_CONTROL);
+}
+
+fn cache_status(outcome: &CacheOutcome) -> HeaderValue {
+    let mut text = SmallVec::<[u8; 96]>::new();
+    let mut add = |parts: &[&str]| parts.iter().for_each(|part| text.extend_from_slice(part.as_bytes()));
+    match (outcome.result, outcome.forward) {
+        (CacheResult::Bypass, _) => add(&["shoal; fwd=bypass"]),
+        (CacheResult::Collapsed, _) => add(&["shoal; fwd=miss; collapsed"]),
+        (CacheResult::Hit | CacheResult::Region | CacheResult::Stale, None) => add(&["shoal; hit"]),
+        (_, reason) => add(&["shoal; fwd=", reason.unwrap_or(ForwardReason::UriMiss).as_str()]),
+    }
+    if outcome.result == CacheResult::Revalidated {
+        add(&["; fwd-status=304"]);
+    }
+    if matches!(outcome.result, CacheResult::Miss | CacheResult::Revalidated) && outcome.not_stored.is_none() {
+        add(&["; stored"]);
+    }
+    if let Some(ttl) = outcome.ttl.filter(|_| outcome.not_stored.is_none()) {
+        add(&["; ttl=", itoa::Buffer::new().format(ttl)]);
+    }
+    match (outcome.not_stored, outcome.result) {
+        (Some(why), _) => add(&["; detail=", why.as_str()]),
+        (None, result @ (CacheResult::Region | CacheResult::Stale)) => add(&["; detail=", result.as_str()]),
+        (None, _) => {}
+    }
+    HeaderValue::from_bytes(&text).expect("these words are a value")
+}

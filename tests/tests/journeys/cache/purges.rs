@@ -1,0 +1,155 @@
+//! What makes a node forget a response: a write, an operator, the endpoint, or a change of its route.
+
+use super::{
+    ADMIN, MINUTE, body, counter,
+    fetches::{asking, bodies, held},
+    order, send, status,
+};
+use serde_json::json;
+use shoal_tests::{Gateway, Origin, in_front_of, wait::until};
+
+fn shop(origin: &Origin) -> String {
+    format!(
+        r#"{ADMIN}[service.shop]
+        endpoints = ["{}"]
+        [[route]]
+        id = "product"
+        match = "GET /products/{{id}}"
+        service = "shop"
+        cache = {{ ttl = "1m", tags = ["product:{{id}}"] }}
+        [[route]]
+        id = "news"
+        match = "GET /news/**"
+        service = "shop"
+        cache = {{ ttl = "1m" }}
+        [[route]]
+        id = "price"
+        match = "PUT /prices/{{id}}"
+        service = "shop"
+        purge = ["product:{{id}}"]
+        [[route]]
+        id = "rest"
+        match = "/**"
+        service = "shop"
+        "#,
+        origin.url()
+    )
+}
+
+const PATHS: [&str; 4] = ["/products/1", "/products/1?full", "/products/2", "/news/today"];
+
+/// Asks for each of the [`PATHS`], and returns those that were not stored.
+async fn missed(gateway: &Gateway) -> Vec<&'static str> {
+    let mut missed = Vec::new();
+    for path in PATHS {
+        let tags = if path.starts_with("/news") { "say: surrogate-key: front page" } else { "say: cache-groups: \"shop\"" };
+        if status(&send(gateway.main(), &format!("GET {path}"), &[tags]).await) != "shoal; hit" {
+            missed.push(path);
+        }
+    }
+    missed
+}
+
+#[tokio::test]
+async fn a_successful_write_purges_what_it_changes_by_whichever_route_it_goes() {
+    let origin = counter().await;
+    let gateway = Gateway::start(&shop(&origin)).await;
+    missed(&gateway).await;
+    for (line, field, expected) in [
+        ("DELETE /products/1", "status: 200", &PATHS[..2]),
+        ("DELETE /products/1", "status: 403", &[]),
+        ("PUT /prices/2", "status: 200", &PATHS[2..3]),
+        ("PUT /prices/2", "status: 500", &[]),
+        ("PROPFIND /products/1", "status: 207", &[]),
+        ("POST /articles", "say: location: /news/today", &PATHS[3..]),
+        ("POST /articles", "say: location: http://other.test/news/today", &[]),
+        ("POST /import", "say: cache-group-invalidation: \"shop\", \"other\"", &PATHS[..3]),
+        ("GET /import", "say: cache-group-invalidation: \"shop\"", &[]),
+    ] {
+        send(gateway.main(), line, &[field]).await;
+        assert_eq!(missed(&gateway).await, expected, "{line} with {field}");
+    }
+}
+
+#[tokio::test]
+async fn an_operator_purges_by_url_tag_or_route() {
+    let origin = counter().await;
+    let gateway = Gateway::start(&shop(&origin)).await;
+    missed(&gateway).await;
+    for (purge, expected) in [
+        (json!({ "urls": ["https://shop.test/products/1"] }), &PATHS[..2]),
+        (json!({ "urls": ["/products/1?full"] }), &PATHS[1..2]),
+        (json!({ "urls": ["https://other.test/products/1"] }), &[]),
+        (json!({ "tags": ["product:2", "page"] }), &PATHS[2..]),
+        (json!({ "routes": ["product"] }), &PATHS[..3]),
+        (json!({ "all": true }), &PATHS),
+    ] {
+        assert_eq!(order(&gateway, "POST /v1/cache/purge", purge.clone()).await.json()["unconfirmed"], json!([]));
+        assert_eq!(missed(&gateway).await, expected, "{purge}");
+    }
+    for wrong in [json!({}), json!({ "tag": ["a"] }), json!({ "routes": ["rest"] }), json!({ "all": true, "urls": ["/products/*"] })] {
+        assert_eq!(order(&gateway, "POST /v1/cache/purge", wrong.clone()).await.status / 100, 4, "{wrong}");
+    }
+    order(&gateway, "POST /v1/cache/purge", json!({ "routes": ["unknown"] })).await.refuses(404, "E9009");
+    assert!(missed(&gateway).await.is_empty(), "a purge with a mistake purges nothing");
+}
+
+#[tokio::test]
+async fn a_softly_purged_response_is_validated() {
+    let origin = counter().await;
+    let gateway = Gateway::start(&shop(&origin)).await;
+    body(gateway.main(), "/news/a", &["say: etag: \"1\""]).await;
+    order(&gateway, "POST /v1/cache/purge", json!({ "routes": ["news"], "soft": true })).await;
+    let confirmed = send(gateway.main(), "GET /news/a", &["status: 304"]).await;
+    assert_eq!((confirmed.text(), status(&confirmed)), ("1".into(), "shoal; fwd=stale; fwd-status=304; stored".into()));
+    assert_eq!(status(&send(gateway.main(), "GET /news/a", &[]).await), "shoal; hit");
+}
+
+#[tokio::test]
+async fn a_fetch_that_was_under_way_during_a_purge_is_neither_joined_nor_stored() {
+    let (origin, permits) = held("cache-control: max-age=60\r\n").await;
+    let gateway = Gateway::start(&format!("{ADMIN}{}", in_front_of(&origin.url(), "cache = true"))).await;
+    let mut before = asking(gateway.main(), 1).await;
+    until("the first fetch", || origin.count() == 1).await;
+    order(&gateway, "POST /v1/cache/purge", json!({ "urls": ["/"] })).await;
+    let mut after = asking(gateway.main(), 1).await;
+    until("the second fetch", || origin.count() == 2).await;
+    permits.add_permits(1);
+    assert_eq!(status(&before[0].answer().await), "shoal; fwd=uri-miss; detail=purged");
+    after.extend(asking(gateway.main(), 1).await);
+    permits.add_permits(9);
+    assert_eq!(bodies(&mut after).await, ["2", "2"]);
+}
+
+#[tokio::test]
+async fn a_change_of_a_route_invalidates_what_it_affects_and_nothing_else() {
+    let (origin, replica) = (counter().await, counter().await);
+    let text = shop(&origin);
+    let gateway = Gateway::start(&text).await;
+    missed(&gateway).await;
+    let news = "cache = { ttl = \"1m\" }";
+    for (old, new, expected) in [
+        (news, format!("{news}\nlimit = \"99/s per client_ip\"\ncompress = true\nresponse.set = {{ x-a = \"1\" }}"), &[][..]),
+        ("endpoints = [", format!("endpoints = [\"{}\", ", replica.url()), &[]),
+        ("[service.shop]", "\n\n[[route]]\nmatch = \"/new\"\nrespond = {}\n[service.shop]".into(), &[]),
+        (news, format!("{news}\nrequest.set = {{ x-edition = \"2\" }}"), &PATHS[3..]),
+        (news, "cache = { ttl = \"1h\" }".into(), &PATHS[3..]),
+        ("endpoints = [", "host = \"other.test\"\nendpoints = [".into(), &PATHS),
+    ] {
+        gateway.reload(&text.replace(old, &new)).await.expect("it is valid");
+        assert_eq!(missed(&gateway).await, expected, "{new}");
+        gateway.reload(&text).await.expect("it is valid");
+        missed(&gateway).await;
+    }
+}
+
+#[tokio::test]
+async fn a_route_that_gets_its_cache_back_does_not_serve_what_was_written_over_meanwhile() {
+    let origin = counter().await;
+    let gateway = Gateway::start(&in_front_of(&origin.url(), "cache = true")).await;
+    body(gateway.main(), "/", &[MINUTE]).await;
+    gateway.reload(&in_front_of(&origin.url(), "")).await.expect("it is valid");
+    send(gateway.main(), "PUT /", &[]).await;
+    gateway.reload(&in_front_of(&origin.url(), "cache = true")).await.expect("it is valid");
+    assert_eq!(body(gateway.main(), "/", &[]).await, "3");
+}

@@ -1,0 +1,130 @@
+//! The nodes of a region fetch once, by asking each other or a Redis, and purges reach all regions.
+
+use super::{
+    MINUTE, body, counter,
+    fetches::{asking, bodies, held},
+    send, status,
+};
+use serde_json::{Value, json};
+use shoal_tests::{
+    Origin,
+    cluster::{Cluster, Node, all_see_all, together},
+    in_front_of, listener,
+    origin::unused_address,
+    peers::{printed, run, start},
+    regions::RegionLink,
+    wait::{until, within},
+};
+use std::net::{IpAddr, Ipv4Addr};
+
+/// A busy machine may need longer than the usual wait.
+fn text(origin: &Origin, cache: &str) -> String {
+    format!("{}{}[cache]\nwait = \"1s\"\n{cache}\n", listener(""), in_front_of(&origin.url(), "cache = true"))
+}
+
+async fn region(cluster: &Cluster, text: &str, is_ready: impl Fn(&Value) -> bool) -> [Node; 3] {
+    let (_seats, nodes) = together(["a", "b", "c"].map(|name| cluster.enrolled(name, "eu").with(text))).await;
+    for node in &nodes {
+        node.until_page("/v1/cache", &is_ready).await;
+    }
+    nodes
+}
+
+/// Each of these is fetched by one node and then asked for at the others.
+async fn share_responses(nodes: &[Node; 3], origin: &Origin) {
+    let kinds = [
+        &[MINUTE][..],
+        &[MINUTE, "pad: 300000"],
+        &[MINUTE, "say: vary: accept", "accept: a/b"],
+        &[MINUTE, "say: cache-control: public", "cookie: a"],
+    ];
+    for (number, fields) in kinds.iter().cycle().take(12).enumerate() {
+        let path = format!("/{number}");
+        let first = body(nodes[number % 3].main(), &path, fields).await;
+        for node in nodes {
+            assert!(body(node.main(), &path, fields).await == first, "{path} at {}", node.name);
+        }
+    }
+    assert_eq!(origin.count(), 12);
+}
+
+#[tokio::test]
+async fn the_nodes_of_a_region_fetch_a_response_once() {
+    let (cluster, origin) = (Cluster::new(), counter().await);
+    let nodes = region(&cluster, &text(&origin, ""), |page| page["peers"] == 2).await;
+    share_responses(&nodes, &origin).await;
+    let all = nodes[0].get("/v1/cluster/cache").await.json();
+    assert_eq!((&all["routes"][0]["requests"]["miss"], all["nodes"].as_array().map(Vec::len)), (&json!(12), Some(3)), "{all}");
+    for node in &nodes {
+        assert_eq!(status(&send(node.main(), "GET /0", &["cookie: a"]).await), "shoal; fwd=uri-miss; detail=credentials");
+    }
+}
+
+#[tokio::test]
+async fn misses_at_all_nodes_wait_for_one_fetch() {
+    let (cluster, (origin, permits)) = (Cluster::new(), held("cache-control: max-age=60\r\n").await);
+    let nodes = region(&cluster, &text(&origin, ""), |page| page["peers"] == 2).await;
+    let mut callers = Vec::new();
+    for node in &nodes {
+        callers.extend(asking(node.main(), 20).await);
+    }
+    until("a fetch", || origin.count() > 0).await;
+    permits.add_permits(99);
+    assert_eq!((bodies(&mut callers).await, origin.count()), (vec!["1".to_string(); 60], 1));
+}
+
+#[tokio::test]
+async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_purges_later() {
+    let (cluster, origin, link) = (Cluster::new(), counter().await, RegionLink::new());
+    let [eu, us] = [1, 2].map(|last| IpAddr::V4(Ipv4Addr::new(127, 0, 0, last)));
+    let [a, b, c] = cluster.three().map(|seat| seat.with(&text(&origin, "")));
+    let a = a.start_on(link.world(us)).await;
+    let b = b.joins(&a).start_on(link.world(us)).await;
+    let c = c.joins(&a).with_keys(&format!("bind = \"{us}:0\"")).start_on(link.world(eu)).await;
+    all_see_all(&[&a, &b, &c]).await;
+    let (at_c, purge) = (async || body(c.main(), "/", &[MINUTE]).await, json!({ "urls": ["/"] }));
+    let first = at_c().await;
+    assert_eq!(b.post("/v1/cache/purge", purge.clone()).await.json(), json!({ "confirmed": ["a", "b", "c"], "unconfirmed": [] }));
+    let second = at_c().await;
+    assert_ne!(first, second);
+    send(a.main(), "PUT /", &[]).await;
+    within("the purge of a write", async { while at_c().await == second {} }).await;
+
+    link.cut();
+    let old = at_c().await;
+    let done = b.post("/v1/cache/purge", purge).await.json();
+    assert_eq!((&done["confirmed"], &done["unconfirmed"][0]["name"]), (&json!(["a", "b"]), &json!("c")));
+    b.kill().await;
+    assert_eq!(at_c().await, old);
+    link.heal();
+    within("the purge, from another node than its own", async { while at_c().await == old {} }).await;
+}
+
+#[tokio::test]
+async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fails_no_request() {
+    let (cluster, origin, store) = (Cluster::new(), counter().await, unused_address().await);
+    let port = store.port().to_string();
+    let Some(redis) = start("redis-server", &["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"]).await else {
+        return;
+    };
+    let text = text(&origin, &format!("region = \"redis\"\n[redis]\naddress = \"{store}\""));
+    let nodes = region(&cluster, &text, |page| page["redis_connected"] == true).await;
+    share_responses(&nodes, &origin).await;
+    let script = "local n = 0 for _, key in ipairs(redis.call('KEYS', '*cache*')) do \
+                  n = n + (redis.call('HGET', key, 'response'):find('max-age', 1, true) and 1000 or 1) end return n";
+    if let Some(output) = run("redis-cli", &["-h", "127.0.0.1", "-p", &port, "EVAL", script, "0"]).await {
+        assert_eq!(printed(&output).trim(), "15", "twelve responses and three lists of names, none of them readable");
+    }
+    nodes[0].post("/v1/cache/purge", json!({ "urls": ["/0"] })).await;
+    for node in &nodes {
+        assert_eq!(body(node.main(), "/0", &[MINUTE]).await, "13", "the copy in Redis is older than the purge");
+    }
+
+    redis.signal("STOP").await;
+    for number in 0..5 {
+        assert_eq!(send(nodes[0].main(), &format!("GET /new{number}"), &[MINUTE]).await.status, 200);
+    }
+    assert_eq!(nodes[0].metric("shoal_cache_region_questions_total{result=\"failed\"}").await, 1.0, "only the first has waited");
+    redis.signal("CONT").await;
+    nodes[0].until_page("/v1/cache", |page| page["redis_connected"] == true).await;
+}

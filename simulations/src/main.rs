@@ -58,6 +58,10 @@ enum SimCommand {
     Documents(OneSeedArgs),
     /// Run three nodes with a change that crashes them, at load or five minutes later
     CrashingChange(OneSeedArgs),
+    /// Run four to seven nodes with a cache, and purges during fetches, cuts and kills
+    Cache(OneSeedArgs),
+    /// Run ten nodes of a region with 1,000 misses at once, and kill or freeze one of them during a fetch
+    Stampede(OneSeedArgs),
     /// Run many members with gossip only, and measure convergence and traffic
     Membership(MembershipArgs),
     /// Run one or ten nodes in front of a service that is asked for three times its capacity, with and without faults
@@ -273,6 +277,11 @@ fn main() -> ExitCode {
             run_and_print(&one, move |seed| scenarios::documents(seed, &without))
         }
         SimCommand::CrashingChange(one) => run_and_print(&one, scenarios::crashing_change),
+        SimCommand::Cache(one) => {
+            let without = one.without.clone();
+            run_and_print(&one, move |seed| scenarios::cache(seed, &without))
+        }
+        SimCommand::Stampede(one) => run_and_print(&one, scenarios::stampede),
         SimCommand::Trial(trial) => run_trial(trial),
         SimCommand::Limits(LimitsArgs { one, nodes, regions }) => {
             run_and_print(&one, move |seed| scenarios::limits(seed, nodes.map(|nodes| ClusterSize { nodes, regions })))

@@ -13,7 +13,7 @@ use crate::{
 use std::io::{self, Write};
 
 /// Name and effect of each mistake.
-const ALL: [(&str, &str); 30] = [
+const ALL: [(&str, &str); 35] = [
     ("lease-never-spent", "a node spends its lease again and again"),
     ("refund-twice", "a returned token is credited twice"),
     ("late-words-count", "the owner of a key charges a late usage report twice"),
@@ -44,15 +44,22 @@ const ALL: [(&str, &str); 30] = [
     ("crashes-uncounted", "a node does not count its crashes with a configuration"),
     ("documents-unwritten", "documents are not written to disk"),
     ("dead-endpoints-pass", "a trial accepts an endpoint that accepts no connection"),
+    ("caller-unkeyed", "the key of a cached response lacks the caller"),
+    ("purge-misses-fetches", "a purge does not hold for a fetch that is under way"),
+    ("purges-unmade", "a node confirms the purges of its peers without making them"),
+    ("purges-unrepaired", "a node is not sent the purges that it has missed"),
+    ("misses-uncollapsed", "each miss makes a fetch of its own"),
 ];
 
 /// Scenarios that are tried for each mistake, the fastest first.
-const SCENARIOS: [&str; 13] = [
+const SCENARIOS: [&str; 15] = [
     "smoke",
     "upstreams",
     "quotas",
     "documents",
     "crashing-change",
+    "cache",
+    "stampede",
     "partition",
     "written-alone",
     "reloads",

@@ -1,5 +1,6 @@
 //! All scenarios, and what their runs have in common: one seed, one thread, one trace.
 
+mod cache;
 mod client;
 mod cluster;
 mod concurrent;
@@ -44,6 +45,10 @@ pub(crate) enum Scenario {
     Documents,
     /// Three nodes with a change that crashes them.
     CrashingChange,
+    /// Callers of routes with a cache, and purges during fetches, cuts and kills.
+    Cache,
+    /// Ten nodes of a region with many misses at once.
+    Stampede,
     /// 24 members in three regions with gossip only.
     Membership,
     /// One or ten nodes in front of a service that is asked for three times its capacity, with and without faults.
@@ -66,6 +71,8 @@ impl Scenario {
             Self::Concurrent,
             Self::Documents,
             Self::CrashingChange,
+            Self::Cache,
+            Self::Stampede,
             Self::Membership,
             Self::Overload,
             Self::Limits,
@@ -83,6 +90,8 @@ impl Scenario {
             Self::Concurrent => "concurrent",
             Self::Documents => "documents",
             Self::CrashingChange => "crashing-change",
+            Self::Cache => "cache",
+            Self::Stampede => "stampede",
             Self::Membership => "membership",
             Self::Overload => "overload",
             Self::Limits => "limits",
@@ -126,6 +135,8 @@ impl Scenario {
                 | Self::Concurrent
                 | Self::Documents
                 | Self::CrashingChange
+                | Self::Cache
+                | Self::Stampede
                 | Self::Membership
                 | Self::Overload
                 | Self::Limits
@@ -196,16 +207,26 @@ pub(crate) fn concurrent(seed: u64) -> RunResult {
 
 /// Runs changes of documents during cuts and kills. Only the invariants of this scenario apply.
 pub(crate) fn documents(seed: u64, without: &[usize]) -> RunResult {
-    run_with_documents(|trace, history| documents::run(seed, without, trace, history))
+    run_without_panics(|trace, history| documents::run(seed, without, trace, history))
 }
 
 /// Runs a change that crashes nodes. Only the invariants of this scenario apply.
 pub(crate) fn crashing_change(seed: u64) -> RunResult {
-    run_with_documents(|trace, history| documents::crashing_change::run(seed, trace, history))
+    run_without_panics(|trace, history| documents::crashing_change::run(seed, trace, history))
+}
+
+/// Runs callers of a cache and purges during cuts and kills. Only the invariants of this scenario apply.
+pub(crate) fn cache(seed: u64, without: &[usize]) -> RunResult {
+    run_without_panics(|trace, history| cache::run(seed, without, trace, history))
+}
+
+/// Runs many misses at once. Only the invariants of this scenario apply.
+pub(crate) fn stampede(seed: u64) -> RunResult {
+    run_without_panics(|trace, history| cache::stampede::run(seed, trace, history))
 }
 
 /// Like [`run_alone`], and a panic of a node breaks an invariant.
-fn run_with_documents(run: impl FnOnce(&Trace, &History) -> (String, Vec<Violation>)) -> RunResult {
+fn run_without_panics(run: impl FnOnce(&Trace, &History) -> (String, Vec<Violation>)) -> RunResult {
     run_alone(|trace, history| {
         let panic_history = history.clone();
         panic::set_hook(Box::new(move |panic| panic_history.panicked(panic)));

@@ -5,6 +5,7 @@ pub(super) mod operator;
 pub(super) mod plan;
 
 use super::{
+    cache::operator::CacheOperator,
     documents::operator::DocumentOperator,
     drain_node::{self, DrainOptions},
 };
@@ -35,7 +36,7 @@ use std::{
             Ordering::{Relaxed, SeqCst},
         },
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 use tokio::{
     sync::{Notify, mpsc},
@@ -47,6 +48,9 @@ use turmoil::Sim;
 /// Port for links between nodes, and the DNS name of the seed nodes.
 pub(super) const PEER_PORT: u16 = 7946;
 pub(super) const SEEDS: &str = "nodes.internal";
+
+/// Port for callers in [`node_sections`].
+pub(super) const NODE_PORT: u16 = 8080;
 
 /// Length of a simulation tick. Most of the cost of a run is proportional to the number of ticks.
 pub(super) const TICK: Duration = Duration::from_millis(5);
@@ -71,6 +75,43 @@ type FileRead = (Duration, Option<Revision>);
 /// Directory for the state of a node.
 pub(super) const STATE: &str = "/var/lib/shoal";
 
+/// The beginning of a node's file: its name and region, its cluster, and a listener, whose table is the last.
+pub(super) fn node_sections(plan: &ClusterPlan, node: usize) -> String {
+    format!(
+        r#"
+        [node]
+        name = "{name}"
+        region = "r{region}"
+        state_dir = "{STATE}"
+
+        [cluster]
+        name = "sim"
+        bind = "{address}:{PEER_PORT}"
+        join = ["dns:{SEEDS}:{PEER_PORT}"]
+
+        [listen.plain]
+        bind = "0.0.0.0:{NODE_PORT}"
+        http = ["h1"]
+        tls = "none""#,
+        name = plan.nodes[node],
+        region = plan.places[node].region + 1,
+        address = loopback(node),
+    )
+}
+
+/// A simulation of at most an hour, without hosts. Hosts outside the regions are near to all others.
+pub(super) fn new_simulation(seed: u64, tick: Duration, latencies: Latencies) -> Sim<'static> {
+    turmoil::Builder::new()
+        .epoch(SystemTime::UNIX_EPOCH + shim::EPOCH)
+        .simulation_duration(Duration::from_secs(60 * 60))
+        .tick_duration(tick)
+        .min_message_latency(latencies.near.0)
+        .max_message_latency(latencies.near.1)
+        .tcp_capacity(1_024)
+        .rng_seed(SeededRng::of(seed, "network").draw())
+        .build()
+}
+
 /// What a node served after a start.
 #[derive(Clone, Debug)]
 pub(super) struct NodeStart {
@@ -85,6 +126,7 @@ pub(super) struct NodeStart {
 pub(super) enum NodeOperator {
     Members(ClusterOperator),
     Documents(DocumentOperator),
+    Cache(CacheOperator),
 }
 
 impl From<ClusterOperator> for NodeOperator {
@@ -96,6 +138,12 @@ impl From<ClusterOperator> for NodeOperator {
 impl From<DocumentOperator> for NodeOperator {
     fn from(operator: DocumentOperator) -> Self {
         Self::Documents(operator)
+    }
+}
+
+impl From<CacheOperator> for NodeOperator {
+    fn from(operator: CacheOperator) -> Self {
+        Self::Cache(operator)
     }
 }
 
@@ -146,6 +194,7 @@ impl NodeHost {
             match &self.operator {
                 NodeOperator::Members(operator) => operator.work(restarts, admin, running.admin_token().reveal(), &self.stop).await,
                 NodeOperator::Documents(operator) => operator.work(&running, admin, &self.stop).await,
+                NodeOperator::Cache(operator) => operator.work(admin, running.admin_token().reveal(), &self.stop).await,
             }
         };
         tokio::select! {

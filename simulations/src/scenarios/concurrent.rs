@@ -7,7 +7,7 @@
 use super::{
     client::{connect, exchange},
     cluster::{
-        ClusterSetup, PEER_PORT, SEEDS, STATE, SimCluster, TICK, loopback,
+        ClusterSetup, NODE_PORT, SimCluster, TICK, node_sections,
         operator::ClusterOperator,
         plan::{ClusterPlan, Fault, FaultKind, Latencies, NodePlace},
     },
@@ -44,7 +44,6 @@ use turmoil::net::TcpListener;
 const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const ENDPOINTS: [&str; 2] = ["shop-1", "shop-2"];
 const FILE: &str = "/etc/shoal.toml";
-const NODE_PORT: u16 = 8080;
 const ENDPOINT_PORT: u16 = 9000;
 
 const PLACES: u64 = 10;
@@ -287,21 +286,7 @@ async fn answer(request: Request<Incoming>, counts: Arc<LiveCounts>) -> Result<R
 
 fn file(plan: &ClusterPlan, node: usize, endpoints: &[IpAddr]) -> String {
     format!(
-        r#"
-        [node]
-        name = "{name}"
-        region = "r{region}"
-        state_dir = "{STATE}"
-
-        [cluster]
-        name = "sim"
-        bind = "{address}:{PEER_PORT}"
-        join = ["dns:{SEEDS}:{PEER_PORT}"]
-
-        [listen.plain]
-        bind = "0.0.0.0:{NODE_PORT}"
-        http = ["h1"]
-        tls = "none"
+        r#"{node_sections}
 
         [limit.busy]
         concurrent = {PLACES}
@@ -318,9 +303,7 @@ fn file(plan: &ClusterPlan, node: usize, endpoints: &[IpAddr]) -> String {
         [telemetry]
         access_log = {{ to = "off" }}
         "#,
-        name = plan.nodes[node],
-        region = plan.places[node].region + 1,
-        address = loopback(node),
+        node_sections = node_sections(plan, node),
         endpoint = endpoints[plan.places[node].region],
     )
 }

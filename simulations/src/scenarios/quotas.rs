@@ -6,7 +6,7 @@
 use super::{
     client::{connect, exchange},
     cluster::{
-        ClusterSetup, PEER_PORT, SEEDS, STATE, SimCluster, TICK, loopback,
+        ClusterSetup, NODE_PORT, SimCluster, TICK, node_sections,
         operator::ClusterOperator,
         plan::{ClusterPlan, Fault, FaultKind, Latencies, NodePlace},
     },
@@ -33,7 +33,6 @@ const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const ENDPOINTS: [&str; 2] = ["shop-1", "shop-2"];
 
 const FILE: &str = "/etc/shoal.toml";
-const NODE_PORT: u16 = 8080;
 
 const QUOTA: usize = 160;
 const LEFT: usize = QUOTA / 2;
@@ -208,21 +207,7 @@ async fn is_served(connection: &mut SendRequest<Full<Bytes>>, path: &str, tenant
 /// The configuration file of a node. The quota is weekly, because a run begins at the turn of a year and clocks are wrong by seconds.
 fn file(plan: &ClusterPlan, node: usize) -> String {
     format!(
-        r#"
-        [node]
-        name = "{name}"
-        region = "r{region}"
-        state_dir = "{STATE}"
-
-        [cluster]
-        name = "sim"
-        bind = "{address}:{PEER_PORT}"
-        join = ["dns:{SEEDS}:{PEER_PORT}"]
-
-        [listen.plain]
-        bind = "0.0.0.0:{NODE_PORT}"
-        http = ["h1"]
-        tls = "none"
+        r#"{node_sections}
         serve = ["health"]
 
         [limit.plan]
@@ -237,9 +222,7 @@ fn file(plan: &ClusterPlan, node: usize) -> String {
         [telemetry]
         access_log = {{ to = "off" }}
         "#,
-        name = plan.nodes[node],
-        region = plan.places[node].region + 1,
-        address = loopback(node),
+        node_sections = node_sections(plan, node),
     )
 }
 

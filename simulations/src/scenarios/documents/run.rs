@@ -7,10 +7,9 @@ use super::{
 use crate::{
     history::History,
     invariants::Violation,
-    rng::SeededRng,
     scenarios::{
         cluster::{
-            ClusterSetup, PEER_PORT, SEEDS, STATE, SimCluster, loopback,
+            ClusterSetup, SimCluster, new_simulation, node_sections,
             plan::{ClusterPlan, Latencies},
         },
         drain_node::DrainOptions,
@@ -24,7 +23,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 use turmoil::{Sim, net::TcpListener};
 
@@ -42,15 +41,7 @@ pub(super) struct DocumentRun {
 impl DocumentRun {
     pub(super) fn new(seed: u64, plan: &Arc<ClusterPlan>, tick: Duration, trace: &Trace, history: &History) -> Self {
         let latencies = Latencies { near: (Duration::from_millis(1), Duration::from_millis(2)), far: (tick, 3 * tick) };
-        let mut sim = turmoil::Builder::new()
-            .epoch(SystemTime::UNIX_EPOCH + shim::EPOCH)
-            .simulation_duration(Duration::from_secs(60 * 60))
-            .tick_duration(tick)
-            .min_message_latency(latencies.near.0)
-            .max_message_latency(latencies.near.1)
-            .tcp_capacity(1_024)
-            .rng_seed(SeededRng::of(seed, "network").draw())
-            .build();
+        let mut sim = new_simulation(seed, tick, latencies);
         let [live, dead] = [LIVE_ENDPOINT, DEAD_ENDPOINT].map(|address| address.parse::<SocketAddr>().expect("the address is valid"));
         plan.endpoints.iter().for_each(|host| sim.host(*host, move || accept_all(live.port())));
         let in_region = |host: &&str| [live, dead].map(|address| (address, SocketAddr::new(sim.lookup(*host), address.port()))).into();
@@ -100,21 +91,7 @@ async fn accept_all(port: u16) -> turmoil::Result {
 /// The own file of a node.
 fn file(plan: &ClusterPlan, node: usize) -> String {
     format!(
-        r#"
-        [node]
-        name = "{name}"
-        region = "r{region}"
-        state_dir = "{STATE}"
-
-        [cluster]
-        name = "sim"
-        bind = "{address}:{PEER_PORT}"
-        join = ["dns:{SEEDS}:{PEER_PORT}"]
-
-        [listen.plain]
-        bind = "0.0.0.0:8080"
-        http = ["h1"]
-        tls = "none"
+        r#"{node_sections}
 
         [config]
         source = "cluster"
@@ -124,8 +101,6 @@ fn file(plan: &ClusterPlan, node: usize) -> String {
         [telemetry]
         access_log = {{ to = "off" }}
         "#,
-        name = plan.nodes[node],
-        region = plan.places[node].region + 1,
-        address = loopback(node),
+        node_sections = node_sections(plan, node),
     )
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures shoal beside nginx, HAProxy and Envoy on one machine. README.md says how and why.
+"""Measures shoal beside nginx, HAProxy, Envoy and Varnish on one machine. README.md says how and why.
 
   bench.py check  [SCENARIO...]   does every peer do what the scenario asks for?
   bench.py run    [SCENARIO...]   interleaved rounds; appends to $BENCH_HOME/results/rounds.jsonl
@@ -68,6 +68,8 @@ def expectations(scenario):
         yield f"{peers.route(37)}item", (tenant, key), f"200 1024 {version}"
         yield f"{peers.route(37)}item", (key,), "404"
         yield "/elsewhere", (tenant, key), "404"
+    elif scenario.cached:
+        yield from [(scenario.path, (), f"200 1024 {version}")] * 3
     elif scenario.name == "s8":
         yield "/64k", (), f"200 65536 {version}"
         yield "/1m", (), f"200 1048576 {version}"
@@ -80,14 +82,16 @@ def check(arguments):
 
     def work(origin):
         for scenario in arguments.scenarios:
-            for peer in arguments.peers:
-                metrics = machine.free_port()
+            for peer in peers.taking_part(scenario, arguments.peers):
+                metrics, fetched = machine.free_port(), peers.fetches()
                 server, port = running(peer, scenario, origin, metrics)
                 with server:
                     for path, headers, expected in expectations(scenario):
                         answered = curl(scenario, port, path, headers)
                         if not answered.startswith(expected):
                             wrong.append(f"{scenario.name} {peer} {path}: {answered}, not {expected}")
+                    if scenario.cached and peers.fetches() != fetched + 1:
+                        wrong.append(f"{scenario.name} {peer}: {peers.fetches() - fetched} fetches, not 1")
                     if scenario.watched:
                         wrong.extend(watched(scenario, peer, metrics))
                 print(f"{scenario.name:4} {peer}", flush=True)
@@ -119,7 +123,7 @@ def run(arguments):
     for number in range(1, arguments.rounds + 1):
         for scenario in arguments.scenarios:
             # Whoever comes second may find a warmer machine, so the order turns round.
-            order = arguments.peers if number % 2 else arguments.peers[::-1]
+            order = peers.taking_part(scenario, arguments.peers if number % 2 else arguments.peers[::-1])
             with_origin(lambda origin: measure(arguments, number, scenario, order, origin))
 
 
@@ -138,8 +142,11 @@ def measure(arguments, number, scenario, order, origin):
         def phase(name, load_of):
             with contextlib.ExitStack() as ending:
                 taking = {peer: ending.enter_context(contextlib.closing(load_of(port))) for peer, port in ports.items()}
+                fetched = peers.fetches()
                 with machine.Watch(pids.values()) as watch:
                     loads.in_turns(list(taking.values()))
+                if peers.fetches() != fetched:
+                    raise RuntimeError(f"{scenario.name}, {name}: {peers.fetches() - fetched} requests were no hits")
                 for peer, load in taking.items():
                     facts = {"round": number, "scenario": scenario.name, "phase": name, "peer": peer, **load.result(), **watch.facts}
                     # Work that a proxy puts off until after its turn counts. What it would do anyway counts only for its own turns.
@@ -171,7 +178,7 @@ def record_measurement(facts, cpu_seconds, pid):
 def idle(arguments):
     def work(origin):
         for kind, scenario, connections in (("plain", SCENARIOS["s1"], 9_900), ("TLS", SCENARIOS["s2"], 2_000)):
-            for peer in arguments.peers:
+            for peer in peers.taking_part(scenario, arguments.peers):
                 server, port = running(peer, scenario, origin)
                 with server as pid:
                     hold(kind, scenario, connections, peer, pid, port)
@@ -262,7 +269,7 @@ def control(pid, what):
 
 def tables(arguments):
     envoy = str(peers.HOME / "bin/envoy")
-    versions = [["nginx", "-v"], ["haproxy", "-v"], [envoy, "--version"], [str(peers.shoal_binary()), "version"], ["rustc", "--version"]]
+    versions = [["nginx", "-v"], ["haproxy", "-v"], [envoy, "--version"], ["varnishd", "-V"], [str(peers.shoal_binary()), "version"], ["rustc", "--version"]]
     for line in machine.facts(versions):
         print(f"- {line}")
     manifest = (peers.HERE.parent / "Cargo.toml").read_text()

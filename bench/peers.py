@@ -8,6 +8,7 @@ connections always, nginx buffers nothing on disk, shoal's access log is off exc
 import json
 import os
 import pathlib
+import shutil
 
 from scenarios import TENANT
 
@@ -16,6 +17,8 @@ HOME = pathlib.Path(os.environ.get("BENCH_HOME", pathlib.Path.home() / ".cache/s
 CERT, KEY, PEM = (HOME / "certs" / name for name in ("bench.crt", "bench.key", "bench.pem"))
 FOREVER = 1_000_000_000
 RATE = 100_000
+# The origin writes a line for each request that a cache lets through.
+FETCHES = HOME / "run/origin.fetches.log"
 
 
 def shoal_binary():
@@ -33,12 +36,24 @@ def write(name, text):
     return str(path)
 
 
+def empty_folder(name):
+    path = HOME / "run" / name
+    shutil.rmtree(path, ignore_errors=True)
+    path.mkdir()
+    return path
+
+
+def fetches():
+    return len(FETCHES.read_bytes().splitlines())
+
+
 def log_of(peer):
     return HOME / "run" / f"{peer}.access.log"
 
 
 def origin(port):
     """Answers 1 KiB to everything but the two large files. Not a peer: what all of them stand in front of."""
+    FETCHES.unlink(missing_ok=True)
     config = f"""
 worker_processes 1; daemon off; master_process off; pid {HOME}/run/origin.pid; error_log /dev/null;
 worker_rlimit_nofile 20000;
@@ -49,6 +64,7 @@ http {{
   server {{
     listen 127.0.0.1:{port} backlog=4096;
     location / {{ return 200 "{'x' * 1024}"; }}
+    location = /cached {{ access_log {FETCHES}; add_header Cache-Control max-age=3600; return 200 "{'x' * 1024}"; }}
     location = /v1/traces {{ client_max_body_size 0; return 200; }}
     location = /64k {{ root {HOME}/data; }}
     location = /1m {{ root {HOME}/data; }}
@@ -64,6 +80,10 @@ def nginx(scenario, port, origin, metrics):
     if scenario.limit:
         http.append(f"limit_req_zone $http_x_api_key zone=keys:64m rate={RATE}r/s;")
         server.append(f"limit_req zone=keys burst={RATE} nodelay;")
+    if scenario.cached:
+        http.append(f"proxy_cache_path {empty_folder('nginx.cache')} keys_zone=answers:8m use_temp_path=off;")
+        # Without open_file_cache it opens and closes a file for every hit.
+        server.append("proxy_cache answers; proxy_cache_lock on; open_file_cache max=1000;")
     if scenario.tls:
         server.append(f"ssl_certificate {CERT}; ssl_certificate_key {KEY}; ssl_protocols TLSv1.2 TLSv1.3;")
     if scenario.routes:
@@ -233,11 +253,32 @@ def envoy(scenario, port, origin, metrics):
     return [str(HOME / "bin/envoy"), "-c", path, "--concurrency", "1", "--disable-hot-restart", "-l", "error"]
 
 
+def varnish(scenario, port, origin, metrics):
+    """It needs a thread for each request under way, so one pool on one core is the nearest to one worker."""
+    # The others write no log, so it leaves out of its own what a hit would write.
+    records = "ReqStart ReqMethod ReqURL ReqProtocol ReqHeader ReqUnset ReqAcct RespProtocol RespStatus RespReason RespHeader RespUnset"
+    records += " VCL_call VCL_return Timestamp Hit Filters Link"
+    parameters = {
+        "thread_pools": 1,
+        "thread_pool_min": 100,
+        "listen_depth": 4096,
+        "timeout_idle": 600,
+        # A thread stays with its connection during the turns of the others, as it does under a steady load.
+        "timeout_linger": 1,
+        "vsl_mask": ",".join(f"-{record}" for record in records.split()),
+    }
+    command = ["varnishd", "-F", "-j", "none", "-T", "none", "-n", str(empty_folder("varnish")), "-s", "malloc,256m"]
+    command += ["-a", f"127.0.0.1:{port}", "-b", f"127.0.0.1:{origin}"]
+    return command + [word for name, value in parameters.items() for word in ("-p", f"{name}={value}")]
+
+
 def shoal(scenario, port, origin, metrics):
     tls = f'{{ cert = "{CERT}", key = "{KEY}" }}' if scenario.tls else '"none"'
     http = '"h2"' if scenario.h2 else '"h1"'
     limit = '\nlimit = ["keys"]' if scenario.limit else ""
     routes = f'[[route]]\nmatch = "/**"\nservice = "origin"{limit}\n'
+    if scenario.cached:
+        routes += "cache = true\n"
     if scenario.routes:
         routes = "\n".join(
             f"""[[route]]
@@ -283,4 +324,10 @@ access_log = {log}
     return [str(shoal_binary()), "run", "-c", write(f"shoal.{scenario.name}.toml", config)]
 
 
-PEERS = {"nginx": nginx, "haproxy": haproxy, "envoy": envoy, "shoal": shoal}
+PEERS = {"nginx": nginx, "haproxy": haproxy, "envoy": envoy, "varnish": varnish, "shoal": shoal}
+
+
+def taking_part(scenario, names):
+    """Varnish is measured only as a cache, HAProxy and Envoy only as proxies."""
+    absent = ("haproxy", "envoy") if scenario.cached else ("varnish",)
+    return [name for name in names if name not in absent]

@@ -20,6 +20,8 @@ class Scenario:
     watched: bool = False
     # The share of requests whose spans go to a collector, such as "1%".
     traced: str = ""
+    # The origin allows caches to store its answer, and every measured request is a hit.
+    cached: bool = False
     # Full TLS handshakes are measured too.
     handshakes: bool = False
     # Paths that are measured one after the other, each with its number of connections.
@@ -29,6 +31,8 @@ class Scenario:
 
     @property
     def path(self):
+        if self.cached:
+            return "/cached"
         return "/svc{}/item" if self.routes else "/"
 
     def headers(self):
@@ -56,5 +60,6 @@ SCENARIOS = {
             watched=True,
         ),
         Scenario("s8", "answers of 64 KiB and of 1 MiB", paths=(("/64k", 16), ("/1m", 8)), rate=False),
+        Scenario("s9", "hits of a cache, 1 KiB", cached=True),
     )
 }

@@ -10,7 +10,7 @@ mkdir -p "$home"/{bin,certs,data,run,results}
 as=()
 [ "$(id -u)" -eq 0 ] || as=(sudo -n)
 missing=()
-for pair in nginx:nginx-light haproxy:haproxy wrk:wrk h2load:nghttp2-client openssl:openssl valgrind:valgrind protoc:protobuf-compiler; do
+for pair in nginx:nginx-light haproxy:haproxy varnishd:varnish redis-server:redis-server wrk:wrk h2load:nghttp2-client openssl:openssl valgrind:valgrind protoc:protobuf-compiler; do
     PATH="$PATH:/usr/sbin" command -v "${pair%%:*}" >/dev/null || missing+=("${pair##*:}")
 done
 python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
@@ -18,7 +18,7 @@ if [ ${#missing[@]} -gt 0 ]; then
     "${as[@]}" apt-get update -qq
     DEBIAN_FRONTEND=noninteractive "${as[@]}" apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
     # The packages start servers of their own, which would share the cores.
-    for service in nginx haproxy; do "${as[@]}" service "$service" stop >/dev/null 2>&1 || true; done
+    for service in nginx haproxy varnish redis-server; do "${as[@]}" service "$service" stop >/dev/null 2>&1 || true; done
 fi
 
 if [ ! -x "$home/bin/envoy" ]; then

@@ -31,6 +31,10 @@ impl NodeStatus {
         self.is_started.store(true, SeqCst);
     }
 
+    pub(crate) fn awaits_configuration(&self) -> bool {
+        self.awaits_configuration.load(SeqCst)
+    }
+
     pub(crate) fn set_awaits_configuration(&self, awaits: bool) {
         self.awaits_configuration.store(awaits, SeqCst);
     }

@@ -1,11 +1,11 @@
 //! The codes of the errors that a request may end with, and what they mean.
 
 /// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 55] = [
+pub(crate) const REJECTION_CODES: [&str; 56] = [
     "E4000", "E4001", "E4002", "E4010", "E4011", "E4012", "E4013", "E4030", "E4031", "E4032", "E4033", "E4034", "E4035", "E4036", "E4037",
     "E4040", "E4041", "E4042", "E4050", "E4051", "E4080", "E4081", "E4100", "E4130", "E4140", "E4150", "E4160", "E4210", "E4290", "E4291",
     "E4292", "E4293", "E4310", "E4990", "E5010", "E5020", "E5021", "E5022", "E5023", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035",
-    "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300",
+    "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300", "E5301",
 ];
 
 pub(crate) fn meaning(code: &str) -> Option<&'static str> {
@@ -243,5 +243,10 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
         "The node was near its memory bound or its workers were behind, and it refused requests of this importance to protect itself. The \
          request reached no endpoint and used up no limit. `shoal events --kind node` has the cause; add nodes, or raise `[node] memory` or \
          the limit of the container.",
+    ),
+    (
+        "E5301",
+        "The node takes its configuration from the cluster and has none that it can serve: nothing was applied yet, or a document needs what \
+         the node lacks. `shoal members` says which.",
     ),
 ];

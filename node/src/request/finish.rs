@@ -22,6 +22,9 @@ pub(super) fn edit_response(response: &mut Response<ResponseBody>, admitted: &Ad
 
 /// The rejection in the form that the caller expects.
 pub(super) fn rejection_response(rejection: Rejection, parts: &Parts, context: &mut RequestContext) -> Response<ResponseBody> {
+    // A 404 would tell callers and their caches that the path does not exist.
+    let is_unconfigured = matches!(rejection, Rejection::NoRoute) && context.connection.environment.status.awaits_configuration();
+    let rejection = if is_unconfigured { Rejection::Unconfigured } else { rejection };
     context.report.set_rejection(&rejection);
     context.is_guessing = identify::is_guessing(&rejection, &context.connection);
     let response = match grpc_call::connect_form(parts, context.report.route.as_deref()) {

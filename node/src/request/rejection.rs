@@ -69,6 +69,8 @@ pub(crate) enum Rejection {
     LoginThrottled(Duration),
     /// The node is near its memory bound, or its workers are behind. The caller may try again after this time.
     NodeOverloaded(Duration),
+    /// The node has no configuration from its cluster.
+    Unconfigured,
     /// No endpoint could be reached.
     Unreachable,
     /// All connections to the chosen endpoint are busy.
@@ -243,6 +245,7 @@ impl Rejection {
             Self::NoEndpoint => shape(StatusCode::SERVICE_UNAVAILABLE, "E5034", "service has no endpoint", 14),
             Self::NoCredentials => shape(StatusCode::SERVICE_UNAVAILABLE, "E5036", "gateway has no credentials for the service", 14),
             Self::FirstByteTimeout => shape(StatusCode::GATEWAY_TIMEOUT, "E5040", "endpoint did not answer in time", 4),
+            Self::Unconfigured => shape(StatusCode::SERVICE_UNAVAILABLE, "E5301", "gateway has no configuration", 14),
             Self::NotCached => shape(StatusCode::GATEWAY_TIMEOUT, "E5043", "response is not in the cache", 14),
             Self::Range(_) => shape(StatusCode::RANGE_NOT_SATISFIABLE, "E4160", "range is beyond the end", 11),
             Self::DeadlinePassed => shape(StatusCode::GATEWAY_TIMEOUT, "E5041", "deadline passed", 4),
@@ -325,6 +328,7 @@ impl Rejection {
             Self::ConnectionsBusy | Self::ServiceFull | Self::WaitingFull | Self::BreakersOpen | Self::NoEndpoint | Self::NoCredentials => {
                 "try again later"
             }
+            Self::Unconfigured => "try again later",
             Self::NotCached => "send the request without `only-if-cached`",
             Self::Range(_) => "ask for a range within the length that Content-Range gives",
             Self::FirstByteTimeout | Self::DeadlinePassed => "the service at this address took too long to respond",
@@ -393,6 +397,7 @@ impl Rejection {
             | Self::NoEndpoint
             | Self::NoCredentials
             | Self::NoMethods
+            | Self::Unconfigured
             | Self::Stale
             | Self::ExternalUnavailable => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from(1_u64));

@@ -25,6 +25,7 @@ async fn a_part_is_created_read_changed_and_deleted() {
     let token = node.running().admin_token().reveal();
     let send = async |line: &str, fields: &str, body: Value| call(&node, token, line, fields, &body).await;
     let route = json!({ "match": "/orders", "service": "shop", "limit": "slow", "response": { "set": { "x-a": "\"\n[admin]" } } });
+    get(node.main(), "/orders").await.refuses(503, "E5301");
     let refused = send("PUT /v1/routes/orders", "", route).await;
     refused.refuses(422, "E9053");
     assert_eq!(refused.json()["problems"][0]["document"], "route/orders");

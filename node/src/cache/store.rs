@@ -102,7 +102,7 @@ impl Store {
         self.body_max.store((sizing.config.body_max.0 as usize).min(memory / 16), Relaxed);
         if self.memory.swap(memory, Relaxed) != memory {
             // The rest is for fetches, and for what the allocator keeps of evicted bodies: a share, and some pages for each worker.
-            self.items.set_capacity((memory / 4 * 3 - (memory / 8).min(8 << 20)) as u64);
+            self.items.set_capacity((memory / 4 * 3 - (memory / 4).min(16 << 20)) as u64);
         }
     }
 

@@ -130,7 +130,8 @@ fn finish_with_cache(response: &mut Response<ResponseBody>, admitted: &AdmittedR
     if let Some(outcome) = &context.report.cache {
         respond::describe(response.headers_mut(), outcome, admitted.live_route, !context.service_edits.is_empty());
     } else if is_write(context.method()) && (response.status().is_success() || response.status().is_redirection()) {
-        let is_forwarded = matches!(admitted.action, ResolvedAction::Forward(_));
+        // Every call of gRPC is a POST that gets 200, so only the route's `purge` can say that it writes.
+        let is_forwarded = matches!(admitted.action, ResolvedAction::Forward(_)) && !context.is_grpc;
         invalidate::after_write(is_forwarded.then(|| response.headers()), admitted, context);
     }
 }

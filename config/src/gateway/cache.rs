@@ -1,4 +1,4 @@
-//! Which responses a route stores and for whom, and what a node spends on them.
+//! Which responses a route stores, which callers share them, and what a node spends on them.
 
 use super::{serialize_duration, serialize_duration_or_forever, serialize_duration_or_none};
 use crate::{ByteSize, ValueTemplate};

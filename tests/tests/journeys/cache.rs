@@ -1,4 +1,4 @@
-//! Responses are stored and served again as RFC 9111 says. The parts show for whom, who fetches, and how responses are purged.
+//! Responses are stored and served again as RFC 9111 says. The parts are about callers, fetches, purges and the region.
 
 mod callers;
 mod fetches;

@@ -1,4 +1,4 @@
-//! An endpoint whose bodies say for whom they are and which version they have. All endpoints of a run have the same data.
+//! An endpoint whose bodies name their caller and their version. All endpoints of a run have the same data.
 
 use super::ledger::{Page, Resource, SharedLedger};
 use crate::{rng::SeededRng, shim, trace::Trace};

@@ -1,4 +1,4 @@
-//! Who fetches, who waits, and what callers get while the endpoint is slow or fails.
+//! Which request fetches, which ones wait, and what callers get while the endpoint is slow or fails.
 
 use super::{MINUTE, body, counter, send, status};
 use futures_util::future::join_all;

@@ -133,7 +133,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
             problem.help("add [[route]] with match = \"/**\" and a service");
         }
     }
-    let routes = RoutingTable::new(routes, route::default_error_pages(defaults.as_deref()));
+    let routes = RoutingTable::new(routes, route::unrouted_answers(defaults.as_deref(), r));
     tokens::check_use(&tokens, &known.listeners, &known.providers, &node, r);
     tokens::check_routes(&tokens, &known.listeners, &routes, r);
     loops::report(&routes, &known.listeners, &known.services, r);

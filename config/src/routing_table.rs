@@ -88,13 +88,20 @@ pub struct RoutingTable {
     any: Trie,
     /// If it is there, the trees have their literals in lower case.
     mixed_case: Option<MixedCase>,
-    default_errors: Option<Arc<ErrorPages>>,
+    unrouted: UnroutedAnswers,
+}
+
+/// What `[defaults]` says of the answers to requests that have no route.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UnroutedAnswers {
+    pub(crate) errors: Option<Arc<ErrorPages>>,
+    pub(crate) headers: Option<crate::HeaderEdits>,
 }
 
 impl RoutingTable {
     /// Builds the table. The `index` of each route is its position.
-    pub(crate) fn new(routes: Vec<Arc<Route>>, default_errors: Option<Arc<ErrorPages>>) -> Self {
-        let mut table = Self { mixed_case: MixedCase::of(&routes), default_errors, ..Self::default() };
+    pub(crate) fn new(routes: Vec<Arc<Route>>, unrouted: UnroutedAnswers) -> Self {
+        let mut table = Self { mixed_case: MixedCase::of(&routes), unrouted, ..Self::default() };
         table.ids.reserve(routes.len());
         for route in &routes {
             let trie = match &route.matcher.host {
@@ -129,7 +136,12 @@ impl RoutingTable {
 
     /// The bodies for errors of requests that have no route.
     pub fn default_errors(&self) -> Option<&Arc<ErrorPages>> {
-        self.default_errors.as_ref()
+        self.unrouted.errors.as_ref()
+    }
+
+    /// The changes to the headers of these errors.
+    pub fn default_error_headers(&self) -> Option<&crate::HeaderEdits> {
+        self.unrouted.headers.as_ref()
     }
 
     /// By `Route::index`.

@@ -2,7 +2,7 @@
 
 use crate::{
     AccessLogFormat, LogField, LogPart, LogTemplate, SentValue, ValueTemplatePart,
-    file::{AccessLogTable, ConfigReader, closest_match},
+    file::{AccessLogTable, ConfigReader, LogFieldsChoice, closest_match},
     pattern::lookalikes,
     problem::codes,
     source_text::{Span, Spanned},
@@ -15,7 +15,7 @@ const COMBINED: &str = r#"{client_ip} - {client} [{time}] "{method} {target} {pr
 pub(super) fn format(log: &AccessLogTable, r: &mut ConfigReader<'_>) -> Option<AccessLogFormat> {
     let Spanned { value: format, at } = &log.format;
     match (&**format, &log.fields) {
-        ("json", _) => fields(log, r).map(AccessLogFormat::Fields),
+        ("json", written) => Some(AccessLogFormat::Fields(fields(written.as_ref()?, log.meta.has_valid(&["fields"]), r))),
         (_, Some(fields)) => {
             let problem = r.problems.error(codes::EXCLUSIVE_KEYS, fields.at, "`fields` are those of JSON, and `format` is another");
             problem.help("take one of them away").also(*at);
@@ -26,7 +26,7 @@ pub(super) fn format(log: &AccessLogTable, r: &mut ConfigReader<'_>) -> Option<A
     }
 }
 
-fn line(text: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<LogTemplate> {
+pub(super) fn line(text: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<LogTemplate> {
     let (message, help) = if text.contains(|it: char| it.is_control() && it != '\t') {
         ("`format` has a line break or another control character", "write one line; shoal ends it")
     } else if text.strip_prefix('{').is_some_and(|rest| rest.trim_start().starts_with('"')) {
@@ -40,9 +40,8 @@ fn line(text: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<LogTemplate> {
     None
 }
 
-fn fields(log: &AccessLogTable, r: &mut ConfigReader<'_>) -> Option<Vec<(Arc<str>, LogTemplate)>> {
-    let written = log.fields.as_ref()?;
-    if written.0.is_empty() && log.meta.has_valid(&["fields"]) {
+pub(super) fn fields(written: &Spanned<LogFieldsChoice>, is_valid: bool, r: &mut ConfigReader<'_>) -> Vec<(Arc<str>, LogTemplate)> {
+    if written.0.is_empty() && is_valid {
         r.problems.error(codes::EMPTY, written.at, "`fields` is empty").help("name some, or write to = \"off\" for no log");
     }
     let mut fields: Vec<(Arc<str>, LogTemplate)> = Vec::new();
@@ -57,7 +56,7 @@ fn fields(log: &AccessLogTable, r: &mut ConfigReader<'_>) -> Option<Vec<(Arc<str
             report_unknown(name, name.at, r);
         }
     }
-    Some(fields)
+    fields
 }
 
 /// Reports what looks like a placeholder and is none, because every line would have it.

@@ -73,19 +73,25 @@ pub(super) fn policy(
         None => CacheSharing::Caller,
     };
     check_sharing(&per, table.per.as_ref().map_or(at, |written| written.at), providers, request, r);
-    if table.ttl.is_none() && !table.ttl_statuses.is_empty() {
-        r.problems.warning(codes::NO_EFFECT, table.ttl_statuses.at, "`ttl_statuses` has no effect without `ttl`").help("add ttl = \"5m\"");
-    }
+    let ttl_by_status = table.ttl_by_status.0.iter().filter_map(|(name, ttl)| Some((status(name, r)?, ttl.0))).collect();
     let vary = table.vary.0.iter().filter_map(|name| varied_header(name, providers, r)).collect();
     Some(Arc::new(CachePolicy {
         ttl: table.ttl.map(|it| it.value),
-        ttl_statuses: table.ttl_statuses.iter().map(|status| status.get()).collect(),
+        ttl_by_status,
         per,
         vary,
         tags: tags(&table.tags.0, Some(&matched.path), r),
         stale_while_revalidate: table.stale_while_revalidate.0,
         stale_if_error: table.stale_if_error.0,
     }))
+}
+
+fn status(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<u16> {
+    let status = name.parse().ok().filter(|status| (200..=599).contains(status));
+    if status.is_none() {
+        r.problems.error(codes::OUT_OF_RANGE, name.at, format!("`{}` is no status", name.value)).help("write one from 200 to 599");
+    }
+    status
 }
 
 fn varied_header(name: &Spanned<Arc<str>>, providers: &[Arc<AuthProvider>], r: &mut ConfigReader<'_>) -> Option<HeaderName> {

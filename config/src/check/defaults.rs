@@ -60,6 +60,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) {
     with_default(&mut own.inherit, "inherit", &own.meta, &default.inherit);
     let edits = HeaderKeys { set: &mut own.set, add: &mut own.add, remove: &mut own.remove, meta: &own.meta };
     edits.apply(own.inherit.value, [&default.set, &default.add], &default.remove);
+    optional(&mut own.always, &default.always);
     if route.service.is_some() || route.split.is_some() || route.api.is_some() {
         optional(&mut own.links, &default.links);
         optional(&mut own.cookies, &default.cookies);

@@ -22,7 +22,7 @@ pub fn key_vault_access(path: &Path, source: &dyn ConfigSource) -> Option<KeyVau
     // A table that is lost in a damaged file would be taken for absent, and another identity for the node's.
     let at = roots.first().filter(|root| !r.lost_header && !r.texts.is_blank(root.meta.at.file))?.meta.at;
     let table = single(roots.iter_mut().filter_map(|root| root.key_vault.take()).collect(), "[key_vault]", at, r);
-    let node = node::node(single(roots.iter_mut().filter_map(|root| root.node.take()).collect(), "[node]", at, r));
+    let node = node::node(single(roots.iter_mut().filter_map(|root| root.node.take()).collect(), "[node]", at, r), r);
     let errors = r.problems.errors();
     let config =
         key_vault(&table, r).filter(|_| table.meta.is_valid() && !r.texts.is_damaged(table.at) && r.problems.errors() == errors)?;

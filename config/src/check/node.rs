@@ -17,8 +17,17 @@ use crate::{
 use http::HeaderName;
 use std::{collections::HashSet, net::SocketAddr, sync::Arc};
 
-pub(super) fn node(node: Spanned<NodeTable>) -> NodeConfig {
+pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeConfig {
     let node = node.value;
+    if let Some(first) =
+        node.client_ip_headers.first().filter(|_| node.trusted_proxies.is_empty() && node.meta.has_valid(&["trusted_proxies"]))
+    {
+        let problem =
+            r.problems.warning(codes::NO_EFFECT, first.at, "these headers are read only from trusted proxies, and there are none");
+        problem.help("name the networks of the proxies in `trusted_proxies`");
+    }
+    let header = |name: &Spanned<Arc<str>>| r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some);
+    let client_ip_headers = node.client_ip_headers.iter().filter_map(header).collect();
     NodeConfig {
         name: node.name.value.text,
         region: node.region.value.text,
@@ -30,6 +39,7 @@ pub(super) fn node(node: Spanned<NodeTable>) -> NodeConfig {
         memory: node.memory.map(|memory| memory.value.0),
         overload: node.overload.value,
         trusted_proxies: node.trusted_proxies.iter().map(|network| network.value).collect(),
+        client_ip_headers,
         dns: node.dns.iter().map(|server| server.value.0).collect(),
         drain_wait: node.drain.wait.0,
         drain_bound: node.drain.bound.0,

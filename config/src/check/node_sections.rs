@@ -93,7 +93,7 @@ impl NodeSections {
         };
         let sections = Self {
             at,
-            node: node::node(node),
+            node: node::node(node, r),
             config,
             allowed,
             cluster: cluster.map_or(Some(None), |(cluster, _)| cluster.map(Some)),

@@ -3,9 +3,9 @@
 //! A variable that cannot be used is a warning and never an error: it may be meant for other programs, and a gateway that does not start is
 //! worse than one without traces.
 
-use super::{credentials::header_value, header_edits, service};
+use super::{access_log, credentials::header_value, header_edits, service};
 use crate::{
-    ClientCertificateFiles, EndpointTls, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio, Secret,
+    AccessLogFormat, ClientCertificateFiles, EndpointTls, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio, Secret,
     file::{ConfigReader, credentials::HttpUrl, otlp::OtlpTable},
     percent,
     problem::codes,
@@ -64,6 +64,8 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
         Some(tls) => Some(service::endpoint_tls(tls, tls.at, r)?),
         None => None,
     };
+    let log_format = table.log_format.as_ref().and_then(|text| access_log::line(text, text.at, r)).map(AccessLogFormat::Line);
+    let log_fields = table.log_fields.as_ref().map(|fields| access_log::fields(fields, table.meta.has_valid(&["log_fields"]), r));
     let is_valid = table.meta.is_valid() && r.problems.errors() == errors;
     let are_traces_meant = headers.is_some() || tls.is_some() || table.sample.is_some();
     let written = WrittenCollector { table, headers, tls };
@@ -72,6 +74,10 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
     let sends_logs = table.logs.as_ref().map_or_else(|| variables.sends_logs(), |logs| logs.value);
     let traces = collector(Signal::Traces, &written, are_traces_meant && is_valid, &mut variables);
     let logs = if sends_logs { collector(Signal::Logs, &written, are_logs_meant && is_valid, &mut variables) } else { None };
+    let unused = table.log_format.as_ref().map(|it| it.at).or(table.log_fields.as_ref().map(|it| it.at)).filter(|_| !sends_logs);
+    if let Some(at) = unused {
+        variables.r.problems.warning(codes::NO_EFFECT, at, "the collector gets no log").help("add `logs = true`");
+    }
     if traces.is_none() && logs.is_none() {
         return None;
     }
@@ -83,6 +89,8 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
         },
         traces,
         logs,
+        log_format,
+        log_fields: log_fields.map(AccessLogFormat::Fields),
         trust_callers: table.trust_callers.value,
         resource: variables.resource(),
     })

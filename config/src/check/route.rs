@@ -3,7 +3,7 @@
 mod answers;
 mod matches;
 
-pub(super) use answers::default_error_pages;
+pub(super) use answers::unrouted_answers;
 
 use super::{
     ConfigDefinitions, api, auth, bodies, cache, cors,
@@ -398,6 +398,7 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
 pub(super) fn response(table: &ResponseTable, path: Option<&PathPattern>, r: &mut ConfigReader<'_>) -> ResponseRewrite {
     ResponseRewrite {
         headers: header_edits(&table.set, &table.add, &table.remove, path, r),
+        always: table.always.map(|always| always.value),
         body: bodies::steps(&table.json, &table.body, true, path, r),
         max_body: table.max_body.map(|size| size.value.0),
         rewrites_links: table.links.map(|links| links.0),

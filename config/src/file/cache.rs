@@ -2,10 +2,10 @@
 
 use super::{
     KIB, MIB,
-    quantity::{BoundedInt, BoundedSize, DurationOrZero},
+    quantity::{BoundedSize, DurationOrZero},
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     section::section,
-    value::{OneOrMany, SpannedList},
+    value::{OneOrMany, SpannedMap},
     value_schema::{TextSchema, ValueSchema},
 };
 use crate::{CacheSharing, RegionTier, pattern::is_claim_name, problem::codes};
@@ -36,8 +36,9 @@ section! {
     RouteCacheTable {
         /// How long a response is fresh if it has neither `max-age` nor `Expires`. It never overrides `no-store`, `no-cache` or `private`.
         ttl: Duration,
-        /// The statuses to which `ttl` applies. If empty: 200, 203, 204, 300, 301, 308, 404, 405, 410, 414 and 501.
-        ttl_statuses: SpannedList<BoundedInt<200, 599>> = [],
+        /// The same for single statuses, as in `{ 302 = "10m", 410 = "1h" }`. `ttl` is for the others among 200, 203, 204, 300, 301, 308, 404,
+        /// 405, 410, 414 and 501.
+        ttl_by_status: SpannedMap<DurationOrZero> = {},
         /// Which callers share a response: `caller` (none do), `client`, `claim:NAME` or `all`. Default: `caller` on a route with `auth`.
         /// Without `auth` all share it, but a request with a credential or a cookie only if the response says `public`.
         per: CacheSharing,

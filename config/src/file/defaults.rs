@@ -98,6 +98,8 @@ section! {
         remove: SpannedList<SharedStr>,
         /// As for a route.
         inherit: bool,
+        /// As for a route, and also for requests that have no route.
+        always: bool,
         /// As for a route.
         links: LinkRule,
         /// As for a route.

@@ -40,6 +40,9 @@ section! {
         overload: bool = false,
         /// Proxies whose `X-Forwarded-*` and `Forwarded` headers are trusted. Those of other callers are replaced.
         trusted_proxies: SpannedList<IpNet> = [],
+        /// Headers in which trusted proxies name the caller, such as `cf-connecting-ip`; the first that a request has counts. Name only
+        /// those that the proxy always writes or removes. If empty, `x-forwarded-for` and then `forwarded`.
+        client_ip_headers: SpannedList<SharedStr> = [],
         /// DNS servers for the names of endpoints, such as `"10.0.0.10:53"`, asked in this order. If empty, those of `/etc/resolv.conf`.
         dns: SpannedList<DnsServer> = [],
         /// Graceful shutdown.

@@ -3,7 +3,8 @@
 use super::{
     ServiceTlsTable,
     credentials::HttpUrl,
-    reader::{ConfigReader, ConfigValue, TomlNode},
+    node::LogFieldsChoice,
+    reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     section::section,
     value::{SpannedMap, unknown_word},
     value_schema::ValueSchema,
@@ -31,6 +32,11 @@ section! {
         /// Whether the access log is sent, too: the requests and fields that `access_log` selects, also if its `to` is `"off"`. Default:
         /// `false`, or `true` if `OTEL_LOGS_EXPORTER` is `otlp`.
         logs: bool,
+        /// Text of each log record, with the [placeholders of the access log](logs.md#choose-fields-or-another-format). Default:
+        /// `"{method} {path} {status}"`.
+        log_format: SharedStr,
+        /// The only attributes of each log record, written like `fields` of the access log. Default: all fields, by OpenTelemetry's names.
+        log_fields: LogFieldsChoice,
         /// How long a transfer may take. Default: `"10s"`.
         timeout: Duration,
     }

@@ -94,7 +94,7 @@ section! {
         deny: SpannedList<IpNet> = [],
         /// Changes to the request. Headers and parameters are removed first, then set, then added.
         request: RequestTable = {},
-        /// Changes to the response, in the same order. Errors that shoal itself answers with stay as they are.
+        /// Changes to the response, in the same order. Errors that shoal itself answers with stay as they are, unless `always` is set.
         response: ResponseTable = {},
         /// File with a JSON Schema that request bodies have to fit.
         validate: BodyValidation,
@@ -177,9 +177,8 @@ section! {
 section! {
     /// Changes to a request.
     RequestTable {
-        /// Headers to set, replacing existing ones. Values may contain captures of the match and `{client}`, `{client_ref}`, `{client_ip}`,
-        /// `{claim.NAME}`, `{request_id}`, `{host}` and `{route}`; if one is unknown for a request, the header is removed. `{client_ref}` is
-        /// the client's id in other systems. Values from `{ env }` or `{ file }` are used unchanged.
+        /// Headers to set, replacing existing ones. Values may contain captures of the match and other
+        /// [placeholders](headers.md#placeholders), such as `{client}`; if one is unknown for a request, the header is removed. Values from `{ env }` or `{ file }` are used unchanged.
         set: SpannedMap<ExternalText> = {},
         /// Headers to add to existing ones.
         add: SpannedMap<ExternalText> = {},
@@ -221,6 +220,9 @@ section! {
         remove: SpannedList<SharedStr> = [],
         /// As for the request.
         inherit: bool = false,
+        /// Whether `set`, `add` and `remove` also change shoal's own errors and its answers to preflights. Of the placeholders, these have
+        /// only `{request_id}`, `{client_ip}` and `{route}`.
+        always: bool,
         /// `rewrite` turns the endpoint's paths and address in `Location`, `Content-Location`, `Link`, `Refresh` and cookies into those
         /// of callers, as is needed after `strip_prefix`. Default: `keep`.
         links: LinkRule,

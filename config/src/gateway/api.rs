@@ -109,6 +109,7 @@ impl ResponseRewrite {
         Self {
             headers: self.headers.then(later.headers),
             body: chained(&self.body, later.body),
+            always: later.always.or(self.always),
             max_body: later.max_body.or(self.max_body),
             rewrites_links: later.rewrites_links.or(self.rewrites_links),
             cookies: later.cookies.or_else(|| self.cookies.clone()),

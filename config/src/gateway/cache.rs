@@ -4,7 +4,7 @@ use super::{serialize_duration, serialize_duration_or_forever, serialize_duratio
 use crate::{ByteSize, ValueTemplate};
 use http::HeaderName;
 use serde::{Serialize, Serializer};
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 /// `cache` of a route.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
@@ -12,9 +12,9 @@ pub struct CachePolicy {
     /// How long a response is fresh if its endpoint does not say.
     #[serde(serialize_with = "serialize_duration_or_none")]
     pub ttl: Option<Duration>,
-    /// The statuses to which `ttl` applies. If empty, those that HTTP lets a cache store by default.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub ttl_statuses: Vec<u16>,
+    /// The same for single statuses. `ttl` is for the others that HTTP lets a cache store by default.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", serialize_with = "serialize_ttls")]
+    pub ttl_by_status: BTreeMap<u16, Duration>,
     pub per: CacheSharing,
     /// Headers of the request that are in every key.
     #[serde(serialize_with = "super::header_names")]
@@ -25,6 +25,10 @@ pub struct CachePolicy {
     pub stale_while_revalidate: Duration,
     #[serde(serialize_with = "serialize_duration")]
     pub stale_if_error: Duration,
+}
+
+fn serialize_ttls<S: Serializer>(ttls: &BTreeMap<u16, Duration>, s: S) -> Result<S::Ok, S::Error> {
+    s.collect_map(ttls.iter().map(|(status, ttl)| (status.to_string(), crate::format_duration(*ttl))))
 }
 
 /// Which callers get the same stored response.

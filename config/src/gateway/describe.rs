@@ -43,6 +43,9 @@ impl GatewayConfig {
         if let Some(errors) = self.routes.default_errors() {
             described["default_errors"] = json!(errors);
         }
+        if let Some(headers) = self.routes.default_error_headers() {
+            described["default_error_headers"] = edits(headers);
+        }
         if !self.queues.is_empty() {
             described["queues"] = self.queues.iter().map(|queue| json!(queue.config)).collect();
         }
@@ -87,6 +90,9 @@ impl GatewayConfig {
         }
         if let Some(errors) = self.routes.default_errors() {
             common["errors"] = json!(errors);
+        }
+        if let Some(headers) = self.routes.default_error_headers() {
+            common["error_headers"] = edits(headers);
         }
         Revision::from_texts(std::iter::once(common.to_string().as_str()))
     }
@@ -184,7 +190,8 @@ impl Route {
             named_headers: _,
         } = self;
         let RequestRewrite { headers: request_headers, path, query_set, query_templates, query_remove, body: request_body } = request;
-        let ResponseRewrite { headers: response_headers, body: response_body, max_body: response_max, rewrites_links, cookies } = response;
+        let ResponseRewrite { headers: response_headers, always, body: response_body, max_body: response_max, rewrites_links, cookies } =
+            response;
         let mut route = matcher.describe();
         route["id"] = json!(id);
         route["place"] = json!(place);
@@ -267,6 +274,9 @@ impl Route {
         }
         if let Some(size) = response_max {
             route["response"]["max_body"] = json!(size);
+        }
+        if *always == Some(true) {
+            route["response"]["always"] = json!(true);
         }
         if *rewrites_links == Some(true) {
             route["response"]["links"] = json!("rewrite");

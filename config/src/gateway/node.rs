@@ -23,6 +23,9 @@ pub struct NodeConfig {
     pub overload: bool,
     /// Networks whose `X-Forwarded-*`, `Forwarded` and PROXY headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
+    /// Where they name the caller. If empty, in `X-Forwarded-For` or `Forwarded`.
+    #[serde(serialize_with = "super::header_names", skip_serializing_if = "Vec::is_empty")]
+    pub client_ip_headers: Vec<http::HeaderName>,
     /// DNS servers, asked in this order. If empty, those of the system.
     pub dns: Vec<SocketAddr>,
     /// How long a draining node still accepts connections, so that load balancers notice.

@@ -1,7 +1,7 @@
 //! Where traces and the access log are sent by OTLP, and which requests are traced.
 
 use super::{EndpointTls, serialize_duration};
-use crate::{Ratio, Secret};
+use crate::{AccessLogFormat, Ratio, Secret};
 use http::HeaderName;
 use serde::{Serialize, Serializer};
 use std::{sync::Arc, time::Duration};
@@ -13,6 +13,12 @@ pub struct OtlpConfig {
     pub traces: Option<OtlpCollector>,
     /// `None` if the access log is not sent.
     pub logs: Option<OtlpCollector>,
+    /// The text of log records, if it is not the default one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_format: Option<AccessLogFormat>,
+    /// The same for their attributes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_fields: Option<AccessLogFormat>,
     /// Share of requests to trace, of those whose caller does not decide.
     pub sample: Ratio,
     /// Whether every caller decides, and not only trusted proxies.

@@ -322,6 +322,8 @@ pub enum PathRewrite {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ResponseRewrite {
     pub headers: HeaderEdits,
+    /// Whether `headers` also changes shoal's own errors. `None` if the file does not say.
+    pub always: Option<bool>,
     pub body: Vec<BodyStep>,
     /// The largest body that `body` reads. `None` for the default.
     pub max_body: Option<ByteSize>,

@@ -138,6 +138,9 @@ log_fields! {
     Time = "time",
     DurS = "dur_s",
     UpstreamS = "upstream_s",
+    Scheme = "scheme",
+    Listener = "listener",
+    Sni = "sni",
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]

@@ -99,7 +99,7 @@ impl ValueTemplatePart {
         match self {
             Self::Claim(_) | Self::Attribute(_) | Self::Certificate(_) | Self::Sent(SentValue::Header(_) | SentValue::Cookie(_)) => true,
             Self::Variable(variable) => {
-                matches!(variable, RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::ClientIp)
+                matches!(variable, RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::ClientIp | RequestVariable::Key)
             }
             Self::Literal(_) | Self::Capture(_) | Self::Sent(SentValue::Query(_)) => false,
         }
@@ -117,10 +117,32 @@ pub enum RequestVariable {
     RequestId,
     Host,
     Route,
+    /// The id of the caller's API key, the subject of its token, or the fingerprint of its certificate.
+    Key,
+    Scheme,
+    Path,
+    /// Where the response came from, on a route with a cache.
+    Cache,
 }
 
 impl RequestVariable {
-    pub const ALL: [Self; 6] = [Self::Client, Self::ClientRef, Self::ClientIp, Self::RequestId, Self::Host, Self::Route];
+    pub const ALL: [Self; 10] = [
+        Self::Client,
+        Self::ClientRef,
+        Self::ClientIp,
+        Self::RequestId,
+        Self::Host,
+        Self::Route,
+        Self::Key,
+        Self::Scheme,
+        Self::Path,
+        Self::Cache,
+    ];
+
+    /// Whether a group of `path_regex` may have the same name, and then takes its place.
+    pub(crate) fn yields_to_groups(self) -> bool {
+        matches!(self, Self::Key | Self::Scheme | Self::Path | Self::Cache)
+    }
 
     /// Returns the name that is written in braces.
     pub const fn as_str(self) -> &'static str {
@@ -131,6 +153,10 @@ impl RequestVariable {
             Self::RequestId => "request_id",
             Self::Host => "host",
             Self::Route => "route",
+            Self::Key => "key",
+            Self::Scheme => "scheme",
+            Self::Path => "path",
+            Self::Cache => "cache",
         }
     }
 

@@ -254,8 +254,8 @@ codes! {
     /// if any route of the file has `cors`.
     NO_CORS = "W4013";
     /// This looks like a placeholder or a keyword and is none, so it is sent as it is, the same for all callers. Values of headers and
-    /// parameters may contain captures of the match, `{client}`, `{client_ref}`, `{client_ip}`, `{request_id}`, `{host}`, `{route}` and
-    /// `{claim.NAME}`. Variables of other gateways, such as `$remote_addr`, have no meaning. Ignore this if the text is intended.
+    /// parameters may contain captures of the match, and names such as `{client}`, `{client_ip}`, `{host}` and `{claim.NAME}`: the warning lists
+    /// them all. Variables of other gateways, such as `$remote_addr`, have no meaning. Ignore this if the text is intended.
     UNKNOWN_NAME = "W4014";
     /// `path_regex` must match the whole path. An expression that begins with `^` and has no end was probably written to match only the
     /// start. Add `.*`, or `$` if it is complete.

@@ -19,7 +19,9 @@ pub struct PathGroups {
 impl PathGroups {
     /// `None` if no group has a name that is free. Captures of the match and placeholders such as `{host}` keep their meaning.
     pub(crate) fn of(regex: &Regex, path: &PathPattern) -> Option<Self> {
-        let is_free = |name: &&str| RequestVariable::from_name(name).is_none() && !path.capture_names().any(|own| own == *name);
+        let is_free = |name: &&str| {
+            RequestVariable::from_name(name).is_none_or(RequestVariable::yields_to_groups) && !path.capture_names().any(|own| own == *name)
+        };
         let names: Vec<Arc<str>> = regex.capture_names().flatten().filter(is_free).map(Arc::from).collect();
         (!names.is_empty()).then(|| Self { regex: regex.clone(), names })
     }

@@ -69,7 +69,7 @@ pub(crate) fn judge(status: StatusCode, headers: &HeaderMap, terms: &StoringTerm
     } else if has_directive(headers, &header::PRAGMA, b"no-cache") {
         // It is not meant for responses, but an endpoint that sends it has not said nothing.
         Duration::ZERO
-    } else if let Some(ttl) = policy.ttl.filter(|_| ttl_statuses(policy).contains(&status.as_u16())) {
+    } else if let Some(ttl) = route_ttl(policy, status.as_u16()) {
         ttl
     } else if STORED_BY_DEFAULT.contains(&status.as_u16()) || said.public {
         heuristic(headers, date)
@@ -94,8 +94,8 @@ pub(crate) fn judge(status: StatusCode, headers: &HeaderMap, terms: &StoringTerm
     if is_usable || has_validator { Ok(freshness) } else { Err(NotStored::NoLifetime) }
 }
 
-fn ttl_statuses(policy: &CachePolicy) -> &[u16] {
-    if policy.ttl_statuses.is_empty() { &STORED_BY_DEFAULT } else { &policy.ttl_statuses }
+fn route_ttl(policy: &CachePolicy, status: u16) -> Option<Duration> {
+    policy.ttl_by_status.get(&status).copied().or(policy.ttl.filter(|_| STORED_BY_DEFAULT.contains(&status)))
 }
 
 fn check_permitted(status: StatusCode, headers: &HeaderMap, said: &ResponseDirectives) -> Result<(), NotStored> {
@@ -177,9 +177,11 @@ mod tests {
     }
 
     #[test]
-    fn ttl_is_for_the_statuses_that_the_route_lists() {
-        let policy = CachePolicy { ttl: Some(Duration::from_secs(9)), ttl_statuses: vec![200, 302], ..CachePolicy::default() };
-        assert_eq!([200, 302, 404, 500].map(|status| judged(status, "", &policy, false).is_ok()), [true, true, false, false]);
+    fn a_status_can_have_a_ttl_of_its_own() {
+        let ttl_by_status = [(302, 5), (410, 2), (404, 0)].map(|(status, seconds)| (status, Duration::from_secs(seconds))).into();
+        let policy = CachePolicy { ttl: Some(Duration::from_secs(9)), ttl_by_status, ..CachePolicy::default() };
+        let lifetime = |status| judged(status, "", &policy, false).ok().map(|fresh| fresh.lifetime.as_secs());
+        assert_eq!([200, 302, 410, 404, 500].map(lifetime), [Some(9), Some(5), Some(2), None, None]);
     }
 
     #[test]

@@ -156,7 +156,8 @@ impl Snapshot {
         let queue = |it: &QueueWithRoute| Arc::new(LiveQueue { config: it.config.clone(), route: LiveRoute::prepare(&it.route, &setup) });
         let queues = gateway.queues.iter().map(queue).collect();
         let in_order = gateway.services.iter().map(|service| services[&service.name].clone()).collect();
-        let log = access_log::AccessLogPolicy::new(&gateway.telemetry.access_log, &gateway.node, &gateway.revision, otlp.sends_logs());
+        let collector = gateway.telemetry.otlp.as_ref().filter(|_| otlp.sends_logs());
+        let log = access_log::AccessLogPolicy::new(&gateway.telemetry.access_log, &gateway.node, &gateway.revision, collector);
         let routes_by_added_header =
             gateway.routes.iter().flat_map(|route| &route.matcher.headers).any(|(name, _)| added_names().contains(name));
         let uses_cache = gateway.routes.iter().any(|route| route.cache.is_some() || !route.purge.is_empty());

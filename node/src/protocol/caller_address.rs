@@ -78,6 +78,8 @@ enum ForwardedChain {
     None,
     XForwardedFor(usize),
     Forwarded(usize),
+    /// A header of `client_ip_headers`, of which only the caller's address is kept.
+    Named,
 }
 
 impl RequestOrigin {
@@ -113,6 +115,21 @@ impl RequestOrigin {
             && value.to_str().is_ok_and(|text| request_target::parse_host(text).is_ok())
         {
             self.host = Some(value.clone());
+        }
+    }
+
+    /// Takes the caller's address from the first of `names` that the request of a trusted proxy has, and from no other header.
+    #[inline(never)]
+    pub fn read_named(&mut self, headers: &HeaderMap, names: &[HeaderName], trusted: &[IpNet]) {
+        (self.client_ip, self.chain) = (self.hop, ForwardedChain::None);
+        let Some(name) = names.iter().find(|name| headers.contains_key(*name)) else { return };
+        if *name == X_FORWARDED_FOR {
+            self.chain = ForwardedChain::XForwardedFor(self.walk(addresses(headers), trusted));
+        } else if *name == FORWARDED {
+            let Some(elements) = forwarded::parse(headers) else { return };
+            self.chain = ForwardedChain::Forwarded(self.walk(elements.nearest_first().map(|element| element.address), trusted));
+        } else if self.walk(addresses_in(headers, name.clone()), trusted) > 0 {
+            self.chain = ForwardedChain::Named;
         }
     }
 
@@ -175,6 +192,7 @@ impl RequestOrigin {
         };
         match self.chain {
             ForwardedChain::None => {}
+            ForwardedChain::Named => keep(Some(self.client_ip)),
             ForwardedChain::XForwardedFor(believed) => addresses(headers).take(believed).for_each(&mut keep),
             ForwardedChain::Forwarded(believed) => {
                 let elements = forwarded::parse(headers);
@@ -231,7 +249,11 @@ fn list(far: &[IpAddr], near: IpAddr) -> HeaderValue {
 
 /// The entries of `X-Forwarded-For`, nearest first; `None` for one that is not an address.
 fn addresses(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
-    let values = headers.get_all(X_FORWARDED_FOR).into_iter().rev();
+    addresses_in(headers, X_FORWARDED_FOR)
+}
+
+fn addresses_in(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = Option<IpAddr>> {
+    let values = headers.get_all(name).into_iter().rev();
     let entries = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
     entries.filter(|entry| !entry.is_empty()).map(|entry| str::from_utf8(entry).ok().and_then(address))
 }

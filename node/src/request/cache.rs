@@ -116,7 +116,7 @@ fn bypass(
 
 /// Says in the response what the cache has done, or purges what a write has changed.
 #[inline(always)]
-pub(super) fn finish(response: &mut Response<ResponseBody>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
+pub(super) fn finish(response: &mut Response<ResponseBody>, admitted: &mut AdmittedRequest<'_>, context: &RequestContext) {
     if context.snapshot.uses_cache {
         finish_with_cache(response, admitted, context);
     }
@@ -127,8 +127,9 @@ fn is_write(method: &Method) -> bool {
     !method.is_safe() && !matches!(method.as_str(), "PROPFIND" | "REPORT" | "SEARCH" | "QUERY")
 }
 
-fn finish_with_cache(response: &mut Response<ResponseBody>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
+fn finish_with_cache(response: &mut Response<ResponseBody>, admitted: &mut AdmittedRequest<'_>, context: &RequestContext) {
     if let Some(outcome) = &context.report.cache {
+        admitted.checked.cache_result = Some(outcome.result);
         respond::describe(response.headers_mut(), outcome, admitted.live_route, !context.service_edits.is_empty());
     } else if is_write(context.method()) && (response.status().is_success() || response.status().is_redirection()) {
         // Every call of gRPC is a POST that gets 200, so only the route's `purge` can say that it writes.

@@ -6,7 +6,7 @@ use crate::{
         Admission,
         context::RequestContext,
         cors,
-        finish::with_request_id,
+        finish::own_answer,
         head::CheckedRequest,
         listener_pages::{self, ListenerPage},
         pressure, redirect,
@@ -67,7 +67,7 @@ pub(super) async fn respond(
             checked.write_origin(&mut parts.headers);
             listener_pages::serve_page(page, &checked, parts, body, context).await
         }
-        EarlyAnswer::Preflight { cors, method } => Ok(with_request_id(cors::preflight_response(cors, &parts.headers, &method), context)),
-        EarlyAnswer::RedirectToHttps { status, location } => Ok(with_request_id(redirect::response(status, location), context)),
+        EarlyAnswer::Preflight { cors, method } => Ok(own_answer(cors::preflight_response(cors, &parts.headers, &method), context)),
+        EarlyAnswer::RedirectToHttps { status, location } => Ok(own_answer(redirect::response(status, location), context)),
     }
 }

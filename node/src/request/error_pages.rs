@@ -1,9 +1,10 @@
-//! Puts the bodies of `errors` in place of those of shoal and of endpoints. The status stays, and so do headers such as `Retry-After`.
+//! Changes errors as the configuration says: puts the bodies of `errors` in place of those of shoal and of endpoints, and edits the headers
+//! of shoal's own. The status stays.
 
-use super::{Rejection, RequestContext, ResponseBody};
+use super::{Rejection, RequestContext, ResponseBody, template_context};
 use bytes::Bytes;
-use config::{ErrorPage, ErrorPages, percent};
-use http::{HeaderName, Method, Response, header};
+use config::{ErrorPage, ErrorPages, HeaderEditValue, RequestVariable, ValueTemplatePart, percent};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 
 /// The response for a caller that speaks no gRPC. A request without a route gets the pages of `[defaults]`.
 pub(super) fn rejection_response(rejection: Rejection, context: &RequestContext) -> Response<ResponseBody> {
@@ -20,6 +21,29 @@ pub(super) fn rejection_response(rejection: Rejection, context: &RequestContext)
         replace(&mut response, page, code, title, context);
     }
     response
+}
+
+/// Makes the changes of `response` if it has `always`. The request is gone by now, so most placeholders have no value.
+pub(super) fn edit_headers(headers: &mut HeaderMap, context: &RequestContext) {
+    let route = context.report.route.as_ref().map(|live| &live.route);
+    let edits = match route {
+        Some(route) => (route.response.always == Some(true)).then_some(&route.response.headers),
+        None => context.snapshot.routing_table().default_error_headers(),
+    };
+    let Some(edits) = edits else { return };
+    let text = |part: &ValueTemplatePart| match part {
+        ValueTemplatePart::Literal(literal) => Some(literal.to_string()),
+        ValueTemplatePart::Variable(RequestVariable::RequestId) => Some(context.request_id().as_str().to_string()),
+        ValueTemplatePart::Variable(RequestVariable::ClientIp) => Some(context.report.client_ip.to_string()),
+        ValueTemplatePart::Variable(RequestVariable::Route) => Some(route?.id.to_string()),
+        _ => None,
+    };
+    template_context::edit_headers(headers, edits, |value| match value {
+        HeaderEditValue::Fixed(value) => Some(value.clone()),
+        HeaderEditValue::Template { template, .. } => {
+            HeaderValue::try_from(template.0.iter().map(text).collect::<Option<String>>()?.trim()).ok()
+        }
+    });
 }
 
 /// For the response of an endpoint, or of a service that decides about callers.

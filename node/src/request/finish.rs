@@ -62,7 +62,7 @@ pub(super) fn rejection_response(rejection: Rejection, parts: &Parts, context: &
         None if context.is_grpc => rejection.into_response(context, true),
         None => error_pages::rejection_response(rejection, context),
     };
-    with_request_id(response, context)
+    own_answer(response, context)
 }
 
 /// Adds what every response of the route has, also a rejection: what an external service has asked for, CORS, and the state of its version.
@@ -84,8 +84,9 @@ pub(super) fn complete_head(response: &mut Response<ResponseBody>, context: &mut
     }
 }
 
-/// Adds the request's id, which a route cannot change here.
-pub(super) fn with_request_id(mut response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
+/// Completes an answer of shoal's own: adds the request's id, and makes the changes that are to be made `always`.
+pub(super) fn own_answer(mut response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
     response.headers_mut().insert(&X_REQUEST_ID, context.request_id().header());
+    error_pages::edit_headers(response.headers_mut(), context);
     response
 }

@@ -1,6 +1,7 @@
 //! Checks the head of a request, and finds out where it comes from and what its path is.
 
 use crate::{
+    cache::outcome::CacheResult,
     live::snapshot::Snapshot,
     protocol::{
         caller_address::{RequestOrigin, Scheme},
@@ -35,6 +36,8 @@ pub(crate) struct CheckedRequest<'a> {
     pub(crate) is_origin_written: bool,
     /// `None` unless placeholders of the route read the request.
     pub(super) sent: Option<Box<SentValues>>,
+    /// Known once there is a response, on a route with a cache.
+    pub(super) cache_result: Option<CacheResult>,
 }
 
 impl CheckedRequest<'_> {
@@ -90,7 +93,11 @@ pub(super) fn check<'a>(parts: &mut Parts, arrival: &Arrival<'a>, hooks: &mut im
     let underscores = connection.listener.underscores_in_headers;
     let head = head_checks::check_head(parts, &connection.listener.bounds, underscores)
         .map_err(|error| Rejection::of_head(error, &parts.headers))?;
-    let origin = RequestOrigin::determine(connection.facts, &parts.headers, &snapshot.gateway.node.trusted_proxies);
+    let node = &snapshot.gateway.node;
+    let mut origin = RequestOrigin::determine(connection.facts, &parts.headers, &node.trusted_proxies);
+    if origin.is_from_trusted_proxy() && !node.client_ip_headers.is_empty() {
+        origin.read_named(&parts.headers, &node.client_ip_headers, &node.trusted_proxies);
+    }
     // Routes, limits and balancers read headers, so untrusted ones are removed before anything is decided.
     head_checks::apply_underscore_rule(&mut parts.headers, &head, underscores);
     let shows_key = |name: &HeaderName| snapshot.gateway.providers.iter().any(|provider| provider.header == name);
@@ -99,7 +106,8 @@ pub(super) fn check<'a>(parts: &mut Parts, arrival: &Arrival<'a>, hooks: &mut im
     let is_whole_host = parts.method == Method::OPTIONS && uri.path() == "*";
     let path = request_target::normalise(if is_whole_host { "/" } else { uri.path() })?;
     let query = request_target::escape_query(uri.query().unwrap_or_default());
-    let mut checked = CheckedRequest { head, origin, path, query, is_key_removed: false, is_origin_written: false, sent: None };
+    let mut checked =
+        CheckedRequest { head, origin, path, query, is_key_removed: false, is_origin_written: false, sent: None, cache_result: None };
     if checked.origin.is_from_trusted_proxy() || snapshot.routes_by_added_header {
         checked.write_origin(&mut parts.headers);
     }

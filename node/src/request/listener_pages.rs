@@ -16,7 +16,7 @@ use crate::{
     request::{
         caller_body::read_whole,
         environment::RequestEnvironment,
-        finish::with_request_id,
+        finish::own_answer,
         head::CheckedRequest,
         limits::KeyInputs,
         token_service::{self, TokenPage, TokenRequest, TokenService},
@@ -154,7 +154,7 @@ pub(super) async fn serve_page(
             response
         }
     };
-    Ok(with_request_id(response, context))
+    Ok(own_answer(response, context))
 }
 
 /// Challenges for other hosts go on to the routes: their endpoints may order certificates of their own.

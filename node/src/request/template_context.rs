@@ -17,23 +17,9 @@ pub(crate) struct TemplateContext<'a> {
 }
 
 impl TemplateContext<'_> {
-    /// Changes headers as the route says: removes, then sets, then adds.
+    /// Changes headers as the route says.
     pub(crate) fn edit_headers(&self, headers: &mut HeaderMap, edits: &HeaderEdits) {
-        for name in &edits.remove {
-            headers.remove(name);
-        }
-        for (name, value) in &edits.set {
-            match self.header(value) {
-                Some(value) => headers.insert(name, value),
-                // A value from elsewhere must not stand in for the missing one.
-                None => headers.remove(name),
-            };
-        }
-        for (name, value) in &edits.add {
-            if let Some(value) = self.header(value) {
-                headers.append(name, value);
-            }
-        }
+        edit_headers(headers, edits, |value| self.header(value));
     }
 
     /// `None` where a part of the template has no value, or the result is not a valid header value.
@@ -69,7 +55,7 @@ impl TemplateContext<'_> {
         for part in &template.0 {
             let piece = self.part(part)?;
             match part {
-                ValueTemplatePart::Capture(_) => push_capture(&mut text, &piece),
+                ValueTemplatePart::Capture(_) | ValueTemplatePart::Variable(RequestVariable::Path) => push_capture(&mut text, &piece),
                 _ => request_target::push_encoded(&mut text, &piece),
             }
         }
@@ -94,7 +80,31 @@ impl TemplateContext<'_> {
             RequestVariable::RequestId => Cow::Borrowed(self.request_id.as_str()),
             RequestVariable::Host => Cow::Borrowed(Some(self.checked.head.host()).filter(|host| !host.is_empty())?),
             RequestVariable::Route => Cow::Borrowed(self.route.id.as_str()),
+            RequestVariable::Key => Cow::Borrowed(Some(self.identity?.credential.id()).filter(|id| !id.is_empty())?),
+            RequestVariable::Scheme => Cow::Borrowed(self.checked.origin.scheme.as_str()),
+            RequestVariable::Path => Cow::Borrowed(&*self.checked.path.text),
+            RequestVariable::Cache => Cow::Borrowed(self.checked.cache_result?.as_str()),
         })
+    }
+}
+
+/// Removes, then sets, then adds. `render` returns `None` for a value that this request lacks.
+#[inline(always)]
+pub(super) fn edit_headers(headers: &mut HeaderMap, edits: &HeaderEdits, render: impl Fn(&HeaderEditValue) -> Option<HeaderValue>) {
+    for name in &edits.remove {
+        headers.remove(name);
+    }
+    for (name, value) in &edits.set {
+        match render(value) {
+            Some(value) => headers.insert(name, value),
+            // A value from elsewhere must not stand in for the missing one.
+            None => headers.remove(name),
+        };
+    }
+    for (name, value) in &edits.add {
+        if let Some(value) = render(value) {
+            headers.append(name, value);
+        }
     }
 }
 

@@ -14,6 +14,7 @@ mod line;
 mod query;
 
 pub use attempts::{AttemptOutcome, AttemptRecord};
+pub(crate) use format::{FieldValue, Logged};
 pub use line::*;
 
 use super::{
@@ -22,7 +23,6 @@ use super::{
 };
 use cluster::{Disk, World, offload};
 use config::AccessLogTarget;
-use format::Logged;
 use std::{
     cell::RefCell,
     io::{self, Write},

@@ -127,6 +127,23 @@ async fn every_attempt_has_a_span_of_its_own_that_its_endpoint_knows() {
 }
 
 #[tokio::test]
+async fn log_records_have_the_text_and_the_attributes_that_the_file_chooses() {
+    let keys = r#"
+        logs = true
+        log_format = '{method} "{header.accept-encoding}" {status} on {listener}'
+        log_fields = { "event.name" = "access", url = "{scheme}:{target}", code = "{status}", took = "{dur_ms}", sni = "{sni}" }"#;
+    let Some((mut shop, gateway)) = in_the_middle("http", keys).await else { return };
+    let received = shop.call(&format!("http://{}/items/7?token=secret", gateway.main()), "").await;
+    let record = received.iter().find(|item| item.get("body").is_some()).expect("a log record");
+    assert_eq!(record["body"], "GET \"identity\" 200 on main");
+    let took = record["attributes"]["took"].as_f64().expect("a number");
+    assert_eq!(
+        record["attributes"],
+        json!({ "event.name": "access", "url": "http:/items/7?token=[redacted]", "code": "200", "took": took })
+    );
+}
+
+#[tokio::test]
 async fn the_access_log_goes_to_the_collector_though_no_file_has_it() {
     for protocol in ["http", "grpc"] {
         let Some((mut shop, gateway)) = in_the_middle(protocol, "logs = true").await else { return };

@@ -159,3 +159,65 @@ async fn a_limit_for_all_has_one_bucket_for_every_caller_host_and_route() {
     }
     assert_eq!(get(gateway.main(), "/c").await.status, 429);
 }
+
+#[tokio::test]
+async fn endpoints_can_be_told_key_scheme_and_path_and_callers_what_the_cache_did() {
+    let origin = Origin::ok().await;
+    let keys = r#"
+        cache = { ttl = "1m", per = "client" }
+        request = { path = "/new", set = { x-key = "{key}", x-was = "{scheme}:{path}" } }
+        response.set = { x-cached = "{cache}" }"#;
+    let gateway = Gateway::start(&format!("{ADMIN}[auth.keys]\ntype = \"api_key\"\n{}", in_front_of(&origin.url(), keys))).await;
+    let key = format!("x-api-key: {}", key_of(&gateway, "acme").await);
+    for expected in ["miss", "hit"] {
+        assert_eq!(ask(gateway.main(), request("GET /a%20b?c", &[&key], "")).await.fields.get("x-cached"), Some(expected));
+    }
+    let heard = origin.request();
+    assert_eq!((heard.fields.get("x-was"), heard.fields.get("x-key")), (Some("http:/a%20b"), heard.fields.get("x-shoal-key")));
+}
+
+#[tokio::test]
+async fn headers_that_are_set_always_are_on_shoals_own_errors_too() {
+    let text = r#"
+        [defaults.response]
+        always = true
+        set = { x-frame-options = "DENY", x-id = "id {request_id}", x-item = "{id}" }
+        [[route]]
+        match = "/closed/{id}"
+        deny = ["127.0.0.0/8"]
+        respond = {}
+        [[route]]
+        match = "/plain/{id}"
+        deny = ["127.0.0.0/8"]
+        respond = {}
+        response.always = false"#;
+    let gateway = Gateway::start(text).await;
+    for (path, status) in [("/closed/1", 403), ("/nowhere", 404)] {
+        let answer = get(gateway.main(), path).await;
+        assert_eq!((answer.status, answer.fields.get("x-frame-options")), (status, Some("DENY")), "{path}");
+        assert_eq!(answer.fields.get("x-id").and_then(|id| id.strip_prefix("id ")), answer.fields.get("x-request-id"));
+    }
+    assert_eq!(get(gateway.main(), "/closed/1").await.fields.get("x-item"), None);
+    assert_eq!(get(gateway.main(), "/plain/1").await.fields.get("x-frame-options"), None);
+}
+
+#[tokio::test]
+async fn the_callers_address_is_in_the_first_named_header_that_a_trusted_proxy_sends() {
+    let origin = Origin::ok().await;
+    let start = async |trusted: &str| {
+        let node = format!("[node]\ntrusted_proxies = [\"{trusted}\"]\nclient_ip_headers = [\"CF-Connecting-IP\", \"x-real-ip\"]\n");
+        Gateway::start(&(node + &in_front_of(&origin.url(), r#"request.set = { x-ip = "{client_ip}" }"#))).await
+    };
+    let (trusting, other) = (start("127.0.0.0/8").await, start("10.0.0.0/8").await);
+    for (gateway, fields, ip, chain) in [
+        (&trusting, &["x-real-ip: 192.0.2.2", "cf-connecting-ip: 192.0.2.1"][..], "192.0.2.1", "192.0.2.1, 127.0.0.1"),
+        (&trusting, &["x-real-ip: 192.0.2.2", "x-forwarded-for: 192.0.2.3"], "192.0.2.2", "192.0.2.2, 127.0.0.1"),
+        (&trusting, &["x-forwarded-for: 192.0.2.3"], "127.0.0.1", "127.0.0.1"),
+        (&trusting, &["cf-connecting-ip: unknown", "x-real-ip: 192.0.2.2"], "127.0.0.1", "127.0.0.1"),
+        (&other, &["cf-connecting-ip: 192.0.2.1"], "127.0.0.1", "127.0.0.1"),
+    ] {
+        assert_eq!(ask(gateway.main(), request("GET /", fields, "")).await.status, 200);
+        let heard = origin.requests().pop().expect("a request");
+        assert_eq!(["x-ip", "x-forwarded-for"].map(|name| heard.fields.get(name)), [Some(ip), Some(chain)], "{fields:?}");
+    }
+}

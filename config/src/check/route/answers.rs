@@ -1,15 +1,29 @@
 //! Checks `files`, `errors`, `response.links` and `response.cookies` against the other keys of their route.
 
 use crate::{
-    ErrorPages,
+    check::header_edits::header_edits,
+    file::value::SpannedMap,
     file::{ConfigReader, RouteTable, defaults::DefaultsTable},
+    pattern::parse_path,
     problem::codes,
+    routing_table::UnroutedAnswers,
 };
-use std::sync::Arc;
 
-/// The bodies for errors of requests that have no route.
-pub(in crate::check) fn default_error_pages(defaults: Option<&DefaultsTable>) -> Option<Arc<ErrorPages>> {
-    defaults?.errors.as_ref()?.0.clone()
+pub(in crate::check) fn unrouted_answers(defaults: Option<&DefaultsTable>, r: &mut ConfigReader<'_>) -> UnroutedAnswers {
+    let Some(defaults) = defaults else { return UnroutedAnswers::default() };
+    let response = &defaults.response;
+    let headers = response.always.is_some_and(|always| always.value).then(|| {
+        let (none, no_names) = (SpannedMap(Vec::new()), Vec::new());
+        let [set, add] = [&response.set, &response.add].map(|values| values.as_ref().map_or(&none, |values| &values.value));
+        let (count, errors) = (r.problems.count(), r.problems.errors());
+        let edits = header_edits(set, add, response.remove.as_deref().unwrap_or(&no_names), parse_path("/**").ok().as_ref(), r);
+        // The values may name captures, which only routes have. These have warned of what else looks like a placeholder.
+        if r.problems.errors() == errors {
+            r.problems.truncate(count);
+        }
+        edits
+    });
+    UnroutedAnswers { errors: defaults.errors.as_ref().and_then(|errors| errors.0.clone()), headers }
 }
 
 pub(super) fn check(table: &RouteTable, r: &mut ConfigReader<'_>) {

@@ -152,7 +152,9 @@ impl Comparison<'_> {
     fn caller_address(&self) -> Option<OpenQuestion> {
         let [served, draft] = [self.served, self.draft].map(|replayer| replayer.snapshot);
         let hop = self.request.connection.proxied.unwrap_or(self.request.connection.peer);
-        let is_open = served.gateway.node.trusted_proxies != draft.gateway.node.trusted_proxies && draft.is_trusted(hop);
+        let (old, new) = (&served.gateway.node, &draft.gateway.node);
+        let is_open =
+            (old.trusted_proxies != new.trusted_proxies || old.client_ip_headers != new.client_ip_headers) && draft.is_trusted(hop);
         is_open.then(|| OpenQuestion("`trusted_proxies` changes, and with it the caller's address".into(), &[403, 429]))
     }
 

@@ -187,11 +187,11 @@ pub(super) fn request_tags(admitted: &AdmittedRequest<'_>, route: &LiveCache, re
 
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn is_keyed(part: &ValueTemplatePart) -> bool {
-    use RequestVariable::{Client, ClientIp, ClientRef, Host, RequestId, Route};
+    use RequestVariable::{Cache, Client, ClientIp, ClientRef, Host, Key, Path, RequestId, Route, Scheme};
     match part {
         ValueTemplatePart::Capture(_) | ValueTemplatePart::Claim(_) => true,
         ValueTemplatePart::Attribute(_) | ValueTemplatePart::Certificate(_) | ValueTemplatePart::Sent(_) => true,
-        ValueTemplatePart::Variable(Client | ClientRef | ClientIp | Host | Route) => true,
+        ValueTemplatePart::Variable(Client | ClientRef | ClientIp | Host | Route | Key | Scheme | Path | Cache) => true,
         // The id only names a request, and no two have the same.
         ValueTemplatePart::Literal(_) | ValueTemplatePart::Variable(RequestId) => false,
     }

@@ -40,9 +40,7 @@ impl AdmitHooks for RequestContext {
     fn head_checked(&mut self, checked: &CheckedRequest<'_>) {
         self.report.authority.clone_from(&checked.head.authority);
         self.report.client_ip = checked.origin.client_ip;
-        if let Some(tracing) = &mut self.report.tracing {
-            tracing.scheme = checked.origin.scheme;
-        }
+        self.report.scheme = checked.origin.scheme;
     }
 
     fn find_route<'t>(&mut self, table: &'t RoutingTable, request: &RoutingRequest<'_>) -> Option<&'t Arc<Route>> {

@@ -3,6 +3,7 @@
 use crate::{
     cache::outcome::CacheOutcome,
     live::snapshot::{LiveRoute, Snapshot},
+    protocol::caller_address::Scheme,
     request::{connection::ConnectionContext, context::tracing::RequestTracing, forward::Attempts, rejection::Rejection},
     telemetry::{
         access_log::{AccessLogLine, RequestRecord},
@@ -36,6 +37,8 @@ pub(crate) struct RequestReport {
     /// The headers that the access log shows.
     pub(super) logged: HeaderMap,
     pub(crate) client_ip: IpAddr,
+    /// What the caller has used, also if a trusted proxy is between.
+    pub(super) scheme: Scheme,
     pub(crate) route: Option<Arc<LiveRoute>>,
     /// What the request counts as if it has no route.
     pub(crate) unrouted: Unrouted,
@@ -106,6 +109,7 @@ impl RequestReport {
             authority: None,
             logged,
             client_ip: connection.address.ip(),
+            scheme: if connection.tls.is_some() { Scheme::Https } else { Scheme::Http },
             route: None,
             unrouted: Unrouted::Unmatched,
             identity: None,
@@ -216,6 +220,9 @@ impl RequestReport {
                 Version::HTTP_10 => "HTTP/1.0",
                 _ => "HTTP/1.1",
             },
+            scheme: self.scheme,
+            listener: connection.settings.listener.name.as_str(),
+            sni: connection.tls.as_ref().and_then(|tls| tls.server_name.as_deref()),
             headers: &self.logged,
             identity: self.identity.as_deref(),
         };

@@ -5,7 +5,6 @@
 use super::report::{EndedRequest, RequestReport};
 use crate::{
     live::snapshot::Snapshot,
-    protocol::caller_address::Scheme,
     telemetry::{
         access_log::AttemptOutcome,
         otlp::{AttemptSpan, GrpcCall, GrpcStatus, RequestSpan, SpanTime},
@@ -25,8 +24,6 @@ pub(super) struct RequestTracing {
     is_sampled: bool,
     /// Whether endpoints are told. Otherwise they get what the caller has sent, or nothing.
     is_told: bool,
-    /// As the caller has used it.
-    pub(super) scheme: Scheme,
     /// Whether the caller speaks gRPC, and the status that it has got.
     is_grpc: bool,
     grpc_status: Option<GrpcStatus>,
@@ -48,7 +45,6 @@ impl RequestTracing {
             is_sampled,
             // A trace that the caller wants recorded, and that is not, must not be recorded by the services either.
             is_told: is_sampled || asked == Some(true),
-            scheme: Scheme::Http,
             is_grpc: false,
             grpc_status: None,
             is_call: false,
@@ -118,7 +114,7 @@ impl RequestReport {
             time: SpanTime { begin: self.wall_time, duration },
             method: &self.method,
             version: self.version,
-            scheme: tracing.scheme.as_str(),
+            scheme: self.scheme.as_str(),
             authority: authority.and_then(|authority| authority.to_str().ok()),
             path: self.path(),
             template: self.route.as_ref().map(|live| live.metrics.template()),

@@ -21,7 +21,7 @@ use std::{
 const SEPARATORS: &[u8] = b",;|]'";
 
 #[derive(Debug)]
-pub(super) struct LineFormat {
+pub(crate) struct LineFormat {
     format: AccessLogFormat,
     redact: Vec<HeaderName>,
     query: QueryRedaction,
@@ -32,12 +32,12 @@ pub(super) struct LineFormat {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Logged<'a> {
+pub(crate) enum Logged<'a> {
     Request(&'a AccessLogLine<'a>),
     Unreadable(&'a UnreadableLine<'a>),
 }
 
-enum FieldValue<'a> {
+pub(crate) enum FieldValue<'a> {
     Text(Cow<'a, [u8]>),
     /// Written by shoal, so it needs no escapes.
     Time(Vec<u8>),
@@ -75,11 +75,10 @@ impl LineFormat {
     pub(super) fn encode(&self, policy: &AccessLogPolicy, logged: Logged<'_>, out: &mut Vec<u8>) {
         match &self.format {
             AccessLogFormat::Line(template) => self.encode_text(&template.parts, policy, logged, out),
-            AccessLogFormat::Fields(fields) => {
+            AccessLogFormat::Fields(_) => {
                 out.push(b'{');
                 let begun = out.len();
-                for (name, template) in fields {
-                    let Some(value) = self.member(&template.parts, policy, logged) else { continue };
+                self.each_field(policy, logged, |name, value| {
                     out.extend((out.len() > begun).then_some(b','));
                     json::write_string(out, name.as_bytes(), FIELD_MAX);
                     out.push(b':');
@@ -87,11 +86,27 @@ impl LineFormat {
                         FieldValue::Json(json) => out.extend_from_slice(&json),
                         text => json::write_string(out, text.bytes(), FIELD_MAX),
                     }
-                }
+                });
                 out.push(b'}');
             }
         }
         out.push(b'\n');
+    }
+
+    /// The line without its line feed.
+    pub(crate) fn text(&self, policy: &AccessLogPolicy, logged: Logged<'_>) -> String {
+        let line = written(|out| self.encode(policy, logged, out));
+        String::from_utf8_lossy(&line[..line.len() - 1]).into_owned()
+    }
+
+    /// Visits the chosen fields that have a value.
+    pub(crate) fn each_field(&self, policy: &AccessLogPolicy, logged: Logged<'_>, mut visit: impl FnMut(&str, FieldValue<'_>)) {
+        let AccessLogFormat::Fields(fields) = &self.format else { return };
+        for (name, template) in fields {
+            if let Some(value) = self.member(&template.parts, policy, logged) {
+                visit(name, value);
+            }
+        }
     }
 
     fn encode_text(&self, parts: &[LogPart], policy: &AccessLogPolicy, logged: Logged<'_>, out: &mut Vec<u8>) {
@@ -183,6 +198,9 @@ fn request_field<'a>(field: LogField, line: &'a AccessLogLine<'a>, policy: &'a A
         LogField::ClientIp => text(line.client_ip.to_string()),
         LogField::Tls => text(line.tls?),
         LogField::Proto => text(line.proto),
+        LogField::Scheme => text(line.scheme.as_str()),
+        LogField::Listener => text(line.listener),
+        LogField::Sni => text(line.sni?),
         LogField::Ua => text(policy.shown_user_agent(line.headers)?),
         LogField::Headers => without_key(|out| policy.headers(line.headers, out)),
         LogField::Claims => without_key(|out| policy.claims(line.identity, out)),
@@ -213,7 +231,7 @@ fn unreadable_field<'a>(field: LogField, line: &UnreadableLine<'a>) -> Option<Fi
 }
 
 impl FieldValue<'_> {
-    fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Text(text) => text,
             Self::Time(bytes) | Self::Json(bytes) => bytes,

@@ -8,11 +8,14 @@ use super::{
     format::LineFormat,
 };
 use crate::{
-    protocol::{caller_address::address_text, json},
+    protocol::{
+        caller_address::{Scheme, address_text},
+        json,
+    },
     telemetry::{traces::Trace, unreadable_requests::UnreadableCause},
 };
 use actors::credentials::identity::Identity;
-use config::{AccessLogTarget, NodeConfig, Ratio, Revision, SourceLocation};
+use config::{AccessLogTarget, NodeConfig, OtlpConfig, Ratio, Revision, SourceLocation};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use std::{
     borrow::Cow,
@@ -70,6 +73,10 @@ pub struct AccessLogLine<'a> {
     pub tls: Option<&'a str>,
     /// Such as `HTTP/2`.
     pub proto: &'a str,
+    pub scheme: Scheme,
+    pub listener: &'a str,
+    /// The server name in the caller's TLS handshake.
+    pub sni: Option<&'a str>,
     /// The headers of the request.
     pub headers: &'a HeaderMap,
     /// The caller, for its claims, attributes and certificate.
@@ -113,6 +120,9 @@ pub struct AccessLogPolicy {
     pub(super) has_other_forms: bool,
     /// Whether lines go to a collector.
     pub(super) is_exported: bool,
+    /// The text and the attributes of its records, unless they are the default ones.
+    pub(crate) exported_text: Option<LineFormat>,
+    pub(crate) exported_fields: Option<LineFormat>,
     revision: Arc<str>,
     /// The encoded fields that are the same on every line: node, region, config.
     origin: Box<[u8]>,
@@ -138,7 +148,8 @@ struct LoggedHeader {
 struct SamplingRate(u64);
 
 impl AccessLogPolicy {
-    pub fn new(log: &config::AccessLogConfig, node: &NodeConfig, revision: &Revision, is_exported: bool) -> Self {
+    pub fn new(log: &config::AccessLogConfig, node: &NodeConfig, revision: &Revision, collector: Option<&OtlpConfig>) -> Self {
+        let is_exported = collector.is_some();
         let redacted = |name: &HeaderName| log.redact.contains(name);
         let mut origin = Vec::new();
         for (key, value) in [(&b",\"node\":"[..], &node.name), (b",\"region\":", &node.region), (b",\"config\":", &revision.0)] {
@@ -158,7 +169,10 @@ impl AccessLogPolicy {
             (SamplingRate(0), SamplingRate(0))
         };
         let format = log.format.as_ref().filter(|_| is_written).map(|format| LineFormat::new(format, log, node));
-        let selected = [&header::USER_AGENT].into_iter().chain(&log.headers).chain(format.iter().flat_map(LineFormat::headers));
+        let exported_text = collector.and_then(|otlp| otlp.log_format.as_ref()).map(|format| LineFormat::new(format, log, node));
+        let exported_fields = collector.and_then(|otlp| otlp.log_fields.as_ref()).map(|format| LineFormat::new(format, log, node));
+        let named = [&format, &exported_text, &exported_fields].into_iter().flatten().flat_map(LineFormat::headers);
+        let selected = [&header::USER_AGENT].into_iter().chain(&log.headers).chain(named);
         Self {
             success,
             errors,
@@ -167,6 +181,8 @@ impl AccessLogPolicy {
             has_other_forms: is_exported || format.is_some(),
             format,
             is_exported,
+            exported_text,
+            exported_fields,
             revision: revision.0.clone(),
             origin: origin.into(),
             headers: log.headers.iter().map(shown).collect(),

@@ -122,11 +122,12 @@ fn policy() -> AccessLogPolicy {
         memory: None,
         overload: false,
         trusted_proxies: Vec::new(),
+        client_ip_headers: Vec::new(),
         dns: Vec::new(),
         drain_wait: Duration::ZERO,
         drain_bound: Duration::ZERO,
     };
-    AccessLogPolicy::new(&log, &node, &config::Revision("a1f3c9".into()), false)
+    AccessLogPolicy::new(&log, &node, &config::Revision("a1f3c9".into()), None)
 }
 
 fn write(log: &AccessLog, policy: &AccessLogPolicy, path: &str) {
@@ -135,6 +136,9 @@ fn write(log: &AccessLog, policy: &AccessLogPolicy, path: &str) {
         request_id: "1",
         trace: None,
         method: "GET",
+        scheme: crate::protocol::caller_address::Scheme::Http,
+        listener: "main",
+        sni: None,
         host: None,
         path,
         query: None,

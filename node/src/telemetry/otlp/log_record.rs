@@ -9,7 +9,7 @@ use super::{
     nanos,
     protobuf::{AttributeValue, attribute, attribute_with, bytes, fixed64, message, number, value},
 };
-use crate::telemetry::access_log::{AccessLogLine, AccessLogPolicy, AttemptRecord, UnreadableLine, level};
+use crate::telemetry::access_log::{AccessLogLine, AccessLogPolicy, AttemptRecord, FieldValue, Logged, UnreadableLine, level};
 use std::time::{Duration, SystemTime};
 
 /// The field of `LogRecord` that has the attributes.
@@ -19,12 +19,17 @@ const ATTRIBUTES: u8 = 6;
 pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, out: &mut Vec<u8>) {
     let path = line.path.split_once('?').map_or(line.path, |(path, _)| path);
     let status = line.status.as_u16();
-    record(out, line.wall, level(line.status), &format!("{} {path} {status}", line.method), |out| {
+    let chosen = policy.exported_text.as_ref().map(|format| format.text(policy, Logged::Request(line)));
+    let text = chosen.unwrap_or_else(|| format!("{} {path} {status}", line.method));
+    record(out, line.wall, level(line.status), &text, |out| {
         if let Some(trace) = line.trace {
             bytes(out, 9, trace.trace_id.bytes());
             bytes(out, 10, trace.span_id.bytes());
         }
         let mut to = Attributes { out, field: ATTRIBUTES };
+        if let Some(fields) = &policy.exported_fields {
+            return fields.each_field(policy, Logged::Request(line), |name, value| chosen_attribute(name, &value, &mut to));
+        }
         to.own("request_id", Some(line.request_id));
         to.own("parent_span_id", line.trace.and_then(|trace| trace.parent_id).map(|parent| parent.text()).as_deref());
         to.own("config", Some(policy.revision()));
@@ -59,6 +64,16 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
             to.text(&format!("shoal.claims.{name}"), Some(&claim));
         }
     });
+}
+
+/// Numbers stay numbers; lists and objects become their JSON.
+fn chosen_attribute(name: &str, value: &FieldValue<'_>, to: &mut Attributes<'_>) {
+    let text = String::from_utf8_lossy(value.bytes());
+    match (value, text.parse::<u64>(), text.parse::<f64>()) {
+        (FieldValue::Json(_), Ok(number), _) => to.number(name, number),
+        (FieldValue::Json(_), _, Ok(number)) => to.decimal(name, number),
+        _ => to.text(name, Some(&text)),
+    }
 }
 
 /// The same for requests that could not be parsed.

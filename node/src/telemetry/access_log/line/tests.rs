@@ -98,11 +98,12 @@ fn policy(headers: &[&str], redact: &[&str]) -> AccessLogPolicy {
         memory: None,
         overload: false,
         trusted_proxies: Vec::new(),
+        client_ip_headers: Vec::new(),
         dns: Vec::new(),
         drain_wait: Duration::ZERO,
         drain_bound: Duration::ZERO,
     };
-    AccessLogPolicy::new(&log, &node, &Revision("a1f3c9".into()), false)
+    AccessLogPolicy::new(&log, &node, &Revision("a1f3c9".into()), None)
 }
 
 fn line(headers: &HeaderMap) -> AccessLogLine<'_> {
@@ -111,6 +112,9 @@ fn line(headers: &HeaderMap) -> AccessLogLine<'_> {
         request_id: "0198c0de",
         trace: None,
         method: "GET",
+        scheme: Scheme::Http,
+        listener: "main",
+        sni: None,
         host: Some("shop.example.com"),
         path: "/v1/stock/42?token=secret",
         query: Some("token=secret"),

@@ -45,6 +45,7 @@ mod sign_in;
 mod tokens;
 mod traffic;
 mod upstreams;
+mod usage;
 mod versions;
 pub(crate) mod watch;
 
@@ -129,9 +130,6 @@ pub trait AdminBackend: Send + Sync {
 
     /// What was answered since the start, by route.
     fn traffic(&self) -> Value;
-
-    /// All APIs with versions, and who has called each of them since the start.
-    fn versions(&self) -> Value;
 
     /// What the cache holds and has done, by route.
     fn cache(&self) -> Value {
@@ -269,6 +267,12 @@ pub enum AdminReply {
     Purge(PendingPurge),
     /// Have all members carry out an order about a queue.
     QueueOrder(crate::queues::QueueOrder),
+    /// Make a report of usage.
+    Usage(Box<usage::UsageQuestion>),
+    /// Read from usage the callers of versions at this node.
+    OwnVersions,
+    /// The same for all members.
+    ClusterVersions,
     /// Read the configuration again.
     Reload {
         /// Accept a configuration that serves nothing.

@@ -44,6 +44,7 @@ mod sim;
 mod table;
 mod traffic;
 mod upstreams;
+mod usage;
 mod users;
 mod version;
 mod versions;
@@ -129,6 +130,8 @@ enum Verb {
     Events(events::Args),
     /// Show the certificates of a node with their ends, and how orders by ACME stand, or have one renewed.
     Certificates(certificates::Args),
+    /// Show what clients have used of routes over time, on all nodes
+    Usage(usage::Args),
     /// Show who calls which version of an API, on all nodes
     Versions(versions::Args),
     /// Print a link to the page for browsers, which shows the whole cluster
@@ -305,6 +308,7 @@ impl Verb {
             Self::Requests(args) => requests::requests(&args, context, terminal),
             Self::Events(args) => events::events(&args, context, terminal),
             Self::Certificates(args) => certificates::certificates(&args, context, terminal),
+            Self::Usage(args) => usage::usage(&args, context, terminal),
             Self::Versions(args) => versions::versions(&args, context, terminal),
             Self::Console(args) => console::console(&args, context, terminal),
             Self::Members(args) => members::members(&args, context, terminal),

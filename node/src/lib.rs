@@ -16,6 +16,7 @@ mod queues;
 mod records;
 pub mod request;
 pub mod telemetry;
+mod usage;
 pub mod world;
 
 pub use lifecycle::dry_run::{DryRun, FileReport, check_files};

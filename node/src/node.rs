@@ -23,6 +23,7 @@ use crate::{
     },
     request::environment::RequestEnvironment,
     telemetry::Telemetry,
+    usage::Usage,
 };
 use actors::limiter::Limiter;
 use cluster::{World, replica::Record, store::NodeStore};
@@ -52,6 +53,7 @@ pub(crate) struct Node {
     pub(crate) documents: Arc<Documents>,
     pub(crate) quotas: Arc<QuotaTask>,
     pub(crate) limit_usage: Arc<LimitUsage>,
+    pub(crate) usage: Arc<Usage>,
     pub(crate) requests: Arc<RequestEnvironment>,
     /// What the node keeps on its disk. `None` without a `state_dir` and a `[cluster]`.
     pub(crate) node_store: Option<Arc<NodeStore>>,

@@ -20,6 +20,7 @@ pub mod request_id;
 pub(crate) mod request_sample;
 pub mod traces;
 pub(crate) mod unreadable_requests;
+pub(crate) mod usage_counts;
 pub(crate) mod version_calls;
 
 use self::{
@@ -30,6 +31,7 @@ use self::{
     otlp::{ExportQueue, Signal},
     recent_requests::RecentRequests,
     request_sample::RequestSample,
+    usage_counts::UsageCounts,
     version_calls::VersionCalls,
 };
 use cluster::World;
@@ -44,6 +46,7 @@ pub(crate) struct Telemetry {
     pub(crate) request_sample: RequestSample,
     pub(crate) spans: Arc<ExportQueue>,
     pub(crate) events: Arc<EventLog>,
+    pub(crate) usage: UsageCounts,
     pub(crate) version_calls: VersionCalls,
 }
 
@@ -57,6 +60,7 @@ impl Telemetry {
             recent_requests: RecentRequests::default(),
             request_sample: RequestSample::default(),
             spans: ExportQueue::new(Signal::Traces, stats.node.traces_dropped.clone()),
+            usage: UsageCounts::default(),
             version_calls: VersionCalls::default(),
             metrics,
             stats,

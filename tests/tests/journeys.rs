@@ -103,6 +103,7 @@ mod journeys {
     mod traces;
     mod upgrades;
     mod upstream_credentials;
+    mod usage;
     mod users;
     mod versions;
     mod webhooks;

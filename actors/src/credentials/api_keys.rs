@@ -109,6 +109,8 @@ pub struct ApiKey {
     /// Whether another gateway has made the key.
     pub is_imported: bool,
     ended: bool,
+    /// As `used`, at any node and in earlier runs.
+    used_anywhere: AtomicU32,
     /// Made when the key is first used: most keys are never shown to this node.
     identity: OnceLock<Arc<Identity>>,
     hash: [u8; 32],
@@ -251,6 +253,13 @@ impl ApiKeyRegistry {
         self.shards.iter().flat_map(|shard| ApiKeyShard::clone(&shard.load())).map(|(_, key)| key)
     }
 
+    /// Tells `latest` the minute in which each key was last used here, or 0, and keeps what it returns as the last use anywhere.
+    pub fn exchange_last_uses(&self, mut latest: impl FnMut(ApiKeyId, u32) -> u32) {
+        for key in self.all() {
+            key.used_anywhere.store(latest(key.id, key.used.load(Relaxed)), Relaxed);
+        }
+    }
+
     pub fn len(&self) -> usize {
         self.shards.iter().map(|shard| shard.load().len()).sum()
     }
@@ -343,7 +352,10 @@ impl ApiKeyRegistry {
             for (id, key) in keys {
                 let before = next.iter().position(|(_, known)| known.id == id).map(|at| next.swap_remove(at).1);
                 if let Some(key) = key {
-                    key.used.store(before.map_or(0, |before| before.used.load(Relaxed)), Relaxed);
+                    if let Some(before) = before {
+                        key.used.store(before.used.load(Relaxed), Relaxed);
+                        key.used_anywhere.store(before.used_anywhere.load(Relaxed), Relaxed);
+                    }
                     next.push((shard_and_tag(id.bytes()).1, key));
                 }
             }
@@ -422,6 +434,7 @@ impl ApiKeyRegistry {
             pepper: proof.pepper.parse().ok()?,
             hash,
             used: AtomicU32::new(0),
+            used_anywhere: AtomicU32::new(0),
             proven: AtomicU64::new(0),
         })
     }
@@ -480,8 +493,12 @@ impl ApiKey {
 
     /// When this node last accepted the key, to the minute.
     pub fn last_used(&self) -> Option<SystemTime> {
-        let minutes = self.used.load(Relaxed);
-        (minutes > 0).then(|| UNIX_EPOCH + Duration::from_secs(60 * u64::from(minutes)))
+        time_of_minute(self.used.load(Relaxed))
+    }
+
+    /// The same for all nodes, as far as this one has heard.
+    pub fn last_used_anywhere(&self) -> Option<SystemTime> {
+        time_of_minute(self.used.load(Relaxed).max(self.used_anywhere.load(Relaxed)))
     }
 
     fn is_proven_by(&self, short: u64) -> bool {
@@ -499,6 +516,10 @@ impl ApiKey {
             self.used.store(now, Relaxed);
         }
     }
+}
+
+fn time_of_minute(minute: u32) -> Option<SystemTime> {
+    (minute > 0).then(|| UNIX_EPOCH + Duration::from_secs(60 * u64::from(minute)))
 }
 
 impl GeneratedApiKey {

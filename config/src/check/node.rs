@@ -309,5 +309,5 @@ pub(super) fn telemetry(telemetry: Spanned<TelemetryTable>, r: &mut ConfigReader
     let recent = &telemetry.requests;
     let requests = RecentRequestsConfig { memory: recent.memory.value.0, slow: recent.slow.value, share: recent.share.value };
     let otlp = otlp::otlp(&telemetry.otlp, r);
-    Some(TelemetryConfig { access_log, requests, otlp, max_series: telemetry.max_series.get() })
+    Some(TelemetryConfig { access_log, requests, otlp, usage_size: telemetry.usage.size.value.0, max_series: telemetry.max_series.get() })
 }

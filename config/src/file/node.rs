@@ -115,10 +115,21 @@ section! {
         access_log: AccessLogTable = {},
         /// Recent requests that the node remembers for `shoal requests`.
         requests: RecentRequestsTable = {},
+        /// Counts by client and route, for `shoal usage`.
+        usage: UsageTable = {},
         /// Traces.
         otlp: OtlpTable = {},
         /// Maximum number of time series in `/metrics`; further ones are counted under `_other`. Each costs memory, also in Prometheus.
         max_series: BoundedInt<100, 10_000_000> = 10000,
+    }
+}
+
+section! {
+    /// Counts by client and route, which are kept for 400 days: see [usage.md](usage.md).
+    UsageTable {
+        /// The most that they take of `state_dir`, with this node's copies of those of other nodes; beyond it, the oldest go. Without a
+        /// `state_dir`, up to 32MiB are kept in memory.
+        size: BoundedSize<{ 1 << 20 }, { 1 << 44 }> = "2GiB",
     }
 }
 

@@ -11,6 +11,8 @@ pub struct TelemetryConfig {
     pub requests: RecentRequestsConfig,
     /// `None` if nothing is sent by OTLP.
     pub otlp: Option<OtlpConfig>,
+    /// The most that stored usage takes.
+    pub usage_size: ByteSize,
     /// Maximum number of time series; further ones are counted under `_other`.
     pub max_series: usize,
 }

@@ -2,7 +2,7 @@
 
 use super::{
     AdminBackend, Console, EventFilter, KeyLookupError, NodeHealth, PendingKeyReset, RequestFilter, auth, cache, certificates, events,
-    limits, node_metrics::update_metrics, queues, requests, traffic, upstreams, versions,
+    limits, node_metrics::update_metrics, queues, requests, traffic, upstreams,
 };
 use crate::{
     admin::explain,
@@ -90,10 +90,6 @@ impl AdminBackend for NodeBackend {
 
     fn renew_certificate(&self, name: &str) -> Option<Result<(), String>> {
         self.node.acme.request_renewal(name).map(|stored| stored.map_err(|why| why.to_string()))
-    }
-
-    fn versions(&self) -> Value {
-        versions::versions_json(&self.node.snapshot.load().gateway.apis, &self.node.telemetry.version_calls)
     }
 
     fn cache(&self) -> Value {

@@ -184,6 +184,9 @@ pub fn peer_page_status(path: &str, query: &str, now: Instant) -> Option<u16> {
         | admin::AdminReply::AskMember(_)
         | admin::AdminReply::AskAllMembers(_)
         | admin::AdminReply::CollectViews
+        | admin::AdminReply::Usage(_)
+        | admin::AdminReply::OwnVersions
+        | admin::AdminReply::ClusterVersions
         | admin::AdminReply::KeyUsage(_)
         | admin::AdminReply::QuotaAccount(_) => None,
         admin::AdminReply::KeyReset(_)
@@ -223,10 +226,6 @@ impl AdminBackend for EmptyBackend {
 
     fn traffic(&self) -> Value {
         Value::Null
-    }
-
-    fn versions(&self) -> Value {
-        json!([])
     }
 
     fn auth(&self) -> Value {

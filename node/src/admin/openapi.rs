@@ -8,6 +8,7 @@ use super::{
     query::PageRequest,
 };
 use crate::records::clients::import::IMPORTED_AT_ONCE;
+use crate::usage::Column;
 use config::AdminRole;
 use serde_json::{Map, Value, json};
 
@@ -111,6 +112,12 @@ fn parameter(name: &str) -> Value {
         "reason" => ("query", json!({ "type": "string" }), "An error code, or the outcome of an attempt."),
         "node" => ("query", json!({ "type": "string" }), "Only what this node has seen, or what is about it."),
         "since" => ("query", json!({ "type": "string", "example": "10m" }), "Only what is not older."),
+        "until" => ("query", json!({ "type": "string", "example": "2026-12-01" }), "Only what is before this day or time."),
+        "month" => ("query", json!({ "type": "string", "example": "2026-11" }), "A month in UTC, or `this` or `last`."),
+        "by" => {
+            ("query", json!({ "type": "string", "example": "client,day" }), "Of client, route, version, and minute, hour, day or month.")
+        }
+        "order" => ("query", json!({ "type": "string", "enum": Column::ALL.map(Column::as_str) }), "What `top` ranks by."),
         "after" => ("query", json!({ "type": "string" }), "Only those that ended after this time."),
         "wait" => {
             ("query", json!({ "type": "string", "enum": ["region", "cluster"] }), "Respond only when these members have the change too.")

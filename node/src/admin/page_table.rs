@@ -5,6 +5,7 @@
 mod cache;
 mod documents;
 mod queues;
+mod usage;
 
 use super::{AdminRequest, AdminResult, health::HealthProbe};
 use config::AdminRole;
@@ -162,7 +163,7 @@ const ADMINS: AdminPage = AdminPage { read_roles: &[AdminRole::Admin], write_rol
 const TOKENS: AdminPage = AdminPage { changes: PageChanges::Records, ..ADMINS };
 
 pub(super) fn pages() -> impl Iterator<Item = &'static AdminPage> {
-    PAGES.iter().chain(documents::PAGES).chain(cache::PAGES).chain(queues::PAGES)
+    PAGES.iter().chain(documents::PAGES).chain(cache::PAGES).chain(queues::PAGES).chain(usage::PAGES)
 }
 
 static PAGES: &[AdminPage] = &[
@@ -288,7 +289,7 @@ static PAGES: &[AdminPage] = &[
     },
     AdminPage {
         path: "/v1/versions",
-        operations: &[get("listVersions", "APIs with several versions, and who has called each of them since the node started.", |request, _| {
+        operations: &[get("listVersions", "APIs with several versions, and who has called each of them at this node in the last 400 days.", |request, _| {
             request.versions()
         })],
         ..NODE

@@ -9,7 +9,7 @@ use super::{
     members::handle_peer_request,
     operator_tokens,
     pages::json_response_of,
-    sign_in,
+    sign_in, versions,
 };
 use crate::{
     live::{
@@ -198,6 +198,16 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
             let response = done.map_or_else(|error| error.response(request_id.as_str()), |done| json_response_of(&done));
             server.api.add_common_headers(&head, response, request_id.as_str())
         }
+        AdminReply::Usage(question) => {
+            let response = question.answer(&server.backend.node).await.unwrap_or_else(|error| error.response(request_id.as_str()));
+            server.api.add_common_headers(&head, response, request_id.as_str())
+        }
+        AdminReply::OwnVersions => {
+            server.api.json_response(&head, &versions::own_versions(&server.backend.node).await, request_id.as_str())
+        }
+        AdminReply::ClusterVersions => {
+            server.api.json_response(&head, &versions::cluster_versions(&server.backend.node).await, request_id.as_str())
+        }
         AdminReply::Reload { allow_empty } => {
             let reloaded = reload(&server.backend.node, allow_empty).await;
             let response =
@@ -276,7 +286,10 @@ async fn serve_peer_page(backend: Arc<NodeBackend>, path: String, query: String,
         }
         AdminReply::KeyUsage(usage) => json_response_of(&node.limit_usage.add_owner_usage(usage).await),
         AdminReply::QuotaAccount(subject) => json_response_of(&node.limit_usage.account_json(subject).await),
-        AdminReply::AskMember(_)
+        AdminReply::OwnVersions => json_response_of(&versions::own_versions(node).await),
+        AdminReply::Usage(_)
+        | AdminReply::ClusterVersions
+        | AdminReply::AskMember(_)
         | AdminReply::AskAllMembers(_)
         | AdminReply::CollectViews
         | AdminReply::KeyReset(_)

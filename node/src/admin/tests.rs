@@ -61,10 +61,6 @@ impl AdminBackend for ScriptedBackend {
         Value::Null
     }
 
-    fn versions(&self) -> Value {
-        json!([])
-    }
-
     fn auth(&self) -> Value {
         json!([])
     }
@@ -200,6 +196,7 @@ fn whole(reply: AdminReply) -> Response<Bytes> {
         AdminReply::Response(response) => response,
         AdminReply::InspectActor(slot) => panic!("this needs the actor {}", slot.id()),
         AdminReply::AskMember(asked) => panic!("this needs the member {}", asked.member),
+        AdminReply::Usage(_) | AdminReply::OwnVersions | AdminReply::ClusterVersions => panic!("this needs usage"),
         AdminReply::AskAllMembers(_) | AdminReply::CollectViews => panic!("this needs all members"),
         AdminReply::KeyUsage(usage) => panic!("this needs the owner of {}", usage.local),
         AdminReply::Purge(purge) => panic!("this needs other nodes: {purge:?}"),

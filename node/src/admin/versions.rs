@@ -1,21 +1,68 @@
 //! Pages for APIs with several versions: who still calls which.
 
-use super::{AdminReply, AdminRequest, AdminResult, members::MembersQuestion, pages::json_response_of};
-use crate::{membership::member_pages::MemberAnswer, records::clients::format_date, telemetry::version_calls::VersionCalls};
+use super::{AdminReply, AdminRequest, AdminResult};
+use crate::{
+    membership::member_pages::MemberAnswer,
+    node::Node,
+    usage::{AskFailure, CallerCalls, time_text},
+};
 use config::ApiConfig;
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-pub(super) fn versions_json(apis: &[Arc<ApiConfig>], calls: &VersionCalls) -> Value {
+/// What this node has counted.
+pub(super) async fn own_versions(node: &Node) -> Value {
+    let apis = node.snapshot.load().gateway.apis.clone();
+    versions_json(&apis, &if apis.is_empty() { Vec::new() } else { node.usage.versions(false).await.callers })
+}
+
+/// The versions of all members, with the calls that usage has. Members whose release keeps no usage tell theirs since they started.
+pub(super) async fn cluster_versions(node: &Node) -> Value {
+    let (snapshot, now) = (node.snapshot.load_full(), node.world.wall_time());
+    let of_others = async {
+        let Some(cluster) = &node.cluster_node else { return Vec::new() };
+        [cluster.ask_all_members("/v1/versions", "").await, cluster.gone_members(node.world.now())].concat()
+    };
+    let (report, mut answers) = tokio::join!(biased; node.usage.versions(true), of_others);
+    let own = Ok(versions_json(&snapshot.gateway.apis, &[]));
+    answers.insert(0, MemberAnswer { member: snapshot.gateway.node.name.clone(), page: own, waited: now..now });
+    for answer in &mut answers {
+        match report.silent.iter().find(|(name, _)| *name == answer.member) {
+            Some((_, AskFailure::Unknown)) => {}
+            Some((_, why)) => answer.page = Err(why.to_string()),
+            None => answer.page.iter_mut().flat_map(each_version).for_each(|(_, version)| version["callers"] = json!([])),
+        }
+    }
+    let mut merged = merge(answers);
+    for (api, version) in each_version(&mut merged["items"]) {
+        let counted = json!({ "callers": callers_json(&report.callers, &api, &text(&version["name"])) });
+        add_callers(version, &counted);
+    }
+    merged
+}
+
+/// Each with the name of its API.
+fn each_version(apis: &mut Value) -> impl Iterator<Item = (String, &mut Value)> {
+    apis.as_array_mut().into_iter().flatten().flat_map(|api| {
+        let name = text(&api["api"]);
+        let versions = api.get_mut("versions").and_then(Value::as_array_mut).into_iter().flatten();
+        versions.filter(|version| version.is_object()).map(move |version| (name.clone(), version))
+    })
+}
+
+/// The most frequent first.
+fn callers_json(all: &[CallerCalls], api: &str, version: &str) -> Vec<Value> {
+    let mut callers: Vec<_> = all.iter().filter(|calls| calls.api == api && calls.version == version).collect();
+    callers.sort_by_key(|calls| Reverse(calls.calls));
+    let shown =
+        |it: &CallerCalls| json!({ "caller": it.caller, "calls": it.calls, "first": time_text(it.first), "last": time_text(it.last) });
+    callers.into_iter().map(shown).collect()
+}
+
+fn versions_json(apis: &[Arc<ApiConfig>], calls: &[CallerCalls]) -> Value {
     let version = |api: &ApiConfig, index: usize| {
         let version = &api.versions[index];
-        let callers = calls.of(&api.name, &version.name);
-        let callers: Vec<Value> = callers
-            .into_iter()
-            .map(|(caller, calls)| {
-                json!({ "caller": caller, "calls": calls.count, "first": format_date(calls.first), "last": format_date(calls.last) })
-            })
-            .collect();
+        let callers = callers_json(calls, &api.name, &version.name);
         let mut shown = json!(version);
         shown["default"] = json!(api.default == Some(index));
         shown["callers"] = callers.into();
@@ -55,8 +102,9 @@ fn merge(answers: Vec<MemberAnswer>) -> Value {
 
 fn add_callers(known: &mut Value, more: &Value) {
     let Some(callers) = known["callers"].as_array_mut() else { return };
+    let positions: BTreeMap<String, usize> = callers.iter().map(|known| text(&known["caller"])).zip(0..).collect();
     for caller in list(&more["callers"]) {
-        let Some(same) = callers.iter_mut().find(|known| known["caller"] == caller["caller"]) else {
+        let Some(same) = positions.get(&text(&caller["caller"])).map(|at| &mut callers[*at]) else {
             callers.push(caller.clone());
             continue;
         };
@@ -79,12 +127,12 @@ fn text(value: &Value) -> String {
 impl AdminRequest<'_> {
     pub(super) fn versions(self) -> AdminResult {
         self.query.expect_empty()?;
-        Ok(json_response_of(&self.backend.versions()).into())
+        Ok(AdminReply::OwnVersions)
     }
 
     pub(super) fn cluster_versions(self) -> AdminResult {
         self.query.expect_empty()?;
-        Ok(AdminReply::AskAllMembers(MembersQuestion { path: "/v1/versions".into(), query: String::new(), merge: Box::new(merge) }))
+        Ok(AdminReply::ClusterVersions)
     }
 }
 

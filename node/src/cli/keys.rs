@@ -290,7 +290,12 @@ pub(super) fn keys(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_
             let mut key = admin.get(&at(id), context)?;
             let (all, not_heard) = pages_of_all_members(admin, &at(id), context)?;
             // Dates in this format sort as text.
-            key["last_used"] = all.iter().map(|key| &key["last_used_here"]).max_by_key(|date| date.as_str()).cloned().unwrap_or_default();
+            key["last_used"] = all
+                .iter()
+                .flat_map(|key| [&key["last_used"], &key["last_used_here"]])
+                .max_by_key(|date| date.as_str())
+                .cloned()
+                .unwrap_or_default();
             writeln!(terminal.out, "{key:#}")?;
             not_heard.map_or(Ok(()), |line| writeln!(terminal.err, "{line}"))?;
         }
@@ -499,11 +504,11 @@ fn table(keys: &[Value]) -> String {
             scopes.join(" "),
             dated("made"),
             dated("expires"),
-            dated("last_used_here"),
+            dated(if key.get("last_used").is_some() { "last_used" } else { "last_used_here" }),
             short("type"),
         ]
     };
-    let head = ["ID", "CLIENT", "NAME", "STATE", "SCOPES", "MADE", "EXPIRES", "LAST USED HERE", "TYPE"].map(String::from);
+    let head = ["ID", "CLIENT", "NAME", "STATE", "SCOPES", "MADE", "EXPIRES", "LAST USED", "TYPE"].map(String::from);
     aligned(&std::iter::once(head).chain(keys.iter().map(row)).collect::<Vec<_>>())
 }
 

@@ -44,7 +44,7 @@ fn api_text(api: &Value) -> String {
         let (name, state) = (text(&version["name"]), state(&version));
         let callers = list(&version["callers"]);
         if callers.is_empty() {
-            rows.push([name, state, "none since the nodes started".into(), String::new(), String::new(), String::new()]);
+            rows.push([name, state, "none".into(), String::new(), String::new(), String::new()]);
             continue;
         }
         for (number, caller) in callers.iter().enumerate() {
@@ -84,10 +84,10 @@ mod tests {
         ] });
         let expected = "\
 orders
-version  state                                   caller                        calls  first             last
-v1       deprecated 2026-01-01, ends 2026-07-01  acme                          7      2026-01-02 03:04  2026-01-03 03:04
-                                                 others                        2      2026-01-02 03:04  2026-01-03 03:04
-v2       default                                 none since the nodes started
+version  state                                   caller  calls  first             last
+v1       deprecated 2026-01-01, ends 2026-07-01  acme    7      2026-01-02 03:04  2026-01-03 03:04
+                                                 others  2      2026-01-02 03:04  2026-01-03 03:04
+v2       default                                 none
 ";
         assert_eq!(api_text(&api), expected);
     }

@@ -15,6 +15,7 @@ use crate::{
     records::{ReplicatedRecords, passwords::Logins},
     request::{ListenerPages, environment::RequestEnvironment, token_service::TokenService},
     telemetry::Telemetry,
+    usage::{Usage, UsageEnvironment},
 };
 use actors::limiter::Limiter;
 use cluster::store::NodeStore;
@@ -74,6 +75,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
     });
     let limit_usage =
         Arc::new(LimitUsage { limiter: limiter.clone(), supervision: supervision.clone(), cluster_node: cluster_node.clone() });
+    let usage = usage(&snapshot, &telemetry, &records, &outbound, &cluster_node);
     let token_service = TokenService {
         world: world.clone(),
         records: records.clone(),
@@ -123,6 +125,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             documents,
             quotas,
             limit_usage,
+            usage,
             requests: Arc::new(requests),
             node_store,
             startup_settings,
@@ -130,4 +133,23 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             shutdown_requested: watch::Sender::new(None),
         }
     })
+}
+
+fn usage(
+    snapshot: &Arc<CurrentSnapshot>,
+    telemetry: &Arc<Telemetry>,
+    records: &ReplicatedRecords,
+    outbound: &Outbound,
+    cluster_node: &Option<Arc<ClusterNode>>,
+) -> Arc<Usage> {
+    let (node, snapshot) = (snapshot.load().gateway.node.clone(), snapshot.clone());
+    let environment = UsageEnvironment {
+        world: outbound.world.clone(),
+        telemetry: telemetry.clone(),
+        keys: records.keys.clone(),
+        peers: cluster_node.clone().map(|member| member as _),
+        node: node.name,
+        size: Box::new(move || snapshot.load().gateway.telemetry.usage_size.0),
+    };
+    Usage::new(environment, node.state_dir.as_deref())
 }

@@ -52,13 +52,16 @@ impl RunningNode {
         self.wait_until_idle(bound).await;
         backlog::deliver_until(node, closed + bound).await;
         let cut_off = node.listeners.connections.total();
-        node.quotas.save_all().await;
+        tokio::join!(biased; node.quotas.save_all(), node.usage.finish());
         if let Some(cluster_node) = &node.cluster_node {
             cluster_node.leave().await;
         }
         node.advance_drain(DrainStage::Aborted);
         // Connections that are cut off write their lines of the access log as they end.
         self.wait_until_idle(LOG_FLUSH_TIMEOUT).await;
+        if cut_off > 0 {
+            node.usage.store_last().await;
+        }
         // Before the tasks end, because one of them may be sending at this moment.
         let exporters = async { tokio::join!(self.tasks.span_exporter.finish(), self.tasks.log_exporter.finish()) };
         let _ = timeout(EXPORT_TIMEOUT, exporters).await;

@@ -85,6 +85,7 @@ pub(super) fn start_actors(backend: &Arc<NodeBackend>) -> RootWatchdog {
     let issuers =
         IssuerKeysTask { snapshot: snapshot.clone(), outbound: outbound.clone(), member: cluster_node.clone().map(|member| member as _) };
     log_unsupervised(&supervision.add_task("quotas", backend.node.quotas.clone()));
+    log_unsupervised(&supervision.add_task("usage", backend.node.usage.clone()));
     log_unsupervised(&supervision.add_task("issuers", Arc::new(issuers)));
     log_unsupervised(&supervision.add_task("archive", Arc::new(RecordWriter(records.clone()))));
     log_unsupervised(&supervision.add_task("documents", Arc::new(Follower(backend.node.documents.clone()))));
@@ -103,6 +104,7 @@ pub(super) fn start_actors(backend: &Arc<NodeBackend>) -> RootWatchdog {
             load,
             queues: backend.node.requests.queues.clone(),
             supervision: Arc::downgrade(supervision),
+            usage: Arc::downgrade(&backend.node.usage),
             admin_pages: Arc::<NodeBackend>::downgrade(backend),
             document_pages: Arc::<Documents>::downgrade(&backend.node.documents),
         };

@@ -44,6 +44,7 @@ mod queue_orders;
 mod quota_fetch;
 mod record_sync;
 mod seeds;
+mod usage_peers;
 mod view_changes;
 
 use super::{
@@ -133,6 +134,7 @@ pub(crate) struct MemberEnvironment {
     pub(crate) queues: Arc<Queues>,
     /// This and the pages are weak, because they hold the [`ClusterNode`].
     pub(crate) supervision: Weak<Supervision>,
+    pub(crate) usage: Weak<crate::usage::Usage>,
     pub(crate) admin_pages: Weak<dyn AdminPages>,
     pub(crate) document_pages: Weak<dyn DocumentPages>,
 }

@@ -1,4 +1,4 @@
-//! Remembers who calls which version of an API, so that operators know whom to write to before a version ends.
+//! Counts the callers of each version of an API, until `usage` takes the counts a few seconds later.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -7,9 +7,9 @@ use std::{
 };
 
 /// Callers of one version that are counted on their own.
-const CALLERS_MAX: usize = 2_000;
+const CALLERS_MAX: usize = 20_000;
 
-/// The calls of one caller since the node started.
+/// The calls of one caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Calls {
     pub(crate) count: u64,
@@ -44,13 +44,10 @@ impl VersionCalls {
         calls.last = now;
     }
 
-    /// The callers of one version, the most frequent first.
-    pub(crate) fn of(&self, api: &Arc<str>, version: &Arc<str>) -> Vec<(Arc<str>, Calls)> {
-        let versions = self.versions();
-        let callers = versions.get(&(api.clone(), version.clone())).into_iter().flatten();
-        let mut callers: Vec<_> = callers.map(|(caller, calls)| (caller.clone(), *calls)).collect();
-        callers.sort_by(|(a, first), (b, second)| second.count.cmp(&first.count).then_with(|| a.cmp(b)));
-        callers
+    /// Takes what has been counted since the last call.
+    pub(crate) fn take(&self) -> Vec<(VersionName, Arc<str>, Calls)> {
+        let versions = std::mem::take(&mut *self.versions()).into_iter();
+        versions.flat_map(|(version, callers)| callers.into_iter().map(move |(caller, calls)| (version.clone(), caller, calls))).collect()
     }
 }
 
@@ -69,8 +66,9 @@ mod tests {
         for number in 0..=CALLERS_MAX {
             calls.record(&version("v2"), number.to_string().into(), at(9));
         }
-        assert_eq!(calls.of(&"orders".into(), &"v1".into()), [("acme".into(), Calls { count: 3, first: at(1), last: at(3) })]);
-        let others = calls.of(&"orders".into(), &"v2".into());
-        assert_eq!((others.len(), &*others[0].0, others[0].1.count), (CALLERS_MAX + 1, "", 1));
+        let taken = calls.take();
+        assert_eq!(taken[0], (version("v1"), "acme".into(), Calls { count: 3, first: at(1), last: at(3) }));
+        let others: Vec<_> = taken.iter().filter(|(_, caller, _)| caller.is_empty()).map(|(_, _, calls)| calls.count).collect();
+        assert_eq!((taken.len(), others, calls.take().len()), (CALLERS_MAX + 2, vec![1], 0));
     }
 }

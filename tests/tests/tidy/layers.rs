@@ -18,6 +18,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "live",
             "records",
             "outbound",
+            "usage",
             "queues",
             "cache",
             "bodies",

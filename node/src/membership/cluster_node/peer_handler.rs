@@ -1,6 +1,6 @@
 //! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
 
-use super::{ClusterNode, document_pages, issuer_keys, purge_messages, queue_orders, quota_fetch, record_sync};
+use super::{ClusterNode, document_pages, issuer_keys, purge_messages, queue_orders, quota_fetch, record_sync, usage_peers};
 use crate::{
     membership::{
         enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
@@ -217,6 +217,10 @@ impl ClusterNode {
         }
         if ask.path == queue_orders::PAGE_PATH {
             return reply_with(queue_orders::page(&environment.queues, &ask.query).await);
+        }
+        if ask.path == usage_peers::PAGE_PATH {
+            let Some(usage) = environment.usage.upgrade() else { return unreachable("the node ends") };
+            return reply_with(usage.answer(&ask.query).await);
         }
         if ask.path == quota_fetch::PAGE_PATH {
             return reply_with(quota_fetch::page(self, &ask.query).await);

@@ -47,6 +47,7 @@ pub(crate) fn key_json(records: &ReplicatedRecords, record: &Record) -> Option<V
         "methods": terms.methods,
         "made": format_date(UNIX_EPOCH + Duration::from_millis(proof.made)),
         "expires": terms.expires_at().map(format_date),
+        "last_used": known.as_deref().and_then(ApiKey::last_used_anywhere).map(format_date),
         "last_used_here": known.as_deref().and_then(ApiKey::last_used).map(format_date),
         "revoked": record.end.as_ref().map(|end| format_date(end.stamp.wall_time())),
         "changed": changed(record),

@@ -11,9 +11,10 @@ use crate::{
         recent_requests::{RequestKind, RequestOutcome},
         request_id::RequestId,
         traces::Trace,
+        usage_counts::{UsageOutcome, UsedRequest, UsingClient},
     },
 };
-use actors::credentials::identity::Identity;
+use actors::credentials::identity::{Credential, Identity};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, request::Parts, uri::PathAndQuery};
 use std::{
     net::IpAddr,
@@ -64,6 +65,8 @@ pub(crate) struct RequestReport {
     /// The error that a client of `/auth` got, by its name in OAuth 2.0.
     pub(crate) oauth_error: Option<&'static str>,
     pub(crate) bytes_out: u64,
+    /// The status of shoal's own error. That of the response is always 200 for gRPC.
+    rejected_with: Option<StatusCode>,
 }
 
 /// The state of a limit after a request.
@@ -124,6 +127,7 @@ impl RequestReport {
             error_code: None,
             oauth_error: None,
             bytes_out: 0,
+            rejected_with: None,
         }
     }
 
@@ -134,6 +138,7 @@ impl RequestReport {
 
     pub(crate) fn set_rejection(&mut self, rejection: &Rejection) {
         self.error_code = Some(rejection.code());
+        self.rejected_with = Some(rejection.status());
         if let Rejection::Limited(limited) = rejection {
             self.limit = Some(limited.policy.clone());
         }
@@ -162,8 +167,32 @@ impl RequestReport {
             let caller = self.identity.as_ref().map_or_else(|| self.client_ip.to_string().into(), |identity| identity.client.name.clone());
             environment.telemetry.version_calls.record(version, caller, self.wall_time);
         }
+        self.count_usage(ended, status, bytes_in, latency);
         self.log(ended, status, bytes_in);
         self.export_spans(ended);
+    }
+
+    #[inline(always)]
+    fn count_usage(&self, ended: &EndedRequest<'_>, status: StatusCode, bytes_in: u64, latency: Duration) {
+        let route = self.route.as_ref().map(|live| &live.route);
+        if route.is_none() && matches!(self.unrouted, Unrouted::Monitoring) {
+            return;
+        }
+        let is_call_failed =
+            || ended.attempts.last.as_ref().and_then(|last| last.grpc_status()).is_some_and(|status| status.failure().is_some());
+        let outcome = match self.rejected_with {
+            Some(own) if own.is_client_error() => UsageOutcome::Refused,
+            Some(own) if own.is_server_error() => UsageOutcome::Failed,
+            _ if status.is_server_error() || ended.attempts.broken_off.is_some() || is_call_failed() => UsageOutcome::Failed,
+            _ => UsageOutcome::Served,
+        };
+        let cost = route.filter(|_| outcome != UsageOutcome::Refused).map_or(0, |route| route.cost);
+        let client = self
+            .identity
+            .as_ref()
+            .map(|it| UsingClient { name: &it.client.name, has_record: matches!(it.credential, Credential::ApiKey(_)) });
+        let used = UsedRequest { outcome, bytes_in, bytes_out: self.bytes_out, cost, latency };
+        ended.connection.environment.telemetry.usage.record(client, route.map(|route| &route.id), &used);
     }
 
     /// Writes the request into the access log, and remembers it for operators, each if it is wanted there.

@@ -1,0 +1,89 @@
+//! The page for usage: what clients have used of routes in the whole cluster.
+
+use super::{
+    AdminError, AdminReply, AdminRequest, AdminResult,
+    pages::json_response_of,
+    query::{refused, unknown},
+};
+use crate::{
+    node::Node,
+    usage::{QueryParameters, UsageQuery, report_json},
+};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use config::percent::decode_strictly;
+use http::{HeaderValue, Response, header};
+use serde_json::json;
+
+/// No key of a row is longer.
+const CURSOR_MAX: usize = 1_024;
+
+pub struct UsageQuestion {
+    parameters: QueryParameters,
+    cursor: Option<String>,
+    /// The query without the cursor.
+    written: String,
+}
+
+impl AdminRequest<'_> {
+    pub(super) fn usage_report(self) -> AdminResult {
+        let mut question = UsageQuestion { parameters: QueryParameters::default(), cursor: None, written: String::new() };
+        for (name, value) in self.query.pairs() {
+            let parameters = &mut question.parameters;
+            let wanted = match name {
+                "client" => &mut parameters.client,
+                "route" => &mut parameters.route,
+                "by" => &mut parameters.by,
+                "since" => &mut parameters.since,
+                "until" => &mut parameters.until,
+                "month" => &mut parameters.month,
+                "top" => &mut parameters.top,
+                "order" => &mut parameters.order,
+                "limit" => &mut parameters.limit,
+                "cursor" => &mut question.cursor,
+                _ => {
+                    return Err(unknown(
+                        name,
+                        "`client`, `route`, `by`, `since`, `until`, `month`, `top`, `order`, `limit` and `cursor` are",
+                    ));
+                }
+            };
+            if wanted.replace(decode_strictly(value).ok_or(AdminError::Encoding)?).is_some() {
+                return Err(refused(format!("`{name}` is given twice")));
+            }
+            if name != "cursor" {
+                question.written += &format!("{name}={value}&");
+            }
+        }
+        Ok(AdminReply::Usage(Box::new(question)))
+    }
+}
+
+impl UsageQuestion {
+    /// A cursor has the time of the first page, so that `since=1d` means the same on all pages.
+    pub(super) async fn answer(self, node: &Node) -> Result<Response<Bytes>, AdminError> {
+        let (asked_at, after) = match &self.cursor {
+            Some(cursor) => {
+                let position = decode_cursor(cursor).filter(|_| self.parameters.top.is_none());
+                position.ok_or_else(|| refused("`cursor` is the `next` of the previous page".into()))?
+            }
+            None => (node.usage.now(), Vec::new()),
+        };
+        let mut query = UsageQuery::new(&self.parameters, asked_at).map_err(refused)?;
+        query.after = after;
+        let report = node.usage.report(&query).await;
+        let next = report.next.as_ref().map(|key| URL_SAFE_NO_PAD.encode([&asked_at.to_be_bytes()[..], key].concat()));
+        let mut page = report_json(&query, &report);
+        page["next"] = json!(next);
+        let mut response = json_response_of(&page);
+        let link = next.and_then(|next| HeaderValue::try_from(format!("</v1/usage?{}cursor={next}>; rel=\"next\"", self.written)).ok());
+        response.headers_mut().extend(link.map(|link| (header::LINK, link)));
+        Ok(response)
+    }
+}
+
+fn decode_cursor(cursor: &str) -> Option<(u64, Vec<u8>)> {
+    let bytes = URL_SAFE_NO_PAD.decode(cursor).ok().filter(|bytes| bytes.len() <= CURSOR_MAX)?;
+    let (time, key) = bytes.split_first_chunk()?;
+    Some((u64::from_be_bytes(*time), key.to_vec())).filter(|(time, _)| *time < 1 << 37)
+}

@@ -1,0 +1,221 @@
+//! `shoal usage`: what clients have used of routes, as a table, JSON or CSV.
+
+use super::{
+    CliContext, CliError, Exit, Terminal,
+    admin_client::{AdminClient, percent_encoded},
+    table::aligned,
+    upstreams::report_silent,
+};
+use crate::usage::{Column, Dimension};
+use serde_json::{Value, json};
+use std::io;
+
+/// The rows of a table, unless `--top` says otherwise or it is by time.
+const TOP: u16 = 20;
+
+const PAGE_ROWS: usize = 10_000;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Args {
+    /// Only this client.
+    #[arg(long, value_name = "NAME")]
+    client: Option<String>,
+    /// Only this route, or one version of it, as in `orders@v1`.
+    #[arg(long, value_name = "ID")]
+    route: Option<String>,
+    /// A row for each client, route, version, and minute, hour, day or month; several with commas, or `none`. Default: client, or route with --client.
+    #[arg(long, value_name = "WHAT")]
+    by: Vec<String>,
+    /// From this long ago (7d), this day in UTC (2026-11-24) or this time (2026-11-24T06:00:00Z). Default: the beginning of the month.
+    #[arg(long, value_name = "WHEN")]
+    since: Option<String>,
+    /// Up to, and without, this day or time. Default: now.
+    #[arg(long, value_name = "WHEN")]
+    until: Option<String>,
+    /// A month in UTC, such as 2026-11, or `this` or `last`.
+    #[arg(long, conflicts_with_all = ["since", "until"])]
+    month: Option<String>,
+    /// Only the rows with the most. Default: 20 in a table that is not by time, otherwise all rows, by name.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    top: Option<u16>,
+    /// What the rows are ranked by. Default: requests.
+    #[arg(long, value_parser = Column::ALL.map(Column::as_str))]
+    order: Option<String>,
+    /// All rows, by name.
+    #[arg(long, conflicts_with_all = ["top", "order"])]
+    all: bool,
+    /// Fail if any counts may be missing.
+    #[arg(long)]
+    strict: bool,
+    #[command(flatten)]
+    admin: AdminClient,
+    #[arg(short, long, value_enum, default_value_t)]
+    output: UsageFormat,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum UsageFormat {
+    #[default]
+    Text,
+    Json,
+    Csv,
+}
+
+impl Args {
+    fn path(&self) -> String {
+        let by = (!self.by.is_empty()).then(|| self.by.join(","));
+        let mut words = by.iter().flat_map(|by| by.split(','));
+        let is_by_time = words.any(|word| Dimension::ALL.iter().any(|it| it.is_time() && it.as_str().eq_ignore_ascii_case(word.trim())));
+        let is_ranked = self.order.is_some() || self.output == UsageFormat::Text && !self.all && !is_by_time;
+        let top = self.top.or(is_ranked.then_some(TOP)).map(|top| top.to_string());
+        let limit = top.is_none().then(|| PAGE_ROWS.to_string());
+        let given = [
+            ("client", &self.client),
+            ("route", &self.route),
+            ("by", &by),
+            ("since", &self.since),
+            ("until", &self.until),
+            ("month", &self.month),
+            ("order", &self.order),
+            ("top", &top),
+            ("limit", &limit),
+        ];
+        let pairs = given.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", percent_encoded(value.as_ref()?))));
+        format!("/v1/usage?{}", pairs.collect::<Vec<_>>().join("&"))
+    }
+}
+
+pub(super) fn usage(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let path = args.path();
+    let mut report = args.admin.get(&path, context)?;
+    let columns = columns(&report);
+    if args.output == UsageFormat::Csv {
+        write_csv([columns.iter().map(|name| name.to_string()).collect()], terminal)?;
+    }
+    loop {
+        // Rows of CSV are written as they come, because there may be millions.
+        if args.output == UsageFormat::Csv {
+            write_csv(list(&report["items"].take()).iter().map(|row| csv_cells(row, &columns)), terminal)?;
+        }
+        let Value::String(cursor) = report["next"].take() else { break };
+        let page = args.admin.get(&format!("{path}&cursor={cursor}"), context)?;
+        add_page(&mut report, page);
+    }
+    match args.output {
+        UsageFormat::Text => write!(terminal.out, "{}", table(&report, &columns))?,
+        UsageFormat::Json => writeln!(terminal.out, "{report:#}")?,
+        UsageFormat::Csv => {}
+    }
+    list(&report["missing"]).iter().try_for_each(|missing| writeln!(terminal.err, "{}", missing["text"].as_str().unwrap_or_default()))?;
+    report_silent(&report, terminal)?;
+    let is_whole = list(&report["missing"]).is_empty() && list(&report["silent"]).is_empty();
+    Ok(if args.strict && !is_whole { Exit::Failed } else { Exit::Ok })
+}
+
+fn add_page(report: &mut Value, mut page: Value) {
+    report["next"] = page["next"].take();
+    for name in ["items", "missing", "silent"] {
+        let Value::Array(mut more) = page[name].take() else { continue };
+        if name != "items" {
+            more.retain(|entry| !list(&report[name]).contains(entry));
+        }
+        match report[name].as_array_mut() {
+            Some(known) => known.append(&mut more),
+            None => report[name] = more.into(),
+        }
+    }
+}
+
+fn columns(report: &Value) -> Vec<&'static str> {
+    let by = Dimension::ALL.into_iter().map(Dimension::as_str).filter(|name| list(&report["by"]).contains(&json!(name)));
+    let latency = ["mean_ms", "p50_ms", "p99_ms"].into_iter().filter(|_| report["has_latency"] == true);
+    by.chain(Column::ALL.map(Column::as_str)).chain(latency).collect()
+}
+
+/// Names of shoal's own are in parentheses.
+fn cell(row: &Value, column: &str) -> String {
+    let time = |length: usize| row["time"].as_str().unwrap_or_default().replace('T', " ").chars().take(length).collect();
+    match (column, &row[column]) {
+        ("month", _) => time("2026-11".len()),
+        ("day", _) => time("2026-11-24".len()),
+        ("hour" | "minute", _) => time("2026-11-24 06:46".len()),
+        (_, Value::String(name)) => name.clone(),
+        ("client", _) if row["others"] == true => "(others)".into(),
+        ("client", _) => "(anonymous)".into(),
+        ("route", _) => "(no route)".into(),
+        ("version", _) => String::new(),
+        (_, Value::Null) => match &row["latency_ms"][column.trim_end_matches("_ms")] {
+            Value::Null => ">10000".into(),
+            number => number.to_string(),
+        },
+        (_, number) => number.to_string(),
+    }
+}
+
+fn table(report: &Value, columns: &[&str]) -> String {
+    let time = |name: &str| report[name].as_str().unwrap_or_default().replace('T', " ").chars().take(16).collect::<String>();
+    let heading = format!("from {} to {} UTC\n", time("since"), time("until"));
+    let items = list(&report["items"]);
+    if items.is_empty() {
+        return heading + "nothing was counted\n";
+    }
+    let mut rows = vec![columns.iter().map(|name| name.replace('_', " ")).collect::<Vec<_>>()];
+    rows.extend(items.iter().map(|row| columns.iter().map(|column| cell(row, column)).collect()));
+    let count = report["total"]["rows"].as_u64().unwrap_or(items.len() as u64);
+    if count > 1 {
+        let sum = |column: &str| {
+            report["total"][column]
+                .as_u64()
+                .or_else(|| items.iter().try_fold(0_u64, |sum, row| Some(sum.saturating_add(row[column].as_u64()?))))
+        };
+        rows.push(columns.iter().map(|column| sum(column).map(|sum| sum.to_string()).unwrap_or_default()).collect());
+        rows.last_mut().into_iter().for_each(|total| total[0] = "(total)".into());
+    }
+    let cut = (count > items.len() as u64).then(|| format!("the total is of all {count} rows; --top or --all shows more\n"));
+    heading + &aligned(&rows) + &cut.unwrap_or_default()
+}
+
+fn csv_cells(row: &Value, columns: &[&str]) -> Vec<String> {
+    columns.iter().map(|column| if row[*column].is_string() { as_text(cell(row, column)) } else { cell(row, column) }).collect()
+}
+
+/// An apostrophe keeps spreadsheets from taking a name for a formula, a number, a date or a truth value, and tells it from shoal's own names.
+/// Some split cells at semicolons whatever the quotes say, so what follows one gets an apostrophe, too.
+fn as_text(name: String) -> String {
+    const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+    let lower = name.to_lowercase();
+    let word = lower.trim_end_matches(|it: char| it.is_ascii_digit() || " -/.,".contains(it));
+    let is_date = word.len() < lower.len() && word.len() <= "september".len() && MONTHS.iter().any(|month| word.starts_with(month));
+    let is_plain = name.starts_with(char::is_alphabetic) && !is_date && !["true", "false"].contains(&&*lower);
+    let name = name.replace(';', ";'");
+    if is_plain { name } else { format!("'{name}") }
+}
+
+fn write_csv(rows: impl IntoIterator<Item = Vec<String>>, terminal: &mut Terminal<'_>) -> io::Result<()> {
+    let mut writer = csv::Writer::from_writer(&mut *terminal.out);
+    rows.into_iter().try_for_each(|row| writer.write_record(row)).map_err(|error| match error.into_kind() {
+        csv::ErrorKind::Io(error) => error,
+        other => io::Error::other(format!("{other:?}")),
+    })?;
+    writer.flush()
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_stay_text_in_a_spreadsheet() {
+        for name in ["acme", "Müller, \"Söhne\"", "a=1", "market", "orders-v2"] {
+            assert_eq!(as_text(name.into()), name);
+        }
+        for name in ["=1+1", "+49", "-2", "@SUM(A1)", " =1", "＝1", "007", "1e5", "1-2", "MARCH1", "sep-2", "TRUE", "(others)", "'a"] {
+            assert_eq!(as_text(name.into()), format!("'{name}"));
+        }
+        assert_eq!(as_text("a;=1".into()), "a;'=1");
+    }
+}

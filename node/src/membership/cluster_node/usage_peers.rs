@@ -1,0 +1,38 @@
+//! Gives usage the members, and carries its questions to them, directly or by way of others.
+
+use super::{ClusterNode, peer_handler::HOPS};
+use crate::usage::{AskFailure, UsageMember, UsagePeers};
+use bytes::Bytes;
+use cluster::{BoxFuture, gossip::Membership as _, member::MemberState, peers::AskRequest};
+use std::sync::Arc;
+
+pub(super) const PAGE_PATH: &str = "/usage";
+
+impl UsagePeers for ClusterNode {
+    fn members(&self) -> Vec<UsageMember> {
+        let view = self.gossip.view();
+        let members = view.alive().map(|member| UsageMember {
+            name: member.name.clone(),
+            region: member.info.region.clone(),
+            generation: member.generation,
+            is_leaving: matches!(member.info.state, MemberState::Draining | MemberState::Left),
+        });
+        members.collect()
+    }
+
+    fn gone(&self) -> Vec<(Arc<str>, String)> {
+        self.gone_members(self.world.now()).into_iter().filter_map(|answer| Some((answer.member, answer.page.err()?))).collect()
+    }
+
+    fn ask<'a>(&'a self, member: &'a str, question: String) -> BoxFuture<'a, Result<Bytes, AskFailure>> {
+        Box::pin(async move {
+            match self.forward_ask(None, AskRequest { to: member.into(), path: PAGE_PATH.into(), query: question, hops_left: HOPS }).await {
+                Ok(reply) if reply.status == 200 => Ok(reply.body),
+                // An older release takes the question for a page of its admin API, and may refuse that before it looks at the path.
+                Ok(reply) if matches!(reply.status, 400 | 404) => Err(AskFailure::Unknown),
+                Ok(reply) => Err(AskFailure::Unreachable(String::from_utf8_lossy(&reply.body).trim_end().into())),
+                Err(why) => Err(AskFailure::Unreachable(why.to_string())),
+            }
+        })
+    }
+}

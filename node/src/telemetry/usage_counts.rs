@@ -1,0 +1,209 @@
+//! Counts each request by client and route, until `usage` takes the counts a few seconds later.
+//!
+//! Each worker has a table of its own. Names are told apart by their addresses, so a request hashes no text; equal names at several
+//! addresses are added up afterwards.
+
+use super::histogram::REQUEST_BOUNDS;
+use cluster::per_worker::PerWorker;
+use config::RouteId;
+use std::{
+    collections::{HashMap, HashSet},
+    hash::{BuildHasherDefault, Hasher},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::sync::Notify;
+
+/// Pairs of client and route in the table of a worker. Further clients are counted together.
+const PAIRS_MAX: usize = 32_768;
+
+/// One for each bound, and one for all longer times.
+pub(crate) const LATENCY_BUCKETS: usize = REQUEST_BOUNDS.len() + 1;
+
+/// A request that has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UsedRequest {
+    pub(crate) outcome: UsageOutcome,
+    pub(crate) bytes_in: u64,
+    pub(crate) bytes_out: u64,
+    pub(crate) cost: u64,
+    pub(crate) latency: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum UsageOutcome {
+    Served,
+    /// shoal has refused it for a reason that lies with the caller, such as a limit or a wrong key.
+    Refused,
+    Failed,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UsingClient<'a> {
+    pub(crate) name: &'a Arc<str>,
+    /// Whether an operator has created it. Such clients have room of their own, which invented names cannot take.
+    pub(crate) has_record: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum CountedClient {
+    Anonymous,
+    Named {
+        name: Arc<str>,
+        has_record: bool,
+    },
+    /// All for which there was no room.
+    Others,
+}
+
+/// What one client has used of one route.
+#[derive(Clone, Debug)]
+pub(crate) struct PairCounts {
+    pub(crate) client: CountedClient,
+    /// `None` for requests without a route.
+    pub(crate) route: Option<RouteId>,
+    /// By `UsageOutcome`.
+    pub(crate) outcomes: [u64; 3],
+    pub(crate) bytes_in: u64,
+    pub(crate) bytes_out: u64,
+    pub(crate) cost: u64,
+    pub(crate) latency_nanos: u64,
+    pub(crate) latencies: [u32; LATENCY_BUCKETS],
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct UsageCounts {
+    workers: PerWorker<Mutex<WorkerTable>>,
+    /// Notified when a table is half full.
+    pub(crate) filling: Notify,
+}
+
+#[derive(Debug, Default)]
+struct WorkerTable {
+    /// By the addresses of the two names, which the counts keep alive.
+    pairs: HashMap<(usize, usize), PairCounts, BuildHasherDefault<AddressHasher>>,
+    /// Gives the names of [`UsageCounts::record_named`] an address.
+    names: HashSet<Arc<str>>,
+}
+
+/// No name has these addresses.
+const NO_NAME: usize = 0;
+const OTHERS: usize = 1;
+
+impl UsageCounts {
+    #[inline]
+    pub(crate) fn record(&self, client: Option<UsingClient<'_>>, route: Option<&RouteId>, used: &UsedRequest) {
+        self.add(&mut lock(self.workers.own()), client, route, used);
+    }
+
+    /// For a client that is only a text of this request.
+    pub(crate) fn record_named(&self, client: &str, route: &RouteId, used: &UsedRequest) {
+        let mut table = lock(self.workers.own());
+        let name = table.names.get(client).cloned().unwrap_or_else(|| client.into());
+        if table.names.len() < PAIRS_MAX {
+            table.names.insert(name.clone());
+        }
+        self.add(&mut table, Some(UsingClient { name: &name, has_record: false }), Some(route), used);
+    }
+
+    /// Takes what has been counted since the last call, one worker after the other.
+    pub(crate) fn take(&self) -> impl Iterator<Item = PairCounts> {
+        self.workers.all().flat_map(|table| std::mem::take(&mut *lock(table)).pairs.into_values())
+    }
+
+    #[inline(always)]
+    fn add(&self, table: &mut WorkerTable, client: Option<UsingClient<'_>>, route: Option<&RouteId>, used: &UsedRequest) {
+        let key = (client.map_or(NO_NAME, |it| it.name.as_ptr().addr()), route.map_or(NO_NAME, |it| it.as_str().as_ptr().addr()));
+        match table.pairs.get_mut(&key) {
+            Some(counts) => counts.add(used),
+            None => self.insert(table, key, client, route).add(used),
+        }
+    }
+
+    #[cold]
+    fn insert<'t>(
+        &self,
+        table: &'t mut WorkerTable,
+        key: (usize, usize),
+        client: Option<UsingClient<'_>>,
+        route: Option<&RouteId>,
+    ) -> &'t mut PairCounts {
+        if table.pairs.len() == PAIRS_MAX / 2 {
+            self.filling.notify_one();
+        }
+        let (key, client) = match client {
+            None => (key, CountedClient::Anonymous),
+            Some(it) if table.pairs.len() >= if it.has_record { 2 * PAIRS_MAX } else { PAIRS_MAX } => {
+                ((OTHERS, key.1), CountedClient::Others)
+            }
+            Some(UsingClient { name, has_record }) => (key, CountedClient::Named { name: name.clone(), has_record }),
+        };
+        table.pairs.entry(key).or_insert_with(|| PairCounts {
+            client,
+            route: route.cloned(),
+            outcomes: [0; 3],
+            bytes_in: 0,
+            bytes_out: 0,
+            cost: 0,
+            latency_nanos: 0,
+            latencies: [0; LATENCY_BUCKETS],
+        })
+    }
+}
+
+impl PairCounts {
+    #[inline(always)]
+    fn add(&mut self, used: &UsedRequest) {
+        let nanos = used.latency.as_nanos() as u64;
+        self.outcomes[used.outcome as usize] += 1;
+        self.bytes_in += used.bytes_in;
+        self.bytes_out += used.bytes_out;
+        self.cost = self.cost.saturating_add(used.cost);
+        self.latency_nanos = self.latency_nanos.saturating_add(nanos);
+        // From the front, because most requests are quick.
+        let bucket = REQUEST_BOUNDS.iter().position(|bound| nanos <= *bound).unwrap_or(REQUEST_BOUNDS.len());
+        self.latencies[bucket] = self.latencies[bucket].wrapping_add(1);
+    }
+}
+
+fn lock(table: &Mutex<WorkerTable>) -> MutexGuard<'_, WorkerTable> {
+    table.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Callers cannot choose addresses, so one multiplication will do.
+#[derive(Default)]
+struct AddressHasher(u64);
+
+impl Hasher for AddressHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_usize((*byte).into()));
+    }
+
+    fn write_usize(&mut self, address: usize) {
+        self.0 = (self.0 ^ address as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(26);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invented_clients_beyond_the_bound_are_counted_together_and_leave_room_for_real_ones() {
+        let (counts, route, acme) = (UsageCounts::default(), RouteId::from("orders"), Arc::from("acme"));
+        let used = UsedRequest { outcome: UsageOutcome::Served, bytes_in: 0, bytes_out: 0, cost: 2, latency: Duration::ZERO };
+        (0..PAIRS_MAX + 10).for_each(|number| counts.record_named(&number.to_string(), &route, &used));
+        counts.record_named("0", &route, &used);
+        counts.record(Some(UsingClient { name: &acme, has_record: true }), Some(&route), &used);
+        let taken: Vec<_> = counts.take().collect();
+        let cost_of = |client: CountedClient| taken.iter().filter(|pair| pair.client == client).map(|pair| pair.cost).collect::<Vec<_>>();
+        assert_eq!((taken.len(), cost_of(CountedClient::Others)), (PAIRS_MAX + 2, vec![20]));
+        assert_eq!(cost_of(CountedClient::Named { name: "0".into(), has_record: false }), [4]);
+        assert_eq!(cost_of(CountedClient::Named { name: acme, has_record: true }), [2]);
+        assert_eq!(counts.take().count(), 0);
+    }
+}

@@ -1,0 +1,201 @@
+//! Usage: what each client has used of each route, over time and for the whole cluster.
+//!
+//! Each run of a node writes what it counts into files of its own, one for each day and two for each hour. A file only grows, by numbered
+//! versions, and other members keep copies. A report adds up the newest copy of each file, so nothing is counted twice, however the copies
+//! have travelled.
+
+mod blocks;
+mod caller_page;
+mod copies;
+mod copy_plan;
+mod file_name;
+mod key_uses;
+mod messages;
+mod query;
+mod recorder;
+mod report;
+mod report_json;
+mod report_plan;
+mod rows;
+mod scan;
+mod store;
+mod task;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use caller_page::CallerPageError;
+pub(crate) use copy_plan::UsageMember;
+pub(crate) use query::{Column, Dimension, QueryParameters, UsageQuery};
+pub(crate) use report::CallerCalls;
+pub(crate) use report_json::{report_json, time_text};
+
+use crate::telemetry::Telemetry;
+use actors::credentials::api_keys::ApiKeyRegistry;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use caller_page::CallerPages;
+use cluster::{BoxFuture, World, offload};
+use copies::WantedFiles;
+use key_uses::KeyUses;
+use messages::{Question, UsageQuestion};
+use prost::Message;
+use recorder::Recorder;
+use std::{
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::UNIX_EPOCH,
+};
+use store::UsageStore;
+use tokio::sync::Notify;
+
+/// The other members.
+pub(crate) trait UsagePeers: Send + Sync {
+    /// Those that are alive, with this node.
+    fn members(&self) -> Vec<UsageMember>;
+
+    /// The names of those that cannot be asked, and why.
+    fn gone(&self) -> Vec<(Arc<str>, String)>;
+
+    /// Has the member call [`Usage::answer`].
+    fn ask<'a>(&'a self, member: &'a str, question: String) -> BoxFuture<'a, Result<Bytes, AskFailure>>;
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum AskFailure {
+    /// The member's release keeps no usage.
+    Unknown,
+    Unreachable(String),
+}
+
+pub(crate) struct UsageEnvironment {
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) keys: Arc<ApiKeyRegistry>,
+    /// `None` without a `[cluster]`.
+    pub(crate) peers: Option<Arc<dyn UsagePeers>>,
+    pub(crate) node: Arc<str>,
+    /// Returns the most bytes to keep, which a reload may change.
+    pub(crate) size: Box<dyn Fn() -> u64 + Send + Sync>,
+}
+
+pub(crate) struct Usage {
+    environment: UsageEnvironment,
+    /// Held while the disk is used. So a disk that hangs takes one thread, and all else waits without one.
+    state: Arc<tokio::sync::Mutex<UsageState>>,
+    wanted: Mutex<WantedFiles>,
+    /// Notified when a file is wanted.
+    offered: Notify,
+    status: Mutex<UsageStatus>,
+    caller_pages: CallerPages,
+}
+
+struct UsageState {
+    store: UsageStore,
+    recorder: Recorder,
+    key_uses: KeyUses,
+}
+
+/// What operators and metrics see.
+#[derive(Clone, Debug, Default, serde::Serialize)]
+pub(crate) struct UsageStatus {
+    pub(crate) files: usize,
+    pub(crate) bytes: u64,
+    /// Files of which a member that should keep them has not confirmed the version before the newest.
+    pub(crate) files_without_copies: usize,
+    /// Requests whose client found no room in the file of its day.
+    pub(crate) counted_together: u64,
+    /// Why the disk does not take what is counted.
+    pub(crate) trouble: Option<String>,
+}
+
+impl Usage {
+    pub(crate) fn new(environment: UsageEnvironment, state_dir: Option<&Path>) -> Arc<Self> {
+        let (world, folder) = (&environment.world, state_dir.map(|folder| folder.join("usage")));
+        let state = UsageState {
+            key_uses: KeyUses::new(folder.as_deref()),
+            store: UsageStore::new(world.disk(), folder),
+            recorder: Recorder::new(&environment.node),
+        };
+        let state = Arc::new(tokio::sync::Mutex::new(state));
+        Arc::new(Self {
+            environment,
+            state,
+            wanted: Mutex::default(),
+            offered: Notify::new(),
+            status: Mutex::default(),
+            caller_pages: CallerPages::default(),
+        })
+    }
+
+    pub(crate) fn status(&self) -> UsageStatus {
+        lock(&self.status).clone()
+    }
+
+    /// Answers another member. `None` for a question that this release does not know.
+    pub(crate) async fn answer(self: &Arc<Self>, question: &str) -> Option<Bytes> {
+        let question = UsageQuestion::decode(&*URL_SAFE_NO_PAD.decode(question).ok()?).ok()?.question?;
+        Some(self.answer_question(question).await.into())
+    }
+
+    async fn answer_question(self: &Arc<Self>, question: Question) -> Vec<u8> {
+        match question {
+            Question::Offer(offer) => self.take_offer(offer).await.encode_to_vec(),
+            Question::Fetch(fetch) => self.with_state(move |_, state| state.store.piece(&fetch)).await.encode_to_vec(),
+            Question::List(list) => self.with_state(move |usage, state| usage.list(state, &list)).await.encode_to_vec(),
+            Question::Scan(scan) => self.with_state(move |_, state| scan::scan(&mut state.store, &scan)).await.encode_to_vec(),
+            Question::KeyUses(after) => self.with_state(move |usage, state| usage.key_uses_after(state, &after)).await.encode_to_vec(),
+            Question::Leaving(member) => {
+                self.fetch_key_uses(&member).await;
+                Vec::new()
+            }
+        }
+    }
+
+    /// Asks a member, which may be this node.
+    async fn ask<T: Message + Default>(self: &Arc<Self>, member: &str, question: Question) -> Result<T, AskFailure> {
+        if *member == *self.environment.node {
+            return decoded(self.answer_question(question).await.into());
+        }
+        self.ask_peer(member, question).await
+    }
+
+    async fn ask_peer<T: Message + Default>(&self, member: &str, question: Question) -> Result<T, AskFailure> {
+        let peers = self.environment.peers.as_ref().ok_or(AskFailure::Unknown)?;
+        decoded(peers.ask(member, URL_SAFE_NO_PAD.encode(UsageQuestion { question: Some(question) }.encode_to_vec())).await?)
+    }
+
+    /// Runs `work` where it may block, after what the disk has of earlier runs has been read.
+    async fn with_state<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self, &mut UsageState) -> T + Send + 'static) -> T {
+        let (mut state, usage) = (self.state.clone().lock_owned().await, self.clone());
+        offload(&*self.environment.world, move || {
+            if state.store.open() {
+                state.key_uses.load(&*usage.environment.world);
+            }
+            work(&usage, &mut state)
+        })
+        .await
+    }
+
+    fn members(&self) -> Vec<UsageMember> {
+        self.environment.peers.as_ref().map(|peers| peers.members()).unwrap_or_default()
+    }
+
+    /// In seconds since 1970.
+    pub(crate) fn now(&self) -> u64 {
+        self.environment.world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    }
+}
+
+impl std::fmt::Display for AskFailure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if let Self::Unreachable(why) = self { why } else { "its release keeps no usage" })
+    }
+}
+
+fn decoded<T: Message + Default>(answer: Bytes) -> Result<T, AskFailure> {
+    T::decode(answer).map_err(|_| AskFailure::Unreachable("its answer cannot be read".into()))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

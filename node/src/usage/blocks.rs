@@ -1,0 +1,137 @@
+//! The format of a file of usage: blocks of sorted, compressed rows.
+//!
+//! A block is the length and the checksum of its head, four bytes each, then the head and the rows. Each version of a file adds one or more
+//! blocks with what was counted since the version before. The first version in a file is its base, and has all earlier ones in it.
+
+use super::rows;
+use prost::Message as _;
+use std::io;
+
+/// The bytes of rows at which a block ends. One client is found by unpacking one or two of them.
+const BLOCK_SIZE: usize = 64 << 10;
+
+const ROWS_SIZE_MAX: usize = 2 * BLOCK_SIZE;
+const HEAD_SIZE_MAX: usize = 4 << 10;
+
+/// What is known of a file as of one of its versions.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(super) struct FileVersion {
+    #[prost(uint64, tag = "1")]
+    pub(super) number: u64,
+    /// In seconds since 1970.
+    #[prost(uint64, tag = "2")]
+    pub(super) counted_until: u64,
+    /// Whether no version follows, because the time of the file is over or its node has stopped in order.
+    #[prost(bool, tag = "3")]
+    pub(super) is_final: bool,
+    #[prost(bool, tag = "4")]
+    pub(super) is_base: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(super) struct BlockHead {
+    /// Only in the last block of a version, which counts once this is written.
+    #[prost(message, optional, tag = "1")]
+    pub(super) completes: Option<FileVersion>,
+    #[prost(bytes, tag = "2")]
+    pub(super) first_key: Vec<u8>,
+    #[prost(bytes, tag = "3")]
+    pub(super) last_key: Vec<u8>,
+    #[prost(uint32, tag = "4")]
+    size: u32,
+    #[prost(fixed32, tag = "5")]
+    checksum: u32,
+}
+
+pub(super) struct Block {
+    pub(super) head: BlockHead,
+    /// Where its rows begin.
+    offset: u64,
+}
+
+/// The bytes of a file, on the disk or in memory.
+pub(super) enum FileContent<'a> {
+    Disk(Box<dyn cluster::DiskFile>, u64),
+    Memory(&'a [u8]),
+}
+
+/// One version with these rows, which may have any order and the same key several times.
+pub(super) fn encode(unsorted: &[u8], version: FileVersion) -> Vec<u8> {
+    let (mut out, mut block, mut head) = (Vec::new(), Vec::new(), BlockHead::default());
+    rows::sum_sorted(unsorted, |key, numbers| {
+        if block.len() >= BLOCK_SIZE {
+            append_block(&mut out, std::mem::take(&mut head), &block);
+            block.clear();
+        }
+        if block.is_empty() {
+            head.first_key = key.into();
+        }
+        key.clone_into(&mut head.last_key);
+        rows::append(&mut block, key, numbers);
+    });
+    append_block(&mut out, BlockHead { completes: Some(version), ..head }, &block);
+    out
+}
+
+fn append_block(out: &mut Vec<u8>, head: BlockHead, rows: &[u8]) {
+    let packed = pack(rows);
+    let head = BlockHead { size: packed.len() as u32, checksum: crc32fast::hash(&packed), ..head }.encode_to_vec();
+    out.extend((head.len() as u32).to_le_bytes().into_iter().chain(crc32fast::hash(&head).to_le_bytes()));
+    out.extend_from_slice(&head);
+    out.extend_from_slice(&packed);
+}
+
+pub(super) fn pack(rows: &[u8]) -> Vec<u8> {
+    zstd::bulk::compress(rows, 1).expect("compressing into memory has no cause to fail")
+}
+
+impl Block {
+    pub(super) fn end(&self) -> u64 {
+        self.offset + u64::from(self.head.size)
+    }
+}
+
+impl FileContent<'_> {
+    pub(super) fn length(&self) -> u64 {
+        match self {
+            Self::Disk(_, length) => *length,
+            Self::Memory(bytes) => bytes.len() as u64,
+        }
+    }
+
+    pub(super) fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        if offset.saturating_add(length as u64) > self.length() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        match self {
+            Self::Memory(bytes) => Ok(bytes[offset as usize..][..length].to_vec()),
+            Self::Disk(file, _) => {
+                let mut bytes = vec![0; length];
+                file.read_at(offset, &mut bytes).map(|()| bytes)
+            }
+        }
+    }
+
+    /// The blocks up to the end, or up to one whose head is cut off or damaged.
+    pub(super) fn blocks(&self) -> impl Iterator<Item = Block> {
+        std::iter::successors(self.block_at(0), |block| self.block_at(block.end()))
+    }
+
+    fn block_at(&self, offset: u64) -> Option<Block> {
+        let prefix = u64::from_le_bytes(self.read(offset, 8).ok()?.try_into().ok()?);
+        let (length, checksum) = (prefix as u32 as usize, (prefix >> 32) as u32);
+        let head =
+            Some(length).filter(|length| (1..=HEAD_SIZE_MAX).contains(length)).and_then(|length| self.read(offset + 8, length).ok())?;
+        let head = BlockHead::decode(&*head).ok().filter(|_| crc32fast::hash(&head) == checksum)?;
+        Some(Block { head, offset: offset + 8 + length as u64 }).filter(|block| block.end() <= self.length())
+    }
+
+    /// `None` if they are damaged.
+    pub(super) fn rows(&self, block: &Block) -> Option<Vec<u8>> {
+        zstd::bulk::decompress(&self.packed_rows(block)?, ROWS_SIZE_MAX).ok()
+    }
+
+    pub(super) fn packed_rows(&self, block: &Block) -> Option<Vec<u8>> {
+        self.read(block.offset, block.head.size as usize).ok().filter(|packed| crc32fast::hash(packed) == block.head.checksum)
+    }
+}

@@ -1,0 +1,84 @@
+//! Names a file of usage, and says which time it covers and how long it is kept.
+
+use std::{fmt, sync::Arc};
+
+pub(super) const MINUTE: u64 = 60;
+pub(super) const HOUR: u64 = 60 * MINUTE;
+pub(super) const DAY: u64 = 24 * HOUR;
+
+/// Says the format. A release leaves files with another ending alone.
+const ENDING: &str = ".v1";
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, prost::Enumeration)]
+#[repr(i32)]
+pub(crate) enum Resolution {
+    Day = 0,
+    Hour = 1,
+    /// Only routes, in one file for each hour.
+    Minute = 2,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct FileName {
+    /// Random, and the same for all copies.
+    pub(super) id: u64,
+    pub(super) resolution: Resolution,
+    /// The beginning of its day or hour, in seconds since 1970.
+    pub(super) begins: u64,
+    /// The node that has counted.
+    pub(super) node: Arc<str>,
+}
+
+impl Resolution {
+    pub(super) const ALL: [Self; 3] = [Self::Day, Self::Hour, Self::Minute];
+
+    pub(super) fn as_str(self) -> &'static str {
+        ["day", "hour", "minute"][self as usize]
+    }
+
+    /// The seconds that one count covers.
+    pub(super) fn step(self) -> u64 {
+        [DAY, HOUR, MINUTE][self as usize]
+    }
+
+    /// The seconds that one file covers.
+    pub(super) fn span(self) -> u64 {
+        self.step().max(HOUR)
+    }
+
+    /// The beginning of the file that has this time.
+    pub(super) fn file_at(self, time: u64) -> u64 {
+        time - time % self.span()
+    }
+
+    /// The beginning of the oldest file that is kept.
+    pub(super) fn kept_since(self, now: u64) -> u64 {
+        self.file_at(now.saturating_sub([400 * DAY, 7 * DAY, DAY][self as usize]))
+    }
+}
+
+impl FileName {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.strip_suffix(ENDING)?.splitn(4, '-');
+        let word = parts.next()?;
+        let resolution = Resolution::ALL.into_iter().find(|known| known.as_str() == word)?;
+        let (begins, id) = (parts.next()?.parse().ok()?, u64::from_str_radix(parts.next()?, 16).ok()?);
+        let node = parts.next().filter(|node| is_node_name(node))?.into();
+        Some(Self { id, resolution, begins, node }).filter(|name| name.begins < 1 << 37 && name.to_string() == text)
+    }
+
+    pub(super) fn ends(&self) -> u64 {
+        self.begins + self.resolution.span()
+    }
+}
+
+/// Whether it can be a part of a path.
+pub(super) fn is_node_name(name: &str) -> bool {
+    (1..=63).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+impl fmt::Display for FileName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{:016x}-{}{ENDING}", self.resolution.as_str(), self.begins, self.id, self.node)
+    }
+}

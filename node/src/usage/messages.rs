@@ -1,0 +1,186 @@
+//! What members ask each other about usage, and what they answer. A question has up to 12 KiB, an answer up to 4 MiB.
+
+use super::{blocks::FileVersion, file_name::Resolution};
+use prost::Message;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct UsageQuestion {
+    #[prost(oneof = "Question", tags = "1, 2, 3, 4, 5, 6")]
+    pub(super) question: Option<Question>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub(super) enum Question {
+    #[prost(message, tag = "1")]
+    Offer(Offer),
+    #[prost(message, tag = "2")]
+    Fetch(Fetch),
+    #[prost(message, tag = "3")]
+    List(List),
+    #[prost(message, tag = "4")]
+    Scan(Scan),
+    #[prost(message, tag = "5")]
+    KeyUses(KeyUsePosition),
+    /// This member is about to leave, so its last uses of keys are fetched now.
+    #[prost(string, tag = "6")]
+    Leaving(String),
+}
+
+/// Files that the asked member should keep. It fetches those that it lacks.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Offer {
+    #[prost(string, tag = "1")]
+    pub(super) from: String,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) files: Vec<OfferedFile>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct OfferedFile {
+    #[prost(fixed64, tag = "1")]
+    pub(super) id: u64,
+    #[prost(enumeration = "Resolution", tag = "2")]
+    pub(super) resolution: i32,
+    #[prost(uint64, tag = "3")]
+    pub(super) begins: u64,
+    #[prost(uint64, tag = "4")]
+    pub(super) version: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct OfferReply {
+    /// The version that the member has of each file, 0 if none, or [`OfferReply::DECLINED`].
+    #[prost(uint64, repeated, tag = "1")]
+    pub(super) versions: Vec<u64>,
+}
+
+impl OfferReply {
+    /// The file is older than the member has room for.
+    pub(super) const DECLINED: u64 = u64::MAX;
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Fetch {
+    #[prost(fixed64, tag = "1")]
+    pub(super) id: u64,
+    /// The version that the asking member has.
+    #[prost(uint64, tag = "2")]
+    pub(super) after: u64,
+    /// How much it has received of what follows that version.
+    #[prost(uint64, tag = "3")]
+    pub(super) received: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Piece {
+    /// Empty if there is no such file.
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    /// Pieces fit together only while this stays the same.
+    #[prost(uint64, tag = "2")]
+    pub(super) base: u64,
+    #[prost(bytes, tag = "3")]
+    pub(super) bytes: Vec<u8>,
+    #[prost(bool, tag = "4")]
+    pub(super) is_last: bool,
+}
+
+/// Which files the member has of a time, in seconds since 1970.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct List {
+    #[prost(enumeration = "Resolution", tag = "1")]
+    pub(super) resolution: i32,
+    #[prost(uint64, tag = "2")]
+    pub(super) from: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) until: u64,
+    /// Otherwise the member first stores what it has counted until now.
+    #[prost(bool, tag = "4")]
+    pub(super) may_lag: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ListReply {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) files: Vec<ListedFile>,
+    /// Files that begin before this were removed for lack of room.
+    #[prost(uint64, tag = "2")]
+    pub(super) dropped_before: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ListedFile {
+    #[prost(fixed64, tag = "1")]
+    pub(super) id: u64,
+    #[prost(string, tag = "2")]
+    pub(super) node: String,
+    #[prost(uint64, tag = "3")]
+    pub(super) begins: u64,
+    #[prost(message, required, tag = "4")]
+    pub(super) version: FileVersion,
+    /// Whether the member still counts into it.
+    #[prost(bool, tag = "5")]
+    pub(super) is_open: bool,
+    #[prost(bool, tag = "6")]
+    pub(super) is_damaged: bool,
+}
+
+/// The sums of some files by group, in the order of the groups' keys.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Scan {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub(super) files: Vec<u64>,
+    #[prost(uint32, tag = "2")]
+    pub(super) table: u32,
+    #[prost(string, optional, tag = "3")]
+    pub(super) client: Option<String>,
+    /// With or without its version.
+    #[prost(string, optional, tag = "4")]
+    pub(super) route: Option<String>,
+    /// One bit for each `Dimension`.
+    #[prost(uint32, tag = "5")]
+    pub(super) by: u32,
+    #[prost(uint64, tag = "6")]
+    pub(super) from: u64,
+    #[prost(uint64, tag = "7")]
+    pub(super) until: u64,
+    /// Only groups with a greater key.
+    #[prost(bytes, tag = "8")]
+    pub(super) after: Vec<u8>,
+    #[prost(uint32, tag = "9")]
+    pub(super) groups_max: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ScanReply {
+    /// Compressed.
+    #[prost(bytes, tag = "1")]
+    pub(super) rows: Vec<u8>,
+    /// The last key, if there are groups after it.
+    #[prost(bytes, optional, tag = "2")]
+    pub(super) ends_at: Option<Vec<u8>>,
+    /// Files that are gone or damaged. What could be read of them is in the sums.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub(super) unreadable: Vec<u64>,
+}
+
+/// How far one member has read the changes of another.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct KeyUsePosition {
+    /// Changes are numbered anew in each run.
+    #[prost(fixed64, tag = "1")]
+    pub(super) run: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) change: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct KeyUseChanges {
+    /// For each key its id, and its last use in minutes since 1970 in four bytes.
+    #[prost(bytes, tag = "1")]
+    pub(super) uses: Vec<u8>,
+    #[prost(message, required, tag = "2")]
+    pub(super) position: KeyUsePosition,
+    #[prost(bool, tag = "3")]
+    pub(super) has_more: bool,
+}

@@ -1,0 +1,156 @@
+//! Turns what the workers have counted into the next version of this run's files, and bounds the rows that a file can get.
+
+use super::{
+    blocks::{self, FileVersion},
+    file_name::{FileName, MINUTE, Resolution, is_node_name},
+    rows::{self, CLIENT_NUMBERS, CLIENTS, OTHERS, ROUTE_NUMBERS, ROUTES, VERSIONS},
+    store::UsageStore,
+};
+use crate::telemetry::{
+    usage_counts::{CountedClient, PairCounts, UsageOutcome},
+    version_calls::{Calls, VersionName},
+};
+use std::{
+    collections::{BTreeMap, HashSet},
+    hash::{BuildHasher as _, RandomState},
+    sync::Arc,
+};
+
+/// For one file, the most rows and the most bytes of their keys: of clients with API keys, of other clients, and of the callers of versions.
+/// Each kind has its own, so that invented names take no room from real ones.
+const ROOM: [(usize, usize); 3] = [(200_000, 8 << 20), (150_000, 8 << 20), (20_000, 1 << 20)];
+
+pub(super) struct Recorder {
+    node: Arc<str>,
+    /// By resolution.
+    open: [Option<OpenFile>; 3],
+    /// When the workers were last emptied, in seconds since 1970.
+    pub(super) counted_until: Option<u64>,
+    pub(super) counted_together: u64,
+}
+
+struct OpenFile {
+    name: FileName,
+    version: u64,
+    /// The hashes of the keys that it has.
+    keys: HashSet<u64>,
+    hasher: RandomState,
+    /// What is taken of [`ROOM`].
+    used: [(usize, usize); 3],
+    /// The rows of its next version.
+    rows: Vec<u8>,
+}
+
+/// What was counted between two times.
+pub(super) struct Counted<P> {
+    pub(super) pairs: P,
+    pub(super) calls: Vec<(VersionName, Arc<str>, Calls)>,
+    pub(super) now: u64,
+    /// Whether this run counts no more.
+    pub(super) is_last: bool,
+}
+
+impl Recorder {
+    pub(super) fn new(node: &Arc<str>) -> Self {
+        let node = if is_node_name(node) { node.clone() } else { "node".into() };
+        Self { node, open: Default::default(), counted_until: None, counted_together: 0 }
+    }
+
+    /// The counts belong to the time since the last call, which comes at the end of each minute at the latest.
+    pub(super) fn record(&mut self, counted: Counted<impl Iterator<Item = PairCounts>>, store: &mut UsageStore, random: impl Fn() -> u64) {
+        let Counted { pairs, calls, now, is_last } = counted;
+        let at = self.counted_until.replace(now).filter(|before| now.abs_diff(*before) <= MINUTE).unwrap_or(now);
+        // Other members take nothing of a damaged file, so the counts go on in a new one.
+        let damaged: Vec<_> =
+            self.open.iter().flatten().map(|file| file.name.id).filter(|id| store.files.get(id).is_some_and(|it| it.is_damaged)).collect();
+        self.close(store, |file| file.name.begins != file.name.resolution.file_at(at) || damaged.contains(&file.name.id), now);
+        let mut routes = BTreeMap::<String, [u64; ROUTE_NUMBERS]>::new();
+        for pair in pairs {
+            let (route, numbers) = (rows::stored_name(pair.route.as_ref().map_or("", |route| route.as_str())), numbers(&pair));
+            for resolution in [Resolution::Day, Resolution::Hour] {
+                let is_together = self.file(resolution, at, &random).add_client(&pair.client, &route, &numbers[..CLIENT_NUMBERS]);
+                self.counted_together += if is_together && resolution == Resolution::Day { numbers[0] } else { 0 };
+            }
+            routes
+                .entry(route)
+                .or_insert([0; ROUTE_NUMBERS])
+                .iter_mut()
+                .zip(numbers)
+                .for_each(|(sum, more)| *sum = sum.saturating_add(more));
+        }
+        for (route, numbers) in routes {
+            for resolution in Resolution::ALL {
+                let minute = if resolution == Resolution::Minute { format!("{:02}", at / MINUTE % 60) } else { String::new() };
+                rows::append(&mut self.file(resolution, at, &random).rows, &rows::key(ROUTES, &[&route, &minute]), &numbers);
+            }
+        }
+        for (version, caller, calls) in calls {
+            self.file(Resolution::Day, at, &random).add_calls(&version, &caller, calls);
+        }
+        self.close(store, |file| is_last || file.name.begins != file.name.resolution.file_at(now), now);
+        self.open.iter_mut().flatten().filter(|file| !file.rows.is_empty()).for_each(|file| file.write(store, now, false));
+    }
+
+    fn file(&mut self, resolution: Resolution, at: u64, random: impl Fn() -> u64) -> &mut OpenFile {
+        self.open[resolution as usize].get_or_insert_with(|| OpenFile {
+            name: FileName { id: random(), resolution, begins: resolution.file_at(at), node: self.node.clone() },
+            version: 0,
+            keys: HashSet::new(),
+            hasher: RandomState::new(),
+            used: Default::default(),
+            rows: Vec::new(),
+        })
+    }
+
+    fn close(&mut self, store: &mut UsageStore, is_over: impl Fn(&OpenFile) -> bool, now: u64) {
+        self.open.iter_mut().filter_map(|open| open.take_if(|file| is_over(file))).for_each(|mut file| file.write(store, now, true));
+    }
+}
+
+impl OpenFile {
+    /// Returns whether the client had no room.
+    fn add_client(&mut self, client: &CountedClient, route: &str, numbers: &[u64]) -> bool {
+        let own = match client {
+            CountedClient::Anonymous => Some(rows::key(CLIENTS, &["", route])),
+            CountedClient::Named { name, has_record } => {
+                Some(rows::key(CLIENTS, &[&rows::stored_name(name), route])).filter(|key| self.has_room(usize::from(!has_record), key))
+            }
+            CountedClient::Others => None,
+        };
+        let is_together = own.is_none();
+        rows::append(&mut self.rows, &own.unwrap_or_else(|| rows::key(CLIENTS, &[OTHERS, route])), numbers);
+        is_together
+    }
+
+    fn add_calls(&mut self, (api, version): &VersionName, caller: &str, calls: Calls) {
+        let key = |caller: &str| rows::key(VERSIONS, &[&rows::stored_name(api), &rows::stored_name(version), &rows::stored_name(caller)]);
+        let key = Some(key(caller)).filter(|own| self.has_room(2, own)).unwrap_or_else(|| key(""));
+        let seconds = |time: std::time::SystemTime| time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
+        rows::append(&mut self.rows, &key, &[calls.count, seconds(calls.last), rows::inverted(seconds(calls.first))]);
+    }
+
+    /// Takes the room if the key is new.
+    fn has_room(&mut self, kind: usize, key: &[u8]) -> bool {
+        let (hash, (rows, bytes)) = (self.hasher.hash_one(key), &mut self.used[kind]);
+        if *rows >= ROOM[kind].0 || *bytes >= ROOM[kind].1 {
+            return self.keys.contains(&hash);
+        }
+        if self.keys.insert(hash) {
+            (*rows, *bytes) = (*rows + 1, *bytes + key.len());
+        }
+        true
+    }
+
+    fn write(&mut self, store: &mut UsageStore, now: u64, is_final: bool) {
+        self.version += 1;
+        let version = FileVersion { number: self.version, counted_until: now, is_final, is_base: self.version == 1 };
+        store.add(&self.name, blocks::encode(&std::mem::take(&mut self.rows), version));
+        store.files.entry(self.name.id).and_modify(|file| file.is_open = !is_final);
+    }
+}
+
+fn numbers(pair: &PairCounts) -> [u64; ROUTE_NUMBERS] {
+    let [refused, failed] = [UsageOutcome::Refused, UsageOutcome::Failed].map(|outcome| pair.outcomes[outcome as usize]);
+    let first = [pair.outcomes.iter().sum(), refused, failed, pair.bytes_in, pair.bytes_out, pair.cost, pair.latency_nanos / 1_000];
+    std::array::from_fn(|at| first.get(at).copied().unwrap_or_else(|| pair.latencies[at - first.len()].into()))
+}

@@ -1,0 +1,112 @@
+//! Rows of usage: a key and its numbers, and how two rows with one key are added up.
+//!
+//! A key is the byte of its table and then texts with a zero between them, so that the rows of one client lie together when they are
+//! sorted.
+
+use crate::telemetry::usage_counts::LATENCY_BUCKETS;
+use prost::encoding::encode_varint;
+
+/// Client and route. The numbers are requests, refused ones, errors, bytes in, bytes out and cost.
+pub(super) const CLIENTS: u8 = b'c';
+/// Route, and the minute of the hour in a file of minutes. After the same numbers come the sum of latencies in microseconds, and their
+/// buckets.
+pub(super) const ROUTES: u8 = b'r';
+/// API, version and caller. The numbers are the calls, the last one in seconds since 1970, and the first one as [`inverted`] seconds.
+pub(super) const VERSIONS: u8 = b'v';
+
+pub(super) const CLIENT_NUMBERS: usize = 6;
+pub(super) const ROUTE_NUMBERS: usize = CLIENT_NUMBERS + 1 + LATENCY_BUCKETS;
+
+/// Stands for the clients that had no room. Callers without a client have an empty name.
+pub(super) const OTHERS: &str = "\u{1}";
+
+/// Longer names are cut.
+const NAME_MAX: usize = 256;
+
+pub(super) fn number_count(table: u8) -> usize {
+    match table {
+        CLIENTS => CLIENT_NUMBERS,
+        VERSIONS => 3,
+        _ => ROUTE_NUMBERS,
+    }
+}
+
+/// Makes the earliest time the greatest number, and back.
+pub(super) fn inverted(seconds: u64) -> u64 {
+    (1_u64 << 40).saturating_sub(seconds)
+}
+
+/// A name as it is stored. It has no control characters, which separate texts and would act on terminals.
+pub(super) fn stored_name(name: &str) -> String {
+    let mut stored = String::with_capacity(name.len().min(NAME_MAX));
+    for character in name.chars().map(|it| if it.is_control() { char::REPLACEMENT_CHARACTER } else { it }) {
+        if stored.len() + character.len_utf8() > NAME_MAX {
+            break;
+        }
+        stored.push(character);
+    }
+    stored
+}
+
+pub(super) fn key(table: u8, texts: &[&str]) -> Vec<u8> {
+    [&[table], texts.join("\0").as_bytes()].concat()
+}
+
+/// The first text of a key that has lost its table, and what follows it.
+pub(super) fn split(texts: &[u8]) -> (&[u8], &[u8]) {
+    texts.iter().position(|byte| *byte == 0).map_or((texts, &[]), |at| (&texts[..at], &texts[at + 1..]))
+}
+
+pub(super) fn append(out: &mut Vec<u8>, key: &[u8], numbers: &[u64]) {
+    let numbers = &numbers[..numbers.iter().rposition(|number| *number > 0).map_or(0, |last| last + 1)];
+    encode_varint(key.len() as u64, out);
+    out.extend_from_slice(key);
+    // 25 numbers of ten bytes fit.
+    out.push(numbers.iter().map(|number| prost::encoding::encoded_len_varint(*number)).sum::<usize>() as u8);
+    numbers.iter().for_each(|number| encode_varint(*number, out));
+}
+
+/// The keys with their encoded numbers.
+pub(super) fn each(mut rows: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    std::iter::from_fn(move || take_row(&mut rows))
+}
+
+#[inline]
+fn take_row<'a>(rows: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let length = usize::try_from(take_number(rows)?).ok()?;
+    let key = rows.split_off(..length)?;
+    let length = usize::from(*rows.split_off_first()?);
+    Some((key, rows.split_off(..length)?))
+}
+
+#[inline]
+fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+    prost::encoding::decode_varint(bytes).ok()
+}
+
+#[inline]
+pub(super) fn add(table: u8, sums: &mut [u64], mut numbers: &[u8]) {
+    for (at, sum) in sums.iter_mut().enumerate() {
+        if numbers.is_empty() {
+            return;
+        }
+        let Some(number) = take_number(&mut numbers) else { return };
+        *sum = if table == VERSIONS && at > 0 { number.max(*sum) } else { sum.saturating_add(number) };
+    }
+}
+
+/// Visits the keys of these rows in their order, each once and with the sum of its numbers.
+pub(super) fn sum_sorted(rows: &[u8], mut visit: impl FnMut(&[u8], &[u64])) {
+    let (mut offsets, mut rest) = (Vec::new(), rows);
+    while let (offset, Some(_)) = (rows.len() - rest.len(), take_row(&mut rest)) {
+        offsets.push(offset as u32);
+    }
+    let row = |offset: &u32| take_row(&mut &rows[*offset as usize..]).unwrap_or_default();
+    // This sort finds the runs that are sorted already.
+    offsets.sort_by(|a, b| row(a).0.cmp(row(b).0));
+    for same in offsets.chunk_by(|a, b| row(a).0 == row(b).0) {
+        let (key, mut sums) = (row(&same[0]).0, [0; ROUTE_NUMBERS]);
+        same.iter().for_each(|offset| add(key.first().copied().unwrap_or_default(), &mut sums, row(offset).1));
+        visit(key, &sums);
+    }
+}

@@ -1,0 +1,333 @@
+//! The files of usage that a node has, its own and copies: writes, reads and compacts them, and keeps them within their bounds.
+//!
+//! A file is in memory if there is no `state_dir`, or while the disk does not take it. Every call may block.
+
+use super::{
+    blocks::{self, FileContent, FileVersion},
+    file_name::{FileName, HOUR, MINUTE, Resolution},
+    messages::{Fetch, Piece},
+};
+use cluster::Disk;
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// What all files that are in memory may take.
+const MEMORY_MAX: u64 = 32 << 20;
+
+/// The most files. Each takes about 200 bytes of memory.
+const FILES_MAX: usize = 30_000;
+
+/// No file that keeps to the bounds of the recorder is larger.
+pub(super) const FILE_SIZE_MAX: usize = 64 << 20;
+
+const PIECE_SIZE: u64 = 1 << 20;
+
+/// A file is compacted once it has this many versions after its base, or once they take more than the base and [`COMPACTED_SIZE_MIN`].
+const VERSIONS_MAX: usize = 240;
+const COMPACTED_SIZE_MIN: u64 = 256 << 10;
+
+/// Has [`UsageStore::dropped_before`].
+const DROPPED_FILE: &str = "dropped";
+
+pub(super) struct UsageStore {
+    disk: Arc<dyn Disk>,
+    folder: Option<PathBuf>,
+    is_opened: bool,
+    pub(super) files: BTreeMap<u64, StoredFile>,
+    /// By resolution: files that begin earlier were removed for lack of room.
+    pub(super) dropped_before: [u64; 3],
+    /// When a day was last removed for its age.
+    expired_at: u64,
+    pub(super) trouble: Option<String>,
+}
+
+pub(super) struct StoredFile {
+    pub(super) name: FileName,
+    /// Its number is 0 if nothing of the file can be read.
+    pub(super) version: FileVersion,
+    /// Where the base ends, and each version after it.
+    ends: Vec<u64>,
+    /// The content, unless the disk has all of it.
+    memory: Option<Vec<u8>>,
+    /// Whether this run counts into it.
+    pub(super) is_open: bool,
+    pub(super) is_damaged: bool,
+}
+
+impl StoredFile {
+    fn new(name: FileName) -> Self {
+        Self { name, version: FileVersion::default(), ends: Vec::new(), memory: None, is_open: false, is_damaged: false }
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        self.ends.last().copied().unwrap_or_default()
+    }
+
+    fn base(&self) -> u64 {
+        self.version.number + 1 - self.ends.len() as u64
+    }
+
+    /// The version that other members can rely on.
+    pub(super) fn intact_version(&self) -> u64 {
+        if self.is_damaged { 0 } else { self.version.number }
+    }
+
+    fn is_worth_compacting(&self, now: u64) -> bool {
+        let [base, _, ..] = self.ends[..] else { return false };
+        let is_over = !self.is_open && now > self.name.ends() + MINUTE;
+        !self.is_damaged && (is_over || self.ends.len() > VERSIONS_MAX || self.size() - base > base.max(COMPACTED_SIZE_MIN))
+    }
+}
+
+impl UsageStore {
+    pub(super) fn new(disk: Arc<dyn Disk>, folder: Option<PathBuf>) -> Self {
+        Self { disk, folder, is_opened: false, files: BTreeMap::new(), dropped_before: [0; 3], expired_at: 0, trouble: None }
+    }
+
+    /// Finds the files of earlier runs. Returns `false` if it has been called before.
+    pub(super) fn open(&mut self) -> bool {
+        if std::mem::replace(&mut self.is_opened, true) {
+            return false;
+        }
+        let Some(folder) = self.folder.clone() else { return true };
+        for path in self.disk.list(&folder).unwrap_or_default() {
+            let text = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            if text == DROPPED_FILE {
+                self.dropped_before = self.disk.read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+            } else if let Some(name) = FileName::parse(text) {
+                self.open_file(&path, name);
+            } else if text.strip_suffix(".new").and_then(FileName::parse).is_some() {
+                // A replacement that a crash has cut short. If it stays, it only takes room.
+                let _ = self.disk.remove(&path);
+            }
+        }
+        true
+    }
+
+    /// A version that a crash has cut short is left out.
+    fn open_file(&mut self, path: &Path, name: FileName) {
+        let mut stored = StoredFile::new(name);
+        let content = self.disk.open(path).and_then(|file| file.length().map(|length| FileContent::Disk(file, length)));
+        for block in content.iter().flat_map(FileContent::blocks) {
+            let Some(version) = block.head.completes else { continue };
+            if if stored.ends.is_empty() { !version.is_base } else { version.number != stored.version.number + 1 } {
+                break;
+            }
+            // After a power cut, a file may have its last length without its last bytes.
+            if !version.is_base && content.iter().any(|content| block.end() == content.length() && content.packed_rows(&block).is_none()) {
+                break;
+            }
+            stored.version = version;
+            stored.ends.push(block.end());
+        }
+        stored.is_damaged = stored.ends.is_empty();
+        self.files.insert(stored.name.id, stored);
+    }
+
+    pub(super) fn content(&self, file: &'_ StoredFile) -> io::Result<FileContent<'_>> {
+        match self.files.get(&file.name.id).and_then(|file| file.memory.as_deref()) {
+            Some(bytes) => Ok(FileContent::Memory(bytes)),
+            None => Ok(FileContent::Disk(self.disk.open(&self.path(&file.name)?)?, file.size())),
+        }
+    }
+
+    fn path(&self, name: &FileName) -> io::Result<PathBuf> {
+        Ok(self.folder.as_ref().ok_or(io::ErrorKind::Unsupported)?.join(name.to_string()))
+    }
+
+    /// Adds whole versions to a file, or replaces it if they begin with a base. Returns `false`, and changes nothing, if they are damaged or
+    /// do not follow what the file has.
+    pub(super) fn add(&mut self, name: &FileName, bytes: Vec<u8>) -> bool {
+        let Some(versions) = whole_versions(&bytes) else { return false };
+        let (first, last) = (versions[0].0, versions[versions.len() - 1].0);
+        let known = self.files.get(&name.id);
+        let follows = match known {
+            Some(file) if file.name != *name => false,
+            Some(file) if first.is_base => last.number > file.version.number || file.is_damaged && last.number == file.version.number,
+            Some(file) => !file.ends.is_empty() && first.number == file.version.number + 1,
+            None => first.is_base,
+        };
+        if follows {
+            self.write(name, bytes, &versions);
+        }
+        follows
+    }
+
+    fn write(&mut self, name: &FileName, bytes: Vec<u8>, versions: &[(FileVersion, u64)]) {
+        let mut file = self.files.remove(&name.id).unwrap_or_else(|| StoredFile::new(name.clone()));
+        let replaces = versions[0].0.is_base;
+        let offset = if replaces { 0 } else { file.size() };
+        if replaces {
+            file = StoredFile { is_open: file.is_open, ..StoredFile::new(name.clone()) };
+            file.memory = self.replace_on_disk(name, &bytes).is_err().then_some(bytes);
+        } else if let Some(memory) = &mut file.memory {
+            memory.extend_from_slice(&bytes);
+        } else if let Err(error) = self.append_on_disk(name, offset, &bytes) {
+            self.trouble = Some(error.to_string());
+            // What cannot be read back is zeros, and so is found damaged.
+            let before = self.content(&file).and_then(|content| content.read(0, offset as usize));
+            file.memory = Some([before.unwrap_or_else(|_| vec![0; offset as usize]), bytes].concat());
+        }
+        for (version, end) in versions {
+            file.version = *version;
+            file.ends.push(offset + end);
+        }
+        self.files.insert(name.id, file);
+    }
+
+    fn append_on_disk(&self, name: &FileName, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let file = self.disk.open(&self.path(name)?)?;
+        file.write_at(offset, bytes)?;
+        file.sync()
+    }
+
+    fn replace_on_disk(&mut self, name: &FileName, bytes: &[u8]) -> io::Result<()> {
+        let path = self.path(name)?;
+        let written = replace_file(&*self.disk, &path, bytes);
+        self.trouble = written.as_ref().err().map(ToString::to_string);
+        written
+    }
+
+    /// The next piece of what a member lacks of a file.
+    pub(super) fn piece(&self, fetch: &Fetch) -> Piece {
+        let Some(file) = self.files.get(&fetch.id).filter(|file| file.intact_version() > fetch.after) else { return Piece::default() };
+        let after = fetch.after.checked_sub(file.base()).map_or(0, |versions| file.ends[versions as usize]);
+        let offset = after.saturating_add(fetch.received).min(file.size());
+        let length = PIECE_SIZE.min(file.size() - offset);
+        match self.content(file).and_then(|content| content.read(offset, length as usize)) {
+            Ok(bytes) => Piece { name: file.name.to_string(), base: file.base(), bytes, is_last: offset + length == file.size() },
+            Err(_) => Piece::default(),
+        }
+    }
+
+    /// Whether there is room and need for a file of this time.
+    pub(super) fn takes(&self, resolution: Resolution, begins: u64, now: u64) -> bool {
+        begins >= self.dropped_before[resolution as usize].max(resolution.kept_since(now))
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        if let Some(path) = self.files.remove(&id).and_then(|file| self.path(&file.name).ok()) {
+            // A file that stays is found again at the next start.
+            let _ = self.disk.remove(&path);
+        }
+    }
+
+    /// Removes what is too old or has no room, compacts, and writes what the disk has not taken before.
+    pub(super) fn maintain(&mut self, size: u64, now: u64) {
+        self.expire(now);
+        for id in self.ids(|file| file.is_worth_compacting(now)).into_iter().take(8) {
+            self.compact(id);
+        }
+        for id in self.ids(|file| file.memory.is_some() && self.folder.is_some()) {
+            let Some(mut file) = self.files.remove(&id) else { continue };
+            file.memory.take_if(|bytes| self.replace_on_disk(&file.name, bytes).is_ok());
+            self.files.insert(id, file);
+            if self.trouble.is_some() {
+                break;
+            }
+        }
+        self.make_room(size);
+    }
+
+    fn ids(&self, is_meant: impl Fn(&StoredFile) -> bool) -> Vec<u64> {
+        self.files.values().filter(|file| is_meant(file)).map(|file| file.name.id).collect()
+    }
+
+    /// Days go one at a time, once an hour, so that a clock that jumps ahead takes little with it.
+    fn expire(&mut self, now: u64) {
+        let expired = self.ids(|file| !file.is_open && file.name.begins < file.name.resolution.kept_since(now));
+        let day_of =
+            |store: &Self, id: &u64| store.files.get(id).filter(|file| file.name.resolution == Resolution::Day).map(|it| it.name.begins);
+        let oldest_day = expired.iter().filter_map(|id| day_of(self, id)).min().filter(|_| now.abs_diff(self.expired_at) >= HOUR);
+        if oldest_day.is_some() {
+            self.expired_at = now;
+        }
+        for id in expired {
+            if day_of(self, &id).is_none_or(|day| Some(day) == oldest_day) {
+                self.remove(id);
+            }
+        }
+    }
+
+    /// Makes all versions one base.
+    fn compact(&mut self, id: u64) {
+        let Some(file) = self.files.get(&id) else { return };
+        let (name, version) = (file.name.clone(), FileVersion { is_base: true, ..file.version });
+        let Ok(content) = self.content(file) else { return };
+        let (mut rows, mut end) = (Vec::new(), 0);
+        for block in content.blocks() {
+            let Some(more) = content.rows(&block) else { break };
+            rows.extend_from_slice(&more);
+            end = block.end();
+        }
+        let is_whole = end == content.length();
+        drop(content);
+        if !is_whole {
+            return self.mark_damaged(id);
+        }
+        let bytes = blocks::encode(&rows, version);
+        let end = bytes.len() as u64;
+        self.write(&name, bytes, &[(version, end)]);
+    }
+
+    pub(super) fn mark_damaged(&mut self, id: u64) {
+        self.files.entry(id).and_modify(|file| file.is_damaged = true);
+    }
+
+    /// Hours and minutes may take half of the room, because bills are made from days.
+    fn make_room(&mut self, size: u64) {
+        let size = if self.folder.is_some() { size } else { size.min(MEMORY_MAX) };
+        let before = self.dropped_before;
+        self.drop_oldest(size / 2, FILES_MAX / 2, |file| file.name.resolution != Resolution::Day);
+        self.drop_oldest(size, FILES_MAX, |_| true);
+        self.drop_oldest(MEMORY_MAX, FILES_MAX, |file| file.memory.is_some());
+        if let Some(folder) = self.folder.as_ref().filter(|_| before != self.dropped_before) {
+            // Without it, reports after a restart do not say that these times are missing.
+            let _ = replace_file(&*self.disk, &folder.join(DROPPED_FILE), serde_json::json!(self.dropped_before).to_string().as_bytes());
+        }
+    }
+
+    fn drop_oldest(&mut self, size: u64, count: usize, is_meant: impl Fn(&StoredFile) -> bool) {
+        let meant = || self.files.values().filter(|file| is_meant(file));
+        let (mut used, mut files) = (meant().map(StoredFile::size).sum::<u64>(), meant().count());
+        if used <= size && files <= count {
+            return;
+        }
+        let mut oldest: Vec<_> = meant().filter(|file| !file.is_open).map(|file| (file.name.clone(), file.size())).collect();
+        oldest.sort_by_key(|(name, _)| (name.ends(), std::cmp::Reverse(name.resolution)));
+        for (name, freed) in oldest {
+            if used <= size && files <= count {
+                break;
+            }
+            (used, files) = (used - freed, files - 1);
+            let dropped = &mut self.dropped_before[name.resolution as usize];
+            *dropped = name.ends().max(*dropped);
+            self.remove(name.id);
+        }
+    }
+}
+
+/// Only the node's user may read it, because it has the names of clients.
+pub(super) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    match disk.replace_secret(path, bytes) {
+        // Opening a file creates its folder.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(path).map(drop).and_then(|()| disk.replace_secret(path, bytes)),
+        written => written,
+    }
+}
+
+/// Each with its end. `None` unless the bytes are one or more intact versions in a row.
+fn whole_versions(bytes: &[u8]) -> Option<Vec<(FileVersion, u64)>> {
+    let (content, mut versions) = (FileContent::Memory(bytes), Vec::<(FileVersion, u64)>::new());
+    for block in content.blocks() {
+        content.packed_rows(&block)?;
+        let Some(version) = block.head.completes else { continue };
+        let follows = versions.last().is_none_or(|(before, _)| !version.is_base && before.number + 1 == version.number);
+        versions.push((follows && (1..1 << 48).contains(&version.number)).then_some((version, block.end()))?);
+    }
+    (versions.last()?.1 == content.length()).then_some(versions)
+}

@@ -7,6 +7,7 @@
 //! limit.
 //!
 //! This file has the limiter's state and what it tells about itself. `admission.rs` decides about requests,
+//! `charge.rs` takes what they turn out to cost,
 //! `revisions.rs` follows the configuration, and `shared_keys.rs` does the part for keys that nodes count together.
 //! Limits on requests at once have no buckets: `places.rs` counts them, and `place_sync.rs` shares them with other nodes.
 
@@ -14,6 +15,7 @@ mod actor;
 mod admission;
 mod bucket;
 mod cell;
+mod charge;
 mod decision;
 mod inline_list;
 mod key;

@@ -46,6 +46,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// The longest that a key waits for charges that came after its requests were admitted. What it owes beyond that is dropped.
+pub const CARRIED_DEBT_MAX: Duration = Duration::from_secs(31 * 24 * 3_600);
+
 /// The rate and burst of a limit for each key, in tokens.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct RateTerms {
@@ -54,11 +57,14 @@ pub struct RateTerms {
     pub burst: f64,
     /// What a region may admit while it cannot hear the others.
     pub partitioned: PartitionPolicy,
+    /// Whether requests are charged after they were admitted. Such charges come in lumps, which no lease can pace and nothing predicts: nodes
+    /// are told the level after each, and a debt is kept until it is paid.
+    pub carries_debt: bool,
 }
 
 impl RateTerms {
     pub const fn new(rate: f64, burst: f64) -> Self {
-        Self { rate, burst, partitioned: PartitionPolicy::Share }
+        Self { rate, burst, partitioned: PartitionPolicy::Share, carries_debt: false }
     }
 
     pub fn from_message(written: limits::LimitTerms) -> Self {

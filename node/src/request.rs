@@ -14,6 +14,7 @@ pub(crate) mod connection_timer;
 mod context;
 mod cookies;
 mod cors;
+mod cost;
 pub(crate) mod delivery;
 mod early_answer;
 pub(crate) mod enqueue;
@@ -128,6 +129,7 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     when(caller_body::is_unneeded(&body, &admission), || caller_body::discard(&mut body, parts, context)).await;
     let Ok(admitted) = &mut admission else { return Box::pin(early_answer::respond(admission, parts, body, context)).await };
     when(caller_body::is_declared_empty(&body, parts, admitted), || caller_body::confirm_empty(&mut body, connection)).await?;
+    cost::begin(admitted, parts, context);
     let compression = ResponseCompression::of_route(admitted.live_route, parts);
     let mut action = prepare::action(admitted, parts, body, context);
     when(admitted.live_route.route.files.is_some(), || files::answer(&mut action, admitted, parts, context)).await?;
@@ -148,6 +150,7 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     };
 
     // Finish: changes the response for its caller.
+    cost::watch(&mut response, &action, context);
     when(grpc_call::is_open(&action, context), || grpc_call::finish(&mut action, &mut response, context)).await?;
     cache::finish(&mut response, admitted, context);
     when(bodies::changes_response(admitted.live_route), || bodies::change_response(&mut response, admitted, context)).await?;

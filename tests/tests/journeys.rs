@@ -30,6 +30,7 @@ mod journeys {
     mod concurrent_limits;
     mod connections;
     mod console;
+    mod cost;
     mod cut_regions;
     mod deadlines;
     mod described;

@@ -8,7 +8,10 @@
 //! that rounding never grants more than the rate. It grants less by at most `rate × 4 ns`: 0.4 % at a million tokens a
 //! second, and 0.0004 % at a thousand.
 
-use cluster::{limits::RateTerms, planted};
+use cluster::{
+    limits::{CARRIED_DEBT_MAX, RateTerms},
+    planted,
+};
 use config::Rate;
 use std::time::{Duration, Instant};
 
@@ -118,10 +121,10 @@ impl BucketRule {
     }
 
     /// The debt of a bucket with `left` tokens. `left` may be negative, down to one burst or half a second of the rate,
-    /// whichever is more. That bounds how long a key waits.
-    pub(crate) fn debt_for(self, left: f64) -> u64 {
+    /// whichever is more. That bounds how long a key waits. A limit that `carries_debt` goes further down.
+    pub(crate) fn debt_for(self, left: f64, carries_debt: bool) -> u64 {
         let RateTerms { rate, burst, .. } = self.terms();
-        let left = left.max(-burst.max(rate / 2.0));
+        let left = left.max(if carries_debt { -rate * CARRIED_DEBT_MAX.as_secs_f64() } else { -burst.max(rate / 2.0) });
         // A float beyond the range becomes the largest integer.
         ((burst - left).max(0.0) * self.interval as f64) as u64
     }

@@ -30,7 +30,7 @@
 use super::{
     // Imported through `super`, so that `interleavings.rs` can replace it with loom's.
     AtomicU64,
-    bucket::{BucketRule, BucketState, TickClock},
+    bucket::{BucketRule, BucketState, LAST_TICK, TickClock},
     key::KeyHash,
     lease::{LeaseBalance, PackedLease},
 };
@@ -129,6 +129,31 @@ impl BucketCell {
                 self.give_back(rule, state.generation(), cost);
                 Some(refusal(balance))
             }
+        }
+    }
+
+    /// Adds `ticks` to the debt of `key`'s bucket, up to `debt_max`, whatever it has left. `None` if the cell does not belong to the key.
+    pub(crate) fn charge(&self, key: KeyHash, now: u64, ticks: u64, debt_max: u64) -> Option<BucketState> {
+        loop {
+            let state = self.bucket();
+            if !self.belongs_to(key) {
+                return None;
+            }
+            let debt = state.debt(now).saturating_add(ticks).min(debt_max.max(state.debt(now)));
+            let generation = if state.full_at() < now { state.next_generation() } else { state }.generation();
+            let next = BucketState::new((now + debt).min(LAST_TICK), generation);
+            if self.swap(state, next) {
+                return Some(next);
+            }
+        }
+    }
+
+    /// Takes tokens from the balance of a lease that binds, also if it has too few.
+    pub(crate) fn charge_lease(&self, now: u64, cost: u64) {
+        let packed = self.packed_lease();
+        if packed.is_binding(now) {
+            let charged = |balance| Some(LeaseBalance(balance).accrued(packed.lease(), now, 0).minus(cost).0);
+            let _ = self.lease_balance.fetch_update(Relaxed, Relaxed, charged);
         }
     }
 

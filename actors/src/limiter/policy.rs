@@ -12,7 +12,7 @@ use std::{
     sync::{
         Arc, OnceLock,
         atomic::{
-            AtomicU32, AtomicU64,
+            AtomicBool, AtomicU32, AtomicU64,
             Ordering::{Acquire, Relaxed, Release},
         },
     },
@@ -142,6 +142,16 @@ impl LimitPolicy {
         self.is_quota.then(|| self.state.current_window.load().ticks_left(now))
     }
 
+    /// Announces that requests are [charged](super::Limiter::charge) after they were admitted. It holds for all routes and later revisions
+    /// of the limit, whose keys may still be in debt.
+    pub fn carry_debt(&self) {
+        self.state.carries_debt.store(true, Relaxed);
+    }
+
+    pub fn carries_debt(&self) -> bool {
+        self.state.carries_debt.load(Relaxed)
+    }
+
     pub fn is_store_backed(&self) -> bool {
         self.is_store_backed
     }
@@ -215,6 +225,8 @@ pub(crate) struct LimitState {
     stripes: [CounterStripe; 1 << STRIPE_BITS],
     overflow_cells: OnceLock<Box<[BucketCell]>>,
     pub(crate) current_window: CurrentWindow,
+    /// Whether any route has charged it afterwards, or could have. The registry reads it, too.
+    pub(crate) carries_debt: Arc<AtomicBool>,
     /// Counts of the previous state of this limit, for example under another quota window.
     before: LimitCounts,
 }
@@ -238,6 +250,7 @@ impl LimitState {
             stripes: Default::default(),
             overflow_cells: OnceLock::new(),
             current_window: CurrentWindow::default(),
+            carries_debt: Arc::default(),
             before,
         }
     }

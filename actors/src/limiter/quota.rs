@@ -33,7 +33,7 @@ use std::{
 const CLOCK_LEAD: u64 = 3_600 * TickClock::TICKS_PER_SECOND;
 
 /// Least distance between the clocks of two windows in ticks. No key can use as many tokens in one window.
-const WINDOW_DISTANCE: u64 = 1 << 40;
+pub(super) const WINDOW_DISTANCE: u64 = 1 << 40;
 
 /// If the wall clock goes back by no more than this, the previous window is not reopened.
 const CORRECTION_MAX: Duration = Duration::from_secs(3_600);

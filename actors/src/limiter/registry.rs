@@ -10,7 +10,10 @@ use cluster::{limits::RateTerms, planted};
 use config::{Limit, LimitName, LimitScope};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 /// Rules of removed limits that are kept. Beyond this number the oldest are dropped.
@@ -43,6 +46,7 @@ pub(super) struct RegisteredLimit {
     pub(super) rule: BucketRule,
     /// The id that other nodes use.
     pub(super) id: u64,
+    carries_debt: Arc<AtomicBool>,
 }
 
 pub(super) struct RuleChange {
@@ -54,7 +58,7 @@ pub(super) struct RuleChange {
 
 impl RegisteredLimit {
     pub(super) fn terms(&self) -> RateTerms {
-        RateTerms { partitioned: self.limit.partitioned, ..self.rule.terms() }
+        RateTerms { partitioned: self.limit.partitioned, carries_debt: self.carries_debt.load(Relaxed), ..self.rule.terms() }
     }
 }
 
@@ -96,7 +100,8 @@ impl LimitRegistry {
         if self.limits.contains_key(&number) && planted("first-terms-stay") {
             return;
         }
-        let before = self.limits.insert(number, RegisteredLimit { limit: Arc::new(limit.clone()), rule, id });
+        let carries_debt = Arc::clone(&policy.state().carries_debt);
+        let before = self.limits.insert(number, RegisteredLimit { limit: Arc::new(limit.clone()), rule, id, carries_debt });
         // The debt of a quota is the number of tokens used, so it stays right when the quota changes.
         if let Some(before) = before.map(|registered| registered.rule).filter(|before| limit.is_rate() && *before != rule) {
             let changed = || RuleChange { state: Arc::clone(policy.state()), before, rule };

@@ -32,7 +32,7 @@ impl Limiter {
     pub(super) fn request_report(&self, check: &LimitCheck<'_>, cell: &BucketCell, outcome: Result<BucketState, u64>, now: u64) {
         let nodes = self.counting_nodes.load(Relaxed);
         let rule = check.policy.rule();
-        let is_low = is_low_rate(rule, nodes.into());
+        let is_low = is_low_rate(rule, nodes.into()) || check.policy.carries_debt();
         if cell.packed_lease() == PackedLease::NONE {
             // A node that is alone reports nothing, except for a key that still has a lease.
             if nodes == 0 || !cell.is_watched() && self.report_queues.is_full(check.key) {
@@ -85,7 +85,7 @@ impl Limiter {
         let Some(policy) = self.current_policy(limit_key.limit) else { return };
         let (rule, state) = (policy.rule(), policy.state());
         let now = self.clock.ticks(now);
-        let time = now.saturating_add(rule.debt_for(level));
+        let time = now.saturating_add(rule.debt_for(level, policy.carries_debt()));
         self.table.with_assigned_cell(KeyHash::from_limit_key(limit_key), state, now, |assigned| match assigned {
             AssignedCell::Own(cell) if !cell.packed_lease().is_binding(now) => {
                 cell.raise_full_at(time);

@@ -117,7 +117,8 @@ impl UsageReporter {
         if watch.last_grant.is_some_and(|(_, before, _)| stamp.is_stale(before)) {
             return;
         }
-        let Some(RegisteredLimit { rule, .. }) = limiter.limit_by_number(watch.limit) else { return };
+        let Some(limit) = limiter.limit_by_number(watch.limit) else { return };
+        let (rule, carries_debt) = (limit.rule, limit.terms().carries_debt);
         let Some(cell) = limiter.table.find(key) else { return };
         watch.last_grant = Some((now, stamp, grant.level));
         cell.confirm(grant.confirmed);
@@ -127,7 +128,7 @@ impl UsageReporter {
             if grant.lease.portion > 0.0 && 2.0 * f64::from(grant.level) < -(rule.burst as f64) {
                 // A portion does not limit a key whose requests come in bursts. Such a key waits until its debt is
                 // paid.
-                cell.raise_full_at(ticks.saturating_add(rule.debt_for(grant.level.into())));
+                cell.raise_full_at(ticks.saturating_add(rule.debt_for(grant.level.into(), carries_debt)));
             }
         } else {
             let fallback = Lease { portion: 0.0, ..grant.lease };
@@ -135,7 +136,7 @@ impl UsageReporter {
             let unseen = (cell.admitted() as u32).wrapping_sub(grant.confirmed);
             let unseen = if unseen < u32::MAX / 2 { unseen } else { 0 };
             let left = f64::from(grant.level) - f64::from(unseen);
-            cell.raise_full_at(ticks.saturating_add(rule.debt_for(left)));
+            cell.raise_full_at(ticks.saturating_add(rule.debt_for(left, carries_debt)));
         }
     }
 
@@ -259,7 +260,7 @@ impl UsageReporter {
             cell.set_lease(PackedLease::NONE, 0.0, ticks);
             if let Some((at, _, level)) = watch.last_grant.filter(|_| held > 0.0) {
                 let gained = rule.terms().rate * now.saturating_duration_since(at).as_secs_f64();
-                cell.raise_full_at(ticks.saturating_add(rule.debt_for(f64::from(level) + gained)));
+                cell.raise_full_at(ticks.saturating_add(rule.debt_for(f64::from(level) + gained, limit.terms().carries_debt)));
             }
             cell.clear_flags(WATCHED | REPORT_DUE);
             return None;

@@ -11,7 +11,9 @@ mod status;
 
 pub use status::AccountStatus;
 
-use super::{ItemStamp, Lease, LeaseGrant, REPORT_TIMEOUT, RateTerms, RegionReport, UsageReport, fair_share, small_map::SmallMap};
+use super::{
+    CARRIED_DEBT_MAX, ItemStamp, Lease, LeaseGrant, REPORT_TIMEOUT, RateTerms, RegionReport, UsageReport, fair_share, small_map::SmallMap,
+};
 use crate::planted;
 use admitted_totals::AdmittedTotals;
 use config::PartitionPolicy;
@@ -422,7 +424,7 @@ impl Account {
 
     /// Advances the level to `now`, and computes this region's share.
     fn advance(&mut self, demand: f64, others: &BTreeMap<u32, f64>, context: &AccountContext, now: Instant) {
-        let RateTerms { rate, burst, .. } = self.terms;
+        let RateTerms { rate, burst, carries_debt, .. } = self.terms;
         let passed = now.saturating_duration_since(self.at).as_secs_f64();
         // A report covers everything before it, so predictions start at the report or the last step, whichever is
         // later.
@@ -471,7 +473,7 @@ impl Account {
         let gained = if !self.partitioned {
             let mut predicted = 0.0;
             // A few requests per second cannot be predicted: the account waits for the reports.
-            let is_predictable = |region: &&mut RegionUsage| region.demand > 0.0 && all > LEASE_DEMAND_MIN;
+            let is_predictable = |region: &&mut RegionUsage| region.demand > 0.0 && all > LEASE_DEMAND_MIN && !carries_debt;
             for region in self.regions.values_mut().filter(is_predictable) {
                 let more = region.demand.min(share_level) * unreported_seconds(region.last_report_at);
                 region.predicted += more;
@@ -486,7 +488,7 @@ impl Account {
         // is deep enough for what all reporting nodes can admit in the same instant. A caller therefore gains nothing
         // by sending requests to all of them again and again.
         let shallow = burst.max(rate / 2.0);
-        let floor = (burst * self.nodes.len() as f64).max(shallow);
+        let floor = if carries_debt { rate * CARRIED_DEBT_MAX.as_secs_f64() } else { (burst * self.nodes.len() as f64).max(shallow) };
         // Predictions alone never lower the level below `-shallow`, because the region may be gone.
         let next = if gained < 0.0 { (self.level + gained).max(self.level.min(-shallow)) } else { self.level + gained };
         self.level = next.clamp(-floor, ceiling.max(self.level.min(burst)));
@@ -496,7 +498,7 @@ impl Account {
         let RateTerms { rate, burst, .. } = self.terms;
         let (total_demand, rate) =
             if !self.partitioned { (demand + others.values().sum::<f64>(), rate) } else { (demand, self.share * rate) };
-        if total_demand <= LEASE_DEMAND_MIN {
+        if total_demand <= LEASE_DEMAND_MIN || self.terms.carries_debt {
             return false;
         }
         if self.saturated {
@@ -544,9 +546,9 @@ impl Account {
     }
 
     /// Whether the limit is so small that single tokens matter: every node that may get the next request has to know of
-    /// each token.
+    /// each token. So it is where one request may use up the limit.
     fn is_small(&self, nodes: usize) -> bool {
-        self.terms.rate < 5.0 && self.terms.burst < 4.0 * nodes.max(5) as f64
+        self.terms.carries_debt || self.terms.rate < 5.0 && self.terms.burst < 4.0 * nodes.max(5) as f64
     }
 }
 

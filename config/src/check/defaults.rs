@@ -6,6 +6,7 @@ use crate::{
     file::{
         RouteTable,
         auth::AuthChoice,
+        bodies::CostChoice,
         defaults::DefaultsTable,
         reader::TableMeta,
         reference::ExternalText,
@@ -42,7 +43,11 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) {
     with_default(&mut route.double_escape, "double_escape", &route.meta, &defaults.double_escape);
     with_default(&mut route.websocket, "websocket", &route.meta, &defaults.websocket);
     optional(&mut route.errors, &defaults.errors);
-    if !route.limit.0.is_empty() {
+    let has_cost = match defaults.cost.as_deref() {
+        Some(CostChoice::Reported(_)) => route.service.is_some() || route.split.is_some() || route.api.is_some(),
+        _ => !route.limit.0.is_empty(),
+    };
+    if has_cost {
         with_default(&mut route.cost, "cost", &route.meta, &defaults.cost);
     }
     // Nothing can be asked of callers that need no credential.

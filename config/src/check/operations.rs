@@ -1,6 +1,6 @@
 //! Makes a route for each operation of an OpenAPI document that a route can reach, and checks `operations`.
 
-use super::{ConfigDefinitions, auth, cache, limit};
+use super::{ConfigDefinitions, auth, cache, limit, route::cost};
 use crate::{
     ApiOperation, ApiSegment, OpenApiUse, PathRewrite, PathSegment, PathTemplatePart, Route, RouteAction, RouteDocument, RouteId,
     RouteOperation, RouteOperations,
@@ -98,11 +98,11 @@ fn with_settings(
     route.access = auth::access_rules(&table, &route.providers, r);
     route.cache = cache::policy(&table, &route.providers, Some(&route.request), r);
     auth::check_anonymous_limits(&own_limits, &route.providers, settings.limit.at, r);
+    let written = table.limit.0.iter().zip(&route.limits).chain(settings.limit.0.iter().zip(&own_limits));
+    let written: Vec<_> = written.map(|(text, limit)| (text.value.clone(), limit.clone())).collect();
     let own_limits: Vec<_> = own_limits.into_iter().filter(|own| route.limits.iter().all(|limit| limit.name != own.name)).collect();
     route.limits.extend(own_limits);
-    let cost = settings.cost.unwrap_or(table.cost);
-    route.cost = cost.get();
-    limit::check_cost(route.cost, cost.at, &route.limits, route.limits.is_empty(), r);
+    (route.cost, route.reported_cost) = cost::of_operation(settings.cost.as_ref(), &table, &route.limits, &written, r);
     route.named_headers = r.header_names.since(begun);
     Some(route)
 }

@@ -233,6 +233,7 @@ fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction, place: So
         enqueue: None,
         announcements: Vec::new(),
         cost: 1,
+        reported_cost: None,
         limit_headers: Vec::new(),
         importance: Default::default(),
         networks: Default::default(),

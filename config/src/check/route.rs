@@ -1,6 +1,7 @@
 //! Checks one `[[route]]` and builds its route.
 
 mod answers;
+pub(super) mod cost;
 mod matches;
 
 pub(super) use answers::unrouted_answers;
@@ -88,7 +89,7 @@ fn route(
         let message = "`importance` is given by plan, and this route has no authentication";
         r.problems.warning(codes::NO_EFFECT, table.importance.at, message).help("add [auth.NAME], or write one importance for all callers");
     }
-    limit::check_cost(table.cost.get(), table.cost.at, limits.as_deref().unwrap_or_default(), table.limit.0.is_empty(), r);
+    let (cost, reported_cost) = cost::of_route(table, limits.as_deref(), r);
     let services: Vec<&Arc<ServiceConfig>> = match &action {
         Some(RouteAction::Forward(forward)) => forward.split.iter().map(|(service, _)| service).collect(),
         _ => Vec::new(),
@@ -138,7 +139,8 @@ fn route(
         validate: table.validate.as_ref().map(|validate| Arc::new(validate.value.clone())),
         announcements: Vec::new(),
         limits,
-        cost: table.cost.get(),
+        cost,
+        reported_cost,
         limit_headers: table.limit_headers.iter().map(|headers| headers.value).collect(),
         importance: table.importance.0.clone(),
         networks: NetworkRules {

@@ -1,8 +1,11 @@
 //! The keys by which routes check and change bodies: `json`, `body`, `validate`, `openapi` and `operations`.
 
+mod cost;
+
+pub(crate) use cost::{CostChoice, CostTable};
+
 use super::{
     auth::{AuthChoice, RequiredValuesChoice},
-    quantity::BoundedInt,
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     reference::ExternalText,
     section::section,
@@ -80,7 +83,7 @@ section! {
         /// Limits that apply beside those of the route.
         limit: OneOrMany<SharedStr> = [],
         /// In place of the route's.
-        cost: BoundedInt<1, 1_000_000>,
+        cost: CostChoice,
         /// In place of the route's.
         auth: AuthChoice,
         /// In place of the route's.

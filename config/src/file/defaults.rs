@@ -3,10 +3,11 @@
 use super::{
     DeadlinesOverride, RetryOverride,
     auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
+    bodies::CostChoice,
     cache::CacheChoice,
     choice::{CookiesChoice, CorsChoice, ErrorsChoice, LinkRule, PathCase},
     overload::ImportanceChoice,
-    quantity::{BoundedInt, SizeOrUnlimited},
+    quantity::SizeOrUnlimited,
     reader::SharedStr,
     reference::ExternalText,
     section::section,
@@ -35,7 +36,7 @@ section! {
         /// As for a route. All routes share a named limit; one written as `"RATE … per KEY"` counts for each route separately.
         limit: OneOrMany<SharedStr>,
         /// As for a route.
-        cost: BoundedInt<1, 1_000_000>,
+        cost: CostChoice,
         /// As for a route.
         limit_headers: SpannedList<LimitHeaderFormat>,
         /// As for a route.

@@ -3,7 +3,7 @@
 use super::{
     KIB,
     auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
-    bodies::{JsonTable, OpenApiChoice, OperationTable, TemplateTable},
+    bodies::{CostChoice, JsonTable, OpenApiChoice, OperationTable, TemplateTable},
     cache::CacheChoice,
     choice::{CookiesChoice, CorsChoice, ErrorsChoice, FilesChoice, LinkRule, PathCase},
     endpoint::ServerName,
@@ -64,8 +64,8 @@ section! {
         errors: ErrorsChoice,
         /// Names of limits, or `"RATE[ burst N] per KEY[,KEY]"`. All of them must allow the request.
         limit: OneOrMany<SharedStr> = [],
-        /// Tokens that a request takes from each limit.
-        cost: BoundedInt<1, 1_000_000> = 1,
+        /// Tokens that a request takes from each limit, or a table that says where its response reports them.
+        cost: CostChoice = 1,
         /// Headers that tell callers their limits. `ratelimit`: `RateLimit` and `RateLimit-Policy`. `x-ratelimit`: `X-RateLimit-Limit`,
         /// `-Remaining` and `-Reset` in seconds from now, as Envoy and Kong send them. `x-ratelimit-epoch`: the same with `-Reset` as Unix
         /// time, as GitHub sends it. `[]`: only `Retry-After`.

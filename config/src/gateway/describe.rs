@@ -160,6 +160,7 @@ impl Route {
             enqueue,
             limits,
             cost,
+            reported_cost,
             limit_headers,
             importance,
             networks: NetworkRules { allow, deny },
@@ -238,7 +239,7 @@ impl Route {
             route["versions"] = shown.collect();
         }
         route["limits"] = json!(limits);
-        route["cost"] = json!(cost);
+        route["cost"] = reported_cost.as_ref().map_or_else(|| json!(cost), |reported| reported.describe());
         route["limit_headers"] = json!(limit_headers);
         route["auth"] = providers.iter().map(|provider| json!(provider.name)).collect();
         route["scopes"] = json!(scopes);

@@ -2,10 +2,12 @@
 
 mod answers;
 mod content_types;
+mod cost;
 
 pub(crate) use answers::ErrorSelector;
 pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileFolder};
 pub use content_types::content_type_of;
+pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ReportedCost};
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize, CachePolicy, Deadlines, Enqueue, HeaderEditValue,
@@ -46,6 +48,8 @@ pub struct Route {
     pub limits: Vec<Arc<Limit>>,
     /// Tokens that a request takes from each limit. At least 1.
     pub cost: u64,
+    /// The cost that responses report, which its limits count in place of `cost`.
+    pub reported_cost: Option<Arc<ReportedCost>>,
     /// Headers that tell callers their limits.
     pub limit_headers: Vec<LimitHeaderFormat>,
     pub importance: RouteImportance,

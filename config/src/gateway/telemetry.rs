@@ -125,6 +125,8 @@ log_fields! {
     Cache = "cache",
     NotStored = "not_stored",
     BodyProblem = "body_problem",
+    Cost = "cost",
+    CostBasis = "cost_basis",
     Limit = "limit",
     Client = "client",
     Key = "key",

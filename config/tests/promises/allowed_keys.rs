@@ -33,6 +33,9 @@ const PLAIN_KEYS: &str = "
     defaults.cors.origins defaults.limit defaults.listen defaults.request.add.* defaults.request.remove defaults.request.set.*
     defaults.response.add.* defaults.response.remove defaults.response.set.*
     defaults.cache.per defaults.cache.tags defaults.cache.vary route.[].cache.per route.[].cache.tags route.[].cache.vary route.[].purge
+    defaults.cost.header defaults.cost.json defaults.cost.limit defaults.cost.trailer
+    route.[].cost.header route.[].cost.json route.[].cost.limit route.[].cost.trailer route.[].operations.*.cost.header
+    route.[].operations.*.cost.json route.[].operations.*.cost.limit route.[].operations.*.cost.trailer
     limit.*.key limit.*.plan
     queue.*.deliver.service route.[].enqueue route.[].enqueue.group route.[].enqueue.headers route.[].enqueue.id route.[].enqueue.queue
     queue.*.credentials.audience queue.*.credentials.client_id queue.*.credentials.name queue.*.credentials.parameters.*

@@ -1,5 +1,6 @@
 //! Tells in words what became of one request.
 
+use crate::bodies::cost::CostBasis;
 use crate::{
     cache::outcome::{CacheResult, NotStored},
     protocol::error_codes,
@@ -18,6 +19,7 @@ pub(crate) fn lines(record: &Value) -> Vec<(&'static str, String)> {
     lines.extend(endpoints(record).into_iter().enumerate().map(|(number, line)| (if number == 0 { "endpoint" } else { "" }, line)));
     lines.extend(record["body_problem"].as_str().map(|problem| ("body", problem.replace(char::is_control, " "))));
     lines.push(("response", response(record)));
+    lines.extend(cost(record).map(|line| ("cost", line)));
     lines.push(("trace", or_dash(text(&record["trace_id"]))));
     lines
 }
@@ -74,6 +76,11 @@ fn route(record: &Value) -> String {
     let place = record["route_at"].as_str().map(|place| format!(" ({place})")).unwrap_or_default();
     let service = record["service"].as_str().map(|service| format!(", to service {service}")).unwrap_or_default();
     format!("{route}{place}{service}")
+}
+
+fn cost(record: &Value) -> Option<String> {
+    let basis = CostBasis::ALL.into_iter().find(|basis| record["cost_basis"] == basis.as_str())?;
+    Some(format!("{} ({})", record["cost"].as_u64()?, basis.text()))
 }
 
 fn limit(record: &Value) -> Option<String> {

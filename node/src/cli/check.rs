@@ -134,6 +134,8 @@ struct ConfigSummary {
 
 impl ConfigSummary {
     fn of(gateway: &GatewayConfig) -> Self {
+        let routes = gateway.routes.iter().flat_map(|route| [route].into_iter().chain(route.inner_routes()));
+        let costs: Vec<_> = routes.filter_map(|route| route.reported_cost.as_deref()).collect();
         let listeners = gateway.listeners.iter().map(|listener| (listener.name.to_string(), super::banner::listens(listener)));
         Self {
             revision: gateway.revision.to_string(),
@@ -142,7 +144,7 @@ impl ConfigSummary {
             endpoints: gateway.services.iter().map(|service| service.endpoints.len()).sum(),
             routes: gateway.routes.len(),
             has_documents: gateway.config.source == ::config::ConfigOrigin::Cluster,
-            limits: limits(gateway).map(|limit| (limit.name.to_string(), worst_case(limit))).collect(),
+            limits: limits(gateway).map(|limit| (limit.name.to_string(), worst_case(limit) + &overshoot(limit, &costs))).collect(),
         }
     }
 
@@ -165,6 +167,12 @@ fn limits(gateway: &GatewayConfig) -> impl Iterator<Item = &Arc<Limit>> {
     let mut seen = HashSet::new();
     let inline = gateway.routes.iter().flat_map(|route| [route].into_iter().chain(route.inner_routes())).flat_map(|route| &route.limits);
     gateway.limits.iter().chain(inline).filter(move |limit| seen.insert(limit.name.as_str()))
+}
+
+/// What a caller can get beyond a limit that counts costs which responses report.
+fn overshoot(limit: &Limit, costs: &[&::config::ReportedCost]) -> String {
+    let most = costs.iter().filter(|cost| cost.limits.contains(&limit.name)).map(|cost| cost.max - cost.min).max();
+    most.map(|most| format!("; counts reported costs, so each request in flight may add up to {most}")).unwrap_or_default()
 }
 
 /// What a limit admits for one key while all nodes can reach each other: the burst, the rate, and what a caller can get in addition by using

@@ -38,24 +38,25 @@ use tokio::{
 };
 
 /// Takes tokens from all keys or from none. The arguments of each key: the time between two tokens and the time that an empty bucket takes
-/// to fill, both in microseconds, the cost, and whether a refusal is enforced. Returns for each key whether it grants, and in how many
-/// microseconds its bucket is full.
+/// to fill, both in microseconds, the cost, and a sum of flags: 1 if a refusal is enforced, 2 if the bucket may be below empty, by 31 days at
+/// most, and 4 if the cost is taken whatever is left. Returns for each key whether it grants, and in how many microseconds its bucket is full.
 ///
 /// Lua counts in floats. Times start in 2026, so that they are exact to some nanoseconds; 0.01 covers the rounding.
 const TAKE: &str = r"
 local time = redis.call('TIME')
 local now = (time[1] - 1767225600) * 1000000 + time[2]
-local taken, full, grants = true, {}, {}
+local taken, full, grants, latest = true, {}, {}, {}
 for i = 1, #KEYS do
-  local interval, tolerance, cost, enforced = ARGV[4*i-3] + 0, ARGV[4*i-2] + 0, ARGV[4*i-1] + 0, ARGV[4*i]
-  full[i] = math.min(math.max(tonumber(redis.call('GET', KEYS[i]) or now) or now, now), now + tolerance)
-  grants[i] = full[i] - now + cost * interval <= tolerance + 0.01
-  if not grants[i] and enforced == '1' then taken = false end
+  local interval, tolerance, cost, flags = ARGV[4*i-3] + 0, ARGV[4*i-2] + 0, ARGV[4*i-1] + 0, ARGV[4*i] + 0
+  latest[i] = now + tolerance + (flags % 4 >= 2 and 31 * 86400e6 or 0)
+  full[i] = math.min(math.max(tonumber(redis.call('GET', KEYS[i]) or now) or now, now), latest[i])
+  grants[i] = flags >= 4 or full[i] - now + cost * interval <= tolerance + 0.01
+  if not grants[i] and flags % 2 == 1 then taken = false end
 end
 local answer = {}
 for i = 1, #KEYS do
   if taken and grants[i] then
-    full[i] = full[i] + ARGV[4*i-1] * ARGV[4*i-3]
+    full[i] = math.min(full[i] + ARGV[4*i-1] * ARGV[4*i-3], latest[i] + 0.01)
     redis.call('SET', KEYS[i], string.format('%.3f', full[i]), 'PX', math.ceil((full[i] - now) / 1000) + 1000)
   end
   answer[2*i-1] = grants[i] and 1 or 0
@@ -145,12 +146,22 @@ impl RedisStore {
 
     /// Takes from all of these limits or from none. `None` if Redis does not reply in time.
     pub(crate) async fn take(&self, takes: &[LimitCheck<'_>]) -> Option<Vec<RemoteVerdict>> {
+        self.run_take(takes, false).await
+    }
+
+    /// Takes what admitted requests have turned out to cost, also from buckets that have too little.
+    pub(crate) async fn charge(&self, charges: &[LimitCheck<'_>]) {
+        self.run_take(charges, true).await;
+    }
+
+    async fn run_take(&self, takes: &[LimitCheck<'_>], is_forced: bool) -> Option<Vec<RemoteVerdict>> {
         let (settings, connection) = (self.settings.load_full()?, self.connection.load_full()?);
         let mut script = self.script.prepare_invoke();
         for LimitCheck { policy, key, cost } in takes {
             let interval = policy.interval().as_nanos() as f64 / 1e3;
             script.key(limit_key(&settings, policy.name().as_str(), *key));
-            script.arg(interval).arg(interval * policy.burst() as f64).arg(*cost).arg(u8::from(!policy.is_shadow()));
+            let flags = u8::from(!policy.is_shadow()) + 2 * u8::from(policy.carries_debt()) + 4 * u8::from(is_forced);
+            script.arg(interval).arg(interval * policy.burst() as f64).arg(*cost).arg(flags);
         }
         let before = connection.misses.load(Relaxed);
         let mut link = connection.link.clone();

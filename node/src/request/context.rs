@@ -14,6 +14,7 @@ use crate::{
     request::{
         cache::AcceptedCaller,
         connection::ConnectionContext,
+        cost::PendingCost,
         environment::RequestEnvironment,
         forward::{self, Attempts, Caller, ForwardContext},
         head::CheckedRequest,
@@ -38,6 +39,8 @@ pub(crate) struct RequestContext {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) report: RequestReport,
     pub(crate) attempts: Attempts,
+    /// `None` unless the request was admitted to a route whose responses report their cost.
+    pub(super) cost: Option<Box<PendingCost>>,
     /// Where interim responses go, if the caller accepts any.
     pub(super) interims: Option<Arc<InterimResponses>>,
     /// Whether the caller has sent a call of gRPC.
@@ -67,6 +70,7 @@ impl RequestContext {
             Self {
                 report: RequestReport::new(connection, &snapshot, request),
                 attempts: Attempts::default(),
+                cost: None,
                 interims,
                 is_grpc: is_grpc(request.version, &request.method, &request.headers),
                 page_origin: None,
@@ -165,8 +169,11 @@ impl RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
-        let Self { connection, snapshot, report, attempts, .. } = self;
+        let Self { connection, snapshot, report, attempts, cost, .. } = self;
         let now = connection.environment.world.now();
+        if let Some(cost) = cost {
+            report.cost = Some(cost.settle(report.status.is_none(), attempts, &connection.environment, now));
+        }
         // The response is over, so an upload that goes on may not pause any more.
         if let Some(upload) = &attempts.upload {
             upload.forbid_pauses();

@@ -309,7 +309,7 @@ pub(crate) fn check_limits<'a>(
             result.checked_limits.get_or_insert_with(|| (0..index).collect());
             continue;
         }
-        let check = |key| LimitCheck { policy: &limited.policy, key, cost: live.route.cost };
+        let check = |key| LimitCheck { policy: &limited.policy, key, cost: live.cost_in_advance(index) };
         match (complete, limited.limit.missing) {
             (false, MissingKeyPolicy::Skip) => {
                 let several = keys.keys_of_repeated_values(limited).ok_or(Rejection::LimitKey)?;
@@ -340,7 +340,17 @@ pub(crate) fn check_limits<'a>(
 
 impl<'a> LimitResult<'a> {
     fn limit(&self, take: usize) -> &'a LiveLimit {
-        &self.live.limits[self.checked_limits.as_ref().map_or(take, |checked| checked[take])]
+        &self.live.limits[self.limit_index(take)]
+    }
+
+    fn limit_index(&self, take: usize) -> usize {
+        self.checked_limits.as_ref().map_or(take, |checked| checked[take])
+    }
+
+    /// Whether the route's limit with this index has counted the request. One in shadow mode has not if it would have refused it.
+    pub(super) fn is_granted_by(&self, limit: usize) -> bool {
+        let mut verdicts = self.decision.iter().flat_map(|decision| decision.verdicts()).enumerate();
+        verdicts.any(|(take, verdict)| verdict.granted() && self.limit_index(take) == limit)
     }
 
     /// The limit with the least left; `None` where no limit decided.

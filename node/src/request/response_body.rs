@@ -11,6 +11,7 @@ use crate::{
         cache::RelayedBody,
         compression::Compressor,
         connection_timer::{StalledResponse, has_fired},
+        cost::SharedMeter,
         files::FileBody,
         forward::{CallBody, InFlightGuard},
         grpc_call::TranslatedBody,
@@ -93,6 +94,11 @@ pub(crate) enum UpstreamBody {
         body: Box<UpstreamBody>,
         translation: Box<TranslatedBody>,
     },
+    /// Passes unchanged, while its cost is read from it.
+    Metered {
+        body: Box<UpstreamBody>,
+        meter: SharedMeter,
+    },
     /// Read by a fetch of the cache.
     Relayed(Box<RelayedBody>),
     File(Box<FileBody>),
@@ -117,6 +123,7 @@ impl Body for UpstreamBody {
             Self::Call(body) => body.is_end_stream(),
             Self::Compressed(body) => body.compressor.is_ended(),
             Self::Translated { translation, .. } => translation.is_finished(),
+            Self::Metered { body, .. } => body.is_end_stream(),
             Self::Relayed(body) => body.is_end_stream(),
             Self::File(body) => body.is_end_stream(),
             Self::Ended => true,
@@ -130,6 +137,7 @@ impl Body for UpstreamBody {
             Self::Call(body) => body.size_hint(),
             Self::Compressed(_) => SizeHint::default(),
             Self::Translated { .. } => SizeHint::default(),
+            Self::Metered { body, .. } => body.size_hint(),
             Self::Relayed(body) => body.size_hint(),
             Self::File(body) => body.size_hint(),
             Self::Ended => SizeHint::with_exact(0),
@@ -166,6 +174,7 @@ impl Body for UpstreamBody {
                     Err(error) => return Poll::Ready(Some(translation.break_off(error))),
                 }
             },
+            Self::Metered { body, meter } => body.poll_metered(meter, cx),
             Self::Relayed(body) => body.poll_frame(cx),
             Self::File(body) => body.poll_frame(cx),
             Self::Ended => Poll::Ready(None),
@@ -179,9 +188,28 @@ impl UpstreamBody {
         match self {
             Self::Call(body) => Some(body),
             Self::Compressed(body) => body.source.call(),
-            Self::Translated { body, .. } => body.call(),
+            Self::Translated { body, .. } | Self::Metered { body, .. } => body.call(),
             _ => None,
         }
+    }
+
+    fn translation(&mut self) -> Option<&mut TranslatedBody> {
+        match self {
+            Self::Translated { translation, .. } => Some(translation),
+            Self::Metered { body, .. } => body.translation(),
+            _ => None,
+        }
+    }
+
+    #[inline(never)]
+    fn poll_metered(&mut self, meter: &SharedMeter, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+        let frame = ready!(Pin::new(&mut *self).poll_frame(cx)).transpose()?;
+        let is_last = frame.as_ref().is_none_or(Frame::is_trailers) || self.is_end_stream();
+        meter.read(frame.as_ref(), is_last);
+        if self.is_end_stream() {
+            self.release();
+        }
+        Poll::Ready(frame.map(Ok))
     }
 
     /// Releases the connection, and returns it to its pool if it can carry another request.
@@ -243,12 +271,12 @@ impl StreamedBody {
                 if let Some(call) = self.upstream_body.call() {
                     call.broken_off(&error);
                 }
-                let error = match &mut self.upstream_body {
-                    UpstreamBody::Translated { translation, .. } => match translation.break_off(error) {
+                let error = match self.upstream_body.translation() {
+                    Some(translation) => match translation.break_off(error) {
                         Ok(told) => return Poll::Ready(Some(Ok(told))),
                         Err(error) => error,
                     },
-                    _ => error,
+                    None => error,
                 };
                 self.upstream_body = UpstreamBody::Ended;
                 self.failed = Some(Box::new(error));
@@ -371,6 +399,18 @@ impl ResponseBody {
             _ => self.source = ResponseSource::Whole(translation.translate(None).ok().flatten().and_then(|frame| frame.into_data().ok())),
         }
         self
+    }
+
+    /// Shows the meter each piece on its way to the caller.
+    pub(super) fn show_to(&mut self, meter: &SharedMeter) {
+        match &mut self.source {
+            ResponseSource::Whole(body) => meter.read(body.clone().map(Frame::data).as_ref(), true),
+            ResponseSource::Streamed(StreamedBody { upstream_body, .. }) => {
+                let body = Box::new(std::mem::replace(upstream_body, UpstreamBody::Ended));
+                *upstream_body = UpstreamBody::Metered { body, meter: meter.clone() };
+            }
+            ResponseSource::Shared(_) => unreachable!("a body is shared after its head is complete"),
+        }
     }
 
     /// Ends the request when this body ends.

@@ -8,6 +8,7 @@
 
 mod cache;
 mod cells;
+mod cost;
 mod exposition;
 mod families;
 mod family_series;
@@ -17,6 +18,7 @@ mod process;
 
 pub use cache::{CacheMetrics, RouteCacheMetrics};
 pub use cells::{Counter, Gauge, GaugeGuard};
+pub use cost::RouteCostMetrics;
 pub use exposition::CONTENT_TYPE;
 pub use families::*;
 pub use handles::*;

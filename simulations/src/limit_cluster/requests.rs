@@ -101,6 +101,17 @@ impl LimitCluster {
         }
     }
 
+    /// Has the limit count costs that are charged after the admission.
+    pub(crate) fn carry_debt(&self) {
+        self.nodes.iter().for_each(|node| node.policy.carry_debt());
+    }
+
+    /// Takes `cost` more at the node that has admitted a request of the first caller.
+    pub(crate) fn charge(&self, at: usize, cost: u64) {
+        let node = &self.nodes[at];
+        node.limiter.charge(&LimitCheck { policy: &node.policy, key: self.keys[0], cost }, self.start + self.now);
+    }
+
     /// Counts the replies of owners, and drops requests that have waited for too long.
     pub(super) fn collect_replies(&mut self) {
         let now = self.start + self.now;

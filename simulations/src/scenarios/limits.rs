@@ -3,6 +3,7 @@
 //! Each group of rows is a [`LimitCluster`], which runs the production types on a simulated network without nodes. The
 //! table is the trace. `docs/limits.md` gives the reasons for the bounds.
 
+mod costs;
 mod weeks;
 
 use crate::{
@@ -56,6 +57,7 @@ pub(super) fn run(seed: u64, size: Option<ClusterSize>, trace: &Trace) -> Vec<Vi
     table.strict_steady(8.0);
     table.strict_steady(20.0);
     table.quotas();
+    table.reported_costs();
     table.violations
 }
 

@@ -1,4 +1,4 @@
-//! What a route does to its answer beside the action: files, links, cookies and the bodies of errors.
+//! What a route does to its answer beside the action: files, its cost, links, cookies and the bodies of errors.
 
 use super::ExplainedAnswer;
 use crate::request::{Admission, EarlyAnswer, files, links::LinkMap};
@@ -20,6 +20,11 @@ pub(super) fn of(decision: Option<&Admission<'_>>, route: Option<&Route>, pages:
                 None => "no file is served for this path".to_string(),
             };
             add("files", effect);
+        }
+        if let Some(cost) = &route.reported_cost {
+            let limits: Vec<_> = cost.limits.iter().map(|name| name.as_str()).chain(["usage"]).collect();
+            let (source, min, max, limits) = (&cost.source, cost.min, cost.max, limits.join(", "));
+            add("cost", format!("{min} in advance, then up to {max} by the response's {source}; counted by {limits}"));
         }
         if let Some(links) = LinkMap::of(admitted) {
             add("links", format!("{}/ of the endpoint becomes {}/", links.inner, links.outer));

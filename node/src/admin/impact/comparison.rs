@@ -219,7 +219,7 @@ impl Comparison<'_> {
     /// The enforced limits that would count the request, and do not count it in the same way today.
     fn limits(&self, route: &Route) -> Vec<OpenQuestion> {
         let (before, after) = (&self.before.steps, &self.after.steps);
-        let old = before.route.as_ref().filter(|old| old.cost == route.cost);
+        let old = before.route.as_ref().filter(|old| old.cost == route.cost && old.reported_cost == route.reported_cost);
         let is_same = |limit: &Limit| {
             before.limits.contains(&limit.name) && old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)))
         };

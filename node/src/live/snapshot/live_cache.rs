@@ -75,6 +75,7 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
         files: _,
         limits: _,
         cost: _,
+        reported_cost: _,
         importance: _,
         operations: _,
         operation: _,

@@ -5,10 +5,12 @@ use crate::{
     live::{auth::LiveAuthMethod, loop_marks::LoopMarks},
     outbound::added_headers::added_names,
     protocol::field_values::{quoted_string, seconds_rounded_up},
-    telemetry::metrics::RouteMetrics,
+    telemetry::metrics::{RouteCostMetrics, RouteMetrics},
 };
 use actors::{limiter::LimitPolicy, overload::RouteLoad};
-use config::{AuthMethod, AuthRule, DirectResponse, KeyPart, LimitMode, ListenerConfig, RedirectAction, Route, RouteAction, RouteId};
+use config::{
+    AuthMethod, AuthRule, DirectResponse, KeyPart, LimitMode, ListenerConfig, RedirectAction, ReportedCost, Route, RouteAction, RouteId,
+};
 use http::HeaderValue;
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
@@ -40,6 +42,7 @@ pub(crate) struct LiveRoute {
     pub(crate) limit_policies: Option<HeaderValue>,
     pub(crate) cache: Option<Arc<LiveCache>>,
     pub(crate) bodies: Option<Arc<LiveBodies>>,
+    pub(crate) cost: Option<Arc<LiveCost>>,
     pub(crate) metrics: RouteMetrics,
     pub(crate) loop_marks: LoopMarks,
     /// Whether the route changes links, cookies or the bodies of errors in its endpoints' responses.
@@ -54,6 +57,14 @@ pub(crate) struct LiveLimit {
     pub(crate) policy: Arc<LimitPolicy>,
     /// The name as a structured field's string.
     pub(crate) quoted_name: String,
+}
+
+/// What a route whose responses report their cost has at hand.
+pub(crate) struct LiveCost {
+    pub(crate) settings: Arc<ReportedCost>,
+    /// For each of the route's `limits`, whether it counts this cost.
+    pub(crate) is_counted_by: Vec<bool>,
+    pub(crate) metrics: RouteCostMetrics,
 }
 
 #[derive(Clone)]
@@ -105,6 +116,12 @@ impl RouteSetup<'_> {
 impl LiveRoute {
     pub(crate) fn all_limits(&self) -> impl Iterator<Item = &LiveLimit> {
         self.limits.iter().chain(&self.concurrent_limits)
+    }
+
+    /// What a request takes from the one of `limits` with this index when it is admitted.
+    #[inline]
+    pub(crate) fn cost_in_advance(&self, limit: usize) -> u64 {
+        self.cost.as_ref().filter(|cost| cost.is_counted_by[limit]).map_or(self.route.cost, |cost| cost.settings.min)
     }
 
     /// The route, its versions, and the operations of either.
@@ -202,6 +219,12 @@ impl LiveRoute {
             })
             .partition(|live| live.limit.concurrent.is_some());
         let limit_policies = limit_policies(limits.iter());
+        let cost = route.reported_cost.clone().map(|settings| {
+            let counts = |live: &LiveLimit| settings.limits.contains(&live.limit.name);
+            limits.iter().filter(|live| counts(live)).for_each(|live| live.policy.carry_debt());
+            let (is_counted_by, metrics) = (limits.iter().map(counts).collect(), RouteCostMetrics::new(shared.metrics, route.id.as_str()));
+            Arc::new(LiveCost { settings, is_counted_by, metrics })
+        });
         let named = |live: &&Arc<LiveProvider>| route.providers.iter().any(|provider| provider.name == live.provider.name);
         let enforces = |live: &&Arc<LiveProvider>| live.provider.mode == LimitMode::Enforce;
         let mut own: Vec<_> = providers.iter().filter(named).cloned().collect();
@@ -245,6 +268,7 @@ impl LiveRoute {
             limit_policies,
             cache: None,
             bodies: LiveBodies::prepare(route, shared.metrics).map(Arc::new),
+            cost,
             metrics: setup.metrics(route),
             loop_marks: LoopMarks::new(node, route, listeners),
             adapts_responses: route.response.rewrites_links == Some(true) || route.response.cookies.is_some() || route.errors.is_some(),

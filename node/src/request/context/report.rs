@@ -1,6 +1,7 @@
 //! What is recorded of a request when it has ended: in metrics, the access log, the recent requests and traces.
 
 use crate::{
+    bodies::cost::Charge,
     cache::outcome::CacheOutcome,
     live::snapshot::{LiveRoute, Snapshot},
     protocol::caller_address::Scheme,
@@ -49,6 +50,8 @@ pub(crate) struct RequestReport {
     pub(super) limit: Option<config::LimitName>,
     /// What was left of the limit with the least, after this request.
     pub(crate) remaining: Option<RemainingLimit>,
+    /// What the request has cost, on a route whose responses report that.
+    pub(super) cost: Option<Charge>,
     /// `None` unless the route has a cache for the request.
     pub(crate) cache: Option<CacheOutcome>,
     /// Why a body or a parameter was refused, or would be outside shadow mode.
@@ -118,6 +121,7 @@ impl RequestReport {
             identity: None,
             limit: None,
             remaining: None,
+            cost: None,
             cache: None,
             body_problem: None,
             is_unread_request: false,
@@ -186,7 +190,7 @@ impl RequestReport {
             _ if status.is_server_error() || ended.attempts.broken_off.is_some() || is_call_failed() => UsageOutcome::Failed,
             _ => UsageOutcome::Served,
         };
-        let cost = route.filter(|_| outcome != UsageOutcome::Refused).map_or(0, |route| route.cost);
+        let cost = route.filter(|_| outcome != UsageOutcome::Refused).map_or(0, |route| self.cost.map_or(route.cost, |it| it.cost));
         let client = self
             .identity
             .as_ref()
@@ -238,6 +242,7 @@ impl RequestReport {
             attempts: &listed,
             cache: self.cache.as_ref().map(CacheOutcome::words),
             body_problem: self.body_problem.as_deref(),
+            cost: self.cost.map(|charge| (charge.cost, charge.basis.as_str())),
             limit: self.limit.as_ref().map(config::LimitName::as_str),
             client: self.identity.as_ref().map(|identity| &*identity.client.name),
             key: self.identity.as_ref().map(|identity| identity.credential.id()),

@@ -12,7 +12,7 @@ use crate::{
             error_json,
         },
     },
-    request::{RequestContext, ResponseBody, grpc_web::WebForm, prepare::PreparedAction, rejection::Rejection},
+    request::{RequestContext, ResponseBody, cost, grpc_web::WebForm, prepare::PreparedAction, rejection::Rejection},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header, response::Parts};
@@ -36,7 +36,7 @@ pub(in crate::request) async fn finish(
     let PreparedAction::Forward(forward) = action else { return Ok(()) };
     let answer = std::mem::replace(response, Response::new(ResponseBody::whole(Bytes::new())));
     *response = match forward.call.take() {
-        Some(call) => call.finish(answer, CallContext::of(context)).await?,
+        Some(call) => cost::watch_translated(call.finish(answer, CallContext::of(context)).await?, context),
         None => watch_upload(answer, CallContext::of(context)),
     };
     Ok(())

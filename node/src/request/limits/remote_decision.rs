@@ -37,9 +37,12 @@ impl LimitResult<'_> {
     /// the store. A later limit takes nothing if an earlier one refuses, and what this node took is given back.
     pub(crate) async fn decide_remotely(&mut self, deciders: &LimitDeciders<'_>) -> Result<(), Rejection> {
         let keys = std::mem::take(&mut self.undecided_keys);
-        let cost = self.live.route.cost;
-        let checks: Vec<LimitCheck<'_>> =
-            keys.iter().enumerate().map(|(check, key)| LimitCheck { policy: &self.limit(check).policy, key: *key, cost }).collect();
+        let cost = |check| self.live.cost_in_advance(self.limit_index(check));
+        let checks: Vec<LimitCheck<'_>> = keys
+            .iter()
+            .enumerate()
+            .map(|(check, key)| LimitCheck { policy: &self.limit(check).policy, key: *key, cost: cost(check) })
+            .collect();
         let select = |which: fn(&LimitCheck<'_>) -> bool| checks.iter().copied().filter(which).collect::<Vec<_>>();
         let mut verdicts: Vec<Option<LimitVerdict>> = vec![None; checks.len()];
         let mut record = |decided: &[LimitCheck<'_>], decision: &Decision| {
@@ -72,9 +75,8 @@ impl LimitResult<'_> {
         if !granted {
             held.cancel(deciders.world.now());
         }
-        let limit_index = |check| self.checked_limits.as_ref().map_or(check, |limits| limits[check]);
         let (checked_limits, verdicts): (Vec<usize>, Vec<LimitVerdict>) =
-            verdicts.into_iter().enumerate().filter_map(|(check, verdict)| Some((limit_index(check), verdict?))).unzip();
+            verdicts.into_iter().enumerate().filter_map(|(check, verdict)| Some((self.limit_index(check), verdict?))).unzip();
         self.checked_limits = Some(checked_limits);
         self.decision = Some(Box::new(Decision::from_verdicts(verdicts.into_iter())));
         if granted { Ok(()) } else { Err(Rejection::Limited(self.refusal())) }

@@ -62,6 +62,8 @@ pub struct AccessLogLine<'a> {
     pub cache: Option<(&'static str, Option<&'static str>)>,
     /// Why a body or a parameter was refused, or would be outside shadow mode.
     pub body_problem: Option<&'a str>,
+    /// What the request has cost and how that came about, on a route whose responses report it.
+    pub cost: Option<(u64, &'a str)>,
     /// The limit that refused.
     pub limit: Option<&'a str>,
     /// Name of the client, and id of its API key.
@@ -252,6 +254,10 @@ impl AccessLogPolicy {
             optional(out, b",\"not_stored\":", not_stored);
         }
         optional(out, b",\"body_problem\":", line.body_problem);
+        if let Some((cost, basis)) = line.cost {
+            count(out, b",\"cost\":", cost);
+            field(out, b",\"cost_basis\":", basis);
+        }
         optional(out, b",\"limit\":", line.limit);
         optional(out, b",\"client\":", line.client);
         optional(out, b",\"key\":", line.key);

@@ -155,6 +155,7 @@ fn write(log: &AccessLog, policy: &AccessLogPolicy, path: &str) {
         attempts: &[],
         cache: None,
         body_problem: None,
+        cost: None,
         limit: None,
         client: None,
         key: None,

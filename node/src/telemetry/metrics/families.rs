@@ -284,6 +284,10 @@ families! {
     /// What the tier of the region has answered: `found`, `fetch` (this node fetches for all), `nothing`, or `failed`.
     CACHE_REGION_QUESTIONS: Counter, Count, "shoal_cache_region_questions_total" { result: Fixed };
 
+    /// What requests have cost on routes whose responses report it. `basis` is `reported`, `capped`, `partial`, `missing`, `invalid` or `minimum`.
+    COST: Counter, Count, "shoal_cost_total" { route: Named(Route), basis: Fixed };
+    /// The requests that `shoal_cost_total` has counted.
+    COST_REQUESTS: Counter, Count, "shoal_cost_requests_total" { route: Named(Route), basis: Fixed };
     /// Requests on routes that check or change bodies: `invalid` ones, those that are so in `shadow` mode, a `request` or a `response` whose body cannot be read, and errors whose body was `dropped`.
     BODY_PROBLEMS: Counter, Count, "shoal_body_problems_total" { route: Named(Route), result: Fixed };
     /// Memory of the bodies that such routes hold and work on, of 256 MiB.

@@ -331,11 +331,14 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
 fn remove_body_settings(table: &mut Table) {
     fn remove_from(table: &mut Table) {
         table.retain(|key, _| !matches!(key, "openapi" | "operations" | "validate"));
+        // The endpoints of scenes report no cost.
+        table.retain(|key, value| key != "cost" || !value.is_table());
         for (_, side) in table.iter_mut().filter(|(key, _)| matches!(key.as_str(), "request" | "response")) {
             side.as_table_mut().into_iter().for_each(|side| side.retain(|key, _| !matches!(key, "json" | "body")));
         }
     }
     tables(table, "service").for_each(|(_, service)| remove_from(service));
+    table.get_mut("defaults").and_then(Value::as_table_mut).into_iter().for_each(remove_from);
     tables(table, "api").flat_map(|(_, api)| tables(api, "versions")).for_each(|(_, version)| remove_from(version));
     table.get_mut("route").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_table_mut).for_each(remove_from);
 }

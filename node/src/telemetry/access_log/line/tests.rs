@@ -129,6 +129,7 @@ fn line(headers: &HeaderMap) -> AccessLogLine<'_> {
         upstream: None,
         cache: None,
         body_problem: None,
+        cost: None,
         retries: 0,
         attempts: &[],
         limit: None,

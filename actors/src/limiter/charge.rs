@@ -1,0 +1,37 @@
+//! Takes what a request has turned out to cost, after it was admitted. Nothing can be refused any more, so a bucket may go below empty: its
+//! key is then refused until the rate has paid the debt, or until the next window of a quota begins.
+
+use super::{LimitCheck, Limiter, bucket::ticks, key::KeyHash, quota::WINDOW_DISTANCE, table::AssignedCell};
+use cluster::limits::CARRIED_DEBT_MAX;
+use std::time::Instant;
+
+impl Limiter {
+    /// Takes `check.cost` more, and has other nodes told. It counts as no further request.
+    pub fn charge(&self, check: &LimitCheck<'_>, now: Instant) {
+        let LimitCheck { policy, key, cost } = *check;
+        let now = self.clock.ticks(now);
+        let (rule, time, table) = (policy.rule(), policy.bucket_time(now), self.table_of(policy));
+        let debt_max = if policy.is_quota() { WINDOW_DISTANCE - 1 } else { rule.tolerance + ticks(CARRIED_DEBT_MAX) };
+        let price = cost.saturating_mul(rule.interval);
+        let own = table.visit(key, |cell| Some((cell, cell.charge(key, time, price, debt_max)?)));
+        // The bucket may have been full, and its cell reclaimed, while the response went on.
+        let own = own.or_else(|| {
+            table.with_assigned_cell(key, policy.state(), now, |assigned| match assigned {
+                AssignedCell::Own(cell) => Some((cell, cell.charge(key, time, price, debt_max)?)),
+                AssignedCell::Overflow(cell) => {
+                    // Other keys wait for this bucket, too, so it goes no further than empty.
+                    cell.charge(KeyHash::OVERFLOW, time, price, rule.tolerance);
+                    None
+                }
+            })
+        });
+        let Some((cell, state)) = own else { return };
+        cell.count_admitted(cost);
+        if policy.is_quota() {
+            self.mark_quota_used(check, cell);
+        } else if policy.is_leased() {
+            cell.charge_lease(now, cost);
+            self.request_report(check, cell, Ok(state), now);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Checks `cost` against the limits and the action of its route.
+
+use crate::{
+    COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, JsonPath, JsonStep, Limit, ReportedCost,
+    check::limit::check_cost,
+    file::{
+        ConfigReader, RouteTable,
+        bodies::{CostChoice, CostTable},
+        closest_match,
+        value::OneOrMany,
+    },
+    problem::codes,
+    source_text::{Span, Spanned},
+};
+use http::HeaderName;
+use std::sync::Arc;
+
+/// `cost` and `reported_cost` of a route.
+type CheckedCost = (u64, Option<Arc<ReportedCost>>);
+
+/// A limit, and the text by which its route names it.
+type WrittenLimit = (Arc<str>, Arc<Limit>);
+
+/// `limits` is `None` if they have errors.
+pub(super) fn of_route(table: &RouteTable, limits: Option<&[Arc<Limit>]>, r: &mut ConfigReader<'_>) -> CheckedCost {
+    let all = limits.unwrap_or_default();
+    let cost = match &table.cost.value {
+        CostChoice::Fixed(cost) => {
+            check_cost(*cost, table.cost.at, all, table.limit.0.is_empty(), r);
+            return (*cost, None);
+        }
+        CostChoice::Reported(cost) => cost,
+    };
+    if table.service.is_none() && table.split.is_none() && table.api.is_none() {
+        let message = "this `cost` is read from responses of endpoints, and the route has no service";
+        r.problems.warning(codes::NO_EFFECT, table.cost.at, message).help("write a number, or take it away");
+    }
+    let written: Vec<_> = table.limit.0.iter().zip(all).map(|(text, limit)| (text.value.clone(), limit.clone())).collect();
+    // A default also applies to routes that have turned their limits off.
+    let checks_names = limits.is_some() && (table.meta.is_written("cost") || !all.is_empty());
+    (1, reported(cost, table.cost.at, &written, checks_names, r))
+}
+
+/// `limits` and `written` have those of the route and of the operation.
+pub(in crate::check) fn of_operation(
+    own: Option<&Spanned<CostChoice>>,
+    table: &RouteTable,
+    limits: &[Arc<Limit>],
+    written: &[WrittenLimit],
+    r: &mut ConfigReader<'_>,
+) -> CheckedCost {
+    let choice = own.unwrap_or(&table.cost);
+    match &choice.value {
+        CostChoice::Fixed(cost) => {
+            check_cost(*cost, choice.at, limits, limits.is_empty(), r);
+            (*cost, None)
+        }
+        CostChoice::Reported(cost) => (1, reported(cost, choice.at, written, own.is_some(), r)),
+    }
+}
+
+fn reported(
+    table: &CostTable,
+    at: Span,
+    written: &[WrittenLimit],
+    checks_names: bool,
+    r: &mut ConfigReader<'_>,
+) -> Option<Arc<ReportedCost>> {
+    let (min, max): (u64, u64) = (table.min.get(), table.max.get());
+    if min > max {
+        r.problems
+            .error(codes::CONTRADICTION, table.max.at, format!("`max` is below `min`, which is {min}"))
+            .help("raise it, or lower `min`");
+    } else if let Some(missing) = table.missing.filter(|missing| !(min..=max).contains(&missing.get())) {
+        let message = format!("`missing` lies outside `min` and `max`, which are {min} and {max}");
+        r.problems.error(codes::CONTRADICTION, missing.at, message).help("write a number between them");
+    }
+    let names = table.limit.as_ref().map(|names| &names.0);
+    names.into_iter().flatten().filter(|_| checks_names).for_each(|name| check_name(name, written, r));
+    let mut counting: Vec<Arc<Limit>> = Vec::new();
+    for (text, limit) in written.iter().filter(|(_, limit)| limit.concurrent.is_none()) {
+        if names.is_none_or(|names| names.iter().any(|name| name.value == *text)) && counting.iter().all(|it| it.name != limit.name) {
+            counting.push(limit.clone());
+        }
+    }
+    check_cost(min, table.min.at, &counting, false, r);
+    let limits = counting.iter().map(|limit| limit.name.clone()).collect();
+    let missing = table.missing.map(|missing| missing.get());
+    Some(Arc::new(ReportedCost { source: source(table, at, r)?, limits, min, max, missing }))
+}
+
+fn check_name(name: &Spanned<Arc<str>>, written: &[WrittenLimit], r: &mut ConfigReader<'_>) {
+    match written.iter().find(|(text, _)| *text == name.value) {
+        Some((_, limit)) if limit.concurrent.is_some() => {
+            let message = format!("limit `{}` counts requests in flight, and no cost", limit.name);
+            r.problems.error(codes::CONTRADICTION, name.at, message).help("name a limit with a `rate` or a `quota`");
+        }
+        Some(_) => {}
+        None => {
+            let near = closest_match(name, written.iter().map(|(text, _)| &**text));
+            let near = near.map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
+            let message = format!("`{}` is not among the limits of the route{near}", name.value);
+            r.problems.error(codes::UNKNOWN_LIMIT, name.at, message).help("write it in the route's `limit`, too");
+        }
+    }
+}
+
+fn source(table: &CostTable, at: Span, r: &mut ConfigReader<'_>) -> Option<CostSource> {
+    const ONE: &str = "write one of tokens = \"openai\", json = \"usage.units\", header = \"x-cost\" and trailer = \"x-cost\"";
+    let (source, count, at) = match (&table.tokens, &table.json, &table.header, &table.trailer) {
+        (Some(api), None, None, None) => return Some(CostSource::Json(api.fields())),
+        (None, Some(terms), None, None) => {
+            terms.0.iter().flat_map(|term| &term.value.0).for_each(|path| check_path(path, r));
+            let paths: Vec<Vec<_>> = terms.0.iter().map(|term| term.value.0.iter().map(|path| path.value.clone()).collect()).collect();
+            let count = paths.iter().map(Vec::len).sum();
+            (CostSource::Json(CostFields { terms: paths, texts: Vec::new(), api: None }), count, terms.at)
+        }
+        (None, None, Some(names), None) => (CostSource::Headers(header_names(names, r)), names.0.len(), names.at),
+        (None, None, None, Some(names)) => (CostSource::Trailers(header_names(names, r)), names.0.len(), names.at),
+        (None, None, None, None) => {
+            if table.meta.is_valid() {
+                r.problems.error(codes::MISSING_KEY, at, "this `cost` does not say where responses report it").help(ONE);
+            }
+            return None;
+        }
+        _ => {
+            r.problems.error(codes::EXCLUSIVE_KEYS, at, "a `cost` is read from one of `tokens`, `json`, `header` and `trailer`").help(ONE);
+            return None;
+        }
+    };
+    if !(1..=COST_PATHS_MAX).contains(&count) && table.meta.is_valid() {
+        let message = format!("a cost is read from 1 to {COST_PATHS_MAX} places, not {count}");
+        r.problems.error(codes::OUT_OF_RANGE, at, message).help("name the places whose numbers make up the cost");
+    }
+    Some(source)
+}
+
+fn check_path(path: &Spanned<JsonPath>, r: &mut ConfigReader<'_>) {
+    if path.0.contains(&JsonStep::AnyDepth) {
+        let message = "with `**`, data that a response repeats from its request could set the cost";
+        r.problems.error(codes::BAD_JSON_PATH, path.at, message).help("list the places, as in [[\"usage.units\", \"result.usage.units\"]]");
+    } else if path.0.iter().any(|step| matches!(step, JsonStep::Name(name) if name.len() > COST_PATH_NAME_MAX)) {
+        let message = format!("a name in the path of a cost has at most {COST_PATH_NAME_MAX} bytes");
+        r.problems.error(codes::BAD_JSON_PATH, path.at, message).help("write `*` in its place");
+    }
+}
+
+fn header_names(names: &OneOrMany<Arc<str>>, r: &mut ConfigReader<'_>) -> Vec<HeaderName> {
+    let parse = |name: &Spanned<Arc<str>>| r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some);
+    names.0.iter().filter_map(parse).collect()
+}

@@ -1,0 +1,180 @@
+//! Decides what a request costs, from what its response reports and from how it has ended.
+//!
+//! A body is read in pieces of any size and none is kept: `unpacker` undoes its compression, `events` finds the JSON in it, and `fields` the
+//! numbers in that.
+
+mod events;
+mod fields;
+mod unpacker;
+
+use super::content_head::ContentHead;
+use config::{CostSource, ReportedCost};
+use events::EventReader;
+use http::{HeaderMap, HeaderName, StatusCode};
+use std::sync::Arc;
+use unpacker::Unpacker;
+
+/// A rule of thumb for English text.
+const BYTES_PER_TOKEN: u64 = 4;
+
+pub(crate) struct CostMeter {
+    settings: Arc<ReportedCost>,
+    /// `None` until an endpoint's response to this request has begun.
+    status: Option<StatusCode>,
+    /// From headers or trailers.
+    reported: Reported,
+    body: Option<Unpacker>,
+    is_complete: bool,
+}
+
+/// What a response has said so far.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+struct Reported {
+    /// `None` if it has had no number.
+    sum: Option<u64>,
+    /// Whether it has had something else in the place of a number, or could not be unpacked.
+    has_invalid: bool,
+    /// An estimate for the text that has come since the last number.
+    uncounted_tokens: u64,
+}
+
+/// What the response does not tell of its request.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct RequestEnd {
+    /// Whether the caller has left while an endpoint worked on the request, before the head of the response.
+    pub(crate) is_abandoned: bool,
+    pub(crate) is_failed_call: bool,
+    pub(crate) bytes_in: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Charge {
+    /// Between `min` and `max` of the route.
+    pub(crate) cost: u64,
+    pub(crate) basis: CostBasis,
+}
+
+/// How a cost came about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CostBasis {
+    Reported,
+    Capped,
+    Partial,
+    Missing,
+    Invalid,
+    Minimum,
+}
+
+impl CostBasis {
+    pub(crate) const ALL: [Self; 6] = [Self::Reported, Self::Capped, Self::Partial, Self::Missing, Self::Invalid, Self::Minimum];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        self.words().0
+    }
+
+    /// For operators.
+    pub(crate) fn text(self) -> &'static str {
+        self.words().1
+    }
+
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Reported => ("reported", "as the response reported"),
+            Self::Capped => ("capped", "the route's `max`: the response reported more"),
+            Self::Partial => ("partial", "the response was cut short before its last count"),
+            Self::Missing => ("missing", "the response reported none"),
+            Self::Invalid => ("invalid", "what the response reported is negative, no number, or cannot be unpacked"),
+            Self::Minimum => ("minimum", "the route's `min`: the request failed, or no endpoint worked on it"),
+        }
+    }
+}
+
+impl CostMeter {
+    pub(crate) fn new(settings: Arc<ReportedCost>) -> Self {
+        Self { settings, status: None, reported: Reported::default(), body: None, is_complete: false }
+    }
+
+    /// Returns whether the body has to be read, too.
+    pub(crate) fn read_head(&mut self, status: StatusCode, headers: &HeaderMap) -> bool {
+        self.status = Some(status);
+        match &self.settings.source {
+            CostSource::Headers(names) => (self.reported, self.is_complete) = (Reported::in_fields(names, headers), true),
+            // A call of gRPC without a message has its trailers in the head.
+            CostSource::Trailers(names) => self.reported = Reported::in_fields(names, headers),
+            CostSource::Json(_) => {
+                self.body = ContentHead::of(headers).coding.and_then(|it| Unpacker::new(it, EventReader::new(self.settings.clone())));
+                self.reported.has_invalid = self.body.is_none();
+            }
+        }
+        !self.is_complete
+    }
+
+    pub(crate) fn read_data(&mut self, data: &[u8]) {
+        self.body.iter_mut().for_each(|body| body.read(data));
+    }
+
+    pub(crate) fn read_trailers(&mut self, trailers: &HeaderMap) {
+        if let CostSource::Trailers(names) = &self.settings.source
+            && names.iter().any(|name| trailers.contains_key(name))
+        {
+            self.reported = Reported::in_fields(names, trailers);
+        }
+    }
+
+    /// The endpoint has sent all of the response.
+    pub(crate) fn end(&mut self) {
+        self.is_complete = true;
+    }
+
+    pub(crate) fn charge(&self, end: RequestEnd) -> Charge {
+        let ReportedCost { min, max, missing, .. } = *self.settings;
+        let Reported { sum, has_invalid, uncounted_tokens } = self.body.as_ref().map_or(self.reported, Unpacker::reported);
+        let is_served = self.status.map_or(end.is_abandoned, |status| status.as_u16() < 300);
+        let (cost, basis) = match sum {
+            Some(sum) if sum > max => (max, CostBasis::Capped),
+            // A stream may also end properly with an event that reports an error in the place of its last count.
+            Some(sum) if uncounted_tokens > 0 => (sum + uncounted_tokens, CostBasis::Partial),
+            Some(sum) if !has_invalid => (sum, CostBasis::Reported),
+            None if !is_served || end.is_failed_call => (min, CostBasis::Minimum),
+            _ => {
+                // Without text, a complete response of a model's API is one that has no tokens, such as that to an upload.
+                let has_prompt = self.has_model() && (uncounted_tokens > 0 || !self.is_complete);
+                let unknown = missing.unwrap_or(if has_prompt { end.bytes_in.div_ceil(BYTES_PER_TOKEN) } else { min });
+                let basis = match has_invalid {
+                    true => CostBasis::Invalid,
+                    false if self.is_complete => CostBasis::Missing,
+                    false => CostBasis::Partial,
+                };
+                (unknown.max(sum.unwrap_or(0)) + uncounted_tokens, basis)
+            }
+        };
+        Charge { cost: cost.clamp(min, max), basis }
+    }
+
+    fn has_model(&self) -> bool {
+        matches!(&self.settings.source, CostSource::Json(fields) if fields.api.is_some())
+    }
+}
+
+impl Reported {
+    fn in_fields(names: &[HeaderName], fields: &HeaderMap) -> Self {
+        let mut reported = Self::default();
+        for value in names.iter().filter_map(|name| fields.get_all(name).iter().next_back()) {
+            match parse_cost(value.as_bytes()) {
+                Some(cost) => reported.sum = Some(reported.sum.unwrap_or(0).saturating_add(cost)),
+                None => reported.has_invalid = true,
+            }
+        }
+        reported
+    }
+}
+
+/// A decimal number that is not negative, rounded up. One beyond the range becomes the largest.
+fn parse_cost(text: &[u8]) -> Option<u64> {
+    // Rust would also take `inf` and `NaN`.
+    let text = str::from_utf8(text.trim_ascii()).ok().filter(|text| text.starts_with(|first: char| first.is_ascii_digit()))?;
+    text.parse::<f64>().ok().map(|number| number.ceil() as u64)
+}
+
+#[cfg(test)]
+mod tests;

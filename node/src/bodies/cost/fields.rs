@@ -1,0 +1,235 @@
+//! Finds the numbers of a cost in JSON that comes in pieces. It keeps one name or number at a time, and a level for each step of a path.
+//!
+//! It does not check the JSON. Of several values at the paths of one number, the last one above zero counts: streams repeat running totals,
+//! and some end with zeros for what they have reported before.
+
+use super::{BYTES_PER_TOKEN, Reported, parse_cost};
+use config::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, JsonPath, JsonStep, ReportedCost};
+use std::sync::Arc;
+
+/// Enough for the longest name with an escape for each byte.
+const WORD_MAX: usize = 6 * COST_PATH_NAME_MAX;
+
+/// One bit for each path, in the order of [`paths`].
+type PathSet = u32;
+const _: () = assert!(COST_PATHS_MAX <= PathSet::BITS as usize);
+
+pub(super) struct FieldReader {
+    settings: Arc<ReportedCost>,
+    /// By term: its number, or `Err` if it has had only something else.
+    terms: Vec<Option<Result<u64, ()>>>,
+    uncounted_tokens: u64,
+    /// Whether this event has had a number, which also covers the text after it.
+    has_count: bool,
+    /// The open objects and lists that a path leads into.
+    levels: Vec<Level>,
+    /// How many are open within those, which no path leads into.
+    skipped: u64,
+    /// The paths that lead to or through the next value.
+    next: PathSet,
+    expects_name: bool,
+    token: Token,
+    /// The start of the current name or value if it is of interest, and its whole length.
+    word: Vec<u8>,
+    length: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Level {
+    paths: PathSet,
+    is_object: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Token {
+    None,
+    Text,
+    /// After a backslash in a text.
+    Escape,
+    /// A number, `true`, `false` or `null`.
+    Bare,
+}
+
+impl FieldReader {
+    pub(super) fn new(settings: Arc<ReportedCost>) -> Self {
+        Self {
+            terms: vec![None; fields(&settings).terms.len()],
+            settings,
+            uncounted_tokens: 0,
+            has_count: false,
+            levels: Vec::new(),
+            skipped: 0,
+            next: PathSet::MAX,
+            expects_name: false,
+            token: Token::None,
+            word: Vec::new(),
+            length: 0,
+        }
+    }
+
+    pub(super) fn reported(&self) -> Reported {
+        let sum = self.terms.iter().flatten().flatten().copied().reduce(u64::saturating_add);
+        Reported { sum, has_invalid: self.terms.contains(&Some(Err(()))), uncounted_tokens: self.uncounted_tokens }
+    }
+
+    /// Expects a new value, whatever was left open, so that a damaged event does not hide those after it.
+    pub(super) fn start_over(&mut self) {
+        self.levels.clear();
+        (self.skipped, self.next, self.expects_name, self.token) = (0, PathSet::MAX, false, Token::None);
+    }
+
+    pub(super) fn read(&mut self, mut bytes: &[u8]) {
+        while let [first, rest @ ..] = bytes {
+            bytes = match self.token {
+                Token::Text => self.read_text(bytes),
+                Token::Escape => {
+                    self.keep(&[*first]);
+                    self.token = Token::Text;
+                    rest
+                }
+                Token::Bare if is_bare(*first) => {
+                    self.keep(&[*first]);
+                    rest
+                }
+                Token::Bare => {
+                    self.end_word();
+                    bytes
+                }
+                Token::None => {
+                    self.read_between(*first);
+                    rest
+                }
+            };
+        }
+    }
+
+    fn read_text<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
+        let (plain, rest) = bytes.split_at(memchr::memchr3(b'"', b'\\', b'\n', bytes).unwrap_or(bytes.len()));
+        self.keep(plain);
+        match rest.first() {
+            None => return rest,
+            Some(b'"') => self.end_word(),
+            Some(b'\\') => {
+                self.keep(b"\\");
+                self.token = Token::Escape;
+            }
+            // No text has a line break, so this line of a stream was cut off.
+            Some(_) => self.start_over(),
+        }
+        &rest[1..]
+    }
+
+    fn read_between(&mut self, byte: u8) {
+        match byte {
+            b'"' => self.begin_word(Token::Text),
+            b'{' | b'[' => self.open(byte == b'{'),
+            b'}' | b']' => {
+                if self.skipped > 0 {
+                    self.skipped -= 1;
+                } else {
+                    self.levels.pop();
+                }
+                (self.next, self.expects_name) = (if self.levels.is_empty() && self.skipped == 0 { PathSet::MAX } else { 0 }, false);
+            }
+            b',' if self.skipped == 0 => self.begin_entry(),
+            _ if is_bare(byte) => {
+                self.begin_word(Token::Bare);
+                self.keep(&[byte]);
+            }
+            _ => {}
+        }
+    }
+
+    fn open(&mut self, is_object: bool) {
+        let depth = self.levels.len();
+        self.has_count &= self.skipped > 0 || self.levels.iter().any(|level| level.is_object);
+        let paths = self.select(self.next, |path| path.0.get(depth).is_some_and(|step| (*step == JsonStep::Each) != is_object));
+        if paths == 0 {
+            (self.skipped, self.next, self.expects_name) = (self.skipped + 1, 0, false);
+        } else {
+            self.levels.push(Level { paths, is_object });
+            self.begin_entry();
+        }
+    }
+
+    fn begin_entry(&mut self) {
+        if let Some(Level { paths, is_object }) = self.levels.last() {
+            (self.next, self.expects_name) = (if *is_object { 0 } else { *paths }, *is_object);
+        }
+    }
+
+    fn begin_word(&mut self, token: Token) {
+        self.word.clear();
+        (self.token, self.length) = (token, 0);
+    }
+
+    fn keep(&mut self, bytes: &[u8]) {
+        if self.expects_name || self.next != 0 {
+            self.length += bytes.len() as u64;
+            self.word.extend_from_slice(&bytes[..bytes.len().min(WORD_MAX - self.word.len())]);
+        }
+    }
+
+    fn end_word(&mut self) {
+        let is_text = std::mem::replace(&mut self.token, Token::None) == Token::Text;
+        let Some(level) = self.levels.last().copied() else { return };
+        if std::mem::take(&mut self.expects_name) {
+            self.next = self.follow_name(level.paths);
+        } else if self.next != 0 {
+            self.take_value(is_text);
+            self.next = 0;
+        }
+    }
+
+    fn follow_name(&self, paths: PathSet) -> PathSet {
+        let unescaped = self.word.contains(&b'\\').then(|| serde_json::from_slice::<String>(&[b"\"", &self.word[..], b"\""].concat()).ok());
+        let name = unescaped.as_ref().and_then(Option::as_ref).map_or(&self.word[..], String::as_bytes);
+        self.select(paths, |path| match &path.0[self.levels.len() - 1] {
+            JsonStep::Name(wanted) => wanted.as_bytes() == name,
+            _ => true,
+        })
+    }
+
+    fn take_value(&mut self, is_text: bool) {
+        if !is_text && self.word == b"null" {
+            return;
+        }
+        let ending = self.select(self.next, |path| path.0.len() == self.levels.len());
+        for (_, (term, _)) in paths(&self.settings).enumerate().filter(|(index, _)| ending >> index & 1 == 1) {
+            let Some(term) = term else {
+                self.uncounted_tokens += if is_text && !self.has_count { self.length.div_ceil(BYTES_PER_TOKEN) } else { 0 };
+                continue;
+            };
+            // JSON of Protocol Buffers has large numbers in quotes.
+            match parse_cost(&self.word).filter(|_| self.length == self.word.len() as u64) {
+                Some(number @ 1..) => (self.terms[term], self.uncounted_tokens, self.has_count) = (Some(Ok(number)), 0, true),
+                _ if matches!(self.terms[term], Some(Ok(1..))) => {}
+                number => self.terms[term] = Some(number.ok_or(())),
+            }
+        }
+    }
+
+    fn select(&self, among: PathSet, is_wanted: impl Fn(&JsonPath) -> bool) -> PathSet {
+        if among == 0 {
+            return 0;
+        }
+        let wanted = paths(&self.settings).enumerate().filter(|(index, (_, path))| among >> index & 1 == 1 && is_wanted(path));
+        wanted.fold(0, |set, (index, _)| set | 1 << index)
+    }
+}
+
+fn fields(settings: &ReportedCost) -> &CostFields {
+    let CostSource::Json(fields) = &settings.source else { unreachable!("a body is read only for a cost in JSON") };
+    fields
+}
+
+/// All paths, each with the index of its term; `None` for those of text.
+fn paths(settings: &ReportedCost) -> impl Iterator<Item = (Option<usize>, &JsonPath)> {
+    let CostFields { terms, texts, .. } = fields(settings);
+    let numbers = terms.iter().enumerate().flat_map(|(term, paths)| paths.iter().map(move |path| (Some(term), path)));
+    numbers.chain(texts.iter().map(|path| (None, path)))
+}
+
+fn is_bare(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.')
+}

@@ -1,0 +1,134 @@
+//! Charges a request what its response reports. `crate::bodies::cost` reads the number and decides what counts.
+//!
+//! The charge is made when the request ends, in whatever way, and before the caller gets the last piece of the response.
+
+use super::{AdmittedRequest, RequestContext, ResponseBody, environment::RequestEnvironment, forward::Attempts, prepare::PreparedAction};
+use crate::{
+    bodies::cost::{Charge, CostMeter, RequestEnd},
+    cache::outcome::CacheResult,
+    live::snapshot::LiveCost,
+};
+use actors::limiter::{KeyHash, LimitCheck, LimitPolicy};
+use bytes::Bytes;
+use config::CostSource;
+use http::{Response, request::Parts};
+use http_body::Frame;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Instant,
+};
+
+/// The cost of a request whose response has not ended.
+pub(crate) struct PendingCost {
+    live: Arc<LiveCost>,
+    /// The buckets that have given the minimum, and are charged the rest.
+    buckets: Vec<(Arc<LimitPolicy>, KeyHash)>,
+    meter: SharedMeter,
+}
+
+/// Written by the body of the response, and read by the request, which outlives it.
+#[derive(Clone)]
+pub(crate) struct SharedMeter(Arc<Mutex<CostMeter>>);
+
+/// Notes the keys of the limits while the request still has its headers.
+#[inline(always)]
+pub(super) fn begin(admitted: &AdmittedRequest<'_>, parts: &Parts, context: &mut RequestContext) {
+    if let Some(live) = &admitted.live_route.cost {
+        context.cost = Some(PendingCost::new(live, admitted, parts));
+    }
+}
+
+/// Begins to read the response, if an endpoint has made it for this request.
+#[inline(always)]
+pub(super) fn watch(response: &mut Response<ResponseBody>, action: &PreparedAction<'_>, context: &RequestContext) {
+    if let Some(cost) = &context.cost {
+        let is_own = match action {
+            PreparedAction::Forward(forward) => forward.call.is_none() || !cost.is_in_json(),
+            _ => context.report.cache.is_some_and(|cache| cache.result == CacheResult::Miss),
+        };
+        if is_own {
+            cost.watch(response);
+        }
+    }
+}
+
+/// The answer to a call of gRPC has fields of JSON only once it is translated, and trailers only before.
+pub(super) fn watch_translated(mut response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
+    context.cost.iter().filter(|cost| cost.is_in_json()).for_each(|cost| cost.watch(&mut response));
+    response
+}
+
+impl PendingCost {
+    #[inline(never)]
+    fn new(live: &Arc<LiveCost>, admitted: &AdmittedRequest<'_>, parts: &Parts) -> Box<Self> {
+        let inputs = admitted.checked.key_inputs(&parts.headers, &admitted.live_route.route, admitted.identity.as_deref());
+        let mut buckets = Vec::new();
+        for (index, limit) in admitted.live_route.limits.iter().enumerate() {
+            if live.is_counted_by[index] && admitted.limit_result.is_granted_by(index) {
+                buckets.extend(inputs.counted_keys(limit).into_iter().flatten().map(|key| (limit.policy.clone(), key)));
+            }
+        }
+        let meter = SharedMeter(Arc::new(Mutex::new(CostMeter::new(live.settings.clone()))));
+        Box::new(Self { live: live.clone(), buckets, meter })
+    }
+
+    fn is_in_json(&self) -> bool {
+        matches!(self.live.settings.source, CostSource::Json(_))
+    }
+
+    #[inline(never)]
+    fn watch(&self, response: &mut Response<ResponseBody>) {
+        let needs_body = self.meter.lock().read_head(response.status(), response.headers());
+        if needs_body {
+            response.body_mut().show_to(&self.meter);
+        }
+    }
+
+    /// `has_caller_left` is whether it did so before the head of a response.
+    #[inline(never)]
+    pub(super) fn settle(&mut self, has_caller_left: bool, attempts: &Attempts, environment: &RequestEnvironment, now: Instant) -> Charge {
+        let end = RequestEnd {
+            is_abandoned: has_caller_left && attempts.last.is_some(),
+            is_failed_call: attempts.last.as_ref().and_then(|last| last.grpc_status()).is_some_and(|status| status.failure().is_some()),
+            bytes_in: attempts.upload.as_ref().map_or(0, |upload| upload.bytes()),
+        };
+        let charge = self.meter.lock().charge(end);
+        self.live.metrics.count(charge.basis as usize, charge.basis.as_str(), charge.cost);
+        let cost = charge.cost - self.live.settings.min;
+        if cost == 0 {
+            return charge;
+        }
+        let mut buckets = std::mem::take(&mut self.buckets);
+        // Also those of a store, so that this node can go on from there if the store stops answering.
+        buckets.iter().for_each(|(policy, key)| environment.limiter.charge(&LimitCheck { policy, key: *key, cost }, now));
+        buckets.retain(|(policy, _)| policy.is_store_backed());
+        // There is no runtime if the request ends because the process does.
+        if !buckets.is_empty()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let store = environment.redis_store.clone();
+            runtime.spawn(async move {
+                store.charge(&buckets.iter().map(|(policy, key)| LimitCheck { policy, key: *key, cost }).collect::<Vec<_>>()).await;
+            });
+        }
+        charge
+    }
+}
+
+impl SharedMeter {
+    pub(super) fn read(&self, frame: Option<&Frame<Bytes>>, is_last: bool) {
+        let mut meter = self.lock();
+        if let Some(data) = frame.and_then(Frame::data_ref) {
+            meter.read_data(data);
+        } else if let Some(trailers) = frame.and_then(Frame::trailers_ref) {
+            meter.read_trailers(trailers);
+        }
+        if is_last {
+            meter.end();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, CostMeter> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

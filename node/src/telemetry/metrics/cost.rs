@@ -1,0 +1,26 @@
+//! The metrics of a route whose responses report their cost. A series appears when it first counts.
+
+use super::{COST, COST_REQUESTS, Counter, Metrics};
+use std::sync::{Arc, OnceLock};
+
+#[derive(Debug)]
+pub struct RouteCostMetrics {
+    metrics: Arc<Metrics>,
+    route: Box<str>,
+    /// Requests and their cost, by basis.
+    counters: [OnceLock<[Counter; 2]>; 6],
+}
+
+impl RouteCostMetrics {
+    pub fn new(metrics: &Arc<Metrics>, route: &str) -> Self {
+        Self { metrics: metrics.clone(), route: route.into(), counters: Default::default() }
+    }
+
+    /// `basis` comes with its number among the values of its label.
+    pub fn count(&self, number: usize, basis: &str, cost: u64) {
+        let new = || [&COST_REQUESTS, &COST].map(|family| self.metrics.counter(family, &[&self.route, basis]));
+        let [requests, sum] = self.counters[number].get_or_init(new);
+        requests.add(1);
+        sum.add(cost);
+    }
+}

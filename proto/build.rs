@@ -2,7 +2,8 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     peers()?;
-    external_auth()
+    envoy_messages("proto/envoy/service/auth/v3/external_auth.proto", &["."])?;
+    envoy_messages("proto/envoy/service/ratelimit/v3/rls.proto", &["RateLimitRequest", "Descriptor", "Entry"])
 }
 
 fn peers() -> Result<(), Box<dyn std::error::Error>> {
@@ -21,17 +22,10 @@ fn peers() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Only the messages: the node sends them on connections of its own.
-fn external_auth() -> Result<(), Box<dyn std::error::Error>> {
-    let file = "proto/envoy/service/auth/v3/external_auth.proto";
+/// Only the messages: the node carries them on connections of its own. Those in `secret` may have a caller's credentials.
+fn envoy_messages(file: &str, secret: &[&str]) -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed={file}");
     let descriptors = protox::compile([file], ["proto"])?;
-    tonic_prost_build::configure()
-        .build_client(false)
-        .build_server(false)
-        .bytes(".")
-        // The caller's credentials are in its headers.
-        .skip_debug(["."])
-        .compile_fds(descriptors)?;
+    tonic_prost_build::configure().build_client(false).build_server(false).bytes(".").skip_debug(secret).compile_fds(descriptors)?;
     Ok(())
 }

@@ -18,6 +18,7 @@ mod credentials;
 mod defaults;
 mod definitions;
 mod discovery;
+mod envoy;
 mod grpc;
 mod header_edits;
 mod health;
@@ -105,6 +106,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
     queue::add_status_routes(&mut routes);
     let holds_queues = queue::use_redis(&known, redis.is_some(), r);
     let queues = queue::with_routes(&mut known, r);
+    envoy::check_limits(&mut known, r);
 
     // After an error, a part may only seem to be unused.
     if r.problems.errors() == 0 {
@@ -128,7 +130,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         if known.listeners.all.is_empty() && !r.is_for_any_node {
             let problem = r.problems.warning(codes::NOTHING_SERVED, main, "there is no listener, so nothing is served");
             problem.help("add [listen.main] with bind = \"127.0.0.1:8080\"");
-        } else if routes.is_empty() && !has_documents {
+        } else if routes.is_empty() && !has_documents && known.limits.all.iter().flat_map(|it| &it.value).all(|it| it.envoy.is_none()) {
             let problem = r.problems.warning(codes::NOTHING_SERVED, main, "there is no route, so every request is answered 404");
             problem.help("add [[route]] with match = \"/**\" and a service");
         }

@@ -10,8 +10,10 @@ mod allowances;
 mod assembly;
 mod bodies;
 mod check;
+mod descriptor_table;
 mod diff;
 mod documents;
+mod envoy_yaml;
 mod file;
 mod findings;
 mod gateway;
@@ -39,11 +41,13 @@ pub use bodies::{
     ParameterPlace, ParameterStyle, SchemaViolation, TemplateFailure, ValueShape, convert_openapi, yaml_options,
 };
 pub use check::key_vault_access;
+pub use descriptor_table::DescriptorTable;
 pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_by_change, opened_routes};
 pub use documents::{
     CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, PackedDocument, check_document_name, matches_document,
     pack_document,
 };
+pub use envoy_yaml::{EnvoyYamlError, convert_envoy_limits};
 pub use file::{json_schema::json_schema, manual::manual};
 pub use gateway::*;
 pub use header_names::NamedHeaders;

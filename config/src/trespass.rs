@@ -1,4 +1,5 @@
-//! Finds what a change by a confined operator takes from documents that are not the operator's own: requests, services and limits.
+//! Finds what a change by a confined operator takes from documents that are not the operator's own: requests, services, limits
+//! and domains of Envoy.
 //!
 //! Requests are not enumerated. Each new or changed route is compared with the routes of others over which it has precedence, and the
 //! requests that both match must have belonged to one of the operator's routes before. Where that cannot be shown, as with two different
@@ -8,7 +9,7 @@ pub(crate) mod common_requests;
 pub(crate) mod route_index;
 
 use self::{common_requests::CommonRequests, route_index::RouteIndex};
-use crate::{GatewayConfig, Route, RouteAction, RouteMatcher, SourceLocation, routing_table::precedence_order};
+use crate::{EnvoyRate, GatewayConfig, Limit, Route, RouteAction, RouteMatcher, SourceLocation, routing_table::precedence_order};
 use http::Method;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -27,7 +28,23 @@ pub fn trespasses(old: &GatewayConfig, new: &GatewayConfig, is_own: &dyn Fn(&str
     let before = foreign_parts(old, &is_own);
     let named = foreign_parts(new, &is_own).into_iter().filter(|(part, _)| !before.contains_key(part));
     found.extend(named.map(|((kind, name), (user, place))| format!("{user} names the {kind} `{name}` of {}", owner(place))));
+    found.extend(taken_domains(old, new, &is_own));
     found
+}
+
+/// A descriptor can take calls from any other of its domain, or replace its limit. So none may be added to a domain that others have
+/// limits in, and none may be changed there.
+fn taken_domains(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) -> Vec<String> {
+    let with_envoy = || new.limits.iter().filter_map(|limit| Some((limit, limit.envoy.as_ref()?)));
+    let foreign: HashMap<_, _> = with_envoy().filter(|(it, _)| !is_own(&it.place)).map(|(it, envoy)| (&envoy.domain, &it.place)).collect();
+    let before: HashMap<_, _> = old.limits.iter().map(|limit| (&limit.name, limit)).collect();
+    let changed = with_envoy().filter(|(limit, envoy)| {
+        // An override is matched by the rate.
+        let is_same = |old: &&Arc<Limit>| old.envoy == limit.envoy && (!envoy.by_override || EnvoyRate::of(old) == EnvoyRate::of(limit));
+        is_own(&limit.place) && !before.get(&limit.name).is_some_and(is_same)
+    });
+    let taken = changed.filter_map(|(limit, envoy)| Some((&limit.name, &envoy.domain, owner(foreign.get(&envoy.domain)?))));
+    taken.map(|(name, domain, owner)| format!("limit `{name}` takes descriptors in the domain `{domain}` of {owner}")).collect()
 }
 
 type IsOwn<'a> = &'a dyn Fn(&SourceLocation) -> bool;

@@ -99,7 +99,7 @@ enum Verb {
     Config(config::Verb),
     /// Make a node read its configuration again, and show what changed.
     Reload(reload::Args),
-    /// Write a first configuration for an OpenAPI document.
+    /// Write a first configuration for an OpenAPI document, or for the YAML of envoyproxy/ratelimit.
     Convert(convert::Args),
     /// Show the routes of a configuration file, with their operations and the methods of gRPC that callers with JSON reach.
     Routes(routes::Args),

@@ -1,7 +1,6 @@
 //! The messages of Envoy's external authorisation (`envoy.service.auth.v3`), and how a call carries them.
 
-use bytes::{BufMut as _, Bytes, BytesMut};
-use prost::Message as _;
+use bytes::Bytes;
 
 #[allow(unused_qualifications, unreachable_pub, clippy::all, clippy::allow_attributes_without_reason, reason = "written by prost")]
 mod messages {
@@ -13,28 +12,14 @@ pub use messages::*;
 /// The path of the only call.
 pub const CHECK: &str = "/envoy.service.auth.v3.Authorization/Check";
 
-/// The length of what precedes a message: a flag for compression, and the message's length.
-const PREFIX: usize = 5;
-
 /// Returns the body of a call.
 pub fn encode(request: &CheckRequest) -> Bytes {
-    let length = request.encoded_len();
-    let mut body = BytesMut::with_capacity(PREFIX + length);
-    body.put_u8(0);
-    body.put_u32(u32::try_from(length).expect("a request's head is bounded"));
-    request.encode(&mut body).expect("the buffer grows");
-    body.freeze()
+    crate::unary::encode(request)
 }
 
 /// Reads the body of an answer, which has one message. `None` for anything else.
 pub fn decode(body: Bytes) -> Option<CheckResponse> {
-    let (prefix, message) = body.split_first_chunk::<PREFIX>()?;
-    let [compressed, length @ ..] = *prefix;
-    let is_whole = usize::try_from(u32::from_be_bytes(length)).is_ok_and(|length| length == message.len());
-    if compressed != 0 || !is_whole {
-        return None;
-    }
-    CheckResponse::decode(body.slice(PREFIX..)).ok()
+    crate::unary::decode(body)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 pub mod cache;
 pub mod codec;
+pub mod envoy_limits;
 pub mod external_auth;
 pub mod frame;
 pub mod limits;
@@ -15,6 +16,7 @@ pub mod places;
 pub mod purges;
 pub mod records;
 pub mod rpc_status;
+pub mod unary;
 
 #[allow(
     unused_qualifications,

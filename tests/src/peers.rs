@@ -111,6 +111,12 @@ pub async fn serve(program: &str, arguments: &[&str]) -> Option<(Peer, u16)> {
     }
 }
 
+/// Starts Envoy with this configuration, and without the socket and shared memory of hot restarts. `None` if it is not installed.
+pub async fn envoy(yaml: &str) -> Option<Peer> {
+    let program = beside_build("envoy/bin/envoy").display().to_string();
+    start(&program, &["--disable-hot-restart", "--concurrency", "1", "--config-yaml", yaml]).await
+}
+
 /// A Python that has the packages of gRPC.
 pub fn grpc_python() -> PathBuf {
     beside_build("grpc/bin/python")

@@ -41,6 +41,7 @@ mod journeys {
     mod edits;
     mod endpoints;
     mod entra;
+    mod envoy_limits;
     mod events;
     mod external_auth;
     mod files;

@@ -168,6 +168,11 @@ impl<T> Definitions<T> {
         self.all.iter().filter_map(|definition| definition.value.clone()).collect()
     }
 
+    /// Marks parts as used that need no route.
+    pub(super) fn use_where(&mut self, is_used: impl Fn(&T) -> bool) {
+        self.all.iter_mut().for_each(|definition| definition.used |= definition.value.as_deref().is_some_and(&is_used));
+    }
+
     pub(super) fn report_unused(&self, r: &mut ConfigReader<'_>) {
         for unused in self.all.iter().filter(|definition| !definition.used) {
             let message = format!("{} `{}` is used by no route", self.kind, unused.name);

@@ -35,6 +35,13 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
             r.problems.error(codes::BAD_KEY, part.at, "this key is named twice").help("once is enough").also(earlier.at);
         }
     }
+    let envoy = match &table.envoy {
+        Some(envoy) => Some(Arc::new(super::envoy::envoy_match(envoy, &table, r)?)),
+        // A limit whose `envoy` cannot be read may only seem to lack a rate.
+        None if !table.meta.has_valid(&["envoy"]) && table.meta.has_valid(&[]) => return None,
+        None => None,
+    };
+    let is_fixed = envoy.as_ref().is_some_and(|envoy| envoy.verdict.is_some());
     let quota = table.quota.as_ref().map(|quota| quota.value);
     let concurrent = table.concurrent.as_ref().map(|places| places.get());
     if let Some(places) = &table.concurrent
@@ -43,7 +50,7 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
         return None;
     }
     let rate = match (table.rate, &table.quota) {
-        (None, None) if concurrent.is_some() => Rate { count: concurrent.unwrap_or(1), per: Duration::from_secs(1) },
+        (None, None) if concurrent.is_some() || is_fixed => Rate { count: concurrent.unwrap_or(1), per: Duration::from_secs(1) },
         (Some(rate), None) => rate.value,
         (None, Some(quota)) => Rate { count: quota.value.count, per: quota.value.window.max_duration() },
         (Some(rate), Some(quota)) => {
@@ -52,7 +59,7 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
             return None;
         }
         (None, None) => {
-            if table.meta.has_valid(&["rate", "quota", "concurrent"]) {
+            if table.meta.has_valid(&["rate", "quota", "concurrent"]) && table.envoy.is_none_or(|envoy| envoy.meta.is_valid()) {
                 let problem = r.problems.error(codes::MISSING_KEY, at, "a limit needs a `rate`, a `quota` or `concurrent`");
                 problem.help("write rate = \"100/s\", quota = \"100000/month\", or concurrent = 10");
             }
@@ -80,7 +87,7 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
         quota,
         concurrent,
         time_zone: table.time_zone.map_or(TimeZone::UTC, |zone| zone.value),
-        key: table.key.value.0.into_iter().map(|part| part.value).collect(),
+        key: table.key.value.0.into_iter().filter(|_| envoy.is_none()).map(|part| part.value).collect(),
         plan: table.plan.map(|plan| plan.value),
         mode: table.mode.value,
         missing: table.missing.value,
@@ -88,6 +95,7 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
         backend,
         strict,
         partitioned: partitioned(table.partitioned, is_strict, r),
+        envoy,
         place: place(at, r),
     };
     (r.problems.errors() == errors).then_some(limit)
@@ -277,6 +285,10 @@ pub(super) fn route_limits(
                 }
             }
         } else if let Some(Some(limit)) = known.limits.resolve(text, codes::UNKNOWN_LIMIT, r) {
+            if limit.envoy.is_some() {
+                let message = format!("limit `{}` counts descriptors of Envoy, which the requests of a route do not have", limit.name);
+                r.problems.error(codes::CONTRADICTION, text.at, message).help("give the route a limit without `envoy`");
+            }
             for part in &limit.key {
                 check_key_capture(part, text.at, path, r);
             }

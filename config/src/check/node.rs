@@ -86,6 +86,7 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
         serve_health: has_page(BuiltinPage::Health),
         serve_metrics: has_page(BuiltinPage::Metrics),
         serve_ratelimit: has_page(BuiltinPage::RateLimit),
+        serve_envoy_ratelimit: has_page(BuiltinPage::EnvoyRateLimit),
         serve_auth: has_page(BuiltinPage::Auth),
         serve_jwks: has_page(BuiltinPage::Jwks),
         challenged_names: None,
@@ -95,6 +96,9 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
         bounds: bounds(&table.bounds),
         place: place(at, r),
     };
+    if let Some(page) = table.serve.iter().find(|page| page.value == BuiltinPage::EnvoyRateLimit) {
+        super::envoy::check_listener(&listener, page.at, r);
+    }
     (r.problems.errors() == errors).then_some(listener)
 }
 

@@ -6,10 +6,12 @@ use super::{
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     reference::{InputFile, PublicFile},
     section::section,
-    value::{LimitBackendKeyword, LimitScopeKeyword, OneOrMany},
+    value::{LimitBackendKeyword, LimitScopeKeyword, OneOrMany, SpannedList},
     value_schema::ValueSchema,
 };
-use crate::{KeyPart, LimitMode, MissingKeyPolicy, PartitionPolicy, Quota, Rate, Secret, StrictScope, TimeZone, source_text::Spanned};
+use crate::{
+    FixedVerdict, KeyPart, LimitMode, MissingKeyPolicy, PartitionPolicy, Quota, Rate, Secret, StrictScope, TimeZone, source_text::Spanned,
+};
 use std::time::Duration;
 use toml::de::DeValue;
 
@@ -50,6 +52,31 @@ section! {
         /// What nodes may admit while they cannot reach others. `share`: their share of the limit, which grows after about a minute.
         /// `keep`: their share, however long it takes. `local`: the whole limit. `deny`: nothing, for `strict` limits only.
         partitioned: PartitionPolicy = "share",
+        /// Has the limit count descriptors that Envoy sends to a listener with `serve = ["envoy_ratelimit"]`, instead of requests of routes.
+        envoy: EnvoyTable,
+    }
+}
+
+section! {
+    /// The descriptors of Envoy that a limit counts.
+    EnvoyTable {
+        /// The `domain` of Envoy's filter.
+        domain: SharedStr = required,
+        /// All entries of the descriptor, in order: `KEY=VALUE`, where `*` stands for any characters, or `KEY` for any value. Each value is
+        /// counted separately.
+        descriptor: OneOrMany<SharedStr> = required,
+        /// Keys whose values are counted together instead.
+        shared: SpannedList<SharedStr> = [],
+        /// Keys whose values appear in usage and in `shoal limits top`. Others appear as a hash, because they may be credentials.
+        show: SpannedList<SharedStr> = ["remote_address"],
+        /// Allows or denies all matching descriptors, instead of `rate` or `quota`.
+        verdict: FixedVerdict,
+        /// Limits of the same domain that do not apply to a call in which this one matches.
+        replaces: SpannedList<SharedStr> = [],
+        /// Whether Envoy sends hits after the response (`apply_on_stream_done`). They are then taken even if the call is refused.
+        reported: bool = false,
+        /// Matches only descriptors in which Envoy asks for exactly this `rate` or `quota` by a limit override.
+        by_override: bool = false,
     }
 }
 

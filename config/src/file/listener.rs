@@ -29,7 +29,8 @@ section! {
         /// Built-in pages. `health`: `/livez`, `/readyz` and `/startupz`. `ratelimit`: `/ratelimit/status`, which shows callers by their
         /// API key what is left of their limits. `metrics`: `/metrics` without a token, so use it only on internal listeners.
         /// `auth`: `/auth`, where clients get tokens (see `[tokens]`), and what belongs to it. `jwks`: only the keys that verify these tokens,
-        /// at `/.well-known/jwks.json`.
+        /// at `/.well-known/jwks.json`. `envoy_ratelimit`: Envoy's rate limit service, for limits with `envoy`; off loopback it needs
+        /// `client_ca`.
         serve: SpannedList<BuiltinPage> = [],
         /// Redirects http to https. Exceptions: pages of `serve`, routes that name this listener in `listen`, and callers that reached a
         /// trusted proxy by https.

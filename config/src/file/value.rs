@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     AddressFamily, AdminRole, CertificateNameKind, ClientAuth, ConfigOrigin, EndpointProtocol, EntraCloud, ExternalAuthProtocol,
-    Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy, ProxyProtocolVersion, QueryEncoding, QueueKind,
-    RegionTier, StrictScope, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
+    FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy, ProxyProtocolVersion,
+    QueryEncoding, QueueKind, RegionTier, StrictScope, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
     allowances::NodeIdentity,
     pattern::parse_key_part,
     problem::codes,
@@ -162,10 +162,12 @@ pub(crate) enum BuiltinPage {
     Health,
     Metrics,
     RateLimit,
+    EnvoyRateLimit,
     Auth,
     Jwks,
 }
-words!(BuiltinPage { Health = "health", Metrics = "metrics", RateLimit = "ratelimit", Auth = "auth", Jwks = "jwks" });
+words!(BuiltinPage { Health = "health", Metrics = "metrics", RateLimit = "ratelimit", Auth = "auth", Jwks = "jwks", EnvoyRateLimit = "envoy_ratelimit" });
+words!(FixedVerdict { Allow = "allow", Deny = "deny" });
 
 /// Where a limit is counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

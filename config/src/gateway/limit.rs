@@ -1,6 +1,6 @@
 //! Rate limits, quotas and limits on requests at once, and the keys by which they count.
 
-use crate::{LimitName, Quota, Rate, SourceLocation, TimeZone};
+use crate::{EnvoyMatch, FixedVerdict, LimitName, Quota, Rate, SourceLocation, TimeZone};
 use http::HeaderName;
 use serde::Serialize;
 use std::{sync::Arc, time::Duration};
@@ -32,6 +32,9 @@ pub struct Limit {
     /// `None` if each node decides by itself, without waiting.
     pub strict: Option<StrictMode>,
     pub partitioned: PartitionPolicy,
+    /// If set, the limit counts descriptors of Envoy, and `key` is empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub envoy: Option<Arc<EnvoyMatch>>,
     pub place: SourceLocation,
 }
 
@@ -54,6 +57,7 @@ impl Limit {
             backend: LimitBackend::Memory,
             strict: None,
             partitioned: PartitionPolicy::Share,
+            envoy: None,
             place: SourceLocation::default(),
         }
     }
@@ -63,8 +67,16 @@ impl Limit {
         self.quota.is_none() && self.concurrent.is_none()
     }
 
+    /// If there is one, the limit counts nothing, and `rate` and `burst` have no meaning.
+    pub fn fixed_verdict(&self) -> Option<FixedVerdict> {
+        self.envoy.as_ref()?.verdict
+    }
+
     /// Returns what the limit allows: `100/s burst 20`, `100000/month` or `10 at once`.
     pub fn rate_text(&self) -> String {
+        if let Some(verdict) = self.fixed_verdict() {
+            return verdict.allows().into();
+        }
         match (self.quota, self.concurrent) {
             (Some(quota), _) => quota.to_string(),
             (None, Some(places)) => format!("{places} at once"),

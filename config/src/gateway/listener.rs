@@ -21,6 +21,9 @@ pub struct ListenerConfig {
     pub serve_metrics: bool,
     /// Whether this listener serves `/ratelimit/status` to callers with an API key.
     pub serve_ratelimit: bool,
+    /// Whether this listener answers the calls of Envoy's rate limit filter.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub serve_envoy_ratelimit: bool,
     /// Whether clients and users get tokens on this listener.
     pub serve_auth: bool,
     /// Whether this listener serves the keys that verify tokens of the cluster. `serve_auth` includes it.

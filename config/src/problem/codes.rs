@@ -170,6 +170,9 @@ codes! {
     /// `documents` of a token or an operator names the documents that its role `config-admin` may change; `*` stands for any characters.
     /// It needs that role, and cannot stand beside `admin`, which could make itself another token.
     BAD_CONFINEMENT = "E2055";
+    /// Other machines can reach a listener with `serve = ["envoy_ratelimit"]`. Each caller of that service can use up the limits of all
+    /// clients, so the listener needs TLS with `client_ca`, and has to require certificates. On loopback it needs neither.
+    ENVOY_EXPOSED = "E2056";
     /// A node with `source = "cluster"` takes services, routes, APIs, limits, `[defaults]`, `[auth]`, `[tokens]` and `[redis]` from documents,
     /// so that all nodes serve the same. Store them with `shoal apply FILE`, and take them out of the node's file. Only providers that
     /// `[[admin.operators]]` name stay there.

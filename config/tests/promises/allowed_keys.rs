@@ -36,7 +36,7 @@ const PLAIN_KEYS: &str = "
     defaults.cost.header defaults.cost.json defaults.cost.limit defaults.cost.trailer
     route.[].cost.header route.[].cost.json route.[].cost.limit route.[].cost.trailer route.[].operations.*.cost.header
     route.[].operations.*.cost.json route.[].operations.*.cost.limit route.[].operations.*.cost.trailer
-    limit.*.key limit.*.plan
+    limit.*.key limit.*.plan limit.*.envoy.descriptor limit.*.envoy.domain limit.*.envoy.replaces limit.*.envoy.shared limit.*.envoy.show
     queue.*.deliver.service route.[].enqueue route.[].enqueue.group route.[].enqueue.headers route.[].enqueue.id route.[].enqueue.queue
     queue.*.credentials.audience queue.*.credentials.client_id queue.*.credentials.name queue.*.credentials.parameters.*
     queue.*.credentials.resource queue.*.credentials.scopes queue.*.credentials.tenant queue.*.credentials.user queue.*.deliver.path

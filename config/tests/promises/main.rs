@@ -10,6 +10,7 @@ mod cluster;
 mod credentials;
 mod defaults;
 mod documents;
+mod envoy;
 mod grpc;
 mod header_names;
 mod health;

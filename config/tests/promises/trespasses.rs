@@ -183,3 +183,15 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
     let counts = [passed.get(), refused.get(), refused_in_doubt.get()];
     assert!(counts[0] > 120 && counts[1] > 120 && counts[2] < counts[1] / 4, "passed, refused, refused in doubt: {counts:?}");
 }
+
+#[test]
+fn a_domain_of_envoy_in_which_others_have_limits_is_theirs() {
+    let limit = |name: &str, rate: &str, domain: &str, entry: &str| {
+        format!("[limit.{name}]\nrate = '{rate}'\nenvoy = {{ domain = '{domain}', descriptor = '{entry}' }}\n")
+    };
+    let (main, own) = (limit("all", "5/s", "shop", "user"), limit("ann", "5/s", "shop", "user=ann"));
+    assert_eq!(taken(&main, "", &own), ["limit `ann` takes descriptors in the domain `shop` of document `main`"]);
+    assert_eq!(taken(&main, &own, &limit("ann", "5/s", "shop", "user=*")).len(), 1);
+    assert!(taken(&main, &own, &limit("ann", "9/s", "shop", "user=ann")).is_empty());
+    assert!(taken(&main, &own, &limit("ann", "5/s", "blog", "user")).is_empty());
+}

@@ -10,7 +10,7 @@ use super::{
     pages::{json_response_of, list_page},
 };
 use crate::{
-    live::snapshot::LiveLimit,
+    live::snapshot::{EnvoyLimit, LiveLimit, Snapshot},
     membership::limit_usage::{KeyUsageReport, parse_limit_key, seconds},
     node::Node,
     protocol::caller_address::address_key,
@@ -96,7 +96,7 @@ impl AdminRequest<'_> {
     }
 }
 
-/// All limits that routes use, sorted by name.
+/// All limits that routes or Envoy use, sorted by name.
 pub(super) fn page(node: &Node, after: Option<&str>, count: usize) -> Vec<(String, Value)> {
     let snapshot = node.snapshot.load();
     let size = node.cluster_node.as_ref().map_or(ClusterSize::ALONE, |part| ClusterSize::of(&part.membership().view()));
@@ -145,7 +145,7 @@ impl PendingKeyReset {
 pub(super) fn reset(node: &Node, limit: &str, values: &[String], now: Instant) -> Result<PendingKeyReset, KeyLookupError> {
     let snapshot = node.snapshot.load();
     let live = snapshot.limits().find(|live| live.limit.name.as_str() == limit).ok_or(KeyLookupError::UnknownLimit)?;
-    let key = key(live, values).map_err(KeyLookupError::InvalidKey)?;
+    let key = key(&snapshot, live, values).map_err(KeyLookupError::InvalidKey)?;
     if live.limit.concurrent.is_some() {
         return Err(KeyLookupError::InvalidKey(format!(
             "`{limit}` counts requests in flight, so there is nothing to reset: each gives its place back when it ends"
@@ -154,12 +154,11 @@ pub(super) fn reset(node: &Node, limit: &str, values: &[String], now: Instant) -
     let before = usage(node, limit, values, now).map(|usage| usage.local["remaining"].clone()).unwrap_or_default();
     let opening = node.limiter.reset_key(&live.policy, key, node.world.wall_time(), now);
     let shared = node.cluster_node.is_some() && live.limit.scope == LimitScope::Cluster;
+    let shown = displayed_descriptor(&snapshot, live, values).unwrap_or_else(|| redacted_key(&live.limit.key, values));
     Ok(PendingKeyReset {
         shared: shared.then(|| (node.limiter.limit_key(&live.policy, key), opening)),
         stored: live.policy.is_store_backed().then(|| (live.limit.name.to_string(), key)),
-        changes: Some(
-            AuditChanges::one("remaining", before, json!(live.policy.burst())).with("key", redacted_key(&live.limit.key, values)),
-        ),
+        changes: Some(AuditChanges::one("remaining", before, json!(live.policy.burst())).with("key", shown)),
     })
 }
 
@@ -173,6 +172,9 @@ fn limit_json(live: &LiveLimit, size: ClusterSize) -> Value {
     let mut shown = json!(live.limit);
     let counts = live.policy.counts();
     shown["rate"] = json!(live.limit.concurrent.is_none().then(|| live.limit.rate.to_string()));
+    if let Some(verdict) = live.limit.fixed_verdict() {
+        (shown["rate"], shown["burst"]) = (json!(verdict.allows()), json!(0));
+    }
     shown["requests"] = json!({
         "granted": counts.granted,
         "refused": counts.refused,
@@ -186,7 +188,7 @@ fn limit_json(live: &LiveLimit, size: ClusterSize) -> Value {
 pub(super) fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -> Result<KeyUsageReport, KeyLookupError> {
     let snapshot = node.snapshot.load();
     let live = snapshot.limits().find(|live| live.limit.name.as_str() == limit).ok_or(KeyLookupError::UnknownLimit)?;
-    let key = key(live, values).map_err(KeyLookupError::InvalidKey)?;
+    let key = key(&snapshot, live, values).map_err(KeyLookupError::InvalidKey)?;
     let owned = if live.limit.scope == LimitScope::Cluster { node.limit_usage.key_owner(live, key, now) } else { None };
     let site = &snapshot.gateway.node;
     if let Some(places) = live.limit.concurrent {
@@ -211,7 +213,7 @@ pub(super) fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -
         true => json!({ "portion": lease.portion }),
         false => json!({ "rate": lease.rate }),
     });
-    let shown = json!({
+    let mut shown = json!({
         "limit": live.limit.name,
         "key": values,
         "rate": live.limit.rate.to_string(),
@@ -233,11 +235,36 @@ pub(super) fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -
         },
         "cluster": null,
     });
+    if let Some(displayed) = displayed_descriptor(&snapshot, live, values) {
+        shown["shown_as"] = json!(displayed);
+    }
     Ok(KeyUsageReport { local: shown, owner: owned })
 }
 
+fn for_envoy<'a>(snapshot: &'a Snapshot, live: &LiveLimit) -> Option<&'a EnvoyLimit> {
+    snapshot.envoy.limits.iter().find(|it| it.live.limit.name == live.limit.name)
+}
+
+/// The values as usage and `shoal limits top` have them. `None` unless the limit is for Envoy.
+fn displayed_descriptor(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Option<Vec<String>> {
+    Some(for_envoy(snapshot, live)?.displayed_key(values.iter().map(String::as_bytes)))
+}
+
+fn descriptor_key(limit: &EnvoyLimit, values: &[String]) -> Result<KeyHash, String> {
+    let names: Vec<&str> = limit.envoy.counted().map(|entry| &*entry.key).collect();
+    match limit.envoy.verdict {
+        Some(verdict) => Err(format!("`{}` allows {}, so it counts no key", limit.live.limit.name, verdict.allows())),
+        None if names.len() == values.len() => Ok(limit.key(values.iter().map(String::as_bytes))),
+        None if names.is_empty() => Err("this limit has one bucket, so it takes no `key`".into()),
+        None => Err(format!("`key` takes a value for each of these entries, in this order: {}", names.join(", "))),
+    }
+}
+
 /// The hash under which the limit counts these values, one for each part of its key.
-fn key(live: &LiveLimit, values: &[String]) -> Result<KeyHash, String> {
+fn key(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Result<KeyHash, String> {
+    if let Some(limit) = for_envoy(snapshot, live) {
+        return descriptor_key(limit, values);
+    }
     let parts = &live.limit.key;
     if parts.len() != values.len() {
         let names: Vec<String> = parts.iter().map(key_part_name).collect();
@@ -269,7 +296,7 @@ pub(super) fn parameters<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) ->
         match name {
             "limit" if limit.is_none() => limit = Some(value),
             "limit" => return Err(wrong("`limit` is given twice")),
-            "key" if key.len() < 16 => key.push(value),
+            "key" if key.len() < 64 => key.push(value),
             _ => return Err(wrong("the parameters are one `limit` and one `key` for each part of its key")),
         }
     }

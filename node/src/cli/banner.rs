@@ -31,7 +31,8 @@ impl StartupBanner {
         }
         let admin = running.admin_address().map(|address| url(address, gateway.admin.tls.is_some()));
         let made = gateway.admin.token.is_none().then(|| running.admin_token().reveal().to_string());
-        let limits = gateway.routes.iter().map(|route| route.limits.len()).sum();
+        let for_envoy = gateway.limits.iter().filter(|limit| limit.envoy.is_some()).count();
+        let limits = gateway.routes.iter().map(|route| route.limits.len()).sum::<usize>() + for_envoy;
         let serves = [count(gateway.routes.len(), "route"), count(gateway.services.len(), "service"), count(limits, "limit")];
         Self {
             source,

@@ -179,7 +179,16 @@ fn overshoot(limit: &Limit, costs: &[&::config::ReportedCost]) -> String {
 /// all nodes at once. After a restart all buckets are full.
 fn worst_case(limit: &Limit) -> String {
     let key: Vec<String> = limit.key.iter().map(key_part_name).collect();
-    let key = key.join(",");
+    let key = match &limit.envoy {
+        Some(envoy) if envoy.verdict.is_some() && limit.mode == LimitMode::Enforce => {
+            return format!("allows {} for a descriptor of Envoy's domain {}", limit.rate_text(), envoy.domain);
+        }
+        Some(envoy) => {
+            let counted = envoy.counted().map(|entry| &*entry.key).collect::<Vec<_>>().join(",");
+            format!("{} of Envoy's domain {}", if counted.is_empty() { "descriptor" } else { &counted }, envoy.domain)
+        }
+        None => key.join(","),
+    };
     let rule = format!("{} per {key}", limit.rate_text());
     if limit.mode == LimitMode::Shadow {
         return format!("{rule}: refuses nothing (shadow)");

@@ -177,11 +177,16 @@ fn done(limits: &[Value]) -> String {
         let (allows, burst) = match (limit["quota"].as_str(), limit["concurrent"].as_u64()) {
             (Some(quota), _) => (quota.to_string(), "-".into()),
             (None, Some(places)) => (format!("{places} at once"), "-".into()),
-            (None, None) => (word(&limit["rate"]), limit["burst"].to_string()),
+            (None, None) => (word(&limit["rate"]), burst_text(&limit["burst"])),
         };
         [word(&limit["name"]), allows, burst, by.to_string(), word(&limit["mode"]), requests["granted"].to_string(), refused.to_string()]
     };
     table(heads, limits.iter().map(row))
+}
+
+/// A limit with a fixed verdict has none.
+fn burst_text(burst: &Value) -> String {
+    if *burst == 0 { "-".into() } else { burst.to_string() }
 }
 
 fn refused_text(top: &Value) -> String {
@@ -203,7 +208,7 @@ fn predicted(limits: &[Value]) -> String {
     let row = |limit: &Value| {
         let worst = &limit["at_worst"];
         let [connected, apart, lost, alone] = ["connected", "regions_apart", "regions_lost", "nodes_apart"].map(|name| word(&worst[name]));
-        [word(&limit["name"]), connected, apart, lost, alone, worst["burst"].to_string()]
+        [word(&limit["name"]), connected, apart, lost, alone, burst_text(&worst["burst"])]
     };
     let mut out = table(heads, limits.iter().map(row));
     if let Some(worst) = limits.first().map(|limit| &limit["at_worst"]) {
@@ -224,6 +229,9 @@ fn usage_text(status: &Value) -> String {
     let quota = status["quota"].as_str();
     let allows = quota.map_or_else(|| format!("{} burst {}", word(&status["rate"]), status["burst"]), str::to_string);
     line("limit", format!("{}  {allows}  {}", word(&status["limit"]), key.join(" ")));
+    if let Some(shown) = status["shown_as"].as_array().filter(|_| status["shown_as"] != status["key"]) {
+        line("shown as", shown.iter().map(word).collect::<Vec<_>>().join(" "));
+    }
     let here = &status["here"];
     let lease = match (&here["lease"]["rate"], &here["lease"]["portion"]) {
         (Value::Number(rate), _) => format!(", may admit {:.1}/s", rate.as_f64().unwrap_or_default()),

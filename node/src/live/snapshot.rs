@@ -8,6 +8,7 @@
 mod files_read;
 mod live_bodies;
 mod live_cache;
+mod live_envoy;
 mod live_files;
 mod live_provider;
 mod live_queue;
@@ -16,6 +17,7 @@ mod live_service;
 
 pub(crate) use live_bodies::{BodyResult, LiveBodies};
 pub(crate) use live_cache::LiveCache;
+pub(crate) use live_envoy::{EnvoyLimit, EnvoyLimits};
 pub(crate) use live_files::LiveFiles;
 pub(crate) use live_provider::LiveProvider;
 pub(crate) use live_queue::LiveQueue;
@@ -48,6 +50,7 @@ pub(crate) struct Snapshot {
     pub(crate) services: Vec<Arc<LiveService>>,
     services_by_name: ServicesByName,
     pub(crate) queues: Vec<Arc<LiveQueue>>,
+    pub(crate) envoy: EnvoyLimits,
     pub(crate) files: Arc<LiveFiles>,
     pub(crate) log: access_log::AccessLogPolicy,
     pub(crate) otlp: OtlpSettings,
@@ -164,6 +167,7 @@ impl Snapshot {
         let uses_bodies = routes.iter().flat_map(LiveRoute::with_inner).any(|live| live.bodies.is_some());
         let files = Arc::new(LiveFiles::prepare(&gateway, shared.previous.map(|it| &*it.files), || shared.world.disk()));
         Ok(Self {
+            envoy: EnvoyLimits::prepare(&gateway, shared.limiter),
             files,
             routes_by_added_header,
             uses_cache,
@@ -226,11 +230,12 @@ impl Snapshot {
         self.all_routes().filter(|live| live.versions.is_empty())
     }
 
-    /// Each limit once, named, inline or of a queue.
+    /// Each limit once, named, inline, of a queue or for Envoy.
     pub(crate) fn limits(&self) -> impl Iterator<Item = &LiveLimit> {
         let mut seen = HashSet::new();
         let routes = self.all_routes().map(|live| &**live).chain(self.queues.iter().map(|queue| &queue.route));
-        routes.flat_map(LiveRoute::all_limits).filter(move |limited| seen.insert(limited.limit.name.clone()))
+        let of_routes = routes.flat_map(LiveRoute::all_limits).filter(move |limited| seen.insert(limited.limit.name.clone()));
+        of_routes.chain(self.envoy.limits.iter().map(|limit| &limit.live))
     }
 
     pub(crate) fn queue(&self, name: &str) -> Option<&Arc<LiveQueue>> {

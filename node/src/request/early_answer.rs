@@ -60,7 +60,7 @@ pub(super) async fn respond(
         EarlyAnswer::Rejected(why) => Err(why),
         EarlyAnswer::Page(page, mut checked) => {
             // Issuing a token may take the hash of a password. Other pages cost little, and are needed most under overload.
-            if page.needs_body() {
+            if page.is_costly() {
                 pressure::admit(context, || Importance::Normal).inspect_err(|_| context.has_unread_body = true)?;
             }
             // A limit may count by a forwarded header.

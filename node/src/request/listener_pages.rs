@@ -1,4 +1,8 @@
-//! The pages that a listener serves beside its routes: health, metrics, answers to the challenges of ACME, and what callers have left of their limits.
+//! The pages that a listener serves beside its routes: health, metrics, answers to the challenges of ACME, what callers have left of their limits, and
+//! Envoy's rate limit service.
+
+mod envoy_decision;
+mod envoy_service;
 
 use super::{
     AdmitHooks as _, Rejection, RequestContext, ResponseBody,
@@ -49,6 +53,8 @@ pub(crate) enum ListenerPage {
     Token(TokenPage),
     /// The answer to a challenge of ACME.
     Challenge,
+    /// The call of Envoy's rate limit filter.
+    EnvoyLimits,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,12 +111,18 @@ impl ListenerPage {
             "/startupz" => (Self::Health(HealthProbe::Started), listener.serve_health),
             "/metrics" => (Self::Metrics, listener.serve_metrics),
             "/ratelimit/status" => (Self::Limits, listener.serve_ratelimit),
+            proto::envoy_limits::SHOULD_RATE_LIMIT => (Self::EnvoyLimits, listener.serve_envoy_ratelimit),
             _ => (Self::Challenge, is_challenge(request, listener.challenged_names.as_ref()?)),
         };
         serves.then_some(page)
     }
 
     pub(super) fn needs_body(self) -> bool {
+        self == Self::EnvoyLimits || self.is_costly()
+    }
+
+    /// Whether an overloaded node refuses it. Envoy would let its request pass.
+    pub(super) fn is_costly(self) -> bool {
         matches!(self, Self::Token(page) if page.takes_form())
     }
 }
@@ -125,10 +137,11 @@ pub(super) async fn serve_page(
     let environment = context.connection.environment.clone();
     context.report.unrouted = match page {
         ListenerPage::Health(_) | ListenerPage::Metrics => Unrouted::Monitoring,
-        ListenerPage::Limits | ListenerPage::Token(_) | ListenerPage::Challenge => Unrouted::OwnPage,
+        ListenerPage::Limits | ListenerPage::Token(_) | ListenerPage::Challenge | ListenerPage::EnvoyLimits => Unrouted::OwnPage,
     };
     let response = match page {
         ListenerPage::Token(page) => token_response(page, &environment, checked, parts, body, context).await?,
+        ListenerPage::EnvoyLimits => envoy_service::respond(&environment, body, context).await?,
         ListenerPage::Health(probe) => health_response(probe.passes(&environment.status), &parts.method),
         ListenerPage::Challenge => {
             let answer = challenge_answer(&environment, checked, context).ok_or(Rejection::NoRoute)?;

@@ -40,6 +40,8 @@ pub(crate) struct ResponseBody {
 
 enum ResponseSource {
     Whole(Option<Bytes>),
+    /// shoal's own answer to a call of gRPC. `None` once only its status is left to send.
+    Message(Option<Bytes>),
     Streamed(StreamedBody),
     /// To a caller of HTTP/2, which may stop reading one response and go on with others.
     Shared(Arc<SharedBody>),
@@ -361,6 +363,13 @@ impl ResponseBody {
         Self { source: ResponseSource::Whole((!body.is_empty()).then_some(body)), context: None, is_held: false }
     }
 
+    /// A framed message of gRPC, which is followed by the status `OK`.
+    pub(crate) fn message(message: Bytes) -> Self {
+        let mut body = Self::whole(Bytes::new());
+        body.source = ResponseSource::Message(Some(message));
+        body
+    }
+
     /// A streamed body. If it is empty, its connection is released at once.
     pub(crate) fn streamed(mut streamed: StreamedBody) -> Self {
         if streamed.upstream_body.is_end_stream() {
@@ -378,6 +387,7 @@ impl ResponseBody {
     pub(crate) fn compressed(mut self, compressor: Compressor) -> Self {
         match &mut self.source {
             ResponseSource::Whole(body) => *body = body.take().map(|body| compressor.compress_whole(&body)),
+            ResponseSource::Message(_) => {}
             ResponseSource::Streamed(StreamedBody { upstream_body, .. }) => {
                 let source = std::mem::replace(upstream_body, UpstreamBody::Ended);
                 *upstream_body = UpstreamBody::Compressed(Box::new(CompressedBody { source, compressor }));
@@ -409,6 +419,7 @@ impl ResponseBody {
                 let body = Box::new(std::mem::replace(upstream_body, UpstreamBody::Ended));
                 *upstream_body = UpstreamBody::Metered { body, meter: meter.clone() };
             }
+            ResponseSource::Message(_) => {}
             ResponseSource::Shared(_) => unreachable!("a body is shared after its head is complete"),
         }
     }
@@ -500,9 +511,16 @@ impl ResponseBody {
 }
 
 impl ResponseSource {
+    #[cold]
+    fn end_call(&mut self) -> Frame<Bytes> {
+        *self = Self::Whole(None);
+        Frame::trailers(crate::protocol::transcoding::GrpcStatus::new(0, "").to_trailers())
+    }
+
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         match self {
             Self::Whole(body) => Poll::Ready(body.take().map(|body| Ok(Frame::data(body)))),
+            Self::Message(message) => Poll::Ready(Some(Ok(message.take().map_or_else(|| self.end_call(), Frame::data)))),
             Self::Streamed(streamed) => streamed.poll_frame(cx),
             Self::Shared(shared) => shared.poll_frame(cx),
         }
@@ -511,6 +529,7 @@ impl ResponseSource {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Whole(body) => body.is_none(),
+            Self::Message(_) => false,
             Self::Streamed(streamed) => streamed.is_ended(),
             Self::Shared(shared) => shared.lock().streamed.is_ended(),
         }
@@ -519,6 +538,7 @@ impl ResponseSource {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(body) => SizeHint::with_exact(body.as_ref().map_or(0, |body| body.len() as u64)),
+            Self::Message(_) => SizeHint::default(),
             Self::Streamed(streamed) => streamed.size_hint(),
             Self::Shared(shared) => shared.lock().streamed.size_hint(),
         }

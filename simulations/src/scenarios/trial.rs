@@ -6,6 +6,7 @@
 
 mod caller;
 mod demand;
+mod envoy_calls;
 mod events;
 mod invalid_client;
 mod new_key_client;

@@ -42,6 +42,7 @@ impl ClusterSize {
             None => nodes,
         };
         let admitted = |factor| match limit.quota {
+            _ if limit.fixed_verdict().is_some() => limit.rate_text(),
             Some(quota) => Quota { count: times(quota.count, factor), ..quota }.to_string(),
             None => Rate { count: times(limit.rate.count, factor), ..limit.rate }.to_string(),
         };
@@ -54,7 +55,7 @@ impl ClusterSize {
             "regions_apart": admitted(regions_apart),
             "regions_lost": admitted(regions_lost),
             "nodes_apart": admitted(each),
-            "burst": limit.burst.saturating_mul(at_once),
+            "burst": limit.fixed_verdict().map_or(limit.burst.saturating_mul(at_once), |_| 0),
         })
     }
 

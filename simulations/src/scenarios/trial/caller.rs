@@ -3,6 +3,7 @@
 use super::{
     super::client::{connect, exchange, is_overload_refusal},
     demand::RequestFlow,
+    envoy_calls::{self, EnvoyConnection},
     scenes::TrialScript,
 };
 use crate::{history::RequestOutcome, rng::SeededRng, shim, trace::Trace};
@@ -81,9 +82,16 @@ pub(super) struct TrialCaller {
     pub(super) trace: Trace,
 }
 
+/// By the number of the node.
+#[derive(Default)]
+struct KeptConnections {
+    http1: BTreeMap<usize, SendRequest<Full<Bytes>>>,
+    envoy: BTreeMap<usize, EnvoyConnection>,
+}
+
 impl TrialCaller {
     pub(super) async fn ask(mut self, over: Arc<AtomicBool>) {
-        let mut kept = BTreeMap::new();
+        let mut kept = KeptConnections::default();
         let mut due = shim::elapsed().as_secs_f64() + self.pause() / self.rate;
         let mut last = due;
         for turn in self.region.. {
@@ -99,7 +107,7 @@ impl TrialCaller {
                 due = due.min(next.as_secs_f64() + self.pause() / self.rate);
             }
             if now.as_secs_f64() - last > HOLDS {
-                kept.clear();
+                kept = KeptConnections::default();
             }
             last = now.as_secs_f64();
             let up: Vec<&TrialNode> = self.nodes.iter().filter(|node| node.up.load(Relaxed)).collect();
@@ -114,11 +122,16 @@ impl TrialCaller {
         self.rng.between(0..=2_000) as f64 / 1_000.0
     }
 
-    async fn ask_one(&self, node: &TrialNode, kept: &mut BTreeMap<usize, SendRequest<Full<Bytes>>>) {
+    async fn ask_one(&self, node: &TrialNode, kept: &mut KeptConnections) {
         let (flow, at) = (&self.flows[self.flow], shim::elapsed());
         let address = SocketAddr::new(node.address, flow.port);
         let answer = timeout(PATIENCE, async {
-            let mut sender = match kept.remove(&node.number) {
+            if let Some(message) = flow.envoy_call.clone() {
+                let (status, connection) = envoy_calls::call(kept.envoy.remove(&node.number), address, message).await?;
+                kept.envoy.insert(node.number, connection);
+                return Some((status, false));
+            }
+            let mut sender = match kept.http1.remove(&node.number) {
                 Some(mut sender) => match sender.ready().await {
                     Ok(()) => sender,
                     Err(_) => connect(address).await.ok()?,
@@ -128,7 +141,7 @@ impl TrialCaller {
             let mut request = Request::builder().method(flow.method.clone()).uri(&flow.target).body(Full::default()).ok()?;
             *request.headers_mut() = flow.headers.clone();
             let answer = exchange(&mut sender, request).await;
-            kept.insert(node.number, sender);
+            kept.http1.insert(node.number, sender);
             match answer {
                 RequestOutcome::Whole { status, .. } => Some((status.as_u16(), is_overload_refusal(&answer))),
                 RequestOutcome::Broken(_) | RequestOutcome::None(_) => None,

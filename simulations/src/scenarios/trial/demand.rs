@@ -12,7 +12,7 @@ use hyper::{
 use std::{fmt, net::SocketAddr, sync::Arc};
 
 /// The value of everything that callers may choose, so that all of them share one bucket.
-const VALUE: &str = "one";
+pub(super) const VALUE: &str = "one";
 
 /// Requests per second over all regions: for a route without limits, and at most for one with limits.
 const UNLIMITED: f64 = 2.0;
@@ -32,6 +32,8 @@ pub(super) struct RequestFlow {
     pub(super) method: Method,
     pub(super) target: String,
     pub(super) headers: HeaderMap,
+    /// If set, this is sent to Envoy's rate limit service instead of a request.
+    pub(super) envoy_call: Option<bytes::Bytes>,
     /// Headers that the limits use as keys and whose values the caller may choose.
     pub(super) named_by: Vec<HeaderName>,
     /// Requests per second over all regions.
@@ -53,7 +55,7 @@ pub(super) struct RequestFlow {
 pub(super) struct Bucket {
     pub(super) limit: Arc<str>,
     /// The request's value for each part of the key.
-    key: Vec<String>,
+    pub(super) key: Vec<String>,
 }
 
 impl fmt::Display for Bucket {
@@ -72,7 +74,15 @@ pub(super) fn flows(sim_config: &SimConfig) -> (Vec<RequestFlow>, Vec<Arc<str>>)
             None => routes_without_request.push(route.matcher.match_text.clone()),
         }
     }
+    for flow in super::envoy_calls::flows(gateway) {
+        flow.map_or_else(|limit| routes_without_request.push(limit), |flow| flows.push(flow));
+    }
     (flows, routes_without_request)
+}
+
+/// Requests per second for a limit that allows this many, which may be infinite.
+pub(super) fn demand_for(allowed: f64) -> f64 {
+    if allowed.is_finite() { (TIMES * allowed).clamp(LEAST, MOST) } else { UNLIMITED }
 }
 
 fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
@@ -148,7 +158,8 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         port: listener.bind.first().map(SocketAddr::port)?,
         method,
         target: if query.is_empty() { path } else { format!("{path}?{query}") },
-        rate: if tightest.is_finite() { (TIMES * tightest).clamp(LEAST, MOST) } else { UNLIMITED },
+        envoy_call: None,
+        rate: demand_for(tightest),
         cost: route.cost,
         buckets: refusing().map(|limit| bucket(limit, route, &headers)).collect(),
         has_places: enforced().any(|limit| limit.concurrent.is_some()),

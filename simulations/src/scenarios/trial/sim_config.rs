@@ -307,7 +307,10 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
         for key in ["proxy_protocol", "redirect", "http"] {
             listener.remove(key);
         }
-        listener.insert("bind".into(), format!("0.0.0.0:{}", listeners.get(name).copied().unwrap_or(LISTENERS)).into());
+        // Envoy's service needs certificates off loopback. A simulated node takes this address for all of its own.
+        let is_for_envoy = listener.get("serve").and_then(Value::as_array).is_some_and(|pages| pages.contains(&"envoy_ratelimit".into()));
+        let address = if is_for_envoy { loopback(0).to_string() } else { Ipv4Addr::UNSPECIFIED.to_string() };
+        listener.insert("bind".into(), format!("{address}:{}", listeners.get(name).copied().unwrap_or(LISTENERS)).into());
         listener.insert("tls".into(), "none".into());
     }
     if let Some(Value::Table(redis)) = table.get_mut("redis") {

@@ -1,0 +1,95 @@
+//! Finds the limit for a descriptor of Envoy, as envoyproxy/ratelimit does.
+//!
+//! Entries are taken one after the other: an exact value wins over one with `*`, and that over any value. A choice is never taken back, and
+//! only a limit with all of the descriptor's entries applies.
+
+use crate::{DescriptorEntry, EnvoyRate, Limit};
+use std::{cmp::Reverse, collections::HashMap, sync::Arc};
+
+/// The most entries of a limit's descriptor.
+pub(crate) const ENTRIES_MAX: usize = 64;
+
+/// Knows limits by their position in the list that it was made of.
+#[derive(Default, Debug)]
+pub struct DescriptorTable {
+    domains: ByText<Level>,
+}
+
+type ByText<T> = HashMap<Box<[u8]>, T>;
+
+/// What follows some entries.
+#[derive(Default, Debug)]
+struct Level {
+    /// By the override that they stand for.
+    limits: HashMap<Option<EnvoyRate>, usize>,
+    keys: ByText<Values>,
+}
+
+#[derive(Default, Debug)]
+struct Values {
+    exact: ByText<Level>,
+    /// In the order in which they are tried.
+    patterns: Vec<(Arc<str>, Level)>,
+    any: Option<Level>,
+}
+
+impl DescriptorTable {
+    pub fn new<'a>(limits: impl IntoIterator<Item = &'a Limit>) -> Self {
+        let mut table = Self::default();
+        limits.into_iter().enumerate().for_each(|(position, limit)| _ = table.insert(position, limit));
+        table
+    }
+
+    /// Returns the limit that had the same descriptor until now.
+    pub(crate) fn insert(&mut self, position: usize, limit: &Limit) -> Option<usize> {
+        let envoy = limit.envoy.as_ref()?;
+        let domain = self.domains.entry(envoy.domain.as_bytes().into()).or_default();
+        envoy.descriptor.iter().fold(domain, Level::open).limits.insert(envoy.by_override.then(|| EnvoyRate::of(limit)), position)
+    }
+
+    /// `entries` are keys and values. An override that no limit stands for is ignored.
+    pub fn find<'a>(
+        &self,
+        domain: &[u8],
+        entries: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
+        wanted: Option<EnvoyRate>,
+    ) -> Option<usize> {
+        let level = entries.into_iter().try_fold(self.domains.get(domain)?, |level, (key, value)| level.keys.get(key)?.find(value))?;
+        level.limits.get(&wanted).or_else(|| level.limits.get(&None)).copied()
+    }
+}
+
+impl Level {
+    fn open(&mut self, entry: &DescriptorEntry) -> &mut Self {
+        let values = self.keys.entry(entry.key.as_bytes().into()).or_default();
+        match &entry.value {
+            None => values.any.get_or_insert_default(),
+            Some(pattern) if pattern.contains('*') => {
+                let found = values.patterns.binary_search_by_key(&pattern_rank(pattern), |(known, _)| pattern_rank(known));
+                let at = found.inspect_err(|at| values.patterns.insert(*at, (pattern.clone(), Self::default()))).unwrap_or_else(|at| at);
+                &mut values.patterns[at].1
+            }
+            Some(value) => values.exact.entry(value.as_bytes().into()).or_default(),
+        }
+    }
+}
+
+impl Values {
+    fn find(&self, value: &[u8]) -> Option<&Level> {
+        let by_pattern = || self.patterns.iter().find(|(pattern, _)| fits(pattern, value)).map(|(_, level)| level);
+        self.exact.get(value).or_else(by_pattern).or(self.any.as_ref())
+    }
+}
+
+/// The pattern with most fixed characters comes first, so that the order of files and documents does not matter.
+pub(crate) fn pattern_rank(pattern: &str) -> (Reverse<usize>, &str) {
+    (Reverse(pattern.bytes().filter(|byte| *byte != b'*').count()), pattern)
+}
+
+/// `pattern` has at least one `*`.
+fn fits(pattern: &str, value: &[u8]) -> bool {
+    let mut pieces = pattern.split('*').map(str::as_bytes);
+    let (first, last) = (pieces.next().unwrap_or_default(), pieces.next_back().unwrap_or_default());
+    let Some(between) = value.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else { return false };
+    pieces.try_fold(between, |rest, piece| Some(&rest[memchr::memmem::find(rest, piece)? + piece.len()..])).is_some()
+}

@@ -1,0 +1,101 @@
+//! What a limit counts of the descriptors that Envoy sends.
+
+use crate::{Limit, LimitName, QuotaWindow};
+use serde::Serialize;
+use std::{fmt, sync::Arc};
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct EnvoyMatch {
+    pub domain: Arc<str>,
+    /// Never empty.
+    pub descriptor: Vec<DescriptorEntry>,
+    pub verdict: Option<FixedVerdict>,
+    pub replaces: Vec<LimitName>,
+    /// Whether hits tell what has been used already.
+    pub reported: bool,
+    /// Whether the limit matches only descriptors that ask for its rate.
+    pub by_override: bool,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct DescriptorEntry {
+    pub key: Arc<str>,
+    /// `None` for any value. `*` stands for any characters.
+    pub value: Option<Arc<str>>,
+    /// Whether each value has a bucket of its own.
+    pub is_counted: bool,
+    /// Whether operators see the values.
+    pub is_shown: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FixedVerdict {
+    Allow,
+    Deny,
+}
+
+/// The spans of time in which Envoy states limits.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum EnvoyUnit {
+    Second,
+    Minute,
+    Hour,
+    Day,
+    Week,
+    Month,
+    Year,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct EnvoyRate {
+    pub count: u32,
+    pub unit: EnvoyUnit,
+}
+
+impl EnvoyMatch {
+    /// The entries whose values make the key of a bucket.
+    pub fn counted(&self) -> impl Iterator<Item = &DescriptorEntry> {
+        self.descriptor.iter().filter(|entry| entry.is_counted)
+    }
+}
+
+impl fmt::Display for DescriptorEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.value {
+            Some(value) => write!(f, "{}={value}", self.key),
+            None => f.write_str(&self.key),
+        }
+    }
+}
+
+impl FixedVerdict {
+    /// What stands in place of a rate.
+    pub fn allows(self) -> &'static str {
+        match self {
+            Self::Allow => "everything",
+            Self::Deny => "nothing",
+        }
+    }
+}
+
+impl EnvoyRate {
+    /// States a limit in the shortest unit that is not shorter than its own span: `5/10s` is 30 a minute.
+    pub fn of(limit: &Limit) -> Self {
+        use EnvoyUnit::{Day, Hour, Minute, Month, Second, Week, Year};
+        const DAY: u128 = 86_400;
+        const UNITS: [(EnvoyUnit, u128); 7] =
+            [(Second, 1), (Minute, 60), (Hour, 3_600), (Day, DAY), (Week, 7 * DAY), (Month, 30 * DAY), (Year, 365 * DAY)];
+        let (count, unit) = match limit.quota.map(|quota| (u128::from(quota.count), quota.window)) {
+            Some((count, QuotaWindow::Day)) => (count, Day),
+            Some((count, QuotaWindow::Week)) => (count, Week),
+            Some((count, QuotaWindow::Month)) => (count, Month),
+            None => {
+                let millis = limit.rate.per.as_millis().max(1);
+                let (unit, seconds) = UNITS.into_iter().find(|(_, seconds)| seconds * 1_000 >= millis).unwrap_or(UNITS[6]);
+                (u128::from(limit.rate.count) * seconds * 1_000 / millis, unit)
+            }
+        };
+        Self { count: u32::try_from(count).unwrap_or(u32::MAX), unit }
+    }
+}

@@ -143,7 +143,8 @@ impl Acme {
 
     /// Has a certificate ordered as soon as the authority allows it. `None` if the node has no such name. Blocks.
     pub(crate) fn request_renewal(&self, name: &str) -> Option<Result<(), RecordWriteError>> {
-        let config = self.config().filter(|config| config.names.iter().any(|known| **known == *name))?;
+        let name = &name.trim_end_matches('.').to_ascii_lowercase();
+        let config = self.config().filter(|config| config.names.iter().any(|known| **known == **name))?;
         let requested = schedule::requested(&self.latest_attempt(&config, name));
         let written = self.records.write(vec![self.records.acme_edit(name_id(&config.directory, name), vec![requested.encoded()])]);
         Some(written.map(|changed| self.member.iter().for_each(|member| changed.iter().for_each(|record| member.send(record)))))

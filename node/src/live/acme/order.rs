@@ -22,6 +22,9 @@ const POLLS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_s
 /// The longest `Retry-After` that is waited for within an order.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(20);
 
+/// How often one order repeats a step after an error that may pass.
+const REPEATS_MAX: u32 = 8;
+
 /// The longest token of a challenge. They have 43 characters or so.
 const TOKEN_MAX: usize = 256;
 
@@ -49,16 +52,31 @@ impl Ordering<'_> {
             None => self.place(&self.new_account().await?).await?,
         };
         self.is_placed = true;
-        self.prove(&mut order).await?;
-        self.wait_while(&mut order, OrderStatus::Pending).await?;
+        let mut repeats = 0;
+        while let Err(error) = self.prove(&mut order).await {
+            self.wait_to_repeat(error, &mut repeats).await?;
+        }
+        self.wait_while(&mut order, OrderStatus::Pending, &mut repeats).await?;
 
         let key = KeyPair::generate().map_err(other)?;
         let sealed = self.seal(key.serialized_der())?;
         let mut wanted = CertificateParams::new([self.name.to_string()]).map_err(other)?;
         wanted.distinguished_name = DistinguishedName::new();
-        order.finalize_csr(wanted.serialize_request(&key).map_err(other)?.der()).await?;
-        self.wait_while(&mut order, OrderStatus::Processing).await?;
-        let chain = order.certificate().await?.ok_or_else(|| other("the authority has not issued the certificate"))?;
+        let request = wanted.serialize_request(&key).map_err(other)?;
+        while let Err(error) = order.finalize_csr(request.der()).await {
+            self.wait_to_repeat(error, &mut repeats).await?;
+            // The authority may have issued the certificate, and only its answer be lost.
+            if order.refresh().await.is_ok_and(|state| state.status != OrderStatus::Ready) {
+                break;
+            }
+        }
+        self.wait_while(&mut order, OrderStatus::Processing, &mut repeats).await?;
+        let chain = loop {
+            match order.certificate().await {
+                Ok(chain) => break chain.ok_or_else(|| other("the authority has not issued the certificate"))?,
+                Err(error) => self.wait_to_repeat(error, &mut repeats).await?,
+            }
+        };
         let issued = IssuedCertificate::new(self.name, &chain, key.serialize_der())
             .map_err(|error| other(format!("what the authority has issued cannot be used: {error}")))?;
         let (host, directory, ordered_by) = (self.name.clone(), self.config.directory.clone(), self.acme.records.origin.clone());
@@ -77,6 +95,20 @@ impl Ordering<'_> {
         };
         let is_counted = self.is_placed || is_refused && !is_problem(error, "badNonce");
         OrderFailure { text, is_counted, is_rate_limited, retry_after: refusal.and_then(|(_, seconds)| seconds) }
+    }
+
+    /// Returns the error unless it may pass soon. A new order would count against the authority's limits once more.
+    async fn wait_to_repeat(&self, error: Error, repeats: &mut u32) -> Result<(), Error> {
+        let wait = match self.authority.latest() {
+            _ if is_problem(&error, "badNonce") => Some(0),
+            None => Some(1),
+            Some((status, seconds)) if status.is_server_error() => seconds.or(Some(1)),
+            Some((status, seconds)) => seconds.filter(|_| status == StatusCode::TOO_MANY_REQUESTS),
+        };
+        *repeats += 1;
+        let wait = wait.map(Duration::from_secs).filter(|wait| *wait <= POLL_WAIT_MAX && *repeats <= REPEATS_MAX).ok_or(error)?;
+        tokio::time::sleep(wait).await;
+        Ok(())
     }
 
     /// `None` if there is none whose key this node can read.
@@ -145,15 +177,14 @@ impl Ordering<'_> {
     }
 
     /// The caller bounds the time.
-    async fn wait_while(&self, order: &mut Order, status: OrderStatus) -> Result<(), Error> {
+    async fn wait_while(&self, order: &mut Order, status: OrderStatus, repeats: &mut u32) -> Result<(), Error> {
         let mut polls = POLLS;
         while order.state().status == status {
             let asked = self.authority.latest().and_then(|(_, seconds)| seconds).map(Duration::from_secs);
             tokio::time::sleep(polls.next_delay().max(asked.unwrap_or_default().min(POLL_WAIT_MAX))).await;
-            match order.refresh().await {
-                // One lost answer does not cost the order.
-                Err(error) if self.authority.latest().is_some() && !is_problem(&error, "badNonce") => return Err(error),
-                Ok(_) | Err(_) => {}
+            // Lost answers are only more polls.
+            if let Some(error) = order.refresh().await.err().filter(|_| self.authority.latest().is_some()) {
+                self.wait_to_repeat(error, repeats).await?;
             }
         }
         if order.state().status != OrderStatus::Invalid {

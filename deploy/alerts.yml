@@ -285,6 +285,15 @@ groups:
           summary: "{{ $labels.instance }} cannot store clients and API keys."
           runbook: "They cannot be changed on this node, but on others; requests are served as before. The log has the reason, mostly a full disk. Do not restart the node before that is mended. If `records.redb` could not be read, callers with keys are refused until other nodes have sent them: move the file away and start the node again."
 
+      - alert: ShoalUsageAtRisk
+        expr: max by (job, instance) (shoal_usage_trouble + shoal_usage_files_without_copies) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot store its usage, or have it copied."
+          runbook: "Requests are served as before. `shoal actors inspect usage` has the disk's error as `trouble`; make room, and do not restart the node before. Otherwise a member does not take its files: look at `shoal members`, and keep this node's `state_dir`."
+
       - alert: ShoalRecordsNearlyFull
         expr: max by (job) (shoal_records_fill_ratio) > 0.8
         for: 10m

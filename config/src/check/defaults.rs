@@ -45,7 +45,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) {
     optional(&mut route.errors, &defaults.errors);
     let has_cost = match defaults.cost.as_deref() {
         Some(CostChoice::Reported(_)) => route.service.is_some() || route.split.is_some() || route.api.is_some(),
-        _ => !route.limit.0.is_empty(),
+        _ => true,
     };
     if has_cost {
         with_default(&mut route.cost, "cost", &route.meta, &defaults.cost);

@@ -299,10 +299,7 @@ pub(super) fn route_limits(
 }
 
 /// Reports a `cost` that exceeds a limit, so that no request could pass, or that has no effect.
-pub(super) fn check_cost(cost: u64, at: Span, limits: &[Arc<Limit>], unlimited: bool, r: &mut ConfigReader<'_>) {
-    if unlimited && cost > 1 {
-        r.problems.warning(codes::NO_EFFECT, at, "`cost` has no effect where there is no limit").help("add a `limit`, or take this away");
-    }
+pub(super) fn check_cost(cost: u64, at: Span, limits: &[Arc<Limit>], r: &mut ConfigReader<'_>) {
     if cost > 1 && !limits.is_empty() && limits.iter().all(|limit| limit.concurrent.is_some()) {
         let problem = r.problems.warning(codes::NO_EFFECT, at, "`cost` has no effect on `concurrent`: each request takes one place");
         problem.help("add a limit with a `rate` or a `quota`, or take this away");

@@ -27,7 +27,7 @@ section! {
         /// Networks whose connections must start with a PROXY header. Connections from others must not.
         proxy_protocol: SpannedList<IpNet> = [],
         /// Built-in pages. `health`: `/livez`, `/readyz` and `/startupz`. `ratelimit`: `/ratelimit/status`, which shows callers by their
-        /// API key what is left of their limits. `metrics`: `/metrics` without a token, so use it only on internal listeners.
+        /// API key what is left of their limits, and `/ratelimit/usage`. `metrics`: `/metrics` without a token, so use it only on internal listeners.
         /// `auth`: `/auth`, where clients get tokens (see `[tokens]`), and what belongs to it. `jwks`: only the keys that verify these tokens,
         /// at `/.well-known/jwks.json`. `envoy_ratelimit`: Envoy's rate limit service, for limits with `envoy`; off loopback it needs
         /// `client_ca`.

@@ -64,7 +64,7 @@ section! {
         errors: ErrorsChoice,
         /// Names of limits, or `"RATE[ burst N] per KEY[,KEY]"`. All of them must allow the request.
         limit: OneOrMany<SharedStr> = [],
-        /// Tokens that a request takes from each limit, or a table that says where its response reports them.
+        /// Tokens that a request takes from each limit and adds to usage, or a table that says where its response reports them.
         cost: CostChoice = 1,
         /// Headers that tell callers their limits. `ratelimit`: `RateLimit` and `RateLimit-Policy`. `x-ratelimit`: `X-RateLimit-Limit`,
         /// `-Remaining` and `-Reset` in seconds from now, as Envoy and Kong send them. `x-ratelimit-epoch`: the same with `-Reset` as Unix

@@ -25,7 +25,7 @@ fn a_cost_above_the_burst_is_an_error() {
     check(&costs("limit = \"9/h burst 5 per client_ip\"\n", 5), &[]);
     check(&costs("limit = \"9/h burst 5 per client_ip\"\n", 6), &["5:8 E1105"]);
     check(&costs("limit = \"9/h burst 5 per client_ip\"\n", 0), &["5:8 E1105"]);
-    check(&costs("", 2), &["4:8 W4006"]);
+    check(&costs("", 2), &[]);
 }
 
 /// A route with these lines. The first is line 2 of the snippet.

@@ -48,6 +48,7 @@ pub(crate) fn update_metrics(node: &Node) {
     }
     node.documents.update_metrics();
     super::queues::update_metrics(node);
+    super::usage::update_metrics(node);
     update_vault_metrics(node);
     node.telemetry.metrics.gauge(&API_KEYS, &[]).set(node.records.keys.len() as f64);
     node.telemetry.metrics.gauge(&API_KEYS_UNPROVABLE, &[]).set(node.records.keys.count_unverifiable(node.world.wall_time()) as f64);

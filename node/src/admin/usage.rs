@@ -1,4 +1,4 @@
-//! The page for usage: what clients have used of routes in the whole cluster.
+//! The page and the metrics for usage: what clients have used of routes in the whole cluster.
 
 use super::{
     AdminError, AdminReply, AdminRequest, AdminResult,
@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     node::Node,
+    telemetry::metrics::{USAGE_STORED, USAGE_TOGETHER, USAGE_TROUBLE, USAGE_WITHOUT_COPIES},
     usage::{QueryParameters, UsageQuery, report_json},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -86,4 +87,12 @@ fn decode_cursor(cursor: &str) -> Option<(u64, Vec<u8>)> {
     let bytes = URL_SAFE_NO_PAD.decode(cursor).ok().filter(|bytes| bytes.len() <= CURSOR_MAX)?;
     let (time, key) = bytes.split_first_chunk()?;
     Some((u64::from_be_bytes(*time), key.to_vec())).filter(|(time, _)| *time < 1 << 37)
+}
+
+pub(super) fn update_metrics(node: &Node) {
+    let (status, metrics) = (node.usage.status(), &node.telemetry.metrics);
+    metrics.gauge(&USAGE_STORED, &[]).set(status.bytes as f64);
+    metrics.gauge(&USAGE_WITHOUT_COPIES, &[]).set(status.files_without_copies as f64);
+    metrics.counter(&USAGE_TOGETHER, &[]).raise_to(status.counted_together);
+    metrics.gauge(&USAGE_TROUBLE, &[]).set(u8::from(status.trouble.is_some()).into());
 }

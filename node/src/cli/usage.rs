@@ -17,7 +17,7 @@ const PAGE_ROWS: usize = 10_000;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// Only this client.
+    /// Only this client; '' for callers without one.
     #[arg(long, value_name = "NAME")]
     client: Option<String>,
     /// Only this route, or one version of it, as in `orders@v1`.
@@ -47,6 +47,9 @@ pub(super) struct Args {
     /// Fail if any counts may be missing.
     #[arg(long)]
     strict: bool,
+    /// With --strict, accept that the last seconds of killed nodes are missing, if all members answer.
+    #[arg(long, requires = "strict")]
+    accept_kills: bool,
     #[command(flatten)]
     admin: AdminClient,
     #[arg(short, long, value_enum, default_value_t)]
@@ -108,7 +111,8 @@ pub(super) fn usage(args: &Args, context: &CliContext, terminal: &mut Terminal<'
     }
     list(&report["missing"]).iter().try_for_each(|missing| writeln!(terminal.err, "{}", missing["text"].as_str().unwrap_or_default()))?;
     report_silent(&report, terminal)?;
-    let is_whole = list(&report["missing"]).is_empty() && list(&report["silent"]).is_empty();
+    let is_accepted = |missing: &Value| args.accept_kills && missing["kind"] == "unfinished";
+    let is_whole = list(&report["missing"]).iter().all(is_accepted) && list(&report["silent"]).is_empty();
     Ok(if args.strict && !is_whole { Exit::Failed } else { Exit::Ok })
 }
 
@@ -145,6 +149,7 @@ fn cell(row: &Value, column: &str) -> String {
         ("route", _) => "(no route)".into(),
         ("version", _) => String::new(),
         (_, Value::Null) => match &row["latency_ms"][column.trim_end_matches("_ms")] {
+            Value::Null if row["latency_ms"].is_null() => String::new(),
             Value::Null => ">10000".into(),
             number => number.to_string(),
         },

@@ -5,7 +5,7 @@ mod admission;
 mod report;
 mod tracing;
 
-pub(crate) use report::RemainingLimit;
+pub(crate) use report::{RemainingLimit, RequestReport};
 
 use crate::{
     live::{auth::HeaderEdit, snapshot::Snapshot},
@@ -26,7 +26,7 @@ use crate::{
 };
 use cluster::World;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, request::Parts};
-use report::{EndedRequest, RequestReport};
+use report::EndedRequest;
 use std::{
     sync::Arc,
     time::{Instant, SystemTime},
@@ -138,7 +138,7 @@ impl RequestContext {
             started: report.started,
             added: (!prepared.to.route.names_added_header).then(|| added_headers(report, connection, checked)),
             trace: report.told_trace(),
-            caller: Some(Caller { connection, version: report.version, method: &report.method, client_ip: &report.client_ip }),
+            caller: Some(Caller { connection, version: report.version, method: &report.method, client_ip: &report.client_ip, report }),
             interims: interims.as_ref(),
             attempts,
         }

@@ -84,6 +84,7 @@ pub(crate) struct Caller<'a> {
     pub(crate) method: &'a Method,
     /// Behind a trusted proxy it is not the address of the connection.
     pub(crate) client_ip: &'a IpAddr,
+    pub(crate) report: &'a super::context::RequestReport,
 }
 
 impl ForwardContext<'_> {

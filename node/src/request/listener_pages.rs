@@ -1,4 +1,4 @@
-//! The pages that a listener serves beside its routes: health, metrics, answers to the challenges of ACME, what callers have left of their limits, and
+//! The pages that a listener serves beside its routes: health, metrics, answers to the challenges of ACME, callers' own limits and usage, and
 //! Envoy's rate limit service.
 
 mod envoy_decision;
@@ -11,11 +11,11 @@ use super::{
 };
 use crate::{
     live::{
-        snapshot::{LiveLimit, LiveRoute},
+        snapshot::{LiveLimit, LiveRoute, Snapshot},
         status::NodeStatus,
     },
     membership::limit_usage::{KeyUsageReport, LimitUsage},
-    protocol::{caller_address::Scheme, field_values::seconds_rounded_up, incoming_body::IncomingBody},
+    protocol::{caller_address::Scheme, field_values::seconds_rounded_up, incoming_body::IncomingBody, request_target},
     records::acme::{PendingChallenge, name_id},
     request::{
         caller_body::read_whole,
@@ -26,9 +26,10 @@ use crate::{
         token_service::{self, TokenPage, TokenRequest, TokenService},
     },
     telemetry::metrics::{self, Unrouted},
+    usage::{CallerPageError, Usage},
 };
 use actors::{
-    credentials::identity::{Credential, Identity},
+    credentials::identity::{AccessDenial, Credential, Identity},
     limiter::{KeyHash, LimitCheck},
 };
 use bytes::Bytes;
@@ -49,6 +50,8 @@ pub(crate) enum ListenerPage {
     Metrics,
     /// `/ratelimit/status`
     Limits,
+    /// `/ratelimit/usage`
+    Usage,
     /// `/auth` and what belongs to it.
     Token(TokenPage),
     /// The answer to a challenge of ACME.
@@ -68,6 +71,7 @@ pub(crate) enum HealthProbe {
 pub(crate) struct ListenerPages {
     token_service: Arc<TokenService>,
     limit_usage: Arc<LimitUsage>,
+    usage: Arc<Usage>,
     limit_status_cache: LimitStatusCache,
     /// Updates the metrics whose values are counted elsewhere. Blocks.
     refresh_metrics: Box<dyn Fn() + Send + Sync>,
@@ -77,11 +81,13 @@ impl ListenerPages {
     pub(crate) fn new(
         token_service: TokenService,
         limit_usage: Arc<LimitUsage>,
+        usage: Arc<Usage>,
         refresh_metrics: impl Fn() + Send + Sync + 'static,
     ) -> Self {
         Self {
             token_service: Arc::new(token_service),
             limit_usage,
+            usage,
             limit_status_cache: LimitStatusCache::default(),
             refresh_metrics: Box::new(refresh_metrics),
         }
@@ -111,6 +117,7 @@ impl ListenerPage {
             "/startupz" => (Self::Health(HealthProbe::Started), listener.serve_health),
             "/metrics" => (Self::Metrics, listener.serve_metrics),
             "/ratelimit/status" => (Self::Limits, listener.serve_ratelimit),
+            "/ratelimit/usage" => (Self::Usage, listener.serve_ratelimit),
             proto::envoy_limits::SHOULD_RATE_LIMIT => (Self::EnvoyLimits, listener.serve_envoy_ratelimit),
             _ => (Self::Challenge, is_challenge(request, listener.challenged_names.as_ref()?)),
         };
@@ -137,7 +144,9 @@ pub(super) async fn serve_page(
     let environment = context.connection.environment.clone();
     context.report.unrouted = match page {
         ListenerPage::Health(_) | ListenerPage::Metrics => Unrouted::Monitoring,
-        ListenerPage::Limits | ListenerPage::Token(_) | ListenerPage::Challenge | ListenerPage::EnvoyLimits => Unrouted::OwnPage,
+        ListenerPage::Limits | ListenerPage::Usage | ListenerPage::Token(_) | ListenerPage::Challenge | ListenerPage::EnvoyLimits => {
+            Unrouted::OwnPage
+        }
     };
     let response = match page {
         ListenerPage::Token(page) => token_response(page, &environment, checked, parts, body, context).await?,
@@ -160,8 +169,12 @@ pub(super) async fn serve_page(
             .await;
             page_response(rendered.into(), metrics::CONTENT_TYPE, &parts.method)
         }
-        ListenerPage::Limits => {
-            let shown = limits(&environment, checked, parts, context).await?;
+        ListenerPage::Limits | ListenerPage::Usage => {
+            let identity = caller(checked, parts, context)?;
+            let shown = match page {
+                ListenerPage::Usage => own_usage(&environment, checked, &identity).await?,
+                _ => limits(&environment, &context.snapshot, checked, parts, &identity).await,
+            };
             let mut response = page_response(shown, "application/json", &parts.method);
             response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("private, max-age=1"));
             response
@@ -268,13 +281,8 @@ impl LimitStatusCache {
     }
 }
 
-/// What a caller has left of each limit that counts it. The caller has to show a credential.
-async fn limits(
-    environment: &RequestEnvironment,
-    checked: &CheckedRequest<'_>,
-    parts: &Parts,
-    context: &mut RequestContext,
-) -> Result<Bytes, Rejection> {
+/// The caller has to show a credential.
+fn caller(checked: &CheckedRequest<'_>, parts: &Parts, context: &mut RequestContext) -> Result<Arc<Identity>, Rejection> {
     let snapshot = context.snapshot.clone();
     let provider = snapshot.route_providers().first().ok_or(Rejection::NoRoute)?;
     let no_credentials = || Rejection::Unidentified(AuthenticationRejection { why: None, challenges: vec![provider.challenge.clone()] });
@@ -283,18 +291,40 @@ async fn limits(
         // The page is for those who call routes: what such a call takes to find out is remembered then.
         Identification::Pending(_) => None,
     };
-    let identity = identified.ok_or_else(no_credentials)?;
+    identified.ok_or_else(no_credentials)
+}
+
+async fn own_usage(environment: &RequestEnvironment, checked: &CheckedRequest<'_>, identity: &Identity) -> Result<Bytes, Rejection> {
+    // All users of an application have its name as their client.
+    if matches!(&identity.credential, Credential::Token(subject) if !subject.is_empty() && *subject != identity.client.name) {
+        return Err(Rejection::Forbidden(AccessDenial::Claim));
+    }
+    let month = request_target::query_values(&checked.query, "month").next().unwrap_or_else(|| b"this".into());
+    environment.pages.usage.caller_page(&identity.client.name, &String::from_utf8_lossy(&month)).await.map_err(|error| match error {
+        CallerPageError::Month => Rejection::BadTarget("`month` is `this`, `last`, or a month such as 2026-11"),
+        CallerPageError::Busy => Rejection::NodeOverloaded(Duration::from_secs(5)),
+    })
+}
+
+/// What a caller has left of each limit that counts it.
+async fn limits(
+    environment: &RequestEnvironment,
+    snapshot: &Snapshot,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+    identity: &Identity,
+) -> Bytes {
     let now = environment.world.now();
     let mut seen = HashSet::new();
     let mut found = Vec::new();
     for live in snapshot.all_routes().filter(|live| !live.providers.is_empty()) {
         for limited in live.all_limits().filter(|limited| seen.insert(limited.limit.name.clone())) {
-            found.extend(usage(environment, live, limited, checked, parts, &identity, now));
+            found.extend(usage(environment, live, limited, checked, parts, identity, now));
         }
     }
     let caller = (identity.credential.clone(), found.iter().map(|(_, counted)| counted.parts().0).collect());
     if let Some(shown) = environment.pages.limit_status_cache.get(&caller, now) {
-        return Ok(shown);
+        return shown;
     }
     let mut limits = Vec::with_capacity(found.len());
     for ((name, allows, most, usage), _) in found {
@@ -305,7 +335,7 @@ async fn limits(
     }
     let shown = Bytes::from(format!("{:#}\n", json!({ "client": identity.client.name, "limits": limits })));
     environment.pages.limit_status_cache.insert(caller, shown.clone(), now);
-    Ok(shown)
+    shown
 }
 
 /// The limit's name, its rate, its burst and what this node knows of the caller's use. `None` where the limit is for other plans, is in

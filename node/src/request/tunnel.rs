@@ -3,10 +3,13 @@
 use crate::{
     live::drain::DrainStage,
     outbound::upstream::Tunnel,
-    request::{connection::ConnectionContext, forward::InFlightGuard},
+    request::{connection::ConnectionContext, context::RequestReport, forward::InFlightGuard},
+    telemetry::usage_counts::UsingClient,
 };
+use actors::credentials::identity::Identity;
 use bytes::{Buf as _, Bytes};
 use cluster::BoxStream;
+use config::RouteId;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use std::{
@@ -22,27 +25,50 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf, copy, split};
 
+/// The caller of a tunnel, and what usage counts its bytes for.
+pub(crate) struct TunnelCaller {
+    connection: Arc<ConnectionContext>,
+    identity: Option<Arc<Identity>>,
+    route: Option<RouteId>,
+    /// What was read from the caller and from the endpoint, and is not in usage yet.
+    bytes: [AtomicU64; 2],
+}
+
+impl TunnelCaller {
+    pub(crate) fn new(connection: &Arc<ConnectionContext>, report: &RequestReport) -> Self {
+        let route = report.route.as_ref().map(|live| live.route.id.clone());
+        Self { connection: connection.clone(), identity: report.identity.clone(), route, bytes: Default::default() }
+    }
+
+    fn count_bytes(&self) {
+        let [bytes_in, bytes_out] = self.bytes.each_ref().map(|bytes| bytes.swap(0, Relaxed));
+        if let Some(route) = self.route.as_ref().filter(|_| bytes_in + bytes_out > 0) {
+            self.connection.environment.telemetry.usage.record_bytes(
+                self.identity.as_deref().map(UsingClient::of),
+                route,
+                bytes_in,
+                bytes_out,
+            );
+        }
+    }
+}
+
 /// Copies bytes both ways in a task of its own. Until the tunnel ends, the caller's connection counts as open and the request as in flight.
-pub(crate) fn spawn_tunnel(
-    caller_half: OnUpgrade,
-    endpoint_half: Tunnel,
-    idle: Duration,
-    caller: Arc<ConnectionContext>,
-    in_flight: InFlightGuard,
-) {
+pub(crate) fn spawn_tunnel(caller_half: OnUpgrade, endpoint_half: Tunnel, idle: Duration, caller: TunnelCaller, in_flight: InFlightGuard) {
     tokio::spawn(async move {
         let Ok(down) = caller_half.await else { return };
         let Tunnel { early_bytes: first, stream, permit } = endpoint_half;
         let activity = AtomicU64::new(0);
-        let mut down = ActivityStream { io: TokioIo::new(down), activity: &activity };
-        let mut up = ActivityStream { io: UpstreamHalf { first, stream }, activity: &activity };
+        let mut down = ActivityStream { io: TokioIo::new(down), activity: &activity, read: &caller.bytes[0] };
+        let mut up = ActivityStream { io: UpstreamHalf { first, stream }, activity: &activity, read: &caller.bytes[1] };
         tokio::select! {
             () = both_ways(&mut down, &mut up) => {}
-            () = wait_until_idle(&activity, idle) => {}
-            () = caller.listener.drain.wait_for(DrainStage::Aborted) => {}
+            () = wait_until_idle(&activity, idle, &caller) => {}
+            () = caller.connection.listener.drain.wait_for(DrainStage::Aborted) => {}
             () = poll_fn(|cx| permit.poll_close(cx)) => {}
         }
-        drop((caller, permit, in_flight));
+        caller.count_bytes();
+        drop((permit, in_flight));
     });
 }
 
@@ -62,10 +88,11 @@ async fn both_ways(down: &mut (impl AsyncRead + AsyncWrite + Unpin), up: &mut (i
     futures_util::future::join(upwards, downwards).await;
 }
 
-async fn wait_until_idle(activity: &AtomicU64, idle: Duration) {
+async fn wait_until_idle(activity: &AtomicU64, idle: Duration, caller: &TunnelCaller) {
     let mut seen = 0;
     loop {
         tokio::time::sleep(idle).await;
+        caller.count_bytes();
         let now = activity.load(Relaxed);
         if now == seen {
             return;
@@ -109,12 +136,15 @@ impl AsyncWrite for UpstreamHalf {
 struct ActivityStream<'a, S> {
     io: S,
     activity: &'a AtomicU64,
+    read: &'a AtomicU64,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for ActivityStream<'_, S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
         if read.is_ready() {
+            self.read.fetch_add((buf.filled().len() - before) as u64, Relaxed);
             self.activity.fetch_add(1, Relaxed);
         }
         read

@@ -4,12 +4,16 @@
 //! addresses are added up afterwards.
 
 use super::histogram::REQUEST_BOUNDS;
+use actors::credentials::identity::{Credential, Identity};
 use cluster::per_worker::PerWorker;
 use config::RouteId;
 use std::{
     collections::{HashMap, HashSet},
     hash::{BuildHasherDefault, Hasher},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 use tokio::sync::Notify;
@@ -41,7 +45,7 @@ pub(crate) enum UsageOutcome {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UsingClient<'a> {
     pub(crate) name: &'a Arc<str>,
-    /// Whether an operator has created it. Such clients have room of their own, which invented names cannot take.
+    /// Whether it has shown an API key. Such clients have room of their own, which invented names cannot take.
     pub(crate) has_record: bool,
 }
 
@@ -74,8 +78,9 @@ pub(crate) struct PairCounts {
 #[derive(Debug, Default)]
 pub(crate) struct UsageCounts {
     workers: PerWorker<Mutex<WorkerTable>>,
-    /// Notified when a table is half full.
+    /// Notified when a table is half full, and at the first request: until that is stored, no report could tell of a kill.
     pub(crate) filling: Notify,
+    has_counted: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -106,6 +111,14 @@ impl UsageCounts {
         self.add(&mut table, Some(UsingClient { name: &name, has_record: false }), Some(route), used);
     }
 
+    /// Bytes of a request that was counted before, such as those of a WebSocket.
+    pub(crate) fn record_bytes(&self, client: Option<UsingClient<'_>>, route: &RouteId, bytes_in: u64, bytes_out: u64) {
+        let mut table = lock(self.workers.own());
+        let counts = self.insert(&mut table, key(client, Some(route)), client, Some(route));
+        counts.bytes_in += bytes_in;
+        counts.bytes_out += bytes_out;
+    }
+
     /// Takes what has been counted since the last call, one worker after the other.
     pub(crate) fn take(&self) -> impl Iterator<Item = PairCounts> {
         self.workers.all().flat_map(|table| std::mem::take(&mut *lock(table)).pairs.into_values())
@@ -113,7 +126,7 @@ impl UsageCounts {
 
     #[inline(always)]
     fn add(&self, table: &mut WorkerTable, client: Option<UsingClient<'_>>, route: Option<&RouteId>, used: &UsedRequest) {
-        let key = (client.map_or(NO_NAME, |it| it.name.as_ptr().addr()), route.map_or(NO_NAME, |it| it.as_str().as_ptr().addr()));
+        let key = key(client, route);
         match table.pairs.get_mut(&key) {
             Some(counts) => counts.add(used),
             None => self.insert(table, key, client, route).add(used),
@@ -128,7 +141,7 @@ impl UsageCounts {
         client: Option<UsingClient<'_>>,
         route: Option<&RouteId>,
     ) -> &'t mut PairCounts {
-        if table.pairs.len() == PAIRS_MAX / 2 {
+        if table.pairs.len() == PAIRS_MAX / 2 || table.pairs.is_empty() && !self.has_counted.swap(true, Relaxed) {
             self.filling.notify_one();
         }
         let (key, client) = match client {
@@ -148,6 +161,18 @@ impl UsageCounts {
             latency_nanos: 0,
             latencies: [0; LATENCY_BUCKETS],
         })
+    }
+}
+
+#[inline(always)]
+fn key(client: Option<UsingClient<'_>>, route: Option<&RouteId>) -> (usize, usize) {
+    (client.map_or(NO_NAME, |it| it.name.as_ptr().addr()), route.map_or(NO_NAME, |it| it.as_str().as_ptr().addr()))
+}
+
+impl<'a> UsingClient<'a> {
+    #[inline(always)]
+    pub(crate) fn of(identity: &'a Identity) -> Self {
+        Self { name: &identity.client.name, has_record: matches!(identity.credential, Credential::ApiKey(_)) }
     }
 }
 

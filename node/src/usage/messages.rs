@@ -103,7 +103,7 @@ pub(super) struct List {
 pub(super) struct ListReply {
     #[prost(message, repeated, tag = "1")]
     pub(super) files: Vec<ListedFile>,
-    /// Files that begin before this were removed for lack of room.
+    /// Files that begin before this were removed.
     #[prost(uint64, tag = "2")]
     pub(super) dropped_before: u64,
 }

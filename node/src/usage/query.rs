@@ -58,6 +58,8 @@ pub(crate) struct UsageQuery {
     pub(crate) time: Range<u64>,
     /// The time before it was asked for, and is no longer kept.
     pub(super) expired_before: Option<u64>,
+    /// Whether it is more than the time between two dates or times that were asked for.
+    pub(super) is_widened: bool,
     /// The rows with the most of this, in place of a page.
     pub(crate) ranked_by: Option<Column>,
     pub(super) rows: usize,
@@ -112,6 +114,9 @@ impl UsageQuery {
             () => Resolution::Day,
         };
         let (step, kept_since) = (resolution.step(), resolution.kept_since(now));
+        let is_between_steps = |text: &Option<String>, time: u64| {
+            text.as_ref().is_some_and(|text| config::parse_duration(text).is_err()) && !time.is_multiple_of(step) && time < now
+        };
         let ranked_by = ranking(written)?;
         Ok(Self {
             client: written.client.as_deref().map(rows::stored_name),
@@ -120,6 +125,7 @@ impl UsageQuery {
             resolution,
             time: (asked.start - asked.start % step).max(kept_since)..asked.end.next_multiple_of(step).max(kept_since),
             expired_before: (!fits(resolution)).then_some(kept_since),
+            is_widened: is_between_steps(&written.since, asked.start) || is_between_steps(&written.until, asked.end),
             ranked_by,
             rows: if ranked_by.is_some() { count("top", &written.top)? } else { count("limit", &written.limit)? },
             after: Vec::new(),

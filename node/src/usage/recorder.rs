@@ -60,6 +60,7 @@ impl Recorder {
     pub(super) fn record(&mut self, counted: Counted<impl Iterator<Item = PairCounts>>, store: &mut UsageStore, random: impl Fn() -> u64) {
         let Counted { pairs, calls, now, is_last } = counted;
         let at = self.counted_until.replace(now).filter(|before| now.abs_diff(*before) <= MINUTE).unwrap_or(now);
+        let had_files = self.has_files();
         // Other members take nothing of a damaged file, so the counts go on in a new one.
         let damaged: Vec<_> =
             self.open.iter().flatten().map(|file| file.name.id).filter(|id| store.files.get(id).is_some_and(|it| it.is_damaged)).collect();
@@ -87,8 +88,18 @@ impl Recorder {
         for (version, caller, calls) in calls {
             self.file(Resolution::Day, at, &random).add_calls(&version, &caller, calls);
         }
+        let goes_on = !is_last && (had_files || self.has_files());
         self.close(store, |file| is_last || file.name.begins != file.name.resolution.file_at(now), now);
-        self.open.iter_mut().flatten().filter(|file| !file.rows.is_empty()).for_each(|file| file.write(store, now, false));
+        if goes_on {
+            // Only a file without an end tells a report that its node was killed, so the next ones begin at once.
+            Resolution::ALL.into_iter().for_each(|resolution| _ = self.file(resolution, now, &random));
+        }
+        let changed = self.open.iter_mut().flatten().filter(|file| file.version == 0 || !file.rows.is_empty());
+        changed.for_each(|file| file.write(store, now, false));
+    }
+
+    fn has_files(&self) -> bool {
+        self.open.iter().any(Option::is_some)
     }
 
     fn file(&mut self, resolution: Resolution, at: u64, random: impl Fn() -> u64) -> &mut OpenFile {

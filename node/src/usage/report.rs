@@ -101,6 +101,7 @@ impl Usage {
         }
         report.missing = reading.plan.missing;
         report.missing.extend(query.expired_before.map(|before| MissingUsage::Expired { before }));
+        report.missing.extend(query.is_widened.then_some(MissingUsage::Widened { since: query.time.start }));
         report.missing.sort();
         report.missing.dedup();
         UsageReport { silent: reading.silent, ..report }

@@ -15,7 +15,7 @@ pub(crate) fn report_json(query: &UsageQuery, report: &UsageReport) -> Value {
         "by": query.by.iter().map(|dimension| dimension.as_str()).collect::<Vec<_>>(),
         "has_latency": query.has_latency(),
         "items": report.rows.iter().map(|row| row_json(row, &query.by)).collect::<Vec<_>>(),
-        "missing": report.missing.iter().map(missing_json).collect::<Vec<_>>(),
+        "missing": report.missing.iter().map(|missing| missing_json(missing, query.time.end)).collect::<Vec<_>>(),
         "silent": report.silent.iter().map(|(name, why)| json!({ "name": name, "why": why.to_string() })).collect::<Vec<_>>(),
     });
     if let Some((rows, numbers)) = &report.total {
@@ -48,8 +48,8 @@ fn row_json(row: &UsageRow, by: &[Dimension]) -> Value {
     if row.is_others {
         shown.insert("others".into(), true.into());
     }
-    if let Some((micros, buckets)) = row.latency.split_first() {
-        let mean = (*micros / row.numbers[0].max(1)) as f64 / 1e3;
+    if let Some((micros, buckets)) = row.latency.split_first().filter(|_| row.numbers[0] > 0) {
+        let mean = (*micros / row.numbers[0]) as f64 / 1e3;
         shown.insert("latency_ms".into(), json!({ "mean": mean, "p50": percentile(buckets, 0.5), "p99": percentile(buckets, 0.99) }));
     }
     shown.into()
@@ -65,9 +65,10 @@ fn percentile(buckets: &[u64], share: f64) -> Option<u64> {
     REQUEST_BOUNDS.get(bucket?).map(|nanos| nanos / 1_000_000)
 }
 
-fn missing_json(missing: &MissingUsage) -> Value {
+fn missing_json(missing: &MissingUsage, until: u64) -> Value {
     let (kind, node, time) = match missing {
         MissingUsage::Expired { before } => ("expired", None, before),
+        MissingUsage::Widened { since } => ("widened", None, since),
         MissingUsage::Dropped { node, before } => ("dropped", Some(node), before),
         MissingUsage::Unfinished { node, after } => ("unfinished", Some(node), after),
         MissingUsage::Unreadable { node, begins } => ("unreadable", Some(node), begins),
@@ -75,7 +76,15 @@ fn missing_json(missing: &MissingUsage) -> Value {
     let at = time_text(*time).replace(".000", "");
     let text = match missing {
         MissingUsage::Expired { .. } => format!("the time before {at} is older than what is kept"),
-        MissingUsage::Dropped { node, .. } => format!("{node} has removed what it had from before {at}, for lack of room"),
+        MissingUsage::Widened { .. } => {
+            format!(
+                "this covers {at} to {}, which is more than was asked for: finer counts are not kept",
+                time_text(until).replace(".000", "")
+            )
+        }
+        MissingUsage::Dropped { node, .. } => {
+            format!("{node} has removed what it had from before {at}: it lacked room, or its clock was ahead")
+        }
         MissingUsage::Unfinished { node, .. } => {
             format!("what {node} counted after {at} is missing: up to 6 s if it was killed, and all if it is cut off")
         }

@@ -8,7 +8,9 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(crate) enum MissingUsage {
     /// The time before this is older than what is kept.
     Expired { before: u64 },
-    /// The node has removed older files for lack of room.
+    /// The report has more than was asked for, from this time on, because finer counts are not kept.
+    Widened { since: u64 },
+    /// The node has removed older files, for lack of room or by its clock.
     Dropped { node: Arc<str>, before: u64 },
     /// The node was killed, or cannot be reached, and nobody has what it has counted after this.
     Unfinished { node: Arc<str>, after: u64 },

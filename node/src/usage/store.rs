@@ -4,7 +4,7 @@
 
 use super::{
     blocks::{self, FileContent, FileVersion},
-    file_name::{FileName, HOUR, MINUTE, Resolution},
+    file_name::{FileName, MINUTE, Resolution},
     messages::{Fetch, Piece},
 };
 use cluster::Disk;
@@ -30,6 +30,9 @@ const PIECE_SIZE: u64 = 1 << 20;
 const VERSIONS_MAX: usize = 240;
 const COMPACTED_SIZE_MIN: u64 = 256 << 10;
 
+/// The rounds of maintenance between the removal of two days for their age: an hour of the node's own running.
+pub(super) const EXPIRY_ROUNDS: u64 = 720;
+
 /// Has [`UsageStore::dropped_before`].
 const DROPPED_FILE: &str = "dropped";
 
@@ -38,10 +41,10 @@ pub(super) struct UsageStore {
     folder: Option<PathBuf>,
     is_opened: bool,
     pub(super) files: BTreeMap<u64, StoredFile>,
-    /// By resolution: files that begin earlier were removed for lack of room.
+    /// By resolution: files that begin earlier were removed, for their age or for lack of room.
     pub(super) dropped_before: [u64; 3],
-    /// When a day was last removed for its age.
-    expired_at: u64,
+    /// Calls of [`Self::maintain`] since the start, or since a day was removed for its age.
+    rounds: u64,
     pub(super) trouble: Option<String>,
 }
 
@@ -85,7 +88,7 @@ impl StoredFile {
 
 impl UsageStore {
     pub(super) fn new(disk: Arc<dyn Disk>, folder: Option<PathBuf>) -> Self {
-        Self { disk, folder, is_opened: false, files: BTreeMap::new(), dropped_before: [0; 3], expired_at: 0, trouble: None }
+        Self { disk, folder, is_opened: false, files: BTreeMap::new(), dropped_before: [0; 3], rounds: 0, trouble: None }
     }
 
     /// Finds the files of earlier runs. Returns `false` if it has been called before.
@@ -218,6 +221,7 @@ impl UsageStore {
 
     /// Removes what is too old or has no room, compacts, and writes what the disk has not taken before.
     pub(super) fn maintain(&mut self, size: u64, now: u64) {
+        let dropped_before = self.dropped_before;
         self.expire(now);
         for id in self.ids(|file| file.is_worth_compacting(now)).into_iter().take(8) {
             self.compact(id);
@@ -231,24 +235,26 @@ impl UsageStore {
             }
         }
         self.make_room(size);
+        if let Some(folder) = self.folder.as_ref().filter(|_| dropped_before != self.dropped_before) {
+            // Without it, reports after a restart do not say that these times are missing.
+            let _ = replace_file(&*self.disk, &folder.join(DROPPED_FILE), serde_json::json!(self.dropped_before).to_string().as_bytes());
+        }
     }
 
     fn ids(&self, is_meant: impl Fn(&StoredFile) -> bool) -> Vec<u64> {
         self.files.values().filter(|file| is_meant(file)).map(|file| file.name.id).collect()
     }
 
-    /// Days go one at a time, once an hour, so that a clock that jumps ahead takes little with it.
+    /// Days go one at a time, and none in the first hour, so that a clock that jumps ahead takes little with it.
     fn expire(&mut self, now: u64) {
         let expired = self.ids(|file| !file.is_open && file.name.begins < file.name.resolution.kept_since(now));
         let day_of =
             |store: &Self, id: &u64| store.files.get(id).filter(|file| file.name.resolution == Resolution::Day).map(|it| it.name.begins);
-        let oldest_day = expired.iter().filter_map(|id| day_of(self, id)).min().filter(|_| now.abs_diff(self.expired_at) >= HOUR);
-        if oldest_day.is_some() {
-            self.expired_at = now;
-        }
+        let oldest_day = expired.iter().filter_map(|id| day_of(self, id)).min().filter(|_| self.rounds >= EXPIRY_ROUNDS);
+        self.rounds = if oldest_day.is_some() { 0 } else { self.rounds + 1 };
         for id in expired {
             if day_of(self, &id).is_none_or(|day| Some(day) == oldest_day) {
-                self.remove(id);
+                self.drop_file(id);
             }
         }
     }
@@ -281,14 +287,9 @@ impl UsageStore {
     /// Hours and minutes may take half of the room, because bills are made from days.
     fn make_room(&mut self, size: u64) {
         let size = if self.folder.is_some() { size } else { size.min(MEMORY_MAX) };
-        let before = self.dropped_before;
         self.drop_oldest(size / 2, FILES_MAX / 2, |file| file.name.resolution != Resolution::Day);
         self.drop_oldest(size, FILES_MAX, |_| true);
         self.drop_oldest(MEMORY_MAX, FILES_MAX, |file| file.memory.is_some());
-        if let Some(folder) = self.folder.as_ref().filter(|_| before != self.dropped_before) {
-            // Without it, reports after a restart do not say that these times are missing.
-            let _ = replace_file(&*self.disk, &folder.join(DROPPED_FILE), serde_json::json!(self.dropped_before).to_string().as_bytes());
-        }
     }
 
     fn drop_oldest(&mut self, size: u64, count: usize, is_meant: impl Fn(&StoredFile) -> bool) {
@@ -304,10 +305,17 @@ impl UsageStore {
                 break;
             }
             (used, files) = (used - freed, files - 1);
+            self.drop_file(name.id);
+        }
+    }
+
+    /// Removes a file so that reports of its time say so.
+    fn drop_file(&mut self, id: u64) {
+        if let Some(StoredFile { name, .. }) = self.files.get(&id) {
             let dropped = &mut self.dropped_before[name.resolution as usize];
             *dropped = name.ends().max(*dropped);
-            self.remove(name.id);
         }
+        self.remove(id);
     }
 }
 

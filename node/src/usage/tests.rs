@@ -7,7 +7,7 @@ use super::{
     recorder::{Counted, Recorder},
     report_plan::{self, MissingUsage},
     rows, scan,
-    store::UsageStore,
+    store::{EXPIRY_ROUNDS, UsageStore},
 };
 use crate::{
     telemetry::usage_counts::{CountedClient, PairCounts},
@@ -123,6 +123,16 @@ fn counts_belong_to_the_minute_hour_day_and_month_in_which_they_were_made() {
 }
 
 #[test]
+fn a_node_that_has_counted_always_has_files_without_an_end() {
+    let mut node = CountingNode::new(None);
+    for (now, requests, expected) in [(TODAY - 10, 0, 0), (TODAY - 5, 1, 3), (TODAY, 1, 3), (TODAY + HOUR, 0, 3)] {
+        node.count(now, vec![("acme", "r"); requests]);
+        let is_current = |name: &FileName| name.begins == name.resolution.file_at(now);
+        assert_eq!(node.store.files.values().filter(|file| !file.version.is_final && is_current(&file.name)).count(), expected, "{now}");
+    }
+}
+
+#[test]
 fn a_query_is_answered_from_the_finest_counts_that_it_needs_and_that_are_kept() {
     let now = TODAY + 6 * HOUR + 30;
     for (written, resolution, from, until) in [
@@ -137,8 +147,9 @@ fn a_query_is_answered_from_the_finest_counts_that_it_needs_and_that_are_kept() 
         let found = query(written, now).expect("a query");
         let hours = [found.time.start, found.time.end].map(|time| (time as i64 - TODAY as i64) / HOUR as i64);
         assert_eq!((found.resolution, hours), (resolution, [from, until]), "{written}");
-        assert_eq!(found.expired_before.is_some(), written == "since=30d by=hour", "{written}");
+        assert_eq!((found.expired_before.is_some(), found.is_widened), (written == "since=30d by=hour", false), "{written}");
     }
+    assert!(query("since=2026-10-01T00:00:00+02:00", now).is_ok_and(|found| found.is_widened));
     for written in [
         "by=key",
         "by=day,hour",
@@ -221,9 +232,12 @@ fn the_oldest_files_go_for_lack_of_room_and_a_clock_that_jumps_takes_one_day_an_
     let now = TODAY + 9 * DAY + 5;
     let days = |node: &CountingNode| node.store.files.values().filter(|file| file.name.resolution == Resolution::Day).count();
     (0..4).for_each(|_| node.store.maintain(ROOMY, now));
-    assert_eq!((days(&node), node.store.files.len(), node.store.dropped_before), (10, 10 + 8 + 2, [0; 3]));
-    (0..5).for_each(|step| node.store.maintain(ROOMY, now + 9_999 * DAY + 5 * step));
-    assert_eq!(days(&node), 9);
+    assert_eq!((days(&node), node.store.files.len(), node.store.dropped_before[0]), (10, 10 + 8 + 2, 0));
+    for left in [10, 9] {
+        (0..EXPIRY_ROUNDS - 9).for_each(|_| node.store.maintain(ROOMY, now + 9_999 * DAY));
+        assert_eq!(days(&node), left);
+    }
+    assert_eq!(node.store.dropped_before[0], TODAY + DAY);
     node.store.maintain(node.store.files.values().map(|file| file.size()).sum::<u64>() - 1, now);
     assert_eq!((days(&node), node.store.dropped_before[0]), (8, TODAY + 2 * DAY));
     assert!(!node.store.takes(Resolution::Day, TODAY + DAY, now));

@@ -175,3 +175,17 @@ fn mistakes_in_a_cost_are_named() {
         assert!(error.contains(told), "{cost}: {error}");
     }
 }
+
+#[tokio::test]
+async fn usage_has_the_reported_cost() {
+    let origin = mirror().await;
+    let node = Cluster::new()
+        .founder("a", "eu")
+        .with(&format!("[listen.main]\nbind = '127.0.0.1:0'\n{}", in_front_of(&origin.url(), "cost.header = 'x-cost'")))
+        .start()
+        .await;
+    for cost in [40, 2] {
+        assert_eq!(send(node.main(), &[&format!("say: x-cost: {cost}")]).await.status, 200);
+    }
+    node.until_page("/v1/usage?since=9d&by=none", |page| page["items"][0]["cost"] == 42).await;
+}

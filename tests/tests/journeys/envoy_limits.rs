@@ -104,7 +104,7 @@ async fn a_call_takes_from_all_of_its_limits_or_from_none() {
 }
 
 #[tokio::test]
-async fn hits_are_those_of_the_descriptor_or_else_of_the_call_and_reported_ones_empty_the_bucket() {
+async fn hits_are_those_of_the_descriptor_or_else_of_the_call_and_reported_ones_become_a_debt() {
     let limits = [limit("a", "rate = '10/h'", "descriptor = 'a'"), limit("b", "rate = '10/h'", "descriptor = 'b', reported = true")];
     let (_gateway, mut caller) = start(&limits).await;
     let answer = ask(&mut caller, RateLimitRequest { hits_addend: 3, ..call_of(vec![descriptor("a=1"), hits("b=1", 6)]) }).await;
@@ -120,6 +120,8 @@ async fn hits_are_those_of_the_descriptor_or_else_of_the_call_and_reported_ones_
     ] {
         assert_eq!(left(&mut caller, vec![sent]).await, expected);
     }
+    let wait = ask(&mut caller, call_of(vec![hits("b=1", 0)])).await.response_headers_to_add.remove(0).value;
+    assert!(wait.parse::<u64>().is_ok_and(|seconds| seconds > 49 * 3_600), "{wait}");
 }
 
 #[tokio::test]
@@ -204,4 +206,19 @@ async fn envoy_enforces_the_limit_of_the_manual() {
         assert!(told[1].is_some_and(|limit| limit.starts_with("2, 2;w=3600")), "{told:?}");
     }
     assert_eq!(origin.count(), 3);
+}
+
+#[tokio::test]
+async fn usage_has_each_descriptor_with_its_hits_and_only_the_values_that_may_be_shown() {
+    let limits = [limit("a", "rate = '10/h'", "descriptor = 'a', show = 'a'"), limit("b", "rate = '10/h'", "descriptor = 'b'")];
+    let (gateway, mut caller) = start(&[&limits[..], &["[admin]\nbind = '127.0.0.1:0'\n".to_string()]].concat()).await;
+    for sent in [hits("a=ann", 6), hits("a=ann", 6), hits("b=secret", 1)] {
+        ask(&mut caller, call_of(vec![sent])).await;
+    }
+    let (admin, token) = (gateway.admin(), gateway.admin_token());
+    let head = format!("GET /v1/usage?since=9d&by=client,route HTTP/1.1\r\nhost: {admin}\r\nauthorization: Bearer {token}\r\n\r\n");
+    let page = shoal_tests::ask(admin, head).await.json();
+    let shown = ["client", "route", "requests", "refused", "cost"].map(|name| page["items"][1][name].to_string());
+    assert_eq!(shown, ["\"ann\"", "\"envoy:a\"", "2", "1", "6"], "{page:#}");
+    assert!(page["items"][0]["client"].as_str().is_some_and(|hash| hash.starts_with('#')) && page["items"][2].is_null(), "{page:#}");
 }

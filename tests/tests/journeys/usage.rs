@@ -91,6 +91,11 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
     assert_eq!(columns(&page, &["client", "route", "version", "requests", "refused", "errors", "cost"]), expected);
     assert_eq!((&page["missing"], &page["silent"]), (&json!([]), &json!([])));
     assert!(page["items"][2]["bytes_out"].as_u64() > Some(10), "{page:#}");
+    let own = ask(node.main(), request("GET /ratelimit/usage", &[&format!("x-api-key: {}", acme["key"].as_str().expect("a key"))], ""))
+        .await
+        .json();
+    assert_eq!((&own["client"], &own["total"]["cost"], &own["complete"]), (&json!("acme"), &json!(6), &json!(true)), "{own:#}");
+    assert_eq!([call(&node, "/ratelimit/usage", &Value::Null).await, call(&node, "/ratelimit/usage?month=x", &acme).await], [401, 400]);
     let minutes = node.get("/v1/usage?route=stock&by=minute").await.json();
     assert!(minutes["items"][0]["latency_ms"]["mean"].as_f64() > Some(0.0), "{minutes:#}");
     let callers = &node.get("/v1/cluster/versions").await.json()["items"][0]["versions"][0]["callers"];

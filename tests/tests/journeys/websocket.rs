@@ -160,3 +160,20 @@ async fn an_unreachable_websocket_is_a_bad_gateway() {
     let gateway = Gateway::start(&in_front_of(&format!("http://{unused}"), "")).await;
     ask(gateway.main(), hello("/")).await.refuses(502, "E5020");
 }
+
+#[tokio::test]
+async fn usage_has_the_bytes_of_a_websocket() {
+    let origin = echoing().await;
+    let gateway = Gateway::start(&(in_front_of(&origin.url(), "") + "[admin]\nbind = '127.0.0.1:0'\n")).await;
+    let mut caller = open(&gateway, "/chat").await;
+    echo(&mut caller, "0123456789").await;
+    drop(caller);
+    let (admin, token) = (gateway.admin(), gateway.admin_token());
+    let head = format!("GET /v1/usage?since=9d HTTP/1.1\r\nhost: {admin}\r\nauthorization: Bearer {token}\r\n\r\n");
+    let counted = async || {
+        let row = ask(admin, &head).await.json()["items"][0].clone();
+        ["requests", "bytes_in", "bytes_out"].map(|name| row[name].as_u64().unwrap_or_default())
+    };
+    // With the heads of the frames, and the caller's mask.
+    within("the bytes", async { while counted().await != [1, 16, 12] {} }).await;
+}

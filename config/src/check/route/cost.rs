@@ -26,7 +26,7 @@ pub(super) fn of_route(table: &RouteTable, limits: Option<&[Arc<Limit>]>, r: &mu
     let all = limits.unwrap_or_default();
     let cost = match &table.cost.value {
         CostChoice::Fixed(cost) => {
-            check_cost(*cost, table.cost.at, all, table.limit.0.is_empty(), r);
+            check_cost(*cost, table.cost.at, all, r);
             return (*cost, None);
         }
         CostChoice::Reported(cost) => cost,
@@ -52,7 +52,7 @@ pub(in crate::check) fn of_operation(
     let choice = own.unwrap_or(&table.cost);
     match &choice.value {
         CostChoice::Fixed(cost) => {
-            check_cost(*cost, choice.at, limits, limits.is_empty(), r);
+            check_cost(*cost, choice.at, limits, r);
             (*cost, None)
         }
         CostChoice::Reported(cost) => (1, reported(cost, choice.at, written, own.is_some(), r)),
@@ -83,7 +83,7 @@ fn reported(
             counting.push(limit.clone());
         }
     }
-    check_cost(min, table.min.at, &counting, false, r);
+    check_cost(min, table.min.at, &counting, r);
     let limits = counting.iter().map(|limit| limit.name.clone()).collect();
     let missing = table.missing.map(|missing| missing.get());
     Some(Arc::new(ReportedCost { source: source(table, at, r)?, limits, min, max, missing }))

@@ -38,12 +38,12 @@ impl EnvoyLimit {
     fn prepare(limit: &Arc<Limit>, redact: &[HeaderName], limiter: &Limiter) -> Option<Self> {
         let envoy = limit.envoy.clone()?;
         let is_secret = |key: &str| redact.iter().any(|name| name.as_str().eq_ignore_ascii_case(&key.replace('_', "-")));
+        let policy = limiter.prepare_policy(limit);
+        if envoy.reported {
+            policy.carry_debt();
+        }
         Some(Self {
-            live: LiveLimit {
-                limit: limit.clone(),
-                policy: limiter.prepare_policy(limit),
-                quoted_name: quoted_string(limit.name.as_str()),
-            },
+            live: LiveLimit { limit: limit.clone(), policy, quoted_name: quoted_string(limit.name.as_str()) },
             rate: EnvoyRate::of(limit),
             route: RouteId::new(format!("envoy:{}", limit.name)),
             shown: envoy.counted().map(|entry| entry.is_shown && !is_secret(&entry.key)).collect(),

@@ -15,7 +15,7 @@ use crate::{
         usage_counts::{UsageOutcome, UsedRequest, UsingClient},
     },
 };
-use actors::credentials::identity::{Credential, Identity};
+use actors::credentials::identity::Identity;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, request::Parts, uri::PathAndQuery};
 use std::{
     net::IpAddr,
@@ -45,7 +45,7 @@ pub(crate) struct RequestReport {
     /// What the request counts as if it has no route.
     pub(crate) unrouted: Unrouted,
     /// The caller, also if its credential was refused.
-    pub(super) identity: Option<Arc<Identity>>,
+    pub(crate) identity: Option<Arc<Identity>>,
     /// The limit that has refused the request.
     pub(super) limit: Option<config::LimitName>,
     /// What was left of the limit with the least, after this request.
@@ -191,10 +191,7 @@ impl RequestReport {
             _ => UsageOutcome::Served,
         };
         let cost = route.filter(|_| outcome != UsageOutcome::Refused).map_or(0, |route| self.cost.map_or(route.cost, |it| it.cost));
-        let client = self
-            .identity
-            .as_ref()
-            .map(|it| UsingClient { name: &it.client.name, has_record: matches!(it.credential, Credential::ApiKey(_)) });
+        let client = self.identity.as_deref().map(UsingClient::of);
         let used = UsedRequest { outcome, bytes_in, bytes_out: self.bytes_out, cost, latency };
         ended.connection.environment.telemetry.usage.record(client, route.map(|route| &route.id), &used);
     }

@@ -184,7 +184,7 @@ impl<'a> Attempt<'a> {
             if switches { Some(self.request.upgrade.take().zip(context.caller).ok_or(AttemptFailure::Ambiguous)?) } else { None };
         context.attempts.response_received(response.status(), self.deadlines.world.now());
         if let Some((caller_half, caller)) = caller_half {
-            let (idle, caller) = (self.deadlines.idle(), caller.connection.clone());
+            let (idle, caller) = (self.deadlines.idle(), tunnel::TunnelCaller::new(caller.connection, caller.report));
             tunnel::spawn_tunnel(caller_half, connection.into_tunnel(), idle, caller, context.attempts.take_in_flight());
             return Ok(response.map(|()| ResponseBody::whole(Bytes::new())));
         }

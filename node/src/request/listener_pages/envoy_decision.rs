@@ -22,6 +22,9 @@ const UNITS: [(EnvoyUnit, Unit); 7] = [
     (EnvoyUnit::Year, Unit::Year),
 ];
 
+/// The most hits that are charged, and that usage counts, for one descriptor. No burst is greater.
+pub(super) const HITS_MAX: u64 = 1_000_000_000;
+
 pub(super) struct EnvoyDecision<'a> {
     /// One for each descriptor; `None` where no limit applies.
     descriptors: Vec<Option<MatchedDescriptor<'a>>>,
@@ -131,10 +134,16 @@ impl<'a> MatchedDescriptor<'a> {
         if self.hits == 0 {
             policy.count_decision(self.key, decision.verdicts().all(LimitVerdict::granted));
         } else {
-            // If a report that exceeds the rest took nothing, the rest would last for ever.
+            // What exceeds the rest is a debt, as with the reported cost of a route.
             let left = decision.verdicts().next().map_or(0, LimitVerdict::remaining);
             self.is_over = self.hits > left;
-            decision = limiter.admit(&[self.check(self.hits.min(left.max(1)))], now);
+            let asked = self.hits.min(left.max(1));
+            decision = limiter.admit(&[self.check(asked)], now);
+            let taken = if decision.verdicts().all(LimitVerdict::granted) { asked } else { 0 };
+            if self.hits > taken {
+                limiter.charge(&LimitCheck { cost: self.hits.min(HITS_MAX).saturating_sub(taken), ..self.check(0) }, now);
+                decision = limiter.peek(&[self.check(1)], now);
+            }
         }
         self.verdict = decision.verdicts().next().copied();
         self.is_over |= !decision.verdicts().all(LimitVerdict::granted);

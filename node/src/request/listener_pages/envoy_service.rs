@@ -1,6 +1,6 @@
 //! Reads a call of Envoy's rate limit filter within its bounds, answers it, and records it. `envoy_decision.rs` decides.
 
-use super::envoy_decision::{EnvoyDecision, MatchedDescriptor};
+use super::envoy_decision::{EnvoyDecision, HITS_MAX, MatchedDescriptor};
 use crate::{
     protocol::{incoming_body::IncomingBody, transcoding::CallRefusal},
     request::{
@@ -25,9 +25,6 @@ const DESCRIPTORS_MAX: usize = 256;
 
 /// The longest name of a client in usage, in bytes.
 const CLIENT_MAX: usize = 256;
-
-/// The most hits that usage counts for one descriptor.
-const COST_MAX: u64 = 1_000_000_000;
 
 pub(super) async fn respond(
     environment: &RequestEnvironment,
@@ -88,7 +85,7 @@ fn record(environment: &RequestEnvironment, decision: &EnvoyDecision<'_>, starte
         telemetry.stats.refused_callers.count(&matched.limit.live.limit.name, || matched.displayed_key(), now);
     }
     for matched in decision.matched() {
-        let cost = if outcome == UsageOutcome::Served || matched.limit.envoy.reported { matched.hits.min(COST_MAX) } else { 0 };
+        let cost = if outcome == UsageOutcome::Served || matched.limit.envoy.reported { matched.hits.min(HITS_MAX) } else { 0 };
         let used = UsedRequest { outcome, bytes_in: 0, bytes_out: 0, cost, latency: now.saturating_duration_since(started) };
         match client(matched) {
             Some(client) => telemetry.usage.record_named(&client, &matched.limit.route, &used),

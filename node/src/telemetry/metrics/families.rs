@@ -172,6 +172,14 @@ families! {
     API_KEYS_UNPROVABLE: Gauge, Count, "shoal_api_keys_unprovable" {};
     /// 1 if clients and API keys cannot be stored. They cannot be changed on this node then, and requests are served as before. If they could not be read at the start, the node knows only those that it gets from other nodes.
     RECORDS_TROUBLE: Gauge, Count, "shoal_records_trouble" {};
+    /// Size of the files of usage on this node, with its copies of those of others. Beyond `size` of `[telemetry.usage]`, the oldest go.
+    USAGE_STORED: Gauge, Bytes, "shoal_usage_stored_bytes" {};
+    /// Files of usage on this node that lack one of their copies on other nodes. It is above 0 for a while after members have changed.
+    USAGE_WITHOUT_COPIES: Gauge, Count, "shoal_usage_files_without_copies" {};
+    /// Requests that usage has as `(others)`, because the file of the day had no room for their client.
+    USAGE_TOGETHER: Counter, Count, "shoal_usage_counted_together_total" {};
+    /// 1 if the disk does not take the files of usage. Up to 32 MiB of them wait in memory.
+    USAGE_TROUBLE: Gauge, Count, "shoal_usage_trouble" {};
     /// Used share of the space for clients, API keys and the audit log, from 0 to 1. At 1 no key can be created.
     RECORDS_FILL: Gauge, Count, "shoal_records_fill_ratio" {};
     /// 1 if the audit log had no space for the last admin command, which is then only in the access log.

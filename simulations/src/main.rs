@@ -58,6 +58,8 @@ enum SimCommand {
     Queue(OneSeedArgs),
     /// Run three nodes that renew a certificate by ACME, through a cut and restarts
     Acme(OneSeedArgs),
+    /// Run five nodes that count a known load, through a cut, restarts, new pods and a kill
+    Usage(OneSeedArgs),
     /// Run three to five nodes whose operators change documents during cuts and kills
     Documents(OneSeedArgs),
     /// Run three nodes with a change that crashes them, at load or five minutes later
@@ -277,6 +279,7 @@ fn main() -> ExitCode {
         }
         SimCommand::Queue(one) => run_and_print(&one, scenarios::queue),
         SimCommand::Acme(one) => run_and_print(&one, scenarios::acme),
+        SimCommand::Usage(one) => run_and_print(&one, scenarios::usage),
         SimCommand::Concurrent(one) => run_and_print(&one, scenarios::concurrent),
         SimCommand::Documents(one) => {
             let without = one.without.clone();

@@ -19,6 +19,7 @@ mod smoke;
 mod spike;
 mod trial;
 mod upstreams;
+mod usage;
 
 use crate::{
     faults::LinkFaults,
@@ -55,6 +56,8 @@ pub(crate) enum Scenario {
     Queue,
     /// Three nodes that renew a certificate by ACME, through a cut and restarts.
     Acme,
+    /// Five nodes that count a known load, through a cut, restarts, new pods and a kill.
+    Usage,
     /// 24 members in three regions with gossip only.
     Membership,
     /// One or ten nodes in front of a service that is asked for three times its capacity, with and without faults.
@@ -81,6 +84,7 @@ impl Scenario {
             Self::Stampede,
             Self::Queue,
             Self::Acme,
+            Self::Usage,
             Self::Membership,
             Self::Overload,
             Self::Limits,
@@ -102,6 +106,7 @@ impl Scenario {
             Self::Stampede => "stampede",
             Self::Queue => "queue",
             Self::Acme => "acme",
+            Self::Usage => "usage",
             Self::Membership => "membership",
             Self::Overload => "overload",
             Self::Limits => "limits",
@@ -149,6 +154,7 @@ impl Scenario {
                 | Self::Stampede
                 | Self::Queue
                 | Self::Acme
+                | Self::Usage
                 | Self::Membership
                 | Self::Overload
                 | Self::Limits
@@ -245,6 +251,11 @@ pub(crate) fn queue(seed: u64) -> RunResult {
 /// Runs renewals of a certificate through faults. Only the invariants of this scenario apply.
 pub(crate) fn acme(seed: u64) -> RunResult {
     run_without_panics(|trace, history| acme::run(seed, trace, history))
+}
+
+/// Runs a known load whose usage is reported. Only the invariants of this scenario apply.
+pub(crate) fn usage(seed: u64) -> RunResult {
+    run_without_panics(|trace, history| usage::run(seed, trace, history))
 }
 
 /// Like [`run_alone`], and a panic of a node breaks an invariant.

@@ -8,6 +8,7 @@ use super::{
     cache::operator::CacheOperator,
     documents::operator::DocumentOperator,
     drain_node::{self, DrainOptions},
+    usage::operator::UsageOperator,
 };
 use crate::{
     history::History,
@@ -127,6 +128,7 @@ pub(super) enum NodeOperator {
     Members(ClusterOperator),
     Documents(DocumentOperator),
     Cache(CacheOperator),
+    Usage(UsageOperator),
 }
 
 impl From<ClusterOperator> for NodeOperator {
@@ -144,6 +146,12 @@ impl From<DocumentOperator> for NodeOperator {
 impl From<CacheOperator> for NodeOperator {
     fn from(operator: CacheOperator) -> Self {
         Self::Cache(operator)
+    }
+}
+
+impl From<UsageOperator> for NodeOperator {
+    fn from(operator: UsageOperator) -> Self {
+        Self::Usage(operator)
     }
 }
 
@@ -176,7 +184,8 @@ impl NodeHost {
             sleep(self.starts).await;
         }
         let ahead = self.clock.lock().unwrap_or_else(PoisonError::into_inner).between(0..=2 * CLOCK);
-        self.world.set_clock(ahead.cast_signed() - CLOCK.cast_signed());
+        let of_all = if let NodeOperator::Usage(operator) = &self.operator { operator.clock_ahead().as_micros() as i64 } else { 0 };
+        self.world.set_clock(of_all + ahead.cast_signed() - CLOCK.cast_signed());
         let files = ConfigFiles { path: self.file.clone(), environment: Arc::clone(&self.environment) };
         let loaded = files.load(&self.world);
         let is_sound = loaded.gateway.is_some();
@@ -194,6 +203,7 @@ impl NodeHost {
             match &self.operator {
                 NodeOperator::Members(operator) => operator.work(restarts, admin, running.admin_token().reveal(), &self.stop).await,
                 NodeOperator::Documents(operator) => operator.work(&running, admin, &self.stop).await,
+                NodeOperator::Usage(operator) => operator.work(admin, running.admin_token().reveal(), &self.stop).await,
                 NodeOperator::Cache(operator) => operator.work(admin, running.admin_token().reveal(), &self.stop).await,
             }
         };
@@ -388,6 +398,13 @@ impl SimCluster {
         let left = machine.world.surviving_files(power.then_some(&mut self.power));
         sim.crash(self.plan.nodes[node]);
         machine.world.restore_disk(left);
+    }
+
+    /// Leaves only its file on the disk of a node that does not run.
+    pub(super) fn empty_disk(&self, node: usize) {
+        let machine = &self.machines[node];
+        machine.world.restore_disk(Default::default());
+        machine.world.disk().replace(&machine.file, self.written[node].as_bytes()).expect("writing to the simulated disk cannot fail");
     }
 
     /// Replaces the file of every node, as a deployment does.

@@ -52,6 +52,8 @@ pub enum WorkQueue {
     RecordStore,
     /// Writes documents to disk, and may hang with the disk.
     Documents,
+    /// Writes and reads the files of usage, and may hang with the disk.
+    Usage,
 }
 
 pub trait World: Send + Sync + 'static {

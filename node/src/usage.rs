@@ -9,6 +9,7 @@ mod caller_page;
 mod copies;
 mod copy_plan;
 mod file_name;
+mod group_sums;
 mod key_uses;
 mod messages;
 mod query;
@@ -34,7 +35,7 @@ use actors::credentials::api_keys::ApiKeyRegistry;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use caller_page::CallerPages;
-use cluster::{BoxFuture, World, offload};
+use cluster::{BoxFuture, WorkQueue, World, offload_in_order};
 use copies::WantedFiles;
 use key_uses::KeyUses;
 use messages::{Question, UsageQuestion};
@@ -80,7 +81,7 @@ pub(crate) struct UsageEnvironment {
 
 pub(crate) struct Usage {
     environment: UsageEnvironment,
-    /// Held while the disk is used. So a disk that hangs takes one thread, and all else waits without one.
+    /// Held while the disk is used. While a disk hangs, work that is given up leaves nothing behind.
     state: Arc<tokio::sync::Mutex<UsageState>>,
     wanted: Mutex<WantedFiles>,
     /// Notified when a file is wanted.
@@ -167,7 +168,7 @@ impl Usage {
     /// Runs `work` where it may block, after what the disk has of earlier runs has been read.
     async fn with_state<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self, &mut UsageState) -> T + Send + 'static) -> T {
         let (mut state, usage) = (self.state.clone().lock_owned().await, self.clone());
-        offload(&*self.environment.world, move || {
+        offload_in_order(&*self.environment.world, WorkQueue::Usage, move || {
             if state.store.open() {
                 state.key_uses.load(&*usage.environment.world);
             }

@@ -50,7 +50,7 @@ type BlockingJob = Box<dyn FnOnce() + Send>;
 pub struct RealWorld {
     disk: Arc<RealDisk>,
     /// One thread for each [`WorkQueue`]. `None` if the system could not start it.
-    serial_threads: [OnceLock<Option<mpsc::Sender<BlockingJob>>>; 3],
+    serial_threads: [OnceLock<Option<mpsc::Sender<BlockingJob>>>; 4],
 }
 
 impl RealWorld {
@@ -143,6 +143,7 @@ impl World for RealWorld {
             WorkQueue::Records => &self.serial_threads[0],
             WorkQueue::RecordStore => &self.serial_threads[1],
             WorkQueue::Documents => &self.serial_threads[2],
+            WorkQueue::Usage => &self.serial_threads[3],
         };
         Box::pin(async move {
             let Some(thread) = thread.get_or_init(start_serial_thread) else { return self.offload(work).await };

@@ -608,8 +608,8 @@ b did not confirm in time; it will get this later
         });
         assert_eq!(
             table(&[key]),
-            "ID            CLIENT  NAME  STATE   SCOPES      MADE              EXPIRES  LAST USED HERE  TYPE\n\
-             7KqXw2TnB4sP  acme    -     active  read write  2026-12-17 21:45  -        -               secret\n"
+            "ID            CLIENT  NAME  STATE   SCOPES      MADE              EXPIRES  LAST USED  TYPE\n\
+             7KqXw2TnB4sP  acme    -     active  read write  2026-12-17 21:45  -        -          secret\n"
         );
     }
 }

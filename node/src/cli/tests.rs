@@ -218,7 +218,7 @@ fn commands_show_and_drill_the_actors_of_a_node() {
     };
 
     let tree = until("actors tree --depth 1", "services");
-    assert!(tree.lines().any(|line| line.starts_with("├ limits ")) && tree.lines().any(|line| line.starts_with("└ services ")), "{tree}");
+    assert!(tree.lines().any(|line| line.starts_with("├ limits ")) && tree.lines().any(|line| line.starts_with("└ usage ")), "{tree}");
     until("actors tree --under limits", "└ shard:63");
     assert_eq!(asked("actors top -n 3").1.lines().count(), 4);
     until("actors inspect limits/shard:07", "\"shard\": 7");

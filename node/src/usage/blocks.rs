@@ -58,17 +58,21 @@ pub(super) enum FileContent<'a> {
 /// One version with these rows, which may have any order and the same key several times.
 pub(super) fn encode(unsorted: &[u8], version: FileVersion) -> Vec<u8> {
     let (mut out, mut block, mut head) = (Vec::new(), Vec::new(), BlockHead::default());
-    rows::sum_sorted(unsorted, |key, numbers| {
-        if block.len() >= BLOCK_SIZE {
-            append_block(&mut out, std::mem::take(&mut head), &block);
-            block.clear();
-        }
-        if block.is_empty() {
-            head.first_key = key.into();
-        }
-        key.clone_into(&mut head.last_key);
-        rows::append(&mut block, key, numbers);
-    });
+    rows::sum_sorted(
+        unsorted,
+        |key| key.first().copied().unwrap_or_default(),
+        |key, numbers| {
+            if block.len() >= BLOCK_SIZE {
+                append_block(&mut out, std::mem::take(&mut head), &block);
+                block.clear();
+            }
+            if block.is_empty() {
+                head.first_key = key.into();
+            }
+            key.clone_into(&mut head.last_key);
+            rows::append(&mut block, key, numbers);
+        },
+    );
     append_block(&mut out, BlockHead { completes: Some(version), ..head }, &block);
     out
 }
@@ -127,11 +131,23 @@ impl FileContent<'_> {
     }
 
     /// `None` if they are damaged.
-    pub(super) fn rows(&self, block: &Block) -> Option<Vec<u8>> {
-        zstd::bulk::decompress(&self.packed_rows(block)?, ROWS_SIZE_MAX).ok()
-    }
-
     pub(super) fn packed_rows(&self, block: &Block) -> Option<Vec<u8>> {
         self.read(block.offset, block.head.size as usize).ok().filter(|packed| crc32fast::hash(packed) == block.head.checksum)
+    }
+}
+
+/// Unpacks one block after the other into the same memory.
+#[derive(Default)]
+pub(super) struct Unpacker {
+    context: zstd::bulk::Decompressor<'static>,
+    rows: Vec<u8>,
+}
+
+impl Unpacker {
+    /// `None` if they are damaged.
+    pub(super) fn rows(&mut self, content: &FileContent<'_>, block: &Block) -> Option<&[u8]> {
+        self.rows.clear();
+        self.rows.reserve(ROWS_SIZE_MAX);
+        self.context.decompress_to_buffer(&content.packed_rows(block)?, &mut self.rows).ok().map(|_| &*self.rows)
     }
 }

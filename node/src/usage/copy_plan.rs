@@ -52,6 +52,8 @@ pub(super) struct OfferRound {
 /// What other members have of the file that is worst off.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum CopyState {
+    /// No other member can keep it.
+    NoKeeper,
     Lacking,
     TooFew,
     Complete,
@@ -139,6 +141,7 @@ impl OfferRound {
 
     pub(super) fn copies(&self) -> CopyState {
         let of_file = |state: &OfferState| match state {
+            OfferState { lacking: 0, is_held_elsewhere: false, .. } => CopyState::NoKeeper,
             OfferState { lacking: 0, .. } => CopyState::Complete,
             OfferState { is_held_elsewhere: true, .. } => CopyState::TooFew,
             _ => CopyState::Lacking,

@@ -3,11 +3,12 @@
 use super::{
     AskFailure, Usage, UsageState,
     file_name::Resolution,
+    group_sums::{GROUPS_MAX, GroupSums},
     messages::{List, ListReply, ListedFile, Question, Scan, ScanReply},
     query::UsageQuery,
     report_plan::{self, MissingUsage, ReportPlan},
     rows::{self, CLIENT_NUMBERS, OTHERS, VERSIONS},
-    scan::{GROUPS_MAX, GroupSums, PAGE_SIZE_MAX},
+    scan::PAGE_SIZE_MAX,
 };
 use futures_util::{StreamExt as _, stream};
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc, time::Duration};
@@ -97,7 +98,7 @@ impl Usage {
         } else {
             let mut sums = self.read_page(&mut reading, &query.scan()).await;
             report.rows = sums.sorted().map(|(key, numbers)| row(key, numbers)).collect();
-            report.next = sums.ends_at.map(|key| key.to_vec());
+            report.next = sums.ends_at;
         }
         report.missing = reading.plan.missing;
         report.missing.extend(query.expired_before.map(|before| MissingUsage::Expired { before }));
@@ -177,8 +178,8 @@ impl Usage {
         loop {
             let mut sums = self.read_page(reading, &scan).await;
             sums.sorted().for_each(|(key, numbers)| visit(key, numbers));
-            match sums.ends_at.filter(|key| **key > *scan.after) {
-                Some(key) => scan.after = key.to_vec(),
+            match sums.ends_at.filter(|key| *key > scan.after) {
+                Some(key) => scan.after = key,
                 None => return,
             }
         }

@@ -54,7 +54,7 @@ pub(super) fn key(table: u8, texts: &[&str]) -> Vec<u8> {
 
 /// The first text of a key that has lost its table, and what follows it.
 pub(super) fn split(texts: &[u8]) -> (&[u8], &[u8]) {
-    texts.iter().position(|byte| *byte == 0).map_or((texts, &[]), |at| (&texts[..at], &texts[at + 1..]))
+    memchr::memchr(0, texts).map_or((texts, &[]), |at| (&texts[..at], &texts[at + 1..]))
 }
 
 pub(super) fn append(out: &mut Vec<u8>, key: &[u8], numbers: &[u64]) {
@@ -64,6 +64,13 @@ pub(super) fn append(out: &mut Vec<u8>, key: &[u8], numbers: &[u64]) {
     // 25 numbers of ten bytes fit.
     out.push(numbers.iter().map(|number| prost::encoding::encoded_len_varint(*number)).sum::<usize>() as u8);
     numbers.iter().for_each(|number| encode_varint(*number, out));
+}
+
+pub(super) fn append_encoded(out: &mut Vec<u8>, key: &[u8], numbers: &[u8]) {
+    encode_varint(key.len() as u64, out);
+    out.extend_from_slice(key);
+    out.push(numbers.len() as u8);
+    out.extend_from_slice(numbers);
 }
 
 /// The keys with their encoded numbers.
@@ -81,7 +88,10 @@ fn take_row<'a>(rows: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
 
 #[inline]
 fn take_number(bytes: &mut &[u8]) -> Option<u64> {
-    prost::encoding::decode_varint(bytes).ok()
+    match **bytes {
+        [small @ ..0x80, ..] => bytes.split_off_first().map(|_| small.into()),
+        _ => prost::encoding::decode_varint(bytes).ok(),
+    }
 }
 
 #[inline]
@@ -95,8 +105,8 @@ pub(super) fn add(table: u8, sums: &mut [u64], mut numbers: &[u8]) {
     }
 }
 
-/// Visits the keys of these rows in their order, each once and with the sum of its numbers.
-pub(super) fn sum_sorted(rows: &[u8], mut visit: impl FnMut(&[u8], &[u64])) {
+/// Visits the keys of these rows in their order, each once and with the sum of its numbers. `table` tells that of a key.
+pub(super) fn sum_sorted(rows: &[u8], table: impl Fn(&[u8]) -> u8, mut visit: impl FnMut(&[u8], &[u64; ROUTE_NUMBERS])) {
     let (mut offsets, mut rest) = (Vec::new(), rows);
     while let (offset, Some(_)) = (rows.len() - rest.len(), take_row(&mut rest)) {
         offsets.push(offset as u32);
@@ -106,7 +116,7 @@ pub(super) fn sum_sorted(rows: &[u8], mut visit: impl FnMut(&[u8], &[u64])) {
     offsets.sort_by(|a, b| row(a).0.cmp(row(b).0));
     for same in offsets.chunk_by(|a, b| row(a).0 == row(b).0) {
         let (key, mut sums) = (row(&same[0]).0, [0; ROUTE_NUMBERS]);
-        same.iter().for_each(|offset| add(key.first().copied().unwrap_or_default(), &mut sums, row(offset).1));
+        same.iter().for_each(|offset| add(table(key), &mut sums, row(offset).1));
         visit(key, &sums);
     }
 }

@@ -3,7 +3,7 @@
 //! A file is in memory if there is no `state_dir`, or while the disk does not take it. Every call may block.
 
 use super::{
-    blocks::{self, FileContent, FileVersion},
+    blocks::{self, FileContent, FileVersion, Unpacker},
     file_name::{FileName, MINUTE, Resolution},
     messages::{Fetch, Piece},
 };
@@ -264,10 +264,10 @@ impl UsageStore {
         let Some(file) = self.files.get(&id) else { return };
         let (name, version) = (file.name.clone(), FileVersion { is_base: true, ..file.version });
         let Ok(content) = self.content(file) else { return };
-        let (mut rows, mut end) = (Vec::new(), 0);
+        let (mut rows, mut end, mut unpacker) = (Vec::new(), 0, Unpacker::default());
         for block in content.blocks() {
-            let Some(more) = content.rows(&block) else { break };
-            rows.extend_from_slice(&more);
+            let Some(more) = unpacker.rows(&content, &block) else { break };
+            rows.extend_from_slice(more);
             end = block.end();
         }
         let is_whole = end == content.length();

@@ -68,7 +68,7 @@ impl Usage {
             let mut plan = CopyPlan::default();
             loop {
                 copies = self.offer_files(&mut plan, true).await;
-                if copies == CopyState::Complete {
+                if matches!(copies, CopyState::Complete | CopyState::NoKeeper) {
                     break;
                 }
                 sleep(HANDOVER_INTERVAL).await;
@@ -80,8 +80,8 @@ impl Usage {
         let questions = staying.take(COPIES).map(|member| (member.name, Question::Leaving(me.to_string()))).collect();
         let key_uses = self.ask_each::<()>(questions, STORE_TIMEOUT, |_, _| {});
         let _ = timeout(HANDOVER_TIMEOUT, async { tokio::join!(biased; files, key_uses) }).await;
-        if copies == CopyState::Lacking {
-            log::write_line(format_args!("usage: no other member has confirmed this node's last counts; keep its state_dir"));
+        if copies <= CopyState::Lacking {
+            log::write_line(format_args!("usage: no other member has taken this node's last counts; they are only in its state_dir"));
         }
     }
 

@@ -153,15 +153,15 @@ async fn killing_every_actor_costs_no_request() {
     settled(&gateway, &expected).await;
     assert_eq!(
         expected.len(),
-        64 + 12,
-        "root, limits, its shards, quotas, records, issuers, documents, overload, services, up, its actor, two pools: {expected:?}"
+        64 + 13,
+        "root, limits, its shards, quotas, usage, records, issuers, documents, overload, services, up, its actor, two pools: {expected:?}"
     );
 
     let trickle = Trickle::start(&gateway);
     // Children before their parents. A quarter of the shards, because more that fail at a time make their supervisor give
-    // up, as it should. For the same reason two children of the root are left to the journeys of overload and documents.
+    // up, as it should. For the same reason three children of the root are left to the journeys of overload, documents and usage.
     let all: Vec<String> =
-        expected.keys().rev().filter(|id| !["root/overload", "root/documents"].contains(&id.as_str())).cloned().collect();
+        expected.keys().rev().filter(|id| !["root/overload", "root/documents", "root/usage"].contains(&id.as_str())).cloned().collect();
     let kept = |id: &&String| id.split_once("shard:").is_none_or(|(_, number)| number.parse::<u64>().is_ok_and(|number| number % 4 == 0));
     for victim in all.iter().filter(kept) {
         assert_eq!(drill(&gateway, json!({ "actor": victim, "do": "kill" })).await.status, 202, "{victim}");

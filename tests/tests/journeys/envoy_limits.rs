@@ -210,7 +210,7 @@ async fn envoy_enforces_the_limit_of_the_manual() {
 
 #[tokio::test]
 async fn usage_has_each_descriptor_with_its_hits_and_only_the_values_that_may_be_shown() {
-    let limits = [limit("a", "rate = '10/h'", "descriptor = 'a', show = 'a'"), limit("b", "rate = '10/h'", "descriptor = 'b'")];
+    let limits = [limit("a", "rate = '10/h'", "descriptor = 'a', show = ['a']"), limit("b", "rate = '10/h'", "descriptor = 'b'")];
     let (gateway, mut caller) = start(&[&limits[..], &["[admin]\nbind = '127.0.0.1:0'\n".to_string()]].concat()).await;
     for sent in [hits("a=ann", 6), hits("a=ann", 6), hits("b=secret", 1)] {
         ask(&mut caller, call_of(vec![sent])).await;

@@ -5,6 +5,7 @@ use shoal_tests::{
     ask,
     cluster::{Cluster, Node, all_see_all, together},
     request,
+    wait::until,
 };
 use std::time::Duration;
 
@@ -78,6 +79,7 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
     ] {
         assert_eq!(call(&node, path, key).await, status, "{path}");
     }
+    assert_eq!(node.post("/v1/drills", json!({ "actor": "root/usage", "do": "kill" })).await.status, 202);
     stop(node).await;
 
     let node = seat.start().await;
@@ -91,6 +93,8 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
     assert_eq!(columns(&page, &["client", "route", "version", "requests", "refused", "errors", "cost"]), expected);
     assert_eq!((&page["missing"], &page["silent"]), (&json!([]), &json!([])));
     assert!(page["items"][2]["bytes_out"].as_u64() > Some(10), "{page:#}");
+    let key = format!("/v1/apikeys/{}", acme["id"].as_str().expect("an id"));
+    assert_eq!(node.until_page(&key, |key| key["last_used"].is_string()).await["last_used_here"], Value::Null);
     let own = ask(node.main(), request("GET /ratelimit/usage", &[&format!("x-api-key: {}", acme["key"].as_str().expect("a key"))], ""))
         .await
         .json();
@@ -100,8 +104,6 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
     assert!(minutes["items"][0]["latency_ms"]["mean"].as_f64() > Some(0.0), "{minutes:#}");
     let callers = &node.get("/v1/cluster/versions").await.json()["items"][0]["versions"][0]["callers"];
     assert_eq!((&callers[0]["caller"], &callers[0]["calls"], &callers[1]), (&json!("globex"), &json!(1), &Value::Null));
-    let key = format!("/v1/apikeys/{}", acme["id"].as_str().expect("an id"));
-    assert_eq!(node.until_page(&key, |key| key["last_used"].is_string()).await["last_used_here"], Value::Null);
 }
 
 #[tokio::test]
@@ -112,19 +114,23 @@ async fn counts_outlive_all_nodes_that_made_them_and_a_killed_node_is_named() {
     for node in [&a, &a, &b] {
         assert_eq!(call(node, "/free", &key).await, 200);
     }
-    let c = cluster.enrolled("c", "us").with(TEXT).joins(&a).start().await;
+    let seat = cluster.enrolled("c", "us").with(TEXT).joins(&a);
+    let c = seat.start().await;
     all_see_all(&[&a, &b, &c]).await;
     stop(a).await;
     stop(b).await;
     let page = c.get(PAGE).await.json();
     assert_eq!((columns(&page, &["client", "requests"]), &page["missing"]), (json!([["acme", 3]]), &json!([])));
-    c.until_page(&format!("/v1/apikeys/{}", key["id"].as_str().expect("an id")), |key| key["last_used"].is_string()).await;
+    let page_of_key = format!("/v1/apikeys/{}", key["id"].as_str().expect("an id"));
+    c.until_page(&page_of_key, |key| key["last_used"].is_string()).await;
 
     let d = cluster.enrolled("d", "us").with(TEXT).joins(&c).start().await;
-    d.until_ready().await;
+    d.until_page(&page_of_key, |key| key["state"] == "active").await;
     assert_eq!(call(&d, "/free", &key).await, 200);
     until_requests(&c, 4).await;
-    c.until_page("/v1/actors/root/usage", |actor| actor["state"]["files"].as_u64() >= Some(9)).await;
+    let names = || std::fs::read_dir(seat.state_dir().join("usage")).expect("a folder").flatten().map(|entry| entry.file_name());
+    let is_day_of_d = |name: &str| name.starts_with("day-") && name.ends_with("-d.v1");
+    until("the copy of d's day", || names().any(|name| is_day_of_d(&name.to_string_lossy()))).await;
     d.kill().await;
     let page = c.until_page(PAGE, |page| page["silent"][0]["name"] == "d").await;
     assert_eq!(columns(&page, &["client", "requests"]), json!([["acme", 4]]));

@@ -99,14 +99,9 @@ impl Ordering<'_> {
 
     /// Returns the error unless it may pass soon. A new order would count against the authority's limits once more.
     async fn wait_to_repeat(&self, error: Error, repeats: &mut u32) -> Result<(), Error> {
-        let wait = match self.authority.latest() {
-            _ if is_problem(&error, "badNonce") => Some(0),
-            None => Some(1),
-            Some((status, seconds)) if status.is_server_error() => seconds.or(Some(1)),
-            Some((status, seconds)) => seconds.filter(|_| status == StatusCode::TOO_MANY_REQUESTS),
-        };
+        let wait = if is_problem(&error, "badNonce") { Some(Duration::ZERO) } else { repeat_wait(self.authority.latest()) };
         *repeats += 1;
-        let wait = wait.map(Duration::from_secs).filter(|wait| *wait <= POLL_WAIT_MAX && *repeats <= REPEATS_MAX).ok_or(error)?;
+        let wait = wait.filter(|_| *repeats <= REPEATS_MAX).ok_or(error)?;
         tokio::time::sleep(wait).await;
         Ok(())
     }
@@ -209,6 +204,16 @@ impl Ordering<'_> {
     }
 }
 
+/// By the status and the `Retry-After` of the last answer, if there was one. `None` if repeating the step does not help soon.
+fn repeat_wait(answer: Option<(StatusCode, Option<u64>)>) -> Option<Duration> {
+    let seconds = match answer {
+        None => Some(1),
+        Some((status, seconds)) if status.is_server_error() => seconds.or(Some(1)),
+        Some((status, seconds)) => seconds.filter(|_| status == StatusCode::TOO_MANY_REQUESTS),
+    };
+    seconds.map(Duration::from_secs).filter(|wait| *wait <= POLL_WAIT_MAX)
+}
+
 pub(super) fn other(error: impl ToString) -> Error {
     Error::Other(error.to_string().into())
 }
@@ -228,4 +233,25 @@ fn is_problem(error: &Error, wanted: &str) -> bool {
 fn problem_text(problem: &Problem) -> String {
     let details = problem.detail.iter().chain(problem.subproblems.iter().filter_map(|part| part.detail.as_ref()));
     format!("the authority says `{}`: {}", kind(problem), details.map(String::as_str).collect::<Vec<_>>().join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_is_repeated_only_after_an_error_that_passes_soon() {
+        assert_eq!(repeat_wait(None), Some(Duration::from_secs(1)));
+        for (status, retry_after, expected) in [
+            (503, None, Some(1)),
+            (503, Some(600), None),
+            (429, Some(2), Some(2)),
+            (429, None, None),
+            (403, Some(2), None),
+            (200, None, None),
+        ] {
+            let answer = Some((StatusCode::from_u16(status).expect("a status"), retry_after));
+            assert_eq!(repeat_wait(answer), expected.map(Duration::from_secs), "{status} {retry_after:?}");
+        }
+    }
 }

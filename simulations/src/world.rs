@@ -65,8 +65,8 @@ struct HostState {
     write_max: usize,
     connections: AtomicU64,
     open: AtomicUsize,
-    /// Open connections that this host has made, by the address that it dialed.
-    dialed: Mutex<BTreeMap<SocketAddr, usize>>,
+    /// Open connections that this host has made, by their number: the address that it dialed, and when.
+    dialed: Mutex<BTreeMap<u64, (SocketAddr, Duration)>>,
     listening: AtomicUsize,
 }
 
@@ -140,9 +140,9 @@ impl SimWorld {
         self.0.open.load(Relaxed)
     }
 
-    /// Number of open connections that this host has made to an address.
-    pub(crate) fn dialed(&self, address: SocketAddr) -> usize {
-        self.0.dialed().get(&address).copied().unwrap_or_default()
+    /// Number of connections that this host has made to an address, and that have been open for this long.
+    pub(crate) fn dialed(&self, address: SocketAddr, age_min: Duration) -> usize {
+        self.0.dialed().values().filter(|(to, opened)| *to == address && *opened + age_min <= shim::elapsed()).count()
     }
 
     pub(crate) fn open_listeners(&self) -> usize {
@@ -155,7 +155,7 @@ impl HostState {
         self.trace.line(self.host, event);
     }
 
-    fn dialed(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, usize>> {
+    fn dialed(&self) -> MutexGuard<'_, BTreeMap<u64, (SocketAddr, Duration)>> {
         self.dialed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -164,9 +164,9 @@ impl HostState {
         self.open.fetch_add(1, Relaxed);
         self.trace(format_args!("#{number} {event}"));
         if let Some(address) = dialed {
-            *self.dialed().entry(address).or_default() += 1;
+            self.dialed().insert(number, (address, shim::elapsed()));
         }
-        Box::new(SimStream { stream, number, dialed, host_state: Arc::clone(self) })
+        Box::new(SimStream { stream, number, host_state: Arc::clone(self) })
     }
 
     fn lookup(&self, question: &DnsQuery) -> DnsResponse {
@@ -325,7 +325,6 @@ impl Drop for SimListener {
 struct SimStream {
     stream: TcpStream,
     number: u64,
-    dialed: Option<SocketAddr>,
     host_state: Arc<HostState>,
 }
 
@@ -381,9 +380,7 @@ impl AsyncWrite for SimStream {
 impl Drop for SimStream {
     fn drop(&mut self) {
         self.host_state.open.fetch_sub(1, Relaxed);
-        if let Some(address) = self.dialed {
-            self.host_state.dialed().entry(address).and_modify(|open| *open -= 1);
-        }
+        self.host_state.dialed().remove(&self.number);
         self.trace("closed");
     }
 }

@@ -120,8 +120,9 @@ impl KeyOperator<'_> {
         for key in listed(&page)? {
             let mut key = key.clone();
             let id = key["id"].as_str().ok_or("a key has an id")?.to_owned();
-            // Each node only knows when its own callers used the key.
+            // Uses are no part of the record: each node knows its own at once, and those of others a while later.
             key["last_used_here"].take();
+            key["last_used"].take();
             if key["state"] == "revoked" {
                 // Only the revocation is compared: some nodes may know of a later edit, and others not.
                 key = json!({ "state": "revoked", "revoked": key["revoked"], "changed": key["changed"] });

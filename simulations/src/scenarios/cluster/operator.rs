@@ -58,6 +58,9 @@ pub(crate) struct Views {
 /// How long after the last fault API keys are still created and changed.
 const ORDERS_AFTERWARDS: Duration = Duration::from_secs(2);
 
+/// A node that has not dialed its link asks a peer on a connection of its own, which ends with the answer.
+const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
+
 /// What the operators have recorded.
 #[derive(Default)]
 pub(crate) struct ClusterFindings {
@@ -108,7 +111,7 @@ impl ClusterOperator {
     /// Records the connections to the other nodes.
     pub(crate) fn count(&self, world: &SimWorld) {
         let peers = (0..self.plan.nodes.len()).filter(|peer| *peer != self.node);
-        let dialed = peers.map(|peer| ((self.node, peer), world.dialed((loopback(peer), PEER_PORT).into())));
+        let dialed = peers.map(|peer| ((self.node, peer), world.dialed((loopback(peer), PEER_PORT).into(), QUESTION_TIME_MAX)));
         self.findings().dialed.extend(dialed);
     }
 

@@ -209,6 +209,11 @@ impl PlaceSync {
     fn decide_accounts(&mut self, limiter: &Limiter, is_gathering: bool, now: Instant) {
         for key in std::mem::take(&mut self.changing_accounts) {
             let Some(account) = self.accounts.get_mut(&key) else { continue };
+            // A node that has not heard of all members yet may report here. A second account would hand out the places again.
+            if account.is_exact() && owner(&self.members, key) != self.own_id {
+                self.accounts.remove(&key);
+                continue;
+            }
             if is_gathering && account.is_exact() {
                 self.changing_accounts.insert(key);
                 continue;

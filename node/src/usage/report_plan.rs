@@ -12,7 +12,7 @@ pub(crate) enum MissingUsage {
     Widened { since: u64 },
     /// The node has removed older files, for lack of room or by its clock.
     Dropped { node: Arc<str>, before: u64 },
-    /// The node was killed, or cannot be reached, and nobody has what it has counted after this.
+    /// The node was killed, or cannot be reached, and no member has what it has counted after this.
     Unfinished { node: Arc<str>, after: u64 },
     /// A file of this node, for the day or hour that begins then, is damaged or could not be read.
     Unreadable { node: Arc<str>, begins: u64 },

@@ -1,6 +1,6 @@
 //! Five whole nodes in two regions count a known load, through a cut, a rolling restart, a removal, new pods and a kill.
 //!
-//! The seed decides whom each of these hits, and when the month ends. Callers go on while nodes drain, and pause only while all nodes are
+//! The seed decides which node each of these hits, and when the month ends. Callers go on while nodes drain, and pause only while all nodes are
 //! asked for the sums that have to agree.
 
 mod caller;

@@ -21,17 +21,20 @@ mod error;
 mod etag;
 mod events;
 pub mod explain;
+mod failures;
 #[doc(hidden)]
 pub mod fuzzing;
 mod health;
 pub(crate) mod impact;
 mod limits;
+mod lists;
 pub(crate) mod members;
 pub(crate) mod node_metrics;
 mod openapi;
 mod operator_throttle;
 mod operator_tokens;
 mod overload;
+mod overview;
 mod page_match;
 mod page_table;
 mod pages;
@@ -58,7 +61,9 @@ pub use console::{Console, DemoControl};
 pub use documents::DocumentWork;
 pub use events::EventFilter;
 pub use limits::{KeyLookupError, PendingKeyReset};
+pub use lists::ListPart;
 pub use members::MembersQuestion;
+pub use query::ListFilter;
 pub(crate) use queues::QueueReport;
 pub use requests::RequestFilter;
 
@@ -113,8 +118,33 @@ pub trait AdminBackend: Send + Sync {
     /// One route with its match, service, policies and place in the configuration.
     fn route(&self, id: &str) -> Option<Value>;
 
-    /// At most `count` routes with their ids, sorted by id, starting after the id `after`.
-    fn routes(&self, after: Option<&str>, count: usize) -> Vec<(String, Value)>;
+    /// At most `count` routes, starting after the id `after`.
+    fn routes(&self, filter: &ListFilter, after: Option<&str>, count: usize) -> ListPart;
+
+    /// The same for services, each with the number of its endpoints.
+    fn services(&self, _filter: &ListFilter, _after: Option<&str>, _count: usize) -> ListPart {
+        ListPart::default()
+    }
+
+    /// One service with its endpoints and the health of each.
+    fn upstream(&self, _service: &str) -> Option<Value> {
+        None
+    }
+
+    /// The busiest routes and limits of the last seconds, and the services in trouble.
+    fn overview(&self) -> Value {
+        Value::Null
+    }
+
+    /// The remembered requests with problems, equal ones together.
+    fn failures(&self) -> Value {
+        Value::Null
+    }
+
+    /// The limits that count a client.
+    fn client_limits(&self, _client: &str) -> Value {
+        Value::Null
+    }
 
     /// The configuration in effect, without secrets.
     fn config(&self) -> Value;

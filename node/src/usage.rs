@@ -15,6 +15,7 @@ mod messages;
 mod query;
 mod recorder;
 mod report;
+pub(crate) mod report_cells;
 mod report_json;
 mod report_plan;
 mod rows;

@@ -19,6 +19,16 @@ pub async fn browse(arguments: &[&str]) -> Option<String> {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/browser.js"), arguments).await
 }
 
+/// Runs `tests/console/keyboard.js`, and returns what it has seen.
+pub async fn work_by_keyboard(arguments: &[&str]) -> Option<String> {
+    run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/keyboard.js"), arguments).await
+}
+
+/// Runs `tests/console/pages.js`, and returns what it has seen.
+pub async fn open_pages(arguments: &[&str]) -> Option<String> {
+    run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/pages.js"), arguments).await
+}
+
 /// Runs `tests/console/grpc_web.js`, and returns what came back.
 pub async fn call_from_page(arguments: &[&str]) -> Option<String> {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/grpc_web.js"), arguments).await
@@ -45,23 +55,26 @@ async fn run_page(script: &str, arguments: &[&str]) -> Option<String> {
     }
 }
 
-/// Starts `shoal demo`, and returns the link that it prints first. The folder takes the files that a killed demo leaves.
-pub async fn start_demo() -> Option<((Peer, tempfile::TempDir), String)> {
+/// Starts `shoal demo`, and returns the link that it prints first, and the URL of its first node. The folder takes the files that a killed demo leaves.
+pub async fn start_demo() -> Option<((Peer, tempfile::TempDir), String, String)> {
     let mut command = Command::new(shoal_program()?);
     let folder = tempfile::tempdir().expect("a folder");
     command.env("TMPDIR", folder.path());
     let mut demo = command.arg("demo").stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn().expect("it was built");
     let mut lines = BufReader::new(demo.stdout.take().expect("it is piped")).lines();
     let link = within("the link of the demo", async {
+        let mut link = String::new();
         loop {
             let line = lines.next_line().await.expect("a line").expect("it prints a link");
-            if let Some(link) = line.strip_prefix("open ") {
-                return link.trim().to_string();
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["open", printed] => link = printed.to_string(),
+                ["eu-1", url, ..] => return (link, url.to_string()),
+                _ => {}
             }
         }
     });
-    let link = link.await;
+    let (link, url) = link.await;
     // Reads what else it prints, so that it does not end for lack of a reader.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-    Some(((Peer(demo), folder), link))
+    Some(((Peer(demo), folder), link, url))
 }

@@ -253,6 +253,21 @@ impl ApiKeyRegistry {
         self.shards.iter().flat_map(|shard| ApiKeyShard::clone(&shard.load())).map(|(_, key)| key)
     }
 
+    /// The keys and secrets of all clients that have or had this name, in any order.
+    pub fn keys_of_client(&self, name: &str) -> Vec<Arc<ApiKey>> {
+        let mut found = Vec::new();
+        for shard in &self.shards {
+            let is_theirs = |key: &&Arc<ApiKey>| key.purpose != ApiKeyPurpose::Operator && *key.client.name == *name;
+            found.extend(shard.load().iter().map(|(_, key)| key).filter(is_theirs).cloned());
+        }
+        found
+    }
+
+    /// The name of each record of a client, in any order.
+    pub fn client_names(&self) -> Vec<Arc<str>> {
+        self.clients().values().filter(|client| client.is_known() && !client.name.is_empty()).map(|client| client.name.clone()).collect()
+    }
+
     /// Tells `latest` the minute in which each key was last used here, or 0, and keeps what it returns as the last use anywhere.
     pub fn exchange_last_uses(&self, mut latest: impl FnMut(ApiKeyId, u32) -> u32) {
         for key in self.all() {

@@ -37,11 +37,17 @@ impl AdminRequest<'_> {
                 && filter.kind.as_deref().is_none_or(|kind| view.kind == kind)
                 && after.as_ref().is_none_or(|after| view.id > *after)
         };
-        let mut views: Vec<ActorStatus> = self.backend.actors().into_iter().filter(wanted).take(page.limit + 1).collect();
+        let all = self.backend.actors();
+        let mut views: Vec<(usize, &ActorStatus)> = all.iter().enumerate().filter(|(_, view)| wanted(view)).take(page.limit + 1).collect();
         let more = views.len() > page.limit;
         views.truncate(page.limit);
-        let next = views.last().filter(|_| more).map(|view| view.id.to_string());
-        let items = views.into_iter().map(|view| actor_json(view, self.now)).collect();
+        let next = views.last().filter(|_| more).map(|(_, view)| view.id.to_string());
+        let shown = |(at, view): (usize, &ActorStatus)| {
+            let mut actor = actor_json(view.clone(), self.now);
+            actor["below"] = sums(all[at + 1..].iter().take_while(|other| view.id.covers(&other.id)));
+            actor
+        };
+        let items = views.into_iter().map(shown).collect();
         let (list, link) = list_page(items, next.as_deref(), &format!("/v1/actors?limit={}{}", page.limit, filter.written));
         let mut response = json_response_of(&list);
         if let Some(link) = link {
@@ -156,6 +162,14 @@ fn actor_json(view: ActorStatus, now: Instant) -> Value {
         },
         "failure": view.failure.map(|(at, exit)| json!({ "ms_ago": millis(ago(at, now)), "exit": exit_json(&exit) })),
     })
+}
+
+/// What a row says of the actors that are folded into it.
+fn sums<'a>(actors: impl Iterator<Item = &'a ActorStatus>) -> Value {
+    let [count, not_running, restarts, waiting] = actors.fold([0; 4], |[count, not_running, restarts, waiting], view| {
+        [count + 1, not_running + u64::from(view.state != ActorState::Running), restarts + view.restarts, waiting + view.depth]
+    });
+    json!({ "actors": count, "not_running": not_running, "restarts": restarts, "waiting": waiting })
 }
 
 fn incarnation_json(life: &ActorIncarnation, now: Instant) -> Value {

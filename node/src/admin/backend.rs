@@ -1,8 +1,9 @@
 //! Implements [`AdminBackend`] for the node.
 
 use super::{
-    AdminBackend, Console, EventFilter, KeyLookupError, NodeHealth, PendingKeyReset, RequestFilter, auth, cache, certificates, events,
-    limits, node_metrics::update_metrics, queues, requests, traffic, upstreams,
+    AdminBackend, Console, EventFilter, KeyLookupError, ListFilter, ListPart, NodeHealth, PendingKeyReset, RequestFilter, auth, cache,
+    certificates, clients, events, failures, limits, lists, node_metrics::update_metrics, overview::Overview, queues, requests, traffic,
+    upstreams,
 };
 use crate::{
     admin::explain,
@@ -34,6 +35,13 @@ pub(crate) struct NodeBackend {
     pub(crate) node: Arc<Node>,
     /// The page for browsers.
     pub(crate) console: Console,
+    overview: Overview,
+}
+
+impl NodeBackend {
+    pub(crate) fn new(node: Arc<Node>, console: Console) -> Self {
+        Self { node, console, overview: Overview::default() }
+    }
 }
 
 impl AdminBackend for NodeBackend {
@@ -51,12 +59,30 @@ impl AdminBackend for NodeBackend {
         self.node.snapshot.load().routing_table().get(id).map(|route| route.describe())
     }
 
-    fn routes(&self, after: Option<&str>, count: usize) -> Vec<(String, Value)> {
+    fn routes(&self, filter: &ListFilter, after: Option<&str>, count: usize) -> ListPart {
+        lists::routes(&self.node, filter, after, count)
+    }
+
+    fn services(&self, filter: &ListFilter, after: Option<&str>, count: usize) -> ListPart {
+        lists::services(&self.node, filter, after, count)
+    }
+
+    fn upstream(&self, service: &str) -> Option<Value> {
         let snapshot = self.node.snapshot.load();
-        let mut routes: Vec<_> =
-            snapshot.routing_table().each_once().filter(|route| after.is_none_or(|after| route.id.as_str() > after)).collect();
-        routes.sort_by(|a, b| a.id.cmp(&b.id));
-        routes.into_iter().take(count).map(|route| (route.id.to_string(), route.describe())).collect()
+        let live = snapshot.services.iter().find(|live| live.service.name.as_str() == service)?;
+        Some(upstreams::service_json(live, &snapshot.gateway.node, self.node.world.now()))
+    }
+
+    fn overview(&self) -> Value {
+        self.overview.json(&self.node)
+    }
+
+    fn failures(&self) -> Value {
+        failures::failures_json(&self.node.telemetry.recent_requests)
+    }
+
+    fn client_limits(&self, client: &str) -> Value {
+        clients::client_limits(&self.node, client)
     }
 
     fn config(&self) -> Value {

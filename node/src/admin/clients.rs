@@ -4,13 +4,17 @@
 //! it too, or after a timeout with the names of those that do not.
 
 mod import;
+mod limits;
 mod users;
+
+pub(super) use limits::client_limits;
 
 use super::{
     AdminError, AdminReply, AdminRequest, AdminResult,
     etag::EntityTag,
+    lists::{ListPart, first_by_id},
     pages::{json_response_of, list_page},
-    query::ReplicationWait,
+    query::{ListFilter, PageRequest, ReplicationWait},
 };
 use crate::{
     node::Node,
@@ -26,6 +30,7 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -67,13 +72,33 @@ impl AdminRequest<'_> {
     }
 
     pub(super) fn clients(self) -> AdminResult {
-        let page = self.query.page()?;
+        let (page, filter) = self.query.list(&["search"])?;
+        if filter.search.is_some() {
+            return Ok(self.list_reply(self.found_clients(&page, &filter), &page, &filter));
+        }
         let list = self.backend.records().with_replica(|replica| {
             let clients =
                 replica.iter_after(page.after.as_deref().and_then(RecordId::parse)).filter(|record| record.kind == RecordKind::CLIENT);
             page_items(clients, page.limit, clients::client_json)
         });
         Ok(listed(list, page.limit, "/v1/clients"))
+    }
+
+    /// In the order of their names. Only the records of one page are read.
+    fn found_clients(&self, page: &PageRequest, filter: &ListFilter) -> ListPart {
+        let records = self.backend.records();
+        let mut names = records.keys.client_names();
+        names.retain(|name| filter.finds(name));
+        // A name that was revoked and given again has several records.
+        names.sort_unstable();
+        names.dedup();
+        let count = names.len();
+        let names = first_by_id(names, |name| name, page.after.as_deref(), page.limit + 1);
+        let items = records.with_replica(|replica| {
+            let shown = |name: &Arc<str>| Some((name.to_string(), clients::client_json(&clients::find_client(replica, name)?)?));
+            names.iter().filter_map(shown).collect()
+        });
+        ListPart { items, count }
     }
 
     pub(super) fn client(self, name: &str) -> AdminResult {
@@ -112,8 +137,15 @@ impl AdminRequest<'_> {
     pub(super) fn api_keys(self) -> AdminResult {
         let records = self.backend.records();
         let (page, filter) = self.query.keys()?;
+        let after = page.after.as_deref().and_then(RecordId::parse);
+        // The registry finds the keys of a client without reading the records of all others.
+        let of_client: Option<BTreeSet<RecordId>> =
+            filter.client.as_deref().map(|name| records.keys.keys_of_client(name).iter().map(|key| key.id.record_id()).collect());
         let all = records.with_replica(|replica| {
-            let behind = replica.iter_after(page.after.as_deref().and_then(RecordId::parse));
+            let behind: Box<dyn Iterator<Item = Record>> = match &of_client {
+                Some(ids) => Box::new(ids.iter().filter(|id| Some(**id) > after).filter_map(|id| replica.get(*id))),
+                None => Box::new(replica.iter_after(after)),
+            };
             let is_wanted = |record: &Record| clients::belongs_to(record, filter.client.as_deref(), filter.source.as_deref());
             let keys = behind.filter(|record| record.kind == RecordKind::API_KEY && is_wanted(record));
             keys.take(page.limit + 1).collect::<Vec<_>>()

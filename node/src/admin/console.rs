@@ -3,12 +3,15 @@
 //! The page reads what the commands of `shoal` read, with a session in place of a token. `sessions` says what a session is; [`restore`]
 //! turns its cookie into the token again, before the request is handled like any other.
 
+mod files;
 mod sessions;
 
 use self::sessions::SessionStore;
 use super::{AdminError, AdminRequest, AdminResult, pages::json_response_of};
+use actors::credentials::record_content::unix_millis;
 use bytes::Bytes;
 use cluster::World;
+use config::AdminRole;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
 use serde_json::{Value, json};
 use std::{
@@ -16,10 +19,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
-
-const HTML: &str = include_str!("console/console.html");
-const STYLE: &str = include_str!("console/console.css");
-const SCRIPT: &str = include_str!("console/console.js");
 
 /// Nothing but the page's own files may run, and no other site may show it in a frame.
 const CONTENT_POLICY: HeaderValue = HeaderValue::from_static(
@@ -117,11 +116,7 @@ pub(super) fn restore(head: &mut Parts, console: &Console, now: Instant) {
 
 impl AdminRequest<'_> {
     pub(super) fn console_file(self, name: &str) -> AdminResult {
-        let (content_type, text) = match name {
-            "console.css" => ("text/css; charset=utf-8", STYLE),
-            "console.js" => ("text/javascript; charset=utf-8", SCRIPT),
-            _ => ("text/html; charset=utf-8", HTML),
-        };
+        let (content_type, text) = files::find(name).ok_or(AdminError::UnknownPage)?;
         let mut response = Response::new(Bytes::from_static(text.as_bytes()));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -176,12 +171,18 @@ impl AdminRequest<'_> {
         Ok(response.into())
     }
 
-    /// The operator, the node, and what the page can show beyond other nodes' pages.
+    /// The operator with all roles that theirs cover, the node, and what the page can show beyond other nodes' pages.
     pub(super) fn session(self) -> AdminResult {
         self.query.expect_empty()?;
         let console = self.backend.console();
         Ok(json_response_of(&json!({
             "operator": self.operator.name,
+            "may": AdminRole::ALL.into_iter().filter(|role| self.operator.has(*role)).map(AdminRole::as_str).collect::<Value>(),
+            "documents": self.operator.documents.as_deref(),
+            "drills": self.backend.drills_allowed(),
+            "source": if self.backend.documents().is_some_and(|documents| documents.is_source()) { "cluster" } else { "file" },
+            "in_cluster": self.backend.cluster().is_some(),
+            "now_ms": unix_millis(console.world.wall_time()),
             "node": console.node,
             "region": console.region,
             "version": env!("CARGO_PKG_VERSION"),
@@ -288,13 +289,15 @@ mod tests {
 
     #[test]
     fn the_page_needs_no_token_and_runs_nothing_from_elsewhere() {
-        for (path, content_type) in [("/", "text/html"), ("/console.css", "text/css"), ("/console.js", "text/javascript")] {
+        for (path, content_type) in
+            [("/", "text/html"), ("/console.css", "text/css"), ("/console.js", "text/javascript"), ("/console/dom.js", "text/javascript")]
+        {
             let response = ask("GET", path, &[], String::new());
             assert_eq!(response.status(), StatusCode::OK, "{path}");
             assert!(response.headers()[header::CONTENT_TYPE].to_str().is_ok_and(|found| found.starts_with(content_type)), "{path}");
             assert_eq!(response.headers()[header::CONTENT_SECURITY_POLICY], CONTENT_POLICY);
         }
-        assert!(!HTML.contains("http://") || HTML.matches("http://").count() == HTML.matches("http://www.w3.org/2000/svg").count());
+        assert_eq!(ask("GET", "/console/../sessions.rs", &[], String::new()).status(), StatusCode::NOT_FOUND);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use cluster::{
 };
 use config::{DOCUMENT_MAX, DocumentContent, check_document_name};
 use http::{HeaderValue, Response, StatusCode, header};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::{net::SocketAddr, sync::Arc};
 
 /// A document of the largest size with the escapes of JSON.
@@ -80,6 +80,12 @@ impl<'a> AdminRequest<'a> {
         self.query.expect_empty()?;
         let head = self.find_revision(name, revision)?;
         Ok(self.response_with_etag(&self.documents()?.revision(&head).ok_or_else(|| no_revision(name, revision))?).into())
+    }
+
+    pub(super) fn diff_revision(self, name: &str, revision: &str) -> AdminResult {
+        self.query.expect_empty()?;
+        let head = self.find_revision(name, revision)?;
+        Ok(self.response_with_etag(&json!({ "text_diff": self.documents()?.revision_diff(&head) })).into())
     }
 
     /// By the beginning of its hash.

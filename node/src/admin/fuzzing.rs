@@ -216,8 +216,9 @@ impl AdminBackend for EmptyBackend {
         (id == "shop").then(|| json!({ "id": id }))
     }
 
-    fn routes(&self, _: Option<&str>, count: usize) -> Vec<(String, Value)> {
-        ["shop", "stock"].into_iter().take(count).map(|id| (id.to_string(), json!({ "id": id }))).collect()
+    fn routes(&self, _: &admin::ListFilter, _: Option<&str>, count: usize) -> admin::ListPart {
+        let items = ["shop", "stock"].into_iter().take(count).map(|id| (id.to_string(), json!({ "id": id }))).collect();
+        admin::ListPart { items, count: 2 }
     }
 
     fn config(&self) -> Value {

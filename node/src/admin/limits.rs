@@ -20,7 +20,7 @@ use crate::{
 };
 use actors::limiter::{KeyHash, LimitCheck};
 use cluster::limits::{LimitKey, WindowStart};
-use config::{KeyPart, LimitScope, percent::decode_strictly};
+use config::{KeyPart, Limit, LimitScope, percent::decode_strictly};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Instant};
 use worst_case::ClusterSize;
@@ -166,6 +166,16 @@ pub(super) fn reset(node: &Node, limit: &str, values: &[String], now: Instant) -
 fn redacted_key(parts: &[KeyPart], values: &[String]) -> Vec<String> {
     let secret = |part: &KeyPart| matches!(part, KeyPart::Header(_) | KeyPart::Cookie(_));
     parts.iter().zip(values).map(|(part, value)| if secret(part) { "[redacted]".into() } else { value.clone() }).collect()
+}
+
+/// What a limit lets pass, as in `10/s` or `3 at once`.
+pub(super) fn allowance(limit: &Limit) -> String {
+    match (limit.fixed_verdict(), limit.concurrent, json!(limit.quota)) {
+        (Some(verdict), ..) => verdict.allows().to_string(),
+        (_, Some(places), _) => format!("{places} at once"),
+        (.., Value::String(quota)) => quota,
+        _ => limit.rate.to_string(),
+    }
 }
 
 fn limit_json(live: &LiveLimit, size: ClusterSize) -> Value {

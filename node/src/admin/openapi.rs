@@ -118,6 +118,10 @@ fn parameter(name: &str) -> Value {
             ("query", json!({ "type": "string", "example": "client,day" }), "Of client, route, version, and minute, hour, day or month.")
         }
         "order" => ("query", json!({ "type": "string", "enum": Column::ALL.map(Column::as_str) }), "What `top` ranks by."),
+        "search" => ("query", json!({ "type": "string" }), "Only those whose name has this text, in any letter case; sorted by name."),
+        "service" => ("query", json!({ "type": "string" }), "Only routes that forward to this service."),
+        "text" => ("query", json!({ "type": "boolean" }), "Adds `text`, which is what `shoal explain` prints."),
+        "format" => ("query", json!({ "type": "string", "enum": ["json", "csv"] }), "With `csv`, the header `Link` names the next page."),
         "after" => ("query", json!({ "type": "string" }), "Only those that ended after this time."),
         "wait" => {
             ("query", json!({ "type": "string", "enum": ["region", "cluster"] }), "Respond only when these members have the change too.")

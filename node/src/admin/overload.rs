@@ -11,6 +11,11 @@ use std::time::{Duration, Instant};
 /// For how long after its end an overload is still told in words.
 const TOLD_FOR: Duration = Duration::from_secs(3_600);
 
+/// Whether the service is overloaded, or lately was.
+pub(super) fn is_told(live: &LiveService, now: Instant) -> bool {
+    sentence(live.service.name.as_str(), live.service.overload.map(|policy| policy.mode), &live.load.status(), now).is_some()
+}
+
 pub(super) fn overload_json(live: &LiveService, now: Instant) -> Value {
     let status = live.load.status();
     let mode = live.service.overload.map(|policy| policy.mode);

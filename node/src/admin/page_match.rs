@@ -77,7 +77,7 @@ mod tests {
             ("/v1/upstreams/shop/endpoints//drain", None),
             ("/v1/upstreams/shop/endpoints/%ff/drain", None),
             ("/v1/upstreams//endpoints/10.0.0.1:80/drain", None),
-            ("/v1/upstreams/shop", None),
+            ("/v1/upstreams/shop", Some(("/v1/upstreams/{service}", &["shop"]))),
             ("/v1/limits", Some(("/v1/limits", &[]))),
             ("/v1/limits/shop%2Fitem%231/keys", Some(("/v1/limits/{name}/keys", &["shop/item#1"]))),
             ("/v1/limits/a/reset", Some(("/v1/limits/{name}/reset", &["a"]))),

@@ -3,6 +3,7 @@
 //! A new page is one entry in [`PAGES`] and one method of [`AdminRequest`] for each operation.
 
 mod cache;
+mod console;
 mod documents;
 mod queues;
 mod usage;
@@ -150,9 +151,6 @@ const NODE: AdminPage = AdminPage {
 };
 const HEALTH: AdminPage = AdminPage { scope: PageScope::Health, ..NODE };
 const CLUSTER: AdminPage = AdminPage { scope: PageScope::Cluster, ..NODE };
-const BROWSER: AdminPage = AdminPage { scope: PageScope::Browser, changes: PageChanges::Nothing, ..NODE };
-/// For the console itself, by any operator.
-const SESSION: AdminPage = AdminPage { read_roles: SOME, write_roles: SOME, changes: PageChanges::Nothing, ..CLUSTER };
 const CLIENTS: AdminPage = AdminPage {
     read_roles: &[AdminRole::Viewer, AdminRole::ClientAdmin],
     write_roles: &[AdminRole::ClientAdmin],
@@ -163,7 +161,7 @@ const ADMINS: AdminPage = AdminPage { read_roles: &[AdminRole::Admin], write_rol
 const TOKENS: AdminPage = AdminPage { changes: PageChanges::Records, ..ADMINS };
 
 pub(super) fn pages() -> impl Iterator<Item = &'static AdminPage> {
-    PAGES.iter().chain(documents::PAGES).chain(cache::PAGES).chain(queues::PAGES).chain(usage::PAGES)
+    PAGES.iter().chain(console::PAGES).chain(documents::PAGES).chain(cache::PAGES).chain(queues::PAGES).chain(usage::PAGES)
 }
 
 static PAGES: &[AdminPage] = &[
@@ -190,52 +188,6 @@ static PAGES: &[AdminPage] = &[
         ..HEALTH
     },
     AdminPage {
-        path: "/",
-        operations: &[get("showConsole", "The page for browsers.", |request, _| request.console_file("")).text()],
-        ..BROWSER
-    },
-    AdminPage {
-        path: "/console.css",
-        operations: &[get("showConsoleStyle", "Its style.", |request, _| request.console_file("console.css")).text()],
-        ..BROWSER
-    },
-    AdminPage {
-        path: "/console.js",
-        operations: &[get("showConsoleScript", "Its script.", |request, _| request.console_file("console.js")).text()],
-        ..BROWSER
-    },
-    AdminPage {
-        path: "/v1/session/redeem",
-        operations: &[post("redeemCode", "Begins a session with a one-time code.", |request, _| request.redeem_code())],
-        ..BROWSER
-    },
-    AdminPage {
-        path: "/v1/session/codes",
-        operations: &[post("createCode", "Creates a one-time code, with which a browser begins a session like this operator's.", |request, _| {
-            request.create_code()
-        })
-        .body("Code")
-        .status(201)],
-        ..SESSION
-    },
-    AdminPage {
-        path: "/v1/session",
-        operations: &[
-            get("showSession", "Who is signed in, and at which node.", |request, _| request.session()),
-            post("beginSession", "Begins a session with the token or password of this request.", |request, _| request.begin_session()),
-            delete("endSession", "Ends the session of this request.", |request, _| request.end_session()),
-        ],
-        ..SESSION
-    },
-    AdminPage {
-        path: "/v1/demo",
-        operations: &[post("breakDemo", "Cuts the regions of `shoal demo` apart, floods a limit, overloads a service, or heals all.", |request, _| request.demo())
-            .body("DemoCommand")
-            .status(202)],
-        changes: PageChanges::Nothing,
-        ..CLUSTER
-    },
-    AdminPage {
         path: "/metrics",
         read_roles: &[AdminRole::Metrics],
         write_roles: &[AdminRole::Metrics],
@@ -257,7 +209,7 @@ static PAGES: &[AdminPage] = &[
     },
     AdminPage {
         path: "/v1/routes",
-        operations: &[get("listRoutes", "All routes.", |request, _| request.routes()).parameters(LIST)],
+        operations: &[get("listRoutes", "All routes.", |request, _| request.routes()).parameters(&["search", "service", "limit", "cursor"])],
         ..NODE
     },
     AdminPage {
@@ -265,6 +217,7 @@ static PAGES: &[AdminPage] = &[
         write_roles: &[AdminRole::Viewer],
         changes: PageChanges::Nothing,
         operations: &[post("explain", "Explains how a request would be handled, without sending it.", |request, _| request.explain())
+            .parameters(&["text"])
             .body("Question")],
         ..NODE
     },
@@ -282,7 +235,7 @@ static PAGES: &[AdminPage] = &[
     },
     AdminPage {
         path: "/v1/cluster/{page}",
-        operations: &[get("showOfAllMembers", "The pages `upstreams`, `limits` or `traffic` of all members.", |request, path| {
+        operations: &[get("showOfAllMembers", "The pages `overview`, `upstreams`, `limits` or `traffic` of all members.", |request, path| {
             request.cluster_page(&path[0])
         })],
         ..CLUSTER
@@ -318,6 +271,16 @@ static PAGES: &[AdminPage] = &[
         path: "/v1/upstreams",
         operations: &[get("listUpstreams", "All services with their endpoints and the health of each.", |request, _| request.upstreams())],
         ..NODE
+    },
+    AdminPage {
+        path: "/v1/upstreams/{service}",
+        operations: &[get("showUpstream", "One of them.", |request, path| request.upstream(&path[0]))],
+        ..NODE
+    },
+    AdminPage {
+        path: "/v1/cluster/upstreams/{service}",
+        operations: &[get("showClusterUpstream", "The same as each member sees it.", |request, path| request.cluster_upstream(&path[0]))],
+        ..CLUSTER
     },
     AdminPage {
         path: "/v1/upstreams/{service}/endpoints/{endpoint}/drain",
@@ -402,7 +365,7 @@ static PAGES: &[AdminPage] = &[
     AdminPage {
         path: "/v1/clients",
         operations: &[
-            get("listClients", "All clients.", |request, _| request.clients()).parameters(LIST),
+            get("listClients", "All clients.", |request, _| request.clients()).parameters(&["search", "limit", "cursor"]),
             post("makeClient", "Creates a client.", |request, _| request.create_client()).parameters(WAIT).body("NewClient").status(201),
         ],
         ..CLIENTS
@@ -418,6 +381,11 @@ static PAGES: &[AdminPage] = &[
                 .parameters(GUARDED),
         ],
         ..CLIENTS
+    },
+    AdminPage {
+        path: "/v1/clients/{name}/limits",
+        operations: &[get("listClientLimits", "The limits that count a client or its keys.", |request, path| request.client_limits(&path[0]))],
+        ..NODE
     },
     AdminPage {
         path: "/v1/clients/{name}/secret",

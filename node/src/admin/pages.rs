@@ -1,8 +1,11 @@
 //! Handlers of the pages about the configuration and the metrics, and what all handlers need to read bodies and write responses.
 
-use super::{AdminBody, AdminError, AdminReply, AdminRequest, AdminResult, BODY_MAX, EntityTag, metrics, query::PageRequest};
+use super::{
+    AdminBody, AdminError, AdminReply, AdminRequest, AdminResult, BODY_MAX, EntityTag, explain::Explanation, metrics, query::PageRequest,
+};
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 impl AdminRequest<'_> {
@@ -24,22 +27,6 @@ impl AdminRequest<'_> {
         Ok(AdminReply::Reload { allow_empty })
     }
 
-    pub(super) fn routes(self) -> AdminResult {
-        let page = self.query.page()?;
-        // One more than the limit, to know whether there is a next page.
-        let mut routes = self.backend.routes(page.after.as_deref(), page.limit + 1);
-        let more = routes.len() > page.limit;
-        routes.truncate(page.limit);
-        let next = routes.last().filter(|_| more).map(|(id, _)| id.clone());
-        let items = routes.into_iter().map(|(_, route)| route).collect();
-        let (list, link) = list_page(items, next.as_deref(), &format!("/v1/routes?limit={}", page.limit));
-        let mut response = self.response_with_etag(&list);
-        if let Some(link) = link {
-            response.headers_mut().insert(header::LINK, link);
-        }
-        Ok(response.into())
-    }
-
     pub(super) fn config(self) -> AdminResult {
         self.query.expect_empty()?;
         Ok(self.response_with_etag(&self.backend.config()).into())
@@ -56,8 +43,11 @@ impl AdminRequest<'_> {
     }
 
     pub(super) fn explain(self) -> AdminResult {
-        self.query.expect_empty()?;
-        let explanation = self.backend.explain(self.json()?).map_err(|detail| AdminError::InvalidBody { detail })?;
+        let with_text = self.query.flag("text")?;
+        let mut explanation = self.backend.explain(self.json()?).map_err(|detail| AdminError::InvalidBody { detail })?;
+        if with_text && let Ok(read) = Explanation::deserialize(&explanation) {
+            explanation["text"] = read.to_string().into();
+        }
         Ok(json_response_of(&explanation).into())
     }
 

@@ -52,6 +52,27 @@ pub(super) struct KeyFilter {
     pub(super) written: String,
 }
 
+/// Which items of a list a request asks for.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub struct ListFilter {
+    /// A part of a name, in lower case. An empty one is a part of all.
+    pub(super) search: Option<String>,
+    /// Only routes that forward to this service.
+    pub(super) service: Option<String>,
+    /// The parameters as they were sent, for the link to the next page.
+    pub(super) written: String,
+}
+
+impl ListFilter {
+    pub(super) fn finds(&self, name: &str) -> bool {
+        match self.search.as_deref() {
+            None | Some("") => true,
+            Some(part) if name.is_ascii() => name.as_bytes().windows(part.len()).any(|it| it.eq_ignore_ascii_case(part.as_bytes())),
+            Some(part) => name.to_lowercase().contains(part),
+        }
+    }
+}
+
 impl PageRequest {
     pub(super) const LIMIT: usize = 50;
     pub(super) const LIMIT_MAX: usize = 500;
@@ -87,6 +108,34 @@ impl<'a> AdminQuery<'a> {
             }
         }
         Ok(page.read())
+    }
+
+    /// A page of a list that takes these of `search` and `service`.
+    pub(super) fn list(self, known: &[&str]) -> Result<(PageRequest, ListFilter), AdminError> {
+        let (mut page, mut filter) = (PageParameters::default(), ListFilter::default());
+        for (name, value) in self.pairs() {
+            let decoded = || decode_strictly(value).ok_or(AdminError::Encoding);
+            let twice = match Some(name).filter(|name| known.contains(name)) {
+                Some("search") => filter.search.replace(decoded()?.to_lowercase()).is_some(),
+                Some("service") => filter.service.replace(decoded()?).is_some(),
+                _ if page.accept(name, value)? => continue,
+                _ => return Err(unknown(name, &format!("`{}`, `limit` and `cursor` are", known.join("`, `")))),
+            };
+            if twice {
+                return Err(refused(format!("`{name}` is given twice")));
+            }
+            filter.written += &format!("{name}={value}&");
+        }
+        Ok((page.read(), filter))
+    }
+
+    /// The only parameter of a page, which is false unless it is given.
+    pub(super) fn flag(self, flag: &str) -> Result<bool, AdminError> {
+        self.pairs().try_fold(false, |_, (name, value)| match value {
+            _ if name != flag => Err(unknown(name, &format!("`{flag}` is"))),
+            "" | "true" | "false" => Ok(value != "false"),
+            _ => Err(refused(format!("`{flag}` is true or false"))),
+        })
     }
 
     pub(super) fn actors(self) -> Result<(PageRequest, ActorFilter), AdminError> {

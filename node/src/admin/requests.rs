@@ -58,7 +58,12 @@ impl RequestFilter {
         let has_reason = |wanted: &String| {
             record["error_code"] == wanted.to_ascii_uppercase().as_str() || in_attempts(&wanted.to_ascii_lowercase(), "outcome")
         };
-        is(&self.route, "route")
+        // A version is written ROUTE@VERSION, and an operation ROUTE:OPERATION.
+        let has_route = |wanted: &String| {
+            let rest = record["route"].as_str().and_then(|route| route.strip_prefix(wanted.as_str()));
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', ':']))
+        };
+        self.route.as_ref().is_none_or(has_route)
             && is(&self.client, "client")
             && self.kind.as_ref().is_none_or(|wanted| wanted.split(',').any(|kind| record["kind"] == kind))
             && self.id.as_ref().is_none_or(has_id)
@@ -71,10 +76,13 @@ impl RequestFilter {
 
 /// The newest requests of this node that match, whether there are more, and of which kinds it has forgotten older ones.
 pub(super) fn find(recent: &RecentRequests, filter: &RequestFilter) -> Value {
-    let records = recent.all();
-    let oldest = records.iter().filter_map(|(_, record)| Some(read(record)?["ts"].as_str()?.to_string())).min();
-    let found = records.iter().filter_map(|(_, record)| read(record)).filter(|record| filter.matches(record));
-    let found: Vec<Value> = found.collect();
+    let (mut found, mut oldest) = (Vec::new(), None::<String>);
+    for record in recent.all().iter().filter_map(|(_, record)| read(record)) {
+        if let Some(time) = record["ts"].as_str().filter(|time| oldest.as_deref().is_none_or(|oldest| *time < oldest)) {
+            oldest = Some(time.into());
+        }
+        found.extend(filter.matches(&record).then_some(record));
+    }
     let more = found.len() > filter.limit;
     json!({ "items": newest_first(found, filter.limit), "more": more, "forgotten": recent.forgotten().map(RequestKind::name).collect::<Vec<_>>(), "oldest": oldest })
 }
@@ -135,7 +143,7 @@ mod tests {
 
     fn record(ts: &str) -> Value {
         json!({
-            "ts": ts, "request_id": "r-1", "trace_id": "t-1", "route": "orders", "status": 502, "client": "acme", "kind": "failed",
+            "ts": ts, "request_id": "r-1", "trace_id": "t-1", "route": "orders@v1", "status": 502, "client": "acme", "kind": "failed",
             "error_code": "E5021", "upstream": "10.0.0.7:80",
             "attempts": [{ "upstream": "10.0.0.9:80", "outcome": "refused" }, { "upstream": "10.0.0.7:80", "outcome": "reset" }],
         })
@@ -152,7 +160,7 @@ mod tests {
         type Set = fn(&mut RequestFilter, String);
         let cases: [(Set, &[&str], &str); 8] = [
             (|filter, value| filter.id = Some(value), &["r-1", "t-1"], "r-2"),
-            (|filter, value| filter.route = Some(value), &["orders"], "order"),
+            (|filter, value| filter.route = Some(value), &["orders", "orders@v1"], "order"),
             (|filter, value| filter.status = Some(value), &["502", "5xx"], "4xx"),
             (|filter, value| filter.client = Some(value), &["acme"], "globex"),
             (|filter, value| filter.endpoint = Some(value), &["10.0.0.7:80", "http://10.0.0.9:80"], "10.0.0.8:80"),

@@ -64,6 +64,11 @@ impl Operator {
         Self::with_grants(token.name.clone(), [(&token.roles[..], token.documents.as_deref())])
     }
 
+    /// Whether one of the operator's roles covers this one.
+    pub(super) fn has(&self, needed: AdminRole) -> bool {
+        self.roles.iter().any(|role| role.covers(needed))
+    }
+
     pub(super) fn is_root(&self) -> bool {
         self.roles.contains(&AdminRole::Admin)
     }
@@ -96,14 +101,14 @@ impl Operator {
 
     /// Whether the operator may apply, change or remove this document.
     pub(super) fn may_change(&self, document: &str) -> bool {
-        self.roles.iter().any(|role| role.covers(AdminRole::ConfigAdmin))
+        self.has(AdminRole::ConfigAdmin)
             && self.documents.as_ref().is_none_or(|patterns| patterns.iter().any(|pattern| config::matches_document(pattern, document)))
     }
 
     /// Checks that the operator has one of the roles that the page needs for this method.
     pub(super) fn authorize(&self, page: &AdminPage, method: &Method) -> Result<(), AdminError> {
         let needed = if is_read(method) { page.read_roles } else { page.write_roles };
-        if needed.iter().any(|needed| self.roles.iter().any(|role| role.covers(*needed))) {
+        if needed.iter().any(|needed| self.has(*needed)) {
             return Ok(());
         }
         Err(AdminError::Role { name: self.name.to_string(), needed: (!self.has_no_role()).then(|| needed[0]) })

@@ -32,13 +32,9 @@ impl AdminBackend for ScriptedBackend {
         ROUTES.contains(&id).then(|| json!({ "id": id }))
     }
 
-    fn routes(&self, after: Option<&str>, count: usize) -> Vec<(String, Value)> {
-        ROUTES
-            .iter()
-            .filter(|id| after.is_none_or(|after| **id > after))
-            .take(count)
-            .map(|id| ((*id).into(), json!({ "id": id })))
-            .collect()
+    fn routes(&self, _: &ListFilter, after: Option<&str>, count: usize) -> ListPart {
+        let behind = ROUTES.iter().filter(|id| after.is_none_or(|after| **id > after));
+        ListPart { items: behind.take(count).map(|id| ((*id).into(), json!({ "id": id }))).collect(), count: ROUTES.len() }
     }
 
     fn config(&self) -> Value {

@@ -43,8 +43,19 @@ fn totals_by_route(snapshot: &Snapshot) -> Vec<(&str, RouteTotals)> {
     all
 }
 
+/// The totals of each path that has answered a request, with the id of its route; `None` is for requests without one.
+pub(super) fn counted_routes<'a>(node: &Node, snapshot: &'a Snapshot) -> impl Iterator<Item = (Option<&'a str>, RouteTotals)> + use<'a> {
+    let mut counted = HashSet::new();
+    let used = snapshot.served_routes().map(|live| (live, live.metrics.totals())).filter(|(_, totals)| totals.classes != [0; 5]);
+    let routes = used.filter(move |(live, _)| counted.insert((&live.route.id, live.metrics.template())));
+    let unrouted = &node.telemetry.stats.unrouted;
+    routes
+        .map(|(live, totals)| (Some(live.route.id.as_str()), totals))
+        .chain([(Some(OWN_PAGES), unrouted.own_pages()), (None, unrouted.unmatched())])
+}
+
 /// The pages by member, and the members without one.
-fn by_member(answers: Vec<MemberAnswer>) -> Value {
+pub(super) fn by_member(answers: Vec<MemberAnswer>) -> Value {
     let (mut members, mut silent) = (Map::new(), Vec::new());
     for MemberAnswer { member, page, .. } in answers {
         match page {
@@ -66,7 +77,7 @@ impl AdminRequest<'_> {
         let query = match (page, self.head.uri.query()) {
             ("limits", None) => "limit=500",
             ("limits", Some(query)) => self.query.page().map(|_| query)?,
-            ("upstreams" | "traffic", _) => self.query.expect_empty().map(|()| "")?,
+            ("upstreams" | "traffic" | "overview", _) => self.query.expect_empty().map(|()| "")?,
             _ => return Err(AdminError::UnknownPage),
         };
         Ok(AdminReply::AskAllMembers(MembersQuestion { path: format!("/v1/{page}"), query: query.into(), merge: Box::new(by_member) }))

@@ -1,13 +1,31 @@
 //! Pages for services and their endpoints: health, load, and draining of one endpoint.
 
-use super::{AdminError, AdminRequest, AdminResult, overload::overload_json, pages::json_response_of};
+use super::{
+    AdminError, AdminReply, AdminRequest, AdminResult, members::MembersQuestion, overload::overload_json, pages::json_response_of,
+    traffic::by_member,
+};
 use crate::{live::snapshot::LiveService, records::audit::AuditChanges};
-use actors::service::{DrainCommand, DrainError, DrainResult, endpoint_list::LocatedEndpoint};
+use actors::service::{DrainCommand, DrainError, DrainResult, EndpointReport, EndpointVerdict, endpoint_list::LocatedEndpoint};
 use config::NodeConfig;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashSet,
+    time::{Duration, Instant},
+};
 
 impl AdminRequest<'_> {
+    /// `null` for a service that this node lacks, which members with another configuration may have.
+    pub(super) fn upstream(self, service: &str) -> AdminResult {
+        self.query.expect_empty()?;
+        Ok(json_response_of(&json!({ "service": self.backend.upstream(service) })).into())
+    }
+
+    pub(super) fn cluster_upstream(self, service: &str) -> AdminResult {
+        self.query.expect_empty()?;
+        let path = format!("/v1/upstreams/{}", service.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>());
+        Ok(AdminReply::AskAllMembers(MembersQuestion { path, query: String::new(), merge: Box::new(by_member) }))
+    }
+
     /// Stops new requests to an endpoint. Repeating it is harmless.
     pub(super) fn drain(self, service: &str, endpoint: &str) -> AdminResult {
         self.set_drain(service, endpoint, |order| force(order).map(|force| DrainCommand::Begin { force }))
@@ -57,6 +75,30 @@ fn force(order: &Value) -> Result<bool, String> {
         Value::Null => Ok(false),
         Value::Bool(force) => Ok(*force),
         _ => Err("`force` is true or false".into()),
+    }
+}
+
+/// The endpoints of a service, as this node sees them.
+pub(super) struct EndpointCounts {
+    pub(super) all: usize,
+    /// Out of service, or the last connection has failed.
+    pub(super) failing: usize,
+    /// Neither a request nor a probe has shown whether they work.
+    pub(super) untried: usize,
+}
+
+impl EndpointCounts {
+    pub(super) fn of(live: &LiveService, now: Instant) -> Self {
+        let (endpoints, report) = (live.endpoints.load(), live.state.report(now));
+        let with_upstreams = endpoints.located.iter().zip(&endpoints.upstreams);
+        let unconnected: HashSet<_> =
+            with_upstreams.filter(|(_, upstream)| upstream.outage.last_failure(now).is_some()).map(|(located, _)| located.name()).collect();
+        let is_failing = |judged: &&EndpointReport| judged.verdict != EndpointVerdict::Healthy || unconnected.contains(&*judged.endpoint);
+        Self {
+            all: endpoints.located.len(),
+            failing: report.endpoints.iter().filter(is_failing).count(),
+            untried: report.endpoints.iter().filter(|judged| !judged.checked && !is_failing(judged)).count(),
+        }
     }
 }
 

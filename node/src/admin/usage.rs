@@ -8,13 +8,17 @@ use super::{
 use crate::{
     node::Node,
     telemetry::metrics::{USAGE_STORED, USAGE_TOGETHER, USAGE_TROUBLE, USAGE_WITHOUT_COPIES},
-    usage::{QueryParameters, UsageQuery, report_json},
+    usage::{
+        QueryParameters, UsageQuery,
+        report_cells::{columns, csv_heading, csv_rows},
+        report_json,
+    },
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use config::percent::decode_strictly;
 use http::{HeaderValue, Response, header};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// No key of a row is longer.
 const CURSOR_MAX: usize = 1_024;
@@ -22,13 +26,14 @@ const CURSOR_MAX: usize = 1_024;
 pub struct UsageQuestion {
     parameters: QueryParameters,
     cursor: Option<String>,
+    format: Option<String>,
     /// The query without the cursor.
     written: String,
 }
 
 impl AdminRequest<'_> {
     pub(super) fn usage_report(self) -> AdminResult {
-        let mut question = UsageQuestion { parameters: QueryParameters::default(), cursor: None, written: String::new() };
+        let mut question = UsageQuestion { parameters: QueryParameters::default(), cursor: None, format: None, written: String::new() };
         for (name, value) in self.query.pairs() {
             let parameters = &mut question.parameters;
             let wanted = match name {
@@ -42,10 +47,11 @@ impl AdminRequest<'_> {
                 "order" => &mut parameters.order,
                 "limit" => &mut parameters.limit,
                 "cursor" => &mut question.cursor,
+                "format" => &mut question.format,
                 _ => {
                     return Err(unknown(
                         name,
-                        "`client`, `route`, `by`, `since`, `until`, `month`, `top`, `order`, `limit` and `cursor` are",
+                        "`client`, `route`, `by`, `since`, `until`, `month`, `top`, `order`, `format`, `limit` and `cursor` are",
                     ));
                 }
             };
@@ -55,6 +61,9 @@ impl AdminRequest<'_> {
             if name != "cursor" {
                 question.written += &format!("{name}={value}&");
             }
+        }
+        if question.format.as_deref().is_some_and(|format| !["json", "csv"].contains(&format)) {
+            return Err(refused("`format` is `json` or `csv`".into()));
         }
         Ok(AdminReply::Usage(Box::new(question)))
     }
@@ -76,11 +85,21 @@ impl UsageQuestion {
         let next = report.next.as_ref().map(|key| URL_SAFE_NO_PAD.encode([&asked_at.to_be_bytes()[..], key].concat()));
         let mut page = report_json(&query, &report);
         page["next"] = json!(next);
-        let mut response = json_response_of(&page);
+        let is_csv = self.format.as_deref() == Some("csv");
+        let mut response = if is_csv { csv_response(&page, self.cursor.is_none()) } else { json_response_of(&page) };
         let link = next.and_then(|next| HeaderValue::try_from(format!("</v1/usage?{}cursor={next}>; rel=\"next\"", self.written)).ok());
         response.headers_mut().extend(link.map(|link| (header::LINK, link)));
         Ok(response)
     }
+}
+
+/// Only the first page has the heading, so that the pages can be joined.
+fn csv_response(page: &Value, is_first: bool) -> Response<Bytes> {
+    let columns = columns(page);
+    let heading = if is_first { csv_heading(&columns) } else { Vec::new() };
+    let mut response = Response::new(Bytes::from([heading, csv_rows(&page["items"], &columns)].concat()));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/csv; charset=utf-8"));
+    response
 }
 
 fn decode_cursor(cursor: &str) -> Option<(u64, Vec<u8>)> {

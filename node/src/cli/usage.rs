@@ -6,9 +6,11 @@ use super::{
     table::aligned,
     upstreams::report_silent,
 };
-use crate::usage::{Column, Dimension};
-use serde_json::{Value, json};
-use std::io;
+use crate::usage::{
+    Column, Dimension,
+    report_cells::{cell, columns, csv_heading, csv_rows},
+};
+use serde_json::Value;
 
 /// The rows of a table, unless `--top` says otherwise or it is by time.
 const TOP: u16 = 20;
@@ -93,12 +95,12 @@ pub(super) fn usage(args: &Args, context: &CliContext, terminal: &mut Terminal<'
     let mut report = args.admin.get(&path, context)?;
     let columns = columns(&report);
     if args.output == UsageFormat::Csv {
-        write_csv([columns.iter().map(|name| name.to_string()).collect()], terminal)?;
+        terminal.out.write_all(&csv_heading(&columns))?;
     }
     loop {
         // Rows of CSV are written as they come, because there may be millions.
         if args.output == UsageFormat::Csv {
-            write_csv(list(&report["items"].take()).iter().map(|row| csv_cells(row, &columns)), terminal)?;
+            terminal.out.write_all(&csv_rows(&report["items"].take(), &columns))?;
         }
         let Value::String(cursor) = report["next"].take() else { break };
         let page = args.admin.get(&format!("{path}&cursor={cursor}"), context)?;
@@ -130,33 +132,6 @@ fn add_page(report: &mut Value, mut page: Value) {
     }
 }
 
-fn columns(report: &Value) -> Vec<&'static str> {
-    let by = Dimension::ALL.into_iter().map(Dimension::as_str).filter(|name| list(&report["by"]).contains(&json!(name)));
-    let latency = ["mean_ms", "p50_ms", "p99_ms"].into_iter().filter(|_| report["has_latency"] == true);
-    by.chain(Column::ALL.map(Column::as_str)).chain(latency).collect()
-}
-
-/// Names of shoal's own are in parentheses.
-fn cell(row: &Value, column: &str) -> String {
-    let time = |length: usize| row["time"].as_str().unwrap_or_default().replace('T', " ").chars().take(length).collect();
-    match (column, &row[column]) {
-        ("month", _) => time("2026-11".len()),
-        ("day", _) => time("2026-11-24".len()),
-        ("hour" | "minute", _) => time("2026-11-24 06:46".len()),
-        (_, Value::String(name)) => name.clone(),
-        ("client", _) if row["others"] == true => "(others)".into(),
-        ("client", _) => "(anonymous)".into(),
-        ("route", _) => "(no route)".into(),
-        ("version", _) => String::new(),
-        (_, Value::Null) => match &row["latency_ms"][column.trim_end_matches("_ms")] {
-            Value::Null if row["latency_ms"].is_null() => String::new(),
-            Value::Null => ">10000".into(),
-            number => number.to_string(),
-        },
-        (_, number) => number.to_string(),
-    }
-}
-
 fn table(report: &Value, columns: &[&str]) -> String {
     let time = |name: &str| report[name].as_str().unwrap_or_default().replace('T', " ").chars().take(16).collect::<String>();
     let heading = format!("from {} to {} UTC\n", time("since"), time("until"));
@@ -180,47 +155,6 @@ fn table(report: &Value, columns: &[&str]) -> String {
     heading + &aligned(&rows) + &cut.unwrap_or_default()
 }
 
-fn csv_cells(row: &Value, columns: &[&str]) -> Vec<String> {
-    columns.iter().map(|column| if row[*column].is_string() { as_text(cell(row, column)) } else { cell(row, column) }).collect()
-}
-
-/// An apostrophe keeps spreadsheets from taking a name for a formula, a number, a date or a truth value, and tells it from shoal's own names.
-/// Some split cells at semicolons whatever the quotes say, so what follows one gets an apostrophe, too.
-fn as_text(name: String) -> String {
-    const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-    let lower = name.to_lowercase();
-    let word = lower.trim_end_matches(|it: char| it.is_ascii_digit() || " -/.,".contains(it));
-    let is_date = word.len() < lower.len() && word.len() <= "september".len() && MONTHS.iter().any(|month| word.starts_with(month));
-    let is_plain = name.starts_with(char::is_alphabetic) && !is_date && !["true", "false"].contains(&&*lower);
-    let name = name.replace(';', ";'");
-    if is_plain { name } else { format!("'{name}") }
-}
-
-fn write_csv(rows: impl IntoIterator<Item = Vec<String>>, terminal: &mut Terminal<'_>) -> io::Result<()> {
-    let mut writer = csv::Writer::from_writer(&mut *terminal.out);
-    rows.into_iter().try_for_each(|row| writer.write_record(row)).map_err(|error| match error.into_kind() {
-        csv::ErrorKind::Io(error) => error,
-        other => io::Error::other(format!("{other:?}")),
-    })?;
-    writer.flush()
-}
-
 fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_stay_text_in_a_spreadsheet() {
-        for name in ["acme", "Müller, \"Söhne\"", "a=1", "market", "orders-v2"] {
-            assert_eq!(as_text(name.into()), name);
-        }
-        for name in ["=1+1", "+49", "-2", "@SUM(A1)", " =1", "＝1", "007", "1e5", "1-2", "MARCH1", "sep-2", "TRUE", "(others)", "'a"] {
-            assert_eq!(as_text(name.into()), format!("'{name}"));
-        }
-        assert_eq!(as_text("a;=1".into()), "a;'=1");
-    }
 }

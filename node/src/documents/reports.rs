@@ -212,25 +212,36 @@ impl Documents {
         if request.replaces_files {
             return None;
         }
-        let (before, after) = (before.and_then(|content| self.library.content(content)), request.content.as_ref());
-        // A main file that was only renamed is compared with its predecessor.
-        let files = |content: Option<&Arc<DocumentContent>>| -> BTreeMap<_, _> {
-            let files =
-                content.into_iter().flat_map(|content| content.files.iter().map(|(path, bytes)| (*path != content.main, path, bytes)));
-            files.map(|(is_other, path, bytes)| (is_other.then(|| path.clone()), (path.clone(), bytes.clone()))).collect()
-        };
-        let (before, after) = (files(before.as_ref()), files(after));
-        let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
-        let one = |key: &Option<Arc<str>>| {
-            let [old, new] = [before.get(key), after.get(key)].map(|file| file.map_or(&[][..], |(_, bytes)| bytes));
-            let (path, _) = after.get(key).or(before.get(key)).filter(|_| old != new)?;
-            Some(file_diff(path, old, new))
-        };
-        Some(keys.into_iter().filter_map(one).collect())
+        let before = before.and_then(|content| self.library.content(content));
+        Some(content_diff(before.as_ref(), request.content.as_ref(), ["served", "draft"]))
+    }
+
+    /// What a revision has changed, as a unified diff. `None` if it or the revision before it is no longer kept.
+    pub(crate) fn revision_diff(&self, head: &Head) -> Option<String> {
+        let content = |head: &Head| head.revision.content.map_or(Some(None), |content| self.library.content(content).map(Some));
+        let before = head.revision.parent.map_or(Some(None), |parent| content(&*self.library.head(parent)?))?;
+        Some(content_diff(before.as_ref(), content(head)?.as_ref(), ["before", &head.id.short()]))
     }
 }
 
-fn file_diff(path: &str, old: &[u8], new: &[u8]) -> String {
+/// `sides` says in the heading what the two are.
+fn content_diff(before: Option<&Arc<DocumentContent>>, after: Option<&Arc<DocumentContent>>, sides: [&str; 2]) -> String {
+    // A main file that was only renamed is compared with its predecessor.
+    let files = |content: Option<&Arc<DocumentContent>>| -> BTreeMap<_, _> {
+        let files = content.into_iter().flat_map(|content| content.files.iter().map(|(path, bytes)| (*path != content.main, path, bytes)));
+        files.map(|(is_other, path, bytes)| (is_other.then(|| path.clone()), (path.clone(), bytes.clone()))).collect()
+    };
+    let (before, after) = (files(before), files(after));
+    let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+    let one = |key: &Option<Arc<str>>| {
+        let [old, new] = [before.get(key), after.get(key)].map(|file| file.map_or(&[][..], |(_, bytes)| bytes));
+        let (path, _) = after.get(key).or(before.get(key)).filter(|_| old != new)?;
+        Some(file_diff(path, old, new, sides))
+    };
+    keys.into_iter().filter_map(one).collect()
+}
+
+fn file_diff(path: &str, old: &[u8], new: &[u8], [before, after]: [&str; 2]) -> String {
     /// Comparing takes the number of lines times the number of differing ones.
     const DIFFERING_MAX: usize = 2_000;
     let (Ok(old), Ok(new)) = (std::str::from_utf8(old), std::str::from_utf8(new)) else { return format!("{path} differs\n") };
@@ -243,7 +254,7 @@ fn file_diff(path: &str, old: &[u8], new: &[u8]) -> String {
         differing if differing > DIFFERING_MAX => format!("{path}: {differing} lines differ\n"),
         _ => {
             let diff = similar::TextDiff::configure().timeout(Duration::from_secs(2)).diff_lines(old, new);
-            diff.unified_diff().context_radius(2).header(&format!("{path} (served)"), &format!("{path} (draft)")).to_string()
+            diff.unified_diff().context_radius(2).header(&format!("{path} ({before})"), &format!("{path} ({after})")).to_string()
         }
     }
 }

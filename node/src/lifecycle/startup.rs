@@ -134,7 +134,7 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
         rollout.snapshot.clone(),
     );
     let console = Console::new(world.clone(), &gateway.node.name, &gateway.node.region, gateway.admin.tls.is_some(), options.demo);
-    let backend = Arc::new(NodeBackend { node: node.clone(), console });
+    let backend = Arc::new(NodeBackend::new(node.clone(), console));
     restore_quotas(&node, &rollout.snapshot).await;
     record_run(&node, &gateway.node.name).await;
     rollout.commit(&node).await;

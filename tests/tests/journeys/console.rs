@@ -1,27 +1,71 @@
-//! An operator uses the page for browsers. `tests/console/browser.js` is the operator.
+//! An operator uses the page for browsers. The scripts in `tests/console` are the operator.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use shoal_tests::{
-    Gateway, ask,
-    browser::{browse, start_demo},
-    peers::{self, printed},
+    Answer, Gateway, Origin, ask,
+    browser::{browse, open_pages, start_demo, work_by_keyboard},
+    get, request,
     tokens::{Issuer, SigningKey},
+    wait::{until, within},
 };
+use tempfile::TempDir;
+
+const MARKUP: &str = "<script>marked=1</script><img/src=x/onerror=marked=1>";
+
+async fn admin_as(token: &str, gateway: &Gateway, line: &str, body: Value) -> Answer {
+    let (address, body) = (gateway.admin(), body.to_string());
+    let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", body.len());
+    let answer = ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await;
+    assert!(answer.status < 300, "{line}: {}", answer.text());
+    answer
+}
+
+async fn admin(gateway: &Gateway, line: &str, body: Value) -> Value {
+    admin_as(&gateway.admin_token(), gateway, line, body).await.json()
+}
+
+async fn link_as(token: &str, gateway: &Gateway) -> String {
+    let made = admin_as(token, gateway, "POST /v1/session/codes", json!({})).await.json();
+    format!("http://{}{}", gateway.admin(), made["path"].as_str().expect("a path"))
+}
+
+/// A node whose document `main` has this text.
+async fn serving(main: &str, message: &str) -> (Gateway, TempDir) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let own = "[admin]\nbind = '127.0.0.1:0'\n[config]\nsource = 'cluster'\n[drills]\nallow = true";
+    let gateway = Gateway::start(&format!("[node]\nname = 'a'\nstate_dir = {:?}\n{own}\n", folder.path())).await;
+    let document = json!({ "main": "document.toml", "files": { "document.toml": main } });
+    admin(&gateway, &format!("PUT /v1/documents/main?now&message={}", encoded(message)), document).await;
+    (gateway, folder)
+}
+
+fn encoded(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
+fn shop(origin: &Origin) -> String {
+    format!(
+        "[service.up]\nendpoints = ['{}']\n[queue.q]\nsize = '1MiB'\ndeliver = {{ service = 'up' }}\n\
+         [[route]]\nid = 'order'\nmatch = 'POST /**'\nenqueue = 'q'\nauth = 'none'\n\
+         [[route]]\nid = 'news'\nmatch = 'GET /news'\nservice = 'up'\ncache = {{ ttl = '1h' }}\nauth = 'none'\n",
+        origin.url()
+    )
+}
 
 #[tokio::test]
 async fn an_operator_cuts_the_regions_of_the_demo_apart_and_heals_them() {
-    let Some((_demo, link)) = start_demo().await else { return };
+    let Some((_demo, link, _)) = start_demo().await else { return };
     let Some(seen) = browse(&["demo", &link]).await else { return };
     assert_eq!(
         seen,
-        "nothing to find for axe at first\nus 0 of 1 heard\nsearch refused it\nnothing to find for axe with the story of a request\n\
+        "nothing to find for axe at first\nus 0 of 1 heard\nnothing to find for axe in the cut\nsearch refused it\nwaiting: at least 0\n\
          nothing to find for axe signed out\naddress: without the code\n"
     );
 }
 
 #[tokio::test]
 async fn an_operator_overloads_a_service_of_the_demo_and_sees_its_critical_route_served() {
-    let Some((_demo, link)) = start_demo().await else { return };
+    let Some((_demo, link, _)) = start_demo().await else { return };
     let Some(seen) = browse(&["spike", &link]).await else { return };
     assert_eq!(
         seen,
@@ -30,22 +74,184 @@ async fn an_operator_overloads_a_service_of_the_demo_and_sees_its_critical_route
 }
 
 #[tokio::test]
-async fn what_callers_chose_stays_text() {
-    const MARKUP: &str = "<script>marked=1</script><img/src=x/onerror=marked=1>";
-    let key = SigningKey::new("a");
-    let issuer = Issuer::start(&[&key]).await;
-    let gateway = Gateway::start(&format!(
-        "[admin]\nbind = \"127.0.0.1:0\"\n[auth.staff]\ntype = \"jwt\"\nissuer = \"{}\"\naudiences = \"shop\"\n[[route]]\nmatch = \"/**\"\nrespond = {{ status = 503 }}\n",
-        issuer.url()
-    ))
-    .await;
-    let token = key.sign(&issuer.claims(json!({ "azp": MARKUP })));
-    let answer = ask(gateway.main(), format!("GET / HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {token}\r\n\r\n")).await;
-    assert_eq!(answer.status, 503, "{}", answer.text());
+async fn an_operator_manages_requests_keys_a_route_and_actors_by_the_keyboard_alone() {
+    let Some((_demo, link, url)) = start_demo().await else { return };
+    let Some(seen) = work_by_keyboard(&[&link, &url]).await else { return };
+    let expected = [
+        "GET /internal/user/7",
+        "the key is gone from the page",
+        "with the key: 200",
+        "with the key: 200",
+        "with the key: 200",
+        "route,hour,requests,refused,errors,bytes_in,bytes_out,cost",
+        "the focus is on Cancel",
+        "Revoked on all 3 nodes.",
+        "with the key: 401",
+        "at its line: E1103 unknown key scope in [[route]]; did you mean scopes?",
+        "+scopes = \"stock:read\" would be newly refused (403, scope `stock:read` is missing)",
+        "Stored as HASH, and served by eu-1, eu-2, us-1.",
+        "without the scope: 403",
+        "-scopes = \"stock:read\"",
+        "Stored as HASH, and served by eu-1, eu-2, us-1.",
+        "without the scope: 200",
+        "It was told to panic. Its page shows when it is back.",
+        "the actor is running",
+        "admin POST /v1/drills",
+        "admin POST /v1/documents/main/rollback",
+        "admin PUT /v1/documents/main",
+        "admin POST /v1/apikeys",
+    ];
+    assert_eq!(seen.lines().collect::<Vec<_>>(), expected);
+}
 
-    let (address, token) = (gateway.admin().to_string(), gateway.admin_token());
-    let console = peers::shoal(&["console"], &[("SHOAL_ADMIN", &*address), ("SHOAL_TOKEN", &*token)], "").await;
-    let Some(link) = console.as_ref().map(printed) else { return };
-    let Some(seen) = browse(&["text", link.trim(), MARKUP]).await else { return };
-    assert_eq!(seen, "<script src=\"console.js\" defer=\"\"></script>\nmarked: no\naddress: without the code\n");
+#[tokio::test]
+async fn axe_finds_nothing_on_any_page_and_a_phone_reaches_all_of_it() {
+    let Some((_demo, link, _)) = start_demo().await else { return };
+    let pages = [
+        ["#/requests", "Requests"],
+        ["#/routes", "Routes"],
+        ["#/routes/stock@v1", "Route stock"],
+        ["#/try?url=http://localhost/v1/catalog/3", "Try a request"],
+        ["#/services", "Services"],
+        ["#/services/catalog", "Service catalog"],
+        ["#/limits/watched", "Limit watched"],
+        ["#/clients", "Clients"],
+        ["#/clients/till", "Client till"],
+        ["#/configuration", "Configuration"],
+        ["#/actors", "Actors of eu-1"],
+        ["#/actors/us-1/root%2Fservices%2Fshop", "Actor root/services/shop"],
+        ["#/cache", "Cache"],
+        ["#/queues", "Queues"],
+        ["#/audit", "Audit log"],
+        ["#/search/o", "Search for o"],
+    ];
+    let Some(seen) = open_pages(&[&["look", &link], pages.as_flattened()].concat()).await else { return };
+    assert_eq!(seen, "nothing to find on 16 pages\n");
+}
+
+#[tokio::test]
+async fn what_callers_and_operators_chose_stays_text() {
+    let key = SigningKey::new("a");
+    let (issuer, origin) = (Issuer::start(&[&key]).await, Origin::saying("400 Bad Request", MARKUP).await);
+    let route = format!("[[route]]\nid = 'all'\nmatch = 'GET /**'\nscopes = '{MARKUP}'\nrespond = {{ status = 503 }}\n");
+    let main = format!("[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'\n{route}{}", issuer.url(), shop(&origin));
+    let (gateway, _folder) = serving(&main, MARKUP).await;
+    let token = key.sign(&issuer.claims(json!({ "azp": MARKUP, "scope": MARKUP })));
+    let failed = ask(gateway.main(), request("GET /", &[&format!("authorization: Bearer {token}")], "")).await;
+    assert_eq!((failed.status, ask(gateway.main(), request("POST /", &["content-length: 0"], "")).await.status), (503, 202));
+    admin(&gateway, "POST /v1/clients", json!({ "name": "acme", "note": MARKUP })).await;
+    let made = admin(&gateway, "POST /v1/apikeys", json!({ "client": "acme", "name": MARKUP })).await;
+    let revision = admin(&gateway, "GET /v1/documents/main", json!({})).await["revision"].take();
+    let named = [
+        format!("#/requests/{}", failed.fields.get("x-request-id").expect("an id")),
+        format!("#/keys/{}", made["id"].as_str().expect("an id")),
+        format!("#/configuration/main/{}", revision.as_str().expect("a hash")),
+        format!("#/clients/{}", encoded(MARKUP)),
+        format!("#/routes/{}", encoded(MARKUP)),
+    ];
+    let lists = ["#/", "#/requests", "#/routes", "#/routes/all", "#/clients", "#/clients/acme", "#/configuration", "#/configuration/main"];
+    let link = link_as(&gateway.admin_token(), &gateway).await;
+    let arguments = [&["text", &link, MARKUP, "#/queues/q", "#/audit"][..], &lists, &named.each_ref().map(String::as_str)].concat();
+    let Some(seen) = open_pages(&arguments).await else { return };
+    assert_eq!(seen, "marked: no\n");
+}
+
+#[tokio::test]
+async fn what_a_role_may_not_do_is_not_offered() {
+    let origin = Origin::ok().await;
+    let (gateway, _folder) = serving(&shop(&origin), "").await;
+    admin(&gateway, "POST /v1/apikeys", json!({ "client": "acme" })).await;
+    let pages = [["#/clients/acme", "Client acme"], ["#/configuration/main", "main"], ["#/actors/a/root", "Actor"], ["#/cache", "Cache"]];
+    let menu = "Overview, Requests, Routes, Services, Clients, Configuration, Actors, Cache, Queues";
+    let cases = [
+        (
+            json!({ "roles": ["operator", "config-admin"], "documents": ["orders*"] }),
+            pages.as_flattened(),
+            format!("{menu}\nClient acme: Save as CSV\nmain:\nActor: Kill, Stall, Release\nCache: Purge everything, Purge, Purge…\n"),
+        ),
+        (
+            json!({ "roles": ["config-admin"] }),
+            pages.as_flattened(),
+            format!("{menu}\nClient acme: Save as CSV\nmain: Remove, Review the change\nActor:\nCache:\n"),
+        ),
+        (
+            json!({ "roles": ["client-admin"] }),
+            &["#/clients/acme", "Client acme", "#/routes", "Not for your role"],
+            "Clients\nClient acme: Create a key, Change, Revoke the client, Change, Rotate, Revoke, Save as CSV\nNot for your role:\n"
+                .into(),
+        ),
+    ];
+    for (mut terms, pages, expected) in cases {
+        terms["name"] = "ana".into();
+        let made = admin(&gateway, "POST /v1/tokens", terms).await;
+        let link = link_as(made["key"].as_str().expect("a token"), &gateway).await;
+        let Some(seen) = open_pages(&[&["offers", &link], pages].concat()).await else { return };
+        assert_eq!(seen, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_replay_and_a_purge_say_what_they_hit_and_are_audited_under_the_operators_name() {
+    let origin = Origin::saying("400 Bad Request", "no").await;
+    let (gateway, _folder) = serving(&shop(&origin), "").await;
+    assert_eq!(ask(gateway.main(), request("POST /7", &["content-length: 0"], "")).await.status, 202);
+    let made = admin(&gateway, "POST /v1/tokens", json!({ "name": "ana", "roles": ["operator"] })).await;
+    let link = link_as(made["key"].as_str().expect("a token"), &gateway).await;
+    let Some(seen) = open_pages(&["replay", &link, "q", "news"]).await else { return };
+    assert_eq!(
+        seen,
+        "All dead letters, 1 now and any that come before you confirm, will be put at the end of the queue, and sent to the endpoint again.\n\
+         Done on 1 node: 1 message.\n\
+         All nodes remove the 0 responses of the route news. The next requests for them go to the endpoints.\nPurged on a.\n"
+    );
+    until("the message is sent again", || origin.count() == 2).await;
+    let audit = admin(&gateway, "GET /v1/audit?limit=2", json!({})).await;
+    let entries: Value = audit["items"].as_array().expect("entries").iter().map(|entry| json!([entry["who"], entry["what"]])).collect();
+    assert_eq!(entries, json!([["ana", "POST /v1/cache/purge"], ["ana", "POST /v1/queues/q/replay"]]));
+}
+
+#[tokio::test]
+async fn an_edit_outlasts_other_pages_and_is_reviewed_against_a_change_that_came_first() {
+    let (gateway, _folder) = serving("[[route]]\r\nmatch = '/'\r\nrespond = { body = 'a' }\r\n", "").await;
+    let link = link_as(&gateway.admin_token(), &gateway).await;
+    let Some(seen) = open_pages(&["overtaken", &link, "main"]).await else { return };
+    assert_eq!(seen, "-# theirs\n+# mine\n\"\\r\\n# mine\\r\\n\"\n", "the lines end as before");
+}
+
+#[tokio::test]
+async fn lists_are_searched_in_any_letter_case_and_a_revision_has_its_difference() {
+    let origin = Origin::ok().await;
+    let (gateway, _folder) = serving(&shop(&origin), "").await;
+    for client in ["b-Shop", "other", "a-shop"] {
+        admin(&gateway, "POST /v1/apikeys", json!({ "client": client })).await;
+    }
+    let listed = async |path: &str, member: &str| {
+        let mut page = admin(&gateway, &format!("GET /v1/{path}"), json!({})).await;
+        let names: Value = page["items"].as_array().expect("items").iter().map(|item| item[member].clone()).collect();
+        (json!([names, page["count"]]), page["next"].take())
+    };
+    let (first, next) = listed("clients?search=SHOP&limit=1", "name").await;
+    let (second, end) = listed(&format!("clients?search=SHOP&limit=1&cursor={}", next.as_str().expect("a cursor")), "name").await;
+    assert_eq!((first, second, end), (json!([["a-shop"], 2]), json!([["b-Shop"], 2]), Value::Null));
+    assert_eq!(listed("routes?search=%2FNEW", "id").await.0, json!([["news"], 1]));
+    assert_eq!(listed("routes?service=down", "id").await.0, json!([[], 0]));
+    assert_eq!(listed("services?search=U", "endpoints").await.0, json!([[1], 1]));
+
+    let document = json!({ "main": "document.toml", "files": { "document.toml": shop(&origin) + "# more\n" } });
+    let revision = admin(&gateway, "PUT /v1/documents/main?now", document).await["revision"].take();
+    let path = format!("GET /v1/documents/main/revisions/{}/diff", revision.as_str().expect("a hash"));
+    let diff = admin(&gateway, &path, json!({})).await["text_diff"].take();
+    assert!(diff.as_str().is_some_and(|diff| diff.ends_with(" auth = 'none'\n+# more\n")), "{diff}");
+
+    admin(&gateway, "GET /v1/overview", json!({})).await;
+    assert_eq!(get(gateway.main(), "/news").await.status, 200);
+    let counted = async || admin(&gateway, "GET /v1/overview", json!({})).await["traffic"]["items"].take();
+    let rows = within("the request is counted", async {
+        loop {
+            if let rows @ Value::Object(_) = counted().await[0].take() {
+                return rows;
+            }
+        }
+    });
+    assert_eq!(rows.await["responses"], json!([0, 1, 0, 0, 0]));
 }

@@ -66,6 +66,21 @@ pub(super) static PAGES: &[AdminPage] = &[
         ..CONFIG
     },
     AdminPage {
+        path: "/v1/documents/{name}/revisions/{revision}/diff",
+        operations: &[get("diffRevision", "The lines that a revision has changed.", |request, path| {
+            request.diff_revision(&path[0], &path[1])
+        })],
+        ..CONFIG
+    },
+    AdminPage {
+        path: "/v1/services",
+        operations: &[get("listServices", "All services, and how many of their endpoints fail at this node.", |request, _| {
+            request.services()
+        })
+        .parameters(&["search", "limit", "cursor"])],
+        ..CONFIG
+    },
+    AdminPage {
         path: "/v1/revisions",
         operations: &[get("listRevisions", "The history of all documents, the latest first.", |request, _| request.list_revisions(None))
             .parameters(LIST)],

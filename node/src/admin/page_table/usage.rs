@@ -2,7 +2,7 @@
 
 use super::{AdminPage, CLIENTS, CLUSTER, get};
 
-const PARAMETERS: &[&str] = &["client", "route", "by", "since", "until", "month", "top", "order", "limit", "cursor"];
+const PARAMETERS: &[&str] = &["client", "route", "by", "since", "until", "month", "top", "order", "format", "limit", "cursor"];
 
 pub(super) static PAGES: &[AdminPage] = &[AdminPage {
     path: "/v1/usage",

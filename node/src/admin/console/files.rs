@@ -1,0 +1,83 @@
+//! The files of the console, which are in the binary as they are written.
+
+macro_rules! files {
+    ($($path:literal),* $(,)?) => { &[$(($path, include_str!(concat!("web/", $path)))),*] };
+}
+
+/// By their paths below `web`, which are also their addresses. `console/types.js` has only comments, so browsers do not need it.
+static FILES: &[(&str, &str)] = files![
+    "console.html",
+    "console.css",
+    "console.js",
+    "console/address.js",
+    "console/api.js",
+    "console/chart.js",
+    "console/dialog.js",
+    "console/dom.js",
+    "console/format.js",
+    "console/parts.js",
+    "console/reading.js",
+    "console/session.js",
+    "console/sign_in.js",
+    "console/views/actor.js",
+    "console/views/actors.js",
+    "console/views/audit.js",
+    "console/views/cache.js",
+    "console/views/client.js",
+    "console/views/client_keys.js",
+    "console/views/client_usage.js",
+    "console/views/clients.js",
+    "console/views/demo.js",
+    "console/views/document.js",
+    "console/views/documents.js",
+    "console/views/draft.js",
+    "console/views/editor.js",
+    "console/views/endpoints.js",
+    "console/views/explain.js",
+    "console/views/health.js",
+    "console/views/history.js",
+    "console/views/limit.js",
+    "console/views/live.js",
+    "console/views/overview.js",
+    "console/views/place.js",
+    "console/views/queues.js",
+    "console/views/regions.js",
+    "console/views/report.js",
+    "console/views/requests.js",
+    "console/views/revision.js",
+    "console/views/routes.js",
+    "console/views/search.js",
+    "console/views/services.js",
+];
+
+/// The media type and the text.
+pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
+    let media_type = match path.rsplit_once('.')?.1 {
+        "html" => "text/html; charset=utf-8",
+        "css" => "text/css; charset=utf-8",
+        _ => "text/javascript; charset=utf-8",
+    };
+    FILES.iter().find(|(known, _)| *known == path).map(|(_, text)| (media_type, *text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_module_that_is_imported_is_served() {
+        for (path, text) in FILES {
+            let imports = text.lines().filter(|line| line.starts_with("import ")).filter_map(|line| line.split('"').nth(1));
+            for import in imports {
+                let mut folders: Vec<&str> = path.split('/').collect();
+                folders.pop();
+                import.split('/').for_each(|part| match part {
+                    "." => {}
+                    ".." => _ = folders.pop(),
+                    name => folders.push(name),
+                });
+                assert!(find(&folders.join("/")).is_some(), "{path} imports {import}");
+            }
+        }
+    }
+}

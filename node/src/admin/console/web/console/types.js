@@ -1,0 +1,121 @@
+// Types for the type checker: the console's own, and the parts of the admin API's answers that it reads. Browsers do not load this file.
+
+/**
+ * @typedef {Node | string | number | false | null | undefined | readonly unknown[]} Child
+ * @typedef {Record<string, string>} Fields
+ * @typedef {Record<string, string | number | boolean | null | undefined>} Query
+ * @typedef {{ title: string, actions?: Child, body: Child }} Page
+ * @typedef {(segments: string[], query: Fields) => Page} View
+ * @typedef {"good" | "warn" | "bad" | "note"} Tone
+ */
+
+/**
+ * The newest answer of a page, or why there is none. `recent` has earlier answers, if they were asked for.
+ * @template T
+ * @typedef {{ value?: T, error?: import("./api.js").ApiError, recent: { at: number, value: T }[] }} Answer
+ */
+
+/**
+ * @template T
+ * @typedef {{ items: T[], next?: string | null, count?: number, more?: boolean, silent?: Silent[] }} List
+ */
+
+/**
+ * @template T
+ * @typedef {{ members: Record<string, T>, silent: Silent[] }} ByMember
+ */
+
+/**
+ * @typedef {{ name: string, why: string | null }} Silent
+ * @typedef {{ file: string, line: number }} Place
+ * @typedef {{ connected: boolean, flooded: boolean, spiked: boolean, admitted: Record<string, number>,
+ *   shop: Record<string, { served: number, refused: number }> }} Demo
+ * @typedef {{ operator: string, may: string[], documents: string[] | null, drills: boolean, source: string, in_cluster: boolean,
+ *   now_ms: number, node: string, region: string, version: string, demo: Demo | null }} Session
+ */
+
+/**
+ * @typedef {{ name: string, region: string, self: boolean, seen: string, state: string, gone_for_ms: number | null,
+ *   configuration_differs: boolean, link: { silent_for_ms: number, round_trip_ms: number | null } | null }} Member
+ * @typedef {{ members: string[], views: { by: string, sees: Record<string, string> | null, why?: string }[],
+ *   regions: Record<string, { reachable: boolean, sees: string[] }> }} Views
+ * @typedef {{ ids: string[], ts: string, ts_ms: number, kind: string, what: string, text: string, nodes: string[], refused: number | null }} ClusterEvent
+ */
+
+/**
+ * @typedef {{ what: string, age_ms: number }} LastError
+ * @typedef {{ endpoint: string, verdict: string, why?: string, checked?: boolean, connections: number, active_requests: number, latency_ms: number,
+ *   connect_error: LastError | null, last_error?: LastError, last_probe_error?: LastError }} Endpoint
+ * @typedef {{ service: string, endpoints: Endpoint[], overload: { overloaded: boolean, text: string | null, last: { ago_ms: number } | null } }} Upstream
+ * @typedef {{ route: string | null, responses: number[], durations: number[] }} RouteCounts
+ * @typedef {{ name: string, allows: string, mode: string, granted: number, refused: number, shadow_refused: number }} LimitCounts
+ * @typedef {{ traffic: { for_ms: number, bounds_ms: number[], items: RouteCounts[], count: number },
+ *   limits: { for_ms: number, items: LimitCounts[], count: number },
+ *   services: { count: number, endpoints: number, untried: number, troubled: Upstream[], troubled_count: number } }} Overview
+ */
+
+/**
+ * @typedef {{ request_id: string, ts: string, method: string, path: string, status: number, kind: string, node: string, route?: string | null,
+ *   error_code?: string | null, client?: string, dur_ms?: number, story?: [string, string][] }} RequestRecord
+ * @typedef {{ count: number, since: string, nodes: string[], newest: RequestRecord }} Failures
+ * @typedef {{ time?: string, client?: string | null, route?: string | null, others?: boolean, requests: number, refused: number, errors: number,
+ *   bytes_out: number, cost: number, latency_ms?: { p50: number | null, p99: number | null } }} UsageRow
+ * @typedef {List<UsageRow> & { since: string, until: string, missing: { kind: string, node: string | null, time: string, text: string }[] }} Usage
+ */
+
+/**
+ * @typedef {{ id: string, match: string, matches?: string[], headers: Record<string, unknown>, query: Record<string, unknown>, path_regex: string | null,
+ *   priority: number | null, listen: string[], auth: string[], auth_rule?: unknown, scopes: string[], roles?: string[], claims?: unknown, allow: string[], deny: string[],
+ *   limits: Limit[], methods: string[], host: string, path: string,
+ *   cache?: { ttl: string | null, per: string, tags: string[] } | null, service?: string, split?: { service: string, weight: number }[],
+ *   versions?: { id: string, name: string, service?: string, deprecated: string | null, sunset: string | null }[], enqueue?: { queue: string },
+ *   redirect?: { status: number }, respond?: { status: number }, files?: unknown, place: Place }} Route
+ * @typedef {{ name: string, place: Place, endpoints: number, failing: number, untried: number }} ServiceRow
+ * @typedef {{ name: string, place: Place, balance: unknown, protocol: string, health: unknown, deadlines: Record<string, string> }} Service
+ * @typedef {{ name: string, place: Place, key: unknown[], plan: string | null, mode: string, scope: string, rate: string,
+ *   quota: string | null, concurrent?: number }} Limit
+ */
+
+/**
+ * @typedef {{ by: string, when: string }} Changed
+ * @typedef {{ name: string, type: string, state: string, plan: string | null, note: string, ref: string | null,
+ *   attributes: Record<string, string> | null, changed: Changed }} Client
+ * @typedef {{ nodes: number, of: number, missing: string[] }} HeldBy
+ * @typedef {{ id: string, type: string, client: string, name: string, state: string, scopes: string[], plan: string | null, made: string,
+ *   expires: string | null, last_used: string | null, key?: string, warning?: string, held_by?: HeldBy }} Key
+ * @typedef {{ limit: string, allows: string, plan: string | null, mode: string, counts_by: string[], key: string[] | null }} ClientLimit
+ * @typedef {{ remaining: number, burst: number, reset_s?: number, cluster: { owner: string, unknown?: string } | null }} LimitStatus
+ */
+
+/**
+ * @typedef {{ document: string, revision: string, when?: string, by?: string, message?: string, removed?: boolean, state?: string,
+ *   routes?: number | null, services?: number | null, conflicts?: number, why?: string }} Revision
+ * @typedef {Record<string, string | { base64: string }>} Files
+ * @typedef {Revision & { main?: string, files?: Files }} Content
+ * @typedef {{ severity: string, code: string, message: string, help: string | null, document: string | null, file: string | null, line: number,
+ *   column: number }} Problem
+ * @typedef {{ name: string, source: string, revision: string, hold: string | null, trials: string[] }} Follower
+ * @typedef {List<Revision> & { members: Follower[], older: string[] }} Conflicts
+ * @typedef {{ added: string[], changed: string[], removed: string[] }} Names
+ * @typedef {{ same: boolean, exists: boolean, stored: boolean, revision: string | null, previous: string | null, summary: string, problems: Problem[], stages?: string[], text_diff?: string | null,
+ *   diff: { opened: string[], routes: Names, services: Names, limits: Names, auth: Names }, impact?: { text: string, missing: Silent[] } | null,
+ *   trial?: { stage: string, members: string[], requests: number, judged: boolean }[], served_by?: string[], serving_files?: string[],
+ *   missing?: Silent[], conflict?: Revision | null }} ChangeReport
+ */
+
+/**
+ * @typedef {{ text: string }} Exit
+ * @typedef {{ actors: number, not_running: number, restarts: number, waiting: number }} ActorSums
+ * @typedef {{ id: string, kind: string, depth: number, state: string, again_in_ms: number | null, restarts: number, busy: { with: string, for_ms: number } | null,
+ *   mailbox: { depth: number, bound: number, handled: number, refused: number, dropped: number }, below?: ActorSums, inside?: unknown }} Actor
+ * @typedef {{ incarnation: number, started_ms_ago: number, lasted_ms: number, exit: Exit | null }} Life
+ * @typedef {{ route: string, responses: number, bytes: number, requests: Record<string, number>, not_stored: Record<string, number> }} RouteCache
+ * @typedef {{ routes: RouteCache[], nodes: { name: string, used: number, memory: number }[], silent: Silent[] }} Cache
+ * @typedef {{ queue: string, node: string, state: string, is_in_broker: boolean, waiting: number | null, in_flight: number, dead: number | null,
+ *   oldest_ms: number | null, last_error: string | null }} Queue
+ * @typedef {{ id: string, stored_ms: number, method: string, path: string, failure: string }} DeadLetter
+ * @typedef {{ nodes: { name: string, count?: number, dead?: DeadLetter[], error?: string }[], silent: Silent[] }} QueueReply
+ * @typedef {{ when: string, who: string, what: string, status: number, node: string, number: number, made?: string | null, changed: unknown }} AuditEntry
+ */
+
+export {};

@@ -1,0 +1,82 @@
+// The buttons that break and heal `shoal demo`, and what they do.
+
+import { send } from "../api.js";
+import { chart } from "../chart.js";
+import { make } from "../dom.js";
+import { decimal, sum, whole } from "../format.js";
+import { button, table, wide } from "../parts.js";
+import { read, reread } from "../reading.js";
+import { may, nodeTime } from "../session.js";
+
+/** @import { Answer, Demo, Session } from "../types.js" */
+
+/** @typedef {{ at: number, demo: Demo }[]} Samples */
+
+const SHOWN_MS = 60_000;
+const RATE_MS = 3000;
+
+/** What the demo's limit admits a second. */
+const LIMIT = 10;
+
+/**
+ * How fast a count has grown in the seconds up to a sample.
+ * @param {Samples} samples
+ * @param {(demo: Demo) => number | undefined} count
+ */
+function rate(samples, count, at = samples.length - 1) {
+  const now = samples[at];
+  const before = samples.findLast((sample) => now && sample.at <= now.at - RATE_MS) ?? samples[0];
+  return now && before ? (((count(now.demo) ?? 0) - (count(before.demo) ?? 0)) * 1000) / Math.max(1, now.at - before.at) : 0;
+}
+
+/**
+ * @param {Demo} demo
+ * @param {Samples} samples
+ */
+function flood(demo, samples) {
+  const values = samples.map((_, at) => (at ? rate(samples, ({ admitted }) => sum(Object.values(admitted)), at) : null));
+  if (!demo.flooded && !values.some(Boolean)) return null;
+  const to = nodeTime(samples.at(-1)?.at);
+  const regions = Object.keys(demo.admitted).map((region) => make("span", null, `${region} `, make("b", null, decimal(rate(samples, ({ admitted }) => admitted[region])))));
+  return [
+    chart({ title: "Admitted a second", from: to - SHOWN_MS, to, times: samples.map(({ at }) => nodeTime(at)), bound: LIMIT, series: [{ name: "all nodes", tone: "accent", values }] }),
+    make("p", { class: "row" }, make("span", null, make("b", null, decimal(values.at(-1) ?? 0)), " requests a second admitted by all nodes"), regions),
+  ];
+}
+
+/** @param {Samples} samples */
+function spike(samples) {
+  /**
+   * @param {string} route
+   * @param {"served" | "refused"} count
+   */
+  const of = (route, count) => whole(rate(samples, ({ shop }) => shop[route]?.[count]));
+  return [
+    make("p", null, "The service shop can answer 100 requests a second, and is asked for 300. The less important ones are refused at once, so that the others are served in time."),
+    make("div", { class: "matrix" }, table("Requests of the spike", ["route", "importance", "#served/s", "#refused/s"],
+      Object.entries({ checkout: "critical", browse: "low" }).map(([route, importance]) => [route, route, importance, of(route, "served"), of(route, "refused")]))),
+  ];
+}
+
+/** @param {Demo} demo */
+export function demoSection(demo) {
+  /** @type {Answer<Session>} */
+  const { recent } = read("v1/session", 1000, SHOWN_MS);
+  const samples = recent.flatMap(({ at, value }) => (value.demo ? [{ at, demo: value.demo }] : []));
+  /**
+   * @param {string} command
+   * @param {string} text
+   */
+  const action = (command, text, isMain = false, isDisabled = false) =>
+    button(text, () => send("POST", "v1/demo", { command }).then(reread, reread), { class: isMain && "main", "aria-disabled": isDisabled && "true" });
+  return wide("Try it", "",
+    may("operator") && make("div", { class: "buttons" },
+      action("partition", "Cut the regions apart", demo.connected, !demo.connected),
+      action("heal", "Heal", !demo.connected || demo.flooded || demo.spiked),
+      action("flood", "Flood a limit", false, demo.flooded),
+      demo.spiked ? action("calm", "End the spike") : action("spike", "Overload a service")),
+    make("p", null, `The whole cluster admits ${LIMIT}/s to /v1/search, whichever node is asked.`,
+      !demo.connected ? " As long as the regions cannot hear each other, each admits its share." : !demo.flooded && " Flood it, and see it hold."),
+    flood(demo, samples),
+    demo.spiked && spike(samples));
+}

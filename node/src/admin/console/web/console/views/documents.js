@@ -1,0 +1,72 @@
+// The documents of the cluster, their history and their conflicts.
+
+import { address, api, go } from "../address.js";
+import { make } from "../dom.js";
+import { sentence, whole } from "../format.js";
+import { button, clock, field, link, listed, loaded, note, notice, pager, table, toned, wide, withCode, without } from "../parts.js";
+import { read } from "../reading.js";
+import { may, mayChange, session } from "../session.js";
+import { editedNames } from "./draft.js";
+import { rollBack } from "./report.js";
+
+/** @import { Answer, Conflicts, Fields, List, Revision, View } from "../types.js" */
+
+/** @returns {Answer<Conflicts>} */
+export const readConflicts = (every = 5000) => read("v1/config/conflicts", every);
+
+/** @param {Revision} revision */
+const rollBackButton = ({ document: name, revision, state, removed }) =>
+  mayChange(name) && state !== "served" && !removed && button("Roll back to this", () => rollBack(name, revision), { "aria-label": `Roll back to this: ${name} ${revision}` });
+
+/** @param {Revision[]} revisions */
+export const revisionTable = (revisions) =>
+  table("Revisions", ["revision", "~document", "when (UTC)", "~by", "~why", "state", ...(may("config-admin") ? ["change"] : [])], revisions.map((it) => [
+    it.revision, link(["configuration", it.document, it.revision]), link(["configuration", it.document]), clock(it.when), it.by, [it.removed && toned("bad", "removed "), it.message],
+    toned(it.state === "served" ? "good" : it.state === "replaced" ? "note" : "bad", it.state?.replace("_", " ")), rollBackButton(it),
+  ]), "Nothing has been applied.");
+
+/** @param {Revision[]} conflicts */
+export const conflictTable = (conflicts) =>
+  table("Conflicts", ["revision", "~document", "~by", "~why it is not served"], conflicts.map(({ document: name, revision, by, why = "" }) =>
+    [revision, link(["configuration", name, revision]), link(["configuration", name]), by, withCode(why)]), "Every change that was acknowledged is served, or was replaced by a later one.");
+
+/** @param {Conflicts} conflicts */
+const followers = ({ members, older, silent }) => [
+  table("What each node serves", ["node", "from", "configuration", "~state"], members.map(({ name, source, revision, hold, trials }) =>
+    [name, name, source, revision, hold ? toned("bad", withCode(`holds: ${hold}`)) : trials.length ? toned("warn", `tries ${trials.join(", ")}`) : toned("good", "serves it")])),
+  older.length > 0 && make("p", { class: "warn" }, sentence(`a release without documents runs on ${older.join(", ")}`)),
+  without(silent),
+];
+
+function newDocument() {
+  /** @param {Fields} fields */
+  const onsubmit = ({ name = "" }) => go(address(["configuration", name.trim()]));
+  return make("form", { class: "row", onsubmit }, field("Name of a new document", "name", { required: true }), make("button", { type: "submit" }, "Write it"));
+}
+
+/** @type {View} */
+export function documentsView(_, query) {
+  /** @type {Answer<List<Revision>>} */
+  const documents = read(api(["documents"], { cursor: query.cursor }), 5000);
+  /** @type {Answer<List<Revision>>} */
+  const history = read("v1/revisions?limit=20", 5000);
+  const [conflicts, edited, isSource] = [readConflicts(), editedNames(), session().source === "cluster"];
+  /** @param {number | null | undefined} count */
+  const counted = (count) => (typeof count === "number" ? whole(count) : "–");
+  const body = [
+    Boolean(conflicts.value?.items.length) && wide("Conflicts", "shoal config conflicts", loaded(conflicts, ({ items }) => conflictTable(items))),
+    wide("Documents", "shoal config list",
+      !isSource && notice("warn", withCode('This node serves its own files, which the console does not change. With `source = "cluster"` in [config], it serves these documents.')),
+      edited.length > 0 && notice("warn", "Edited in this tab, and not applied: ", listed(edited.map((name) => link(["configuration", name])))),
+      loaded(documents, (list) => [
+        table("Documents", ["~document", "#routes", "#services", "revision", "when (UTC)", "~by", "~why"], list.items.map((it) => [
+          it.document, link(["configuration", it.document]), counted(it.routes), counted(it.services), link(["configuration", it.document, it.revision]), clock(it.when), it.by, it.message,
+        ]), "The cluster holds no document."),
+        pager(list, query),
+      ]),
+      isSource && may("config-admin") && newDocument()),
+    wide("History", "shoal history", loaded(history, ({ items, next }) => [revisionTable(items), next && note("The newest. The page of each document has all of its own.")])),
+    wide("Nodes", "shoal config conflicts", loaded(conflicts, (value) => [followers(value), !value.items.length && note("There are no conflicts.")])),
+  ];
+  return { title: "Configuration", body };
+}

@@ -1,0 +1,56 @@
+// One limit: what it admits and refuses, and whom.
+
+import { api } from "../address.js";
+import { chart } from "../chart.js";
+import { setting, shoal, whole } from "../format.js";
+import { facts, loaded, note, section, table, wide, without } from "../parts.js";
+import { read } from "../reading.js";
+import { nodeTime, session } from "../session.js";
+import { isCounting, limitRates, readOverview } from "./live.js";
+import { placeCommand, placeLink } from "./place.js";
+
+/** @import { Answer, Limit, List, View } from "../types.js" */
+
+const SHOWN_MS = 300_000;
+
+/** @param {Limit} limit */
+export const allowance = ({ concurrent, quota, rate }) => (concurrent ? `${concurrent} at once` : (quota ?? rate));
+
+/** @param {string} name */
+function curve(name) {
+  const answer = readOverview(SHOWN_MS);
+  return loaded(answer, ({ silent }) => {
+    const samples = answer.recent.map(({ value }) => (isCounting(value) ? undefined : limitRates(value).find((limit) => limit.name === name)));
+    const times = answer.recent.map(({ at }) => nodeTime(at));
+    const to = times.at(-1) ?? nodeTime();
+    return [
+      chart({ title: "Requests a second, all keys and nodes", from: Math.min(to - 60_000, ...times), to, times, series: [
+        { name: "admitted", tone: "accent", values: samples.map((rates) => rates?.granted ?? null) },
+        { name: "refused", tone: "warn", values: samples.map((rates) => (rates ? rates.refused + rates.shadow_refused : null)) },
+      ] }),
+      note("The curve has gaps where the limit is not among the busiest."),
+      without(silent),
+    ];
+  });
+}
+
+/** @type {View} */
+export function limitView([name = ""]) {
+  /** @type {Answer<Limit>} */
+  const named = read(api(["limits", name]));
+  /** @type {Answer<List<{ key: unknown, refused: number }>>} */
+  const refused = read(api(["limits", name, "keys"], { top: 10 }), 5000);
+  /** @param {Limit} limit */
+  const limitFacts = (limit) => facts([
+    ["allows", allowance(limit)], ["for each", limit.key.map(setting).join(", ")], ["plan", limit.plan], ["mode", limit.mode], ["counted by", `the ${limit.scope}`],
+    ["written in", placeLink(limit.place)],
+  ]);
+  const isInline = named.error?.status === 404 && !refused.error;
+  const body = [
+    section("Settings", placeCommand(named.value?.place), isInline ? note("It is written in the route or queue that its name begins with.") : loaded(named, limitFacts)),
+    section(`Refused most often at ${session().node}`, shoal`limits top ${name}`, loaded(refused, ({ items }) =>
+      table("Refused keys", ["~key", "#refused"], items.map(({ key, refused: count }) => [setting(key), [key].flat().join(", "), whole(count)]), "None in the last minutes."))),
+    !refused.error && wide("Since this page was opened", "shoal limits", curve(name)),
+  ];
+  return { title: `Limit ${name}`, body };
+}

@@ -1,0 +1,122 @@
+// The first page: what is wrong, the last hour, the regions, and the busiest routes and limits.
+
+import { make } from "../dom.js";
+import { decimal, few, many, percent, whole } from "../format.js";
+import { clock, link, loaded, note, notice, section, table, toned, wide, withCode, without } from "../parts.js";
+import { read, silentFor } from "../reading.js";
+import { session } from "../session.js";
+import { demoSection } from "./demo.js";
+import { endpointState, whyFailing } from "./endpoints.js";
+import { healthLines } from "./health.js";
+import { historyCharts, readEvents } from "./history.js";
+import { failingEndpoints, isCounting, lacksRoutes, limitRates, overloadedServices, readOverview, routeRates } from "./live.js";
+import { readQueues } from "./queues.js";
+import { readMembers, regions, silentMembers } from "./regions.js";
+import { answerOf, requestLink, routeLink } from "./requests.js";
+
+/** @import { Answer, ClusterEvent, Failures, List, View, Views } from "../types.js" */
+/** @import { Overviews } from "./live.js" */
+
+const ROWS_MAX = 20;
+
+/** @param {Overviews} overviews */
+function traffic(overviews) {
+  if (isCounting(overviews)) return note("Counting requests…");
+  const bounds = Object.values(overviews.members)[0]?.traffic.bounds_ms ?? [];
+  const routes = routeRates(overviews);
+  return [
+    table("Requests by route", ["~route", "#a second", "#5xx", "#4xx", "#p50", "#p99"], routes.slice(0, ROWS_MAX).map(({ route, all, responses, durations }) => {
+      /** @param {number} share */
+      const quantile = (share) => {
+        const bound = bounds[durations.findIndex((upTo) => upTo >= share * all * (1 - 1e-9))];
+        return bound === undefined ? `> ${bounds.at(-1)} ms` : `≤ ${bound} ms`;
+      };
+      const [, , , refused = 0, errors = 0] = responses;
+      return [route ?? "", routeLink(route), decimal(all), toned(errors > 0 && "bad", percent(errors, all)), toned(refused > 0 && "warn", percent(refused, all)), quantile(0.5), quantile(0.99)];
+    }), "No requests in the last seconds."),
+    (routes.length > ROWS_MAX || lacksRoutes(overviews)) && note("Only the busiest routes are shown."),
+    without(overviews.silent),
+  ];
+}
+
+/** @param {Overviews} overviews */
+function limits(overviews) {
+  if (isCounting(overviews)) return note("Counting requests…");
+  const all = limitRates(overviews);
+  const count = Math.max(...Object.values(overviews.members).map((overview) => overview.limits.count));
+  const shown = all.length > ROWS_MAX ? all.toSorted((a, b) => b.refused - a.refused || b.granted - a.granted).slice(0, ROWS_MAX) : all;
+  return [
+    table("Limits, all nodes together", ["~limit", "allows", "state", "#admitted/s", "#refused/s"], shown.map(({ name, allows, granted, refused, shadow_refused }) => {
+      const state = refused ? toned("warn", "refuses") : shadow_refused ? toned("warn", "would refuse") : toned("good", "quiet");
+      return [name, link(["limits", name]), allows, state, decimal(granted), decimal(refused + shadow_refused)];
+    }), "No route has a limit."),
+    count > shown.length && note(`The busiest ${shown.length} of ${whole(count)}.`),
+    without(overviews.silent),
+  ];
+}
+
+/** @param {Overviews} overviews */
+function endpoints(overviews) {
+  const services = Object.values(overviews.members).map((overview) => overview.services);
+  const count = Math.max(...services.map((of) => of.endpoints));
+  const untried = overviews.members[session().node]?.services.untried ?? 0;
+  const overloads = overloadedServices(overviews);
+  return [
+    overloads.length > 0 && table("Services that are or were overloaded", ["service", "state", "~what was seen", "seen by"],
+      overloads.map(({ service, overloaded, text, members }) =>
+        [service, link(["services", service]), overloaded ? toned("bad", "overloaded") : toned("warn", "recovered"), withCode(text), few(members)])),
+    table("Endpoints that fail", ["service", "endpoint", "state", "~why", "seen by"],
+      failingEndpoints(overviews).slice(0, 100).map(({ key, service, endpoint, members }) =>
+        [key, link(["services", service]), endpoint.endpoint, endpointState(endpoint), whyFailing(endpoint), few(members)]),
+      count === 0 ? "No service has an endpoint." : `None of ${many(count, "endpoint")} is known to fail.`),
+    untried > 0 && note(`${session().node} has not tried ${whole(untried)} of them yet, by a request or a probe.`),
+    services.some((of) => of.troubled_count > of.troubled.length) && note("More services are in trouble than are shown."),
+    without(overviews.silent),
+  ];
+}
+
+/** @param {List<Failures> & { has_forgotten: boolean }} failures */
+function problems({ items, more, silent, has_forgotten }) {
+  return [
+    table("Requests with problems", ["#count", "answer", "~route", "~latest request", "latest (UTC)", "earliest", "nodes"], items.slice(0, ROWS_MAX).map(({ count, since, nodes, newest }) => {
+      const { kind, status, error_code: reason, route } = newest;
+      const all = link(["requests"], whole(count), { kind, status, reason, route }, { "aria-label": many(count, "request") });
+      return [JSON.stringify([kind, status, reason, route]), all, answerOf(newest), routeLink(route), requestLink(newest), clock(newest.ts), clock(since), few(nodes)];
+    }), "No request that is remembered has failed, or was refused, slow or retried."),
+    (more || items.length > ROWS_MAX) && note(`The newest ${ROWS_MAX} kinds.`),
+    has_forgotten && note("The counts are of the requests that the nodes still remember; older ones had to make room."),
+    without(silent),
+  ];
+}
+
+/** @param {List<ClusterEvent>} events */
+const happened = ({ items, more, silent }) => [
+  table("What happened in the cluster", ["time (UTC)", "~what happened", "kind", "seen by"], items.slice(0, ROWS_MAX).map(({ ids, ts, text, refused, kind, nodes }) =>
+    [ids[0] ?? "", clock(ts), [text, refused !== null && `: ${whole(refused)} refused`], kind, few(nodes)]), "Nothing is remembered."),
+  (more || items.length > ROWS_MAX) && note(`The newest ${ROWS_MAX}.`),
+  without(silent),
+];
+
+/** @type {View} */
+export function overviewView() {
+  const { demo, in_cluster } = session();
+  const [overview, events] = [readOverview(), readEvents()];
+  const members = in_cluster ? readMembers() : { value: { items: [] }, recent: [] };
+  /** @type {Views | undefined} */
+  const views = in_cluster ? /** @type {Answer<Views>} */ (read("v1/views", 1500)).value : undefined;
+  const known = members.value?.items;
+  const lines = healthLines({ members: known, silent: silentMembers(known ?? [], views), overviews: overview.value, events: events.value?.items, queues: readQueues(5000).value?.items });
+  const current = lines.filter(([tone]) => tone !== "good" || !silentFor());
+  const body = [
+    make("div", { id: "summary", class: "wide", role: "status" }, current.map(([tone, text]) => notice(tone, withCode(text)))),
+    demo && demoSection(demo),
+    wide("The last hour", "shoal usage --by minute", historyCharts("")),
+    section("Regions", "shoal members --views", in_cluster ? loaded(members, ({ items }) => regions(items, views)) : note("This node is in no cluster.")),
+    section("Traffic", "shoal traffic", loaded(overview, traffic)),
+    section("Limits", "shoal limits", loaded(overview, limits)),
+    section("Endpoints", "shoal upstreams", loaded(overview, endpoints)),
+    wide("Requests with problems", "shoal requests", loaded(read("v1/cluster/failures", 5000), problems)),
+    wide("What happened", "shoal events", loaded(events, happened)),
+  ];
+  return { title: "Overview", body };
+}

@@ -1,0 +1,135 @@
+// What waits in the queues, their dead letters, and orders to all nodes.
+
+import { api } from "../address.js";
+import { send } from "../api.js";
+import { ask } from "../dialog.js";
+import { make } from "../dom.js";
+import { duration, many, shoal, stamp, sum, whole } from "../format.js";
+import { button, clock, link, loaded, note, notice, table, toned, wide, without } from "../parts.js";
+import { read } from "../reading.js";
+import { may } from "../session.js";
+
+/** @import { Answer, Child, DeadLetter, List, Queue, QueueReply, View } from "../types.js" */
+
+/** @returns {Answer<List<Queue>>} */
+export const readQueues = (every = 2000) => read("v1/cluster/queues", every);
+
+/** @param {string} state */
+const stateText = (state) => toned(["delivering", "storing"].includes(state) ? "good" : state === "paused" ? "warn" : "bad", state);
+
+/**
+ * A broker's count is that of all nodes. A node that does not know its own, or does not answer, makes the sum a lower bound.
+ * @param {Queue[]} reports
+ * @param {"waiting" | "dead"} column
+ * @param {boolean} lacksNodes
+ */
+function total(reports, column, lacksNodes = false) {
+  const known = reports.flatMap((report) => report[column] ?? []);
+  if (!known.length) return "unknown";
+  if (reports.some(({ is_in_broker }) => is_in_broker)) return whole(Math.max(...known));
+  return `${lacksNodes || known.length < reports.length ? "at least " : ""}${whole(sum(known))}`;
+}
+
+/** @param {Queue[]} reports */
+function oldest(reports) {
+  const ages = reports.flatMap(({ oldest_ms }) => oldest_ms ?? []);
+  return ages.length ? duration(Math.max(...ages)) : "–";
+}
+
+/** @type {View} */
+export function queuesView() {
+  const body = wide("All queues", "shoal queues", loaded(readQueues(), ({ items, silent = [] }) => [
+    table("Queues", ["~queue", "state", "#waiting", "#in flight", "#oldest", "#dead letters"], [...Map.groupBy(items, ({ queue }) => queue)].map(([name, reports]) => [
+      name, link(["queues", name]), [...new Set(reports.map(({ state }) => state))].map((state) => [stateText(state), " "]), total(reports, "waiting", silent.length > 0),
+      whole(sum(reports.map(({ in_flight }) => in_flight))), oldest(reports), toned(reports.some(({ dead }) => dead) && "bad", total(reports, "dead", silent.length > 0)),
+    ]), "There is no queue."),
+    without(silent),
+  ]));
+  return { title: "Queues", body };
+}
+
+/**
+ * @param {QueueReply} reply
+ * @returns {Child}
+ */
+const troubles = ({ nodes, silent }) => [nodes.map(({ name, error }) => error && notice("bad", `${name}: ${error}`)), without(silent)];
+
+/**
+ * @param {string} queue
+ * @param {"pause" | "resume" | "replay" | "discard"} action
+ * @param {string} hits what it will do
+ * @param {{ id?: string, all?: boolean }} letters
+ */
+function order(queue, action, hits, letters = {}) {
+  const verb = action.charAt(0).toUpperCase() + action.slice(1);
+  ask({
+    title: `${verb} ${letters.id || letters.all ? "dead letters of " : ""}${queue}`,
+    body: make("p", null, hits),
+    verb,
+    destroys: action !== "resume",
+    commandText: shoal`queues ${action} ${queue}` + (letters.id ? ` --id ${letters.id}` : letters.all ? " --all" : ""),
+    async run() {
+      /** @type {QueueReply} */
+      const reply = await send("POST", api(["queues", queue, action]), letters);
+      const done = reply.nodes.filter(({ error }) => !error);
+      const what = letters.id || letters.all ? `: ${many(sum(done.map(({ count = 0 }) => count)), "message")}` : "";
+      return [done.length > 0 && notice(done.length === reply.nodes.length && !reply.silent.length ? "good" : "warn", `Done on ${many(done.length, "node")}${what}.`), troubles(reply)];
+    },
+  });
+}
+
+/**
+ * @param {string} queue
+ * @param {string} what
+ * @param {{ id?: string, all?: boolean }} letters
+ */
+function letterButtons(queue, what, letters) {
+  const all = letters.all ? " all" : "";
+  return make("div", { class: "buttons" },
+    button(`Replay${all}`, () => order(queue, "replay", `${what} will be put at the end of the queue, and sent to the endpoint again.`, letters), { "aria-label": letters.id && `Replay ${letters.id}` }),
+    button(`Discard${all}`, () => order(queue, "discard", `${what} will be deleted for good, and never reach the endpoint.`, letters), { "aria-label": letters.id && `Discard ${letters.id}` }));
+}
+
+/**
+ * @param {string} queue
+ * @param {QueueReply} reply
+ */
+function deadLetters(queue, reply) {
+  const letters = reply.nodes.flatMap(({ name, dead = [] }) => dead.map((letter) => ({ ...letter, node: name }))).slice(0, 300);
+  const count = sum(reply.nodes.map((node) => node.count ?? 0));
+  /** @param {DeadLetter} letter */
+  const request = ({ method, path }) => `${method} ${path}`;
+  return [
+    may("operator") && count > 0 && letterButtons(queue, `All dead letters, ${whole(count)} now and any that come before you confirm,`, { all: true }),
+    table("Dead letters", ["stored (UTC)", "~request", "~why it failed", "node", ...(may("operator") ? ["change"] : [])], letters.map((letter) =>
+      [`${letter.node} ${letter.id}`, clock(stamp(letter.stored_ms)), request(letter), letter.failure, letter.node, letterButtons(queue, request(letter), { id: letter.id })]),
+    "The nodes that answer have none."),
+    count > letters.length && note(`The first ${letters.length} of ${whole(count)}.`),
+    troubles(reply),
+  ];
+}
+
+/** @type {View} */
+export function queueView([name = ""]) {
+  const answer = readQueues();
+  const reports = answer.value?.items.filter(({ queue }) => queue === name) ?? [];
+  /** @type {Answer<QueueReply>} */
+  const dead = read(api(["queues", name, "dead"]), reports.some(({ is_in_broker }) => is_in_broker) ? 60_000 : 10_000);
+  const waiting = `Waiting: ${total(reports, "waiting")}.`;
+  return {
+    title: `Queue ${name}`,
+    actions: may("operator") && [
+      reports.some(({ state }) => state !== "paused") && button("Pause delivery", () => order(name, "pause", `All nodes stop delivering. Requests are still stored. ${waiting}`), { key: "pause" }),
+      reports.some(({ state }) => state === "paused") && button("Resume delivery", () => order(name, "resume", `All nodes deliver again. ${waiting}`), { key: "resume" }),
+    ],
+    body: [
+      wide("On each node", "shoal queues", loaded(answer, ({ silent }) => [
+        table("The queue by node", ["node", "state", "#waiting", "#in flight", "#oldest", "#dead letters", "~last error"], reports.map((it) =>
+          [it.node, it.node, stateText(it.state), total([it], "waiting"), whole(it.in_flight), oldest([it]), total([it], "dead"), it.last_error ?? "–"]), "No node that answers has it."),
+        reports.some(({ is_in_broker }) => is_in_broker) && note("It is in a broker, so each node shows the counts of all."),
+        without(silent),
+      ])),
+      wide("Dead letters", shoal`queues dead ${name}`, loaded(dead, (reply) => deadLetters(name, reply))),
+    ],
+  };
+}

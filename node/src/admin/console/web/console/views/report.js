@@ -1,0 +1,112 @@
+// What a change of a document would do or has done, and the dialogs that roll one back or remove it.
+
+import { api } from "../address.js";
+import { send } from "../api.js";
+import { ask } from "../dialog.js";
+import { lines, make } from "../dom.js";
+import { few, many, sentence, shoal } from "../format.js";
+import { checkbox, facts, field, note, notice, preformatted, without } from "../parts.js";
+
+/** @import { ChangeReport, Child, Fields } from "../types.js" */
+
+/** Lines of a difference that are shown. */
+const LINES_MAX = 3000;
+
+/** @param {string} diff a unified one */
+export function diffLines(diff) {
+  const all = diff.replace(/\n$/, "").split("\n");
+  /** @param {string} line */
+  const name = (line) => (/^(@@|--- |\+\+\+ )/.test(line) ? "b" : line.startsWith("+") ? "ins" : line.startsWith("-") ? "del" : "span");
+  return [
+    preformatted("The difference", make("code", { class: "diff" }, all.slice(0, LINES_MAX).map((line) => make(name(line), null, lines(`${line.replace(/\r$/, "")}\n`))))),
+    all.length > LINES_MAX && note(`The first ${LINES_MAX} of ${all.length} lines.`),
+  ];
+}
+
+/**
+ * The difference and its impact.
+ * @param {ChangeReport} report
+ * @returns {Child}
+ */
+export function preview({ diff, text_diff, impact, same }) {
+  if (same) return note("This is what is served already.");
+  const kinds = /** @type {const} */ (["routes", "services", "limits", "auth"]);
+  /** @type {[string, Child][]} */
+  const changes = kinds.flatMap((kind) => Object.entries(diff[kind]).map(([how, names]) => /** @type {[string, Child]} */ ([`${kind} ${how}`, few(names, 12)])));
+  return [
+    diff.opened.length > 0 && notice("bad", `Requests of ${few(diff.opened)} are protected now, and would be open to every caller.`),
+    facts(changes),
+    text_diff && diffLines(text_diff),
+    impact && [make("h3", null, "Impact on recent requests"), make("div", { class: "impact" }, lines(impact.text)), without(impact.missing)],
+  ];
+}
+
+/**
+ * The fields that every change has.
+ * @param {ChangeReport} report
+ */
+export const changeFields = ({ diff }) => [
+  field("Why, for the history", "message", { maxlength: 200 }),
+  diff.opened.length > 0 && checkbox("Open them to every caller", "allow_open", { required: true }),
+];
+
+/** @param {Fields} fields */
+export const changeQuery = (fields) => ({ message: fields.message, allow_open: "allow_open" in fields, now: "now" in fields });
+
+/**
+ * Makes the node refuse a change if somebody else has made one since this revision.
+ * @param {string | null} revision
+ * @returns {Record<string, string>}
+ */
+export const expecting = (revision) => (revision ? { "if-match": `"${revision}"` } : { "if-none-match": "*" });
+
+/**
+ * @param {ChangeReport} report
+ * @returns {Child}
+ */
+export function outcome({ stored, revision, served_by = [], serving_files = [], missing = [], trial = [], conflict }) {
+  if (!stored) return notice("good", "Nothing was changed: this is served already.");
+  const isWhole = !missing.length && !serving_files.length && !conflict;
+  return [
+    notice(isWhole ? "good" : "warn", `Stored as ${revision}, and served by ${few(served_by, 12) || "no node"}.`),
+    trial.map(({ stage, members, requests, judged }) => note(`Trial ${stage} on ${few(members)}: ${many(requests, "request")}, ${judged ? "passed" : "too few to judge"}.`)),
+    missing.map(({ name, why }) => make("p", { class: "warn" }, sentence(`not served by ${name}: ${why}`))),
+    serving_files.length > 0 && make("p", { class: "warn" }, `Not served by ${few(serving_files)}, whose configuration is in files.`),
+    conflict && notice("bad", sentence(`it is not served, because ${conflict.why}`)),
+  ];
+}
+
+/**
+ * Shows what a change would do, and then makes it, unless the document has changed in between.
+ * @param {{ title: string, verb: string, commandText: string, method: string, segments: string[], body?: unknown }} change
+ */
+function confirm({ method, segments, body, ...question }) {
+  /** @type {Promise<ChangeReport>} */
+  const dryRun = send(method, api(segments, { dry_run: true, impact: true }), body);
+  ask({
+    ...question,
+    destroys: true,
+    body: dryRun.then((report) => [preview(report), changeFields(report)]),
+    async run(fields) {
+      const { exists, revision } = await dryRun;
+      return outcome(await send(method, api(segments, changeQuery(fields)), body, { headers: expecting(exists ? revision : null) }));
+    },
+  });
+}
+
+/**
+ * @param {string} name of the document
+ * @param {string} revision
+ */
+export const rollBack = (name, revision) => confirm({
+  title: `Roll ${name} back to ${revision}`,
+  verb: "Roll back",
+  commandText: shoal`rollback ${name} ${revision}`,
+  method: "POST",
+  segments: ["documents", name, "rollback"],
+  body: { revision },
+});
+
+/** @param {string} name */
+export const remove = (name) =>
+  confirm({ title: `Remove the document ${name}`, verb: "Remove", commandText: shoal`config remove ${name}`, method: "DELETE", segments: ["documents", name] });

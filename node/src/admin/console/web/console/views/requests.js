@@ -1,0 +1,66 @@
+// The requests that the nodes remember, and what became of one.
+
+import { api } from "../address.js";
+import { decimal, shoal } from "../format.js";
+import { choice, clock, facts, field, filter, link, loaded, note, table, toned, wide, without } from "../parts.js";
+import { read } from "../reading.js";
+
+/** @import { Answer, List, RequestRecord, View } from "../types.js" */
+
+const ROWS_MAX = 100;
+
+/** @type {[string, string][]} */
+const KINDS = [["", "all that are remembered"], ["failed", "failed"], ["refused", "refused"], ["slow", "slow"], ["retried", "retried"], ["sampled", "sampled"]];
+
+/**
+ * Names in parentheses are shoal's own.
+ * @param {string | null | undefined} route
+ */
+export const routeLink = (route) => (!route ? "(no route)" : route === "(own pages)" ? route : link(["routes", route]));
+
+/** @param {RequestRecord} record */
+export const requestLink = ({ request_id, method, path }) => link(["requests", request_id], `${method} ${path.length > 120 ? `${path.slice(0, 120)}…` : path}`);
+
+/** @param {RequestRecord} record */
+export const answerOf = ({ status, error_code, kind }) => [toned(status >= 500 ? "bad" : status >= 400 && "warn", status), ` ${error_code ?? (kind === "sampled" ? "" : kind)}`];
+
+/** @param {RequestRecord[]} records */
+export const requestTable = (records) =>
+  table("Requests", ["time (UTC)", "~request", "answer", "~route", "client", "node", "#took"], records.map((record) =>
+    [`${record.node} ${record.ts} ${record.request_id}`, clock(record.ts), requestLink(record), answerOf(record), routeLink(record.route), record.client ?? "–", record.node, `${decimal(record.dur_ms ?? 0)} ms`]),
+  "No such request is remembered.");
+
+/**
+ * @param {string} id of a request or a trace
+ * @returns {Answer<List<RequestRecord>>}
+ */
+export const readRequest = (id) => read(api(["cluster", "requests"], { id, limit: 20 }));
+
+/** @type {View} */
+export function requestsView(_, { kind = "", route, client, status, reason }) {
+  const wanted = { kind, route, client, status, reason };
+  /** @type {Answer<List<RequestRecord>>} */
+  const answer = read(api(["cluster", "requests"], { ...wanted, limit: ROWS_MAX }));
+  const options = Object.entries(wanted).flatMap(([name, value]) => (value ? [shoal`--${name} ${value}`.slice("shoal".length)] : []));
+  const body = wide("Recent requests of all nodes", `shoal requests${options.join("")}`,
+    filter(choice("Kind", "kind", KINDS, kind), field("Route", "route", { value: route }), field("Client", "client", { value: client }),
+      field("Status", "status", { value: status, placeholder: "502 or 5xx", size: 9 }), field("Code", "reason", { value: reason, placeholder: "E4290", size: 9 })),
+    loaded(answer, ({ items, more, silent }) => [requestTable(items), more && note(`The newest ${ROWS_MAX}.`), without(silent)]));
+  return { title: "Requests", body };
+}
+
+/** @type {View} */
+export function requestView([id = ""]) {
+  /** @param {RequestRecord} record */
+  const story = ({ method, path, route, client, story: lines = [] }) => facts([
+    ["request", `${method} ${path}`],
+    ...lines,
+    ["see also", [route && link(["routes", route], `route ${route}`), " ", client && link(["clients", client], `client ${client}`)].filter((part) => part && (route || client))],
+  ]);
+  const body = wide("What became of it", shoal`requests ${id}`, loaded(readRequest(id), ({ items, silent }) => [
+    items.map(story),
+    !items.length && note("No node that answers remembers it. Nodes keep requests with problems and a small share of the others, until they need the room."),
+    without(silent),
+  ]));
+  return { title: `Request ${id}`, body };
+}

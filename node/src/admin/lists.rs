@@ -1,0 +1,108 @@
+//! The lists of routes and services, which can be searched.
+
+use super::{
+    AdminReply, AdminRequest, AdminResult,
+    pages::list_page,
+    query::{ListFilter, PageRequest},
+    upstreams::EndpointCounts,
+};
+use crate::node::Node;
+use config::{Route, RouteAction};
+use http::header;
+use serde_json::{Value, json};
+
+/// Some items of a list with their ids, sorted by id, and how many the filter lets pass on all pages.
+#[derive(Default)]
+pub struct ListPart {
+    pub items: Vec<(String, Value)>,
+    pub count: usize,
+}
+
+impl AdminRequest<'_> {
+    pub(super) fn routes(self) -> AdminResult {
+        let (page, filter) = self.query.list(&["search", "service"])?;
+        // One more than the limit, to know whether there is a next page.
+        let part = self.backend.routes(&filter, page.after.as_deref(), page.limit + 1);
+        Ok(self.list_reply(part, &page, &filter))
+    }
+
+    pub(super) fn services(self) -> AdminResult {
+        let (page, filter) = self.query.list(&["search"])?;
+        let part = self.backend.services(&filter, page.after.as_deref(), page.limit + 1);
+        Ok(self.list_reply(part, &page, &filter))
+    }
+
+    /// `part` has one more item than the page if there is a next one.
+    pub(super) fn list_reply(&self, ListPart { mut items, count }: ListPart, page: &PageRequest, filter: &ListFilter) -> AdminReply {
+        let more = items.len() > page.limit;
+        items.truncate(page.limit);
+        let next = items.last().filter(|_| more).map(|(id, _)| id.clone());
+        let path = format!("{}?{}limit={}", self.head.uri.path(), filter.written, page.limit);
+        let (mut list, link) = list_page(items.into_iter().map(|(_, item)| item).collect(), next.as_deref(), &path);
+        list["count"] = count.into();
+        let mut response = self.response_with_etag(&list);
+        response.headers_mut().extend(link.map(|link| (header::LINK, link)));
+        response.into()
+    }
+}
+
+/// The first `count` of `all` by id, after the id `after`. Only these are sorted.
+pub(super) fn first_by_id<T>(mut all: Vec<T>, id: impl Fn(&T) -> &str, after: Option<&str>, count: usize) -> Vec<T> {
+    all.retain(|item| after.is_none_or(|after| id(item) > after));
+    if all.len() > count {
+        all.select_nth_unstable_by(count, |a, b| id(a).cmp(id(b)));
+        all.truncate(count);
+    }
+    all.sort_unstable_by(|a, b| id(a).cmp(id(b)));
+    all
+}
+
+pub(super) fn routes(node: &Node, filter: &ListFilter, after: Option<&str>, count: usize) -> ListPart {
+    let snapshot = node.snapshot.load();
+    let table = snapshot.routing_table();
+    let is_found = |route: &Route| {
+        let matches = || table.with_id(route.id.as_str()).iter().any(|each| filter.finds(&each.matcher.match_text));
+        (filter.finds(route.id.as_str()) || matches()) && filter.service.as_deref().is_none_or(|service| forwards_to(route, service))
+    };
+    let found: Vec<_> = table.each_once().filter(|route| is_found(route)).collect();
+    let all = found.len();
+    let items = first_by_id(found, |route| route.id.as_str(), after, count);
+    ListPart { items: items.into_iter().map(|route| (route.id.to_string(), route.describe())).collect(), count: all }
+}
+
+fn forwards_to(route: &Route, service: &str) -> bool {
+    matches!(&route.action, RouteAction::Forward(to) if to.split.iter().any(|(to, _)| to.name.as_str() == service))
+        || route.versions.iter().flat_map(|versions| &versions.routes).any(|version| forwards_to(version, service))
+}
+
+pub(super) fn services(node: &Node, filter: &ListFilter, after: Option<&str>, count: usize) -> ListPart {
+    let (snapshot, now) = (node.snapshot.load(), node.world.now());
+    let found: Vec<_> = snapshot.services.iter().filter(|live| filter.finds(live.service.name.as_str())).collect();
+    let all = found.len();
+    let items = first_by_id(found, |live| live.service.name.as_str(), after, count).into_iter().map(|live| {
+        let EndpointCounts { all, failing, untried } = EndpointCounts::of(live, now);
+        let shown =
+            json!({ "name": live.service.name, "place": live.service.place, "endpoints": all, "failing": failing, "untried": untried });
+        (live.service.name.to_string(), shown)
+    });
+    ListPart { items: items.collect(), count: all }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn pages_have_each_id_once_and_in_order(ids in prop::collection::hash_set("[a-c]{1,4}", 0..40), count in 1_usize..9) {
+            let mut listed = Vec::<String>::new();
+            for _ in 0..ids.len() {
+                let page = first_by_id(ids.iter().cloned().collect(), String::as_str, listed.last().map(String::as_str), count);
+                prop_assert!(page.len() <= count);
+                listed.extend(page);
+            }
+            prop_assert!(listed.is_sorted() && listed.len() == ids.len());
+        }
+    }
+}

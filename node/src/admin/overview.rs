@@ -1,0 +1,118 @@
+//! The page with what a node does at the moment: its busiest routes and limits, and the services that are in trouble.
+//!
+//! It is asked for every few seconds, so its size does not grow with the configuration.
+
+mod recent_counts;
+
+use self::recent_counts::{CountWindow, Counts};
+use super::{
+    AdminRequest, AdminResult,
+    limits::allowance,
+    overload::is_told,
+    pages::json_response_of,
+    traffic::counted_routes,
+    upstreams::{EndpointCounts, service_json},
+};
+use crate::{
+    live::snapshot::Snapshot,
+    node::Node,
+    telemetry::{histogram::REQUEST_BOUNDS, metrics::RouteTotals},
+};
+use serde_json::{Value, json};
+use std::{
+    cmp::Reverse,
+    collections::HashMap,
+    sync::{Mutex, PoisonError},
+    time::Instant,
+};
+
+/// Rows of each list.
+const ROWS_MAX: usize = 50;
+
+/// Routes with errors come before busier ones, up to so many.
+const ERRING_MAX: usize = 10;
+
+/// A row of a route has its responses by the first digit of their status, and then its durations.
+const CLASSES: usize = 5;
+const ROUTE_NUMBERS: usize = CLASSES + REQUEST_BOUNDS.len() + 1;
+
+/// Earlier totals, from which rates are computed. They are empty until the page is asked for.
+#[derive(Default)]
+pub(crate) struct Overview {
+    routes: Mutex<CountWindow<ROUTE_NUMBERS>>,
+    /// Granted, refused, and refused in shadow mode.
+    limits: Mutex<CountWindow<3>>,
+}
+
+impl AdminRequest<'_> {
+    pub(super) fn overview(self) -> AdminResult {
+        self.query.expect_empty()?;
+        Ok(json_response_of(&self.backend.overview()).into())
+    }
+}
+
+impl Overview {
+    pub(super) fn json(&self, node: &Node) -> Value {
+        let (snapshot, now) = (node.snapshot.load_full(), node.world.now());
+        json!({
+            "traffic": self.traffic(node, &snapshot, now),
+            "limits": self.limits(&snapshot, now),
+            "services": services(&snapshot, now),
+        })
+    }
+
+    fn traffic(&self, node: &Node, snapshot: &Snapshot, now: Instant) -> Value {
+        let mut window = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        let totals = counted_routes(node, snapshot).map(|(id, totals)| (id.unwrap_or_default(), numbers(&totals)));
+        let (span, mut rows) = window.advance(totals, now);
+        let count = rows.len();
+        rows.sort_by_key(|(_, numbers)| Reverse(numbers[CLASSES - 1]));
+        let erring = rows.iter().take(ERRING_MAX).filter(|(_, numbers)| numbers[CLASSES - 1] > 0).count();
+        rows[erring..].sort_by_key(|(_, numbers)| Reverse(numbers[..CLASSES].iter().sum::<u64>()));
+        let row = |(id, numbers): &(&str, Counts<ROUTE_NUMBERS>)| json!({ "route": (!id.is_empty()).then_some(id), "responses": numbers[..CLASSES], "durations": numbers[CLASSES..] });
+        json!({
+            "for_ms": span.as_millis() as u64,
+            "bounds_ms": REQUEST_BOUNDS.iter().map(|nanos| nanos / 1_000_000).collect::<Value>(),
+            "items": rows.iter().take(ROWS_MAX).map(row).collect::<Value>(),
+            "count": count,
+        })
+    }
+
+    /// Those that refuse come first, then the busiest, then all others.
+    fn limits(&self, snapshot: &Snapshot, now: Instant) -> Value {
+        let mut window = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let all: Vec<_> = snapshot.limits().collect();
+        let totals = all.iter().map(|live| {
+            let counts = live.policy.counts();
+            (live.limit.name.as_str(), [counts.granted, counts.refused, counts.shadow_refused])
+        });
+        let (span, used) = window.advance(totals, now);
+        let used: HashMap<_, _> = used.into_iter().collect();
+        let mut rows: Vec<_> =
+            all.iter().map(|live| (used.get(live.limit.name.as_str()).copied().unwrap_or_default(), &live.limit)).collect();
+        rows.sort_by_key(|([granted, refused, shadow_refused], _)| Reverse((*refused, *shadow_refused, *granted)));
+        let items = rows.iter().take(ROWS_MAX).map(|([granted, refused, shadow_refused], limit)| {
+            json!({
+                "name": limit.name, "allows": allowance(limit), "mode": limit.mode,
+                "granted": granted, "refused": refused, "shadow_refused": shadow_refused,
+            })
+        });
+        json!({ "for_ms": span.as_millis() as u64, "items": items.collect::<Value>(), "count": rows.len() })
+    }
+}
+
+fn numbers(totals: &RouteTotals) -> Counts<ROUTE_NUMBERS> {
+    std::array::from_fn(|at| if at < CLASSES { totals.classes[at] } else { totals.durations[at - CLASSES] })
+}
+
+fn services(snapshot: &Snapshot, now: Instant) -> Value {
+    let all: Vec<_> = snapshot.services.iter().map(|live| (live, EndpointCounts::of(live, now))).collect();
+    let troubled: Vec<_> = all.iter().filter(|(live, counts)| counts.failing > 0 || is_told(live, now)).map(|(live, _)| live).collect();
+    json!({
+        "count": snapshot.services.len(),
+        "endpoints": all.iter().map(|(_, counts)| counts.all).sum::<usize>(),
+        "untried": all.iter().map(|(_, counts)| counts.untried).sum::<usize>(),
+        "troubled": troubled.iter().take(ROWS_MAX).map(|live| service_json(live, &snapshot.gateway.node, now)).collect::<Value>(),
+        "troubled_count": troubled.len(),
+    })
+}

@@ -1,0 +1,75 @@
+//! Turns counters that only grow into what was counted in the last seconds.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+/// Totals are kept so often. A window is once to twice as long, plus the time between two questions.
+const STEP: Duration = Duration::from_secs(4);
+
+/// After a longer time without a question, counting begins anew.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+
+pub(super) type Counts<const N: usize> = [u64; N];
+
+/// Two earlier states of the counters. Counters at zero are left out.
+#[derive(Default)]
+pub(super) struct CountWindow<const N: usize> {
+    older: Option<Totals<N>>,
+    newer: Option<Totals<N>>,
+}
+
+struct Totals<const N: usize> {
+    at: Instant,
+    by_name: HashMap<Box<str>, Counts<N>>,
+}
+
+impl<const N: usize> CountWindow<N> {
+    /// Returns the length of the window, and what has grown in it, by name. Totals with the same name are added up.
+    pub(super) fn advance<'a>(
+        &mut self,
+        totals: impl Iterator<Item = (&'a str, Counts<N>)>,
+        now: Instant,
+    ) -> (Duration, Vec<(&'a str, Counts<N>)>) {
+        let mut current = HashMap::<&str, Counts<N>>::new();
+        for (name, counts) in totals.filter(|(_, counts)| *counts != [0; N]) {
+            current.entry(name).or_insert([0; N]).iter_mut().zip(counts).for_each(|(sum, more)| *sum += more);
+        }
+        let age = self.newer.as_ref().map_or(Duration::MAX, |newer| now.saturating_duration_since(newer.at));
+        if age >= STEP {
+            let by_name = current.iter().map(|(name, counts)| ((*name).into(), *counts)).collect();
+            self.older = self.newer.replace(Totals { at: now, by_name }).filter(|_| age <= PAUSE_MAX);
+        }
+        let Some(before) = self.older.as_ref().or(self.newer.as_ref()) else { return Default::default() };
+        let grown = current.into_iter().map(|(name, counts)| {
+            // Counters begin at zero again if their route or limit was removed and added.
+            let earlier = before.by_name.get(name).filter(|earlier| earlier.iter().zip(counts).all(|(then, now)| *then <= now));
+            (name, earlier.map_or(counts, |earlier| std::array::from_fn(|at| counts[at] - earlier[at])))
+        });
+        let mut grown: Vec<_> = grown.filter(|(_, counts)| *counts != [0; N]).collect();
+        grown.sort_unstable_by_key(|(name, _)| *name);
+        (now.saturating_duration_since(before.at), grown)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "any instant will do")]
+    fn a_window_has_only_what_was_counted_in_its_seconds() {
+        let (mut window, start) = (CountWindow::<1>::default(), Instant::now());
+        let mut ask = |second, totals: &[(&'static str, u64)]| {
+            let (span, grown) = window.advance(totals.iter().map(|(name, count)| (*name, [*count])), start + Duration::from_secs(second));
+            (span.as_secs(), grown.into_iter().map(|(name, [count])| (name, count)).collect::<Vec<_>>())
+        };
+        assert_eq!(ask(0, &[("a", 100), ("idle", 7)]), (0, vec![]));
+        assert_eq!(ask(2, &[("a", 120), ("idle", 7), ("new", 1), ("new", 2)]), (2, vec![("a", 20), ("new", 3)]));
+        assert_eq!(ask(4, &[("a", 140)]), (4, vec![("a", 40)]));
+        assert_eq!(ask(9, &[("a", 190)]), (5, vec![("a", 50)]));
+        assert_eq!(ask(10, &[("a", 3)]), (6, vec![("a", 3)]), "it was removed and added");
+        assert_eq!(ask(60, &[("a", 900)]), (0, vec![]), "after a pause");
+    }
+}

@@ -1,0 +1,155 @@
+// Does an operator's daily work in the console of a demo, by the keyboard alone, and prints what there was to see:
+//   node keyboard.js LINK GATEWAY [PICTURES]     PICTURES is a folder for the pictures of the manual
+const { readFileSync } = require('node:fs');
+const { checkAccessibility, settled } = require('./looks.js');
+const { visit } = require('./visit.js');
+
+const [link, gateway, pictures] = process.argv.slice(2);
+const TABS_MAX = 200;
+
+/** Presses Tab until the element has the focus. */
+async function reach(page, locator) {
+  await locator.waitFor();
+  for (let pressed = 0; pressed < TABS_MAX; pressed += 1) {
+    const key = await locator.evaluate((element) => {
+      if (element === document.activeElement) return null;
+      return element.compareDocumentPosition(document.activeElement) === Node.DOCUMENT_POSITION_FOLLOWING ? 'Shift+Tab' : 'Tab';
+    });
+    if (!key) return;
+    await page.keyboard.press(key);
+  }
+  throw new Error(`Tab does not lead to ${locator}`);
+}
+
+async function press(page, role, name, within = page) {
+  await reach(page, within.getByRole(role, { name, exact: true }).first());
+  await page.keyboard.press('Enter');
+}
+
+async function search(page, text, heading) {
+  await page.keyboard.press('/');
+  await page.keyboard.type(`${text}\n`);
+  await settled(page, heading);
+}
+
+const dialog = (page) => page.getByRole('dialog');
+const part = (page, title) => page.locator(`section[data-key="${title}"]`);
+const stock = (key) => fetch(`${gateway}/v2/stock/7`, { headers: { 'x-api-key': key } });
+
+/** Confirms the open dialog, and closes it when it says that it is done. */
+async function confirm(page, verb, done) {
+  await dialog(page).locator('button[type=submit]:not([aria-disabled])').waitFor();
+  await press(page, 'button', verb, dialog(page));
+  console.log((await dialog(page).getByText(done).innerText()).replace(/\b[0-9a-f]{10}\b/, 'HASH'));
+  await page.keyboard.press('Escape');
+  await dialog(page).waitFor({ state: 'detached' });
+}
+
+async function findRequest(page) {
+  const { request_id: id } = await (await fetch(`${gateway}/internal/user/7`)).json();
+  await search(page, id, `Request ${id}`);
+  console.log(await page.locator('dd').first().innerText());
+}
+
+async function createKey(page) {
+  await press(page, 'link', 'Clients');
+  await press(page, 'button', 'Create a key');
+  await reach(page, dialog(page).getByLabel('Client;'));
+  await page.keyboard.type('acme');
+  await page.keyboard.press('Tab');
+  await page.keyboard.type('the till in Leeds\n');
+  const key = await dialog(page).getByLabel('It is shown only this once').inputValue();
+  await checkAccessibility(page, 'a new key');
+  await page.keyboard.press('Escape');
+  await dialog(page).waitFor({ state: 'detached' });
+  console.log('the key is', (await page.content()).includes(key) ? 'still there' : 'gone from the page');
+  return key;
+}
+
+async function useAndRevoke(page, key) {
+  const id = key.split('_')[2];
+  for (let sent = 0; sent < 3; sent += 1) console.log('with the key:', (await stock(key)).status);
+  await search(page, key, `Key ${id}`);
+  await press(page, 'link', 'acme');
+  await part(page, 'Usage').getByRole('row', { name: /^stock 3 0 0/ }).waitFor();
+  await part(page, 'What is left of its limits').getByText('999,997 of 1,000,000').waitFor();
+  const saved = page.waitForEvent('download');
+  await press(page, 'button', 'Save as CSV');
+  console.log(readFileSync(await (await saved).path(), 'utf8').split('\n')[0]);
+
+  await press(page, 'button', `Revoke ${id}`);
+  await dialog(page).getByText('All nodes will refuse this key of acme (the till in Leeds)').waitFor();
+  console.log('the focus is on', await page.evaluate(() => document.activeElement.textContent));
+  await confirm(page, 'Revoke', /^Revoked/);
+  await page.locator('section[data-key=Keys]:focus').waitFor();
+  console.log('with the key:', (await stock(key)).status);
+}
+
+async function changeScope(page) {
+  await search(page, '/stock/', 'Route stock');
+  await press(page, 'link', await page.getByRole('link', { name: /^main: / }).innerText());
+  await page.locator('.editor textarea:focus').waitFor();
+  await page.keyboard.press('End');
+  await page.keyboard.type('\nscope = "stock:read"');
+  const [problem, marked] = [page.locator('.problems li'), page.locator('.gutter .error')];
+  const line = (await marked.innerText()).replace(/\D/g, '');
+  console.log((await problem.innerText()).split('\n')[0].replace(`Line ${line} `, 'at its line: '));
+  await checkAccessibility(page, 'a mistake');
+  await press(page, 'button', `Line ${line}`);
+  for (let moved = 0; moved < 'scope'.length; moved += 1) await page.keyboard.press('ArrowRight');
+  await page.keyboard.type('s');
+  await page.getByText('No mistakes').waitFor();
+
+  await press(page, 'button', 'Review the change');
+  console.log(await page.locator('.diff ins').innerText().then((text) => text.trim()), /would be newly refused \(403, scope `stock:read` is missing\)/.exec(await page.locator('.impact').innerText())?.[0]);
+  await checkAccessibility(page, 'a review');
+  await reach(page, page.getByLabel('Why, for the history'));
+  await page.keyboard.type('stock needs its scope');
+  if (pictures) await page.screenshot({ path: `${pictures}/console-change.png`, fullPage: true, clip: { x: 0, y: 0, width: 1280, height: 1400 } });
+  await page.keyboard.press('Enter');
+  await page.getByText(/^On trial at/).waitFor();
+  console.log((await page.getByText(/^Stored as/).innerText()).replace(/\b[0-9a-f]{10}\b/, 'HASH'));
+}
+
+async function rollBack(page, key) {
+  console.log('without the scope:', (await stock(key)).status);
+  await press(page, 'button', 'Roll back');
+  console.log((await dialog(page).locator('.diff del').innerText()).trim());
+  await confirm(page, 'Roll back', /^Stored as/);
+  console.log('without the scope:', (await stock(key)).status);
+  await page.waitForFunction(() => !document.querySelector('.editor textarea').value.includes('stock:read'));
+}
+
+async function killActor(page) {
+  await press(page, 'link', 'Actors');
+  await page.getByRole('row', { name: /^64 shards/ }).waitFor();
+  await press(page, 'link', 'root/services/echo');
+  await press(page, 'button', 'Kill');
+  await dialog(page).getByText('restarts it with the 2 actors below it').waitFor();
+  await confirm(page, 'Kill', /told to panic/);
+  await part(page, 'Starts').getByRole('row', { name: /^2 .* it runs$/ }).waitFor();
+  await page.locator('dt:text-is("restarts") + dd:text-is("1")').waitFor();
+  console.log('the actor is', await page.locator('dt:text-is("state") + dd').innerText());
+}
+
+visit(link, async (page) => {
+  await settled(page, 'Overview');
+  await page.getByText('All 3 nodes hear each other').waitFor();
+  await findRequest(page);
+  const key = await createKey(page);
+  await search(page, 'acme', 'Client acme');
+  await useAndRevoke(page, key);
+  await press(page, 'button', 'Create a key');
+  await reach(page, dialog(page).getByLabel('What the key is for'));
+  await page.keyboard.type('the web shop\n');
+  const second = await dialog(page).getByLabel('It is shown only this once').inputValue();
+  await page.keyboard.press('Escape');
+  if (pictures) await page.getByText('the web shop').waitFor().then(() => page.screenshot({ path: `${pictures}/console-client.png`, fullPage: true }));
+  await changeScope(page);
+  await rollBack(page, second);
+  await killActor(page);
+  await press(page, 'link', 'Audit log');
+  await settled(page, 'Audit log');
+  const changes = await page.locator('tbody tr').evaluateAll((rows) => rows.slice(0, 4).map((row) => `${row.cells[1].textContent} ${row.cells[2].textContent.split(':')[0]}`));
+  console.log(changes.join('\n'));
+});

@@ -1,0 +1,42 @@
+// Checks how a page looks: by axe, and whether all of it can be reached on a phone.
+const { readFileSync } = require('node:fs');
+
+const axe = readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8');
+
+const SCREEN = { width: 1280, height: 900 };
+const PHONE = { width: 390, height: 800 };
+
+/** Each look takes about a second, so the two that add least are taken only with ALL_LOOKS=1. */
+const LOOKS = [['light', SCREEN], ['dark', PHONE], ...(process.env.ALL_LOOKS ? [['dark', SCREEN], ['light', PHONE]] : [])];
+
+/** The texts that lie beside the window, and in nothing that can be scrolled to them. */
+function outOfReach() {
+  const width = document.documentElement.clientWidth;
+  const isBeside = (element) => element.getBoundingClientRect().right > width + 1 || element.getBoundingClientRect().left < -1;
+  const shown = [...document.querySelectorAll('body *')].filter((element) => element.checkVisibility() && !element.closest('.hidden, .skip'));
+  const lost = shown.filter((element) => isBeside(element) && !element.parentElement.closest('.scroll[tabindex="0"]'));
+  return lost.map((element) => `${element.tagName} ${element.textContent.slice(0, 60)}`);
+}
+
+/** Fails where something is found. With PICTURES, each look is saved in that folder. */
+exports.checkAccessibility = async (page, when) => {
+  if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(axe);
+  for (const [colorScheme, viewport] of LOOKS) {
+    await page.emulateMedia({ colorScheme });
+    await page.setViewportSize(viewport);
+    const { violations } = await page.evaluate(() => window.axe.run({ resultTypes: ['violations'] }));
+    const found = violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html, failureSummary }) => `${html} ${failureSummary}`).join('\n')}`);
+    found.push(...(await page.evaluate(outOfReach)).map((what) => `out of reach: ${what}`));
+    const name = `${when.replace(/\W+/g, '-')}-${colorScheme}-${viewport.width}`;
+    if (process.env.PICTURES) await page.screenshot({ path: `${process.env.PICTURES}/${name}.png`, fullPage: true });
+    if (found.length) throw new Error(`${name}: ${found.join('\n')}`);
+  }
+  await page.emulateMedia({ colorScheme: 'light' });
+  await page.setViewportSize(SCREEN);
+};
+
+/** Waits until the page has its heading and all that it has asked for. */
+exports.settled = async (page, heading) => {
+  await page.getByRole('heading', { level: 1, name: heading }).waitFor();
+  await page.waitForFunction(() => !document.querySelector('.loading'));
+};

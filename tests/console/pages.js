@@ -1,0 +1,90 @@
+// Opens pages of the console, and prints what there was to see:
+//   node pages.js look LINK [ADDRESS HEADING]…        axe finds nothing on each, and a phone reaches all of it
+//   node pages.js text LINK TEXT [ADDRESS]…           each has this text, which would be markup if it were not escaped
+//   node pages.js offers LINK [ADDRESS HEADING]…      the menu, and the buttons of each
+//   node pages.js replay LINK QUEUE ROUTE             replays the dead letters of a queue, and purges a route
+//   node pages.js overtaken LINK DOCUMENT             somebody else changes a document while it is edited
+const { checkAccessibility, settled } = require('./looks.js');
+const { visit } = require('./visit.js');
+
+const [scenario, link, ...rest] = process.argv.slice(2);
+const pairs = rest.flatMap((address, at) => (at % 2 ? [] : [[address, rest[at + 1]]]));
+
+async function open(page, address, heading) {
+  await page.getByRole('navigation', { name: 'Pages' }).waitFor({ state: 'attached' });
+  await page.evaluate((to) => (location.hash = to), address);
+  if (heading) await settled(page, heading);
+}
+
+async function look(page) {
+  for (const [address, heading] of pairs) {
+    await open(page, address, heading);
+    if (heading === 'Try a request') await page.getByRole('button', { name: 'Explain' }).click().then(() => page.getByText(/^shoal would/).waitFor());
+    if (heading === 'Requests') await page.locator('tbody a').first().waitFor();
+    await checkAccessibility(page, heading);
+  }
+  console.log('nothing to find on', pairs.length, 'pages');
+}
+
+async function text(page) {
+  const [markup, ...addresses] = rest;
+  for (const address of addresses) {
+    await open(page, '#/nothing', 'There is no such page');
+    await open(page, address);
+    await page.waitForFunction((wanted) => {
+      const shown = [document.querySelector('.page').innerText, document.querySelector('textarea')?.value];
+      return !document.querySelector('.loading') && shown.join().includes(wanted);
+    }, markup).catch(() => Promise.reject(new Error(`${address} lacks the text`)));
+    const made = await page.evaluate(() => document.querySelectorAll('body script, img, iframe').length);
+    if (made) throw new Error(`${address} has made ${made} elements of it`);
+  }
+  console.log('marked:', await page.evaluate(() => window.marked ?? 'no'));
+}
+
+async function offers(page) {
+  await open(page, '#/nothing', 'There is no such page');
+  console.log((await page.getByRole('navigation', { name: 'Pages' }).getByRole('link').allInnerTexts()).join(', '));
+  for (const [address, heading] of pairs) {
+    await open(page, address, heading);
+    console.log(`${heading}: ${(await page.locator('main button').allInnerTexts()).join(', ')}`.trim());
+  }
+}
+
+async function confirm(page, button, verb, done) {
+  await page.getByRole('button', { name: button, exact: true }).click();
+  console.log(await page.locator('dialog p').first().innerText());
+  await page.getByRole('dialog').getByRole('button', { name: verb }).click();
+  console.log(await page.getByRole('dialog').getByText(done).innerText());
+  await page.getByRole('button', { name: 'Close' }).click();
+}
+
+async function replay(page) {
+  const [queue, route] = rest;
+  await open(page, `#/queues/${queue}`, `Queue ${queue}`);
+  await page.getByRole('button', { name: 'Replay all' }).waitFor();
+  await checkAccessibility(page, 'dead letters');
+  await confirm(page, 'Replay all', 'Replay', /^Done/);
+  await open(page, '#/cache', 'Cache');
+  await confirm(page, `Purge ${route}`, 'Purge', /^Purged/);
+}
+
+async function overtaken(page) {
+  const [name] = rest;
+  const served = () => page.evaluate(async (path) => (await (await fetch(path)).json()).files['document.toml'], `v1/documents/${name}`);
+  await open(page, `#/configuration/${name}`, `Document ${name}`);
+  await page.locator('textarea').press('Control+End');
+  await page.keyboard.type('# mine\n');
+  const theirs = { method: 'PUT', headers: { 'content-type': 'application/toml' }, body: `${await served()}# theirs\r\n` };
+  await page.evaluate(([path, options]) => fetch(path, options), [`v1/documents/${name}?now`, theirs]);
+  await open(page, '#/routes', 'Routes');
+  await open(page, `#/configuration/${name}`, `Document ${name}`);
+  await page.getByRole('button', { name: 'Review my text against the new one' }).click();
+  await page.locator('.diff').waitFor();
+  console.log((await page.locator('.diff del, .diff ins').allTextContents()).join('').trim());
+  await page.getByLabel('Without a trial').check();
+  await page.getByRole('button', { name: 'Apply' }).click();
+  await page.getByText(/^Stored as/).waitFor();
+  console.log(JSON.stringify((await served()).slice(-10)));
+}
+
+visit(link, { look, text, offers, replay, overtaken }[scenario]);

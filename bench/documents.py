@@ -27,9 +27,9 @@ TOKEN = "a-token-for-this-measurement-only"
 LISTENER, ADMIN, PEERS = 18100, 18200, 18300
 
 
-def document(number: int, version: int) -> str:
+def document(number: int, version: int, port: int = LISTENER) -> str:
     """Each tenth route answers by itself, and the others forward to a service that nobody asks."""
-    text = f'[service.s{number}]\nendpoints = ["http://127.0.0.1:{LISTENER}"]\n'
+    text = f'[service.s{number}]\nendpoints = ["http://127.0.0.1:{port}"]\n'
     for route in range(ROUTES):
         action = f'service = "s{number}"' if route % 10 else f'respond = {{ body = "{version}" }}'
         text += f'[[route]]\nid = "r{number}-{route}"\nmatch = "/{number}/{route}/**"\n{action}\n'

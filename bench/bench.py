@@ -20,11 +20,13 @@ import subprocess
 import sys
 import time
 
+import callers
 import loads
 import machine
+import members
 import peers
 import report
-from scenarios import SCENARIOS, TENANT
+from scenarios import KEYS, SCENARIOS, TENANT
 
 RESULTS = peers.HOME / "results"
 
@@ -41,9 +43,11 @@ def with_origin(work):
         work(port)
 
 
-def running(peer, scenario, origin, metrics=None):
-    """The peer, listening for the scenario. Yields its process and its port."""
+def running(peer, scenario, origin, metrics=None, others=None):
+    """The peer, listening for the scenario. Yields its process and its port. `others` gets the processes of the rest of its cluster."""
     port = machine.free_port()
+    if peer == "shoal" and scenario.nodes > 1:
+        return members.measured(scenario, port, origin, metrics or machine.free_port(), others=others), port
     command = peers.PEERS[peer](scenario, port, origin, metrics or machine.free_port())
     # HAProxy writes its access log to standard output, so this is where all of them find it.
     log = peers.log_of(peer) if scenario.watched and peer == "haproxy" else peers.HOME / "run" / f"{peer}.log"
@@ -60,10 +64,21 @@ def curl(scenario, port, path, headers=()):
     return subprocess.run([*command, f"{scheme}://bench.local:{port}{path}"], capture_output=True, text=True).stdout
 
 
-def expectations(scenario):
-    """Path, headers and the answer that each peer must give."""
+def expectations(scenario, peer):
+    """Path, headers and the answer that the peer must give."""
     version = "2" if scenario.h2 else "1.1"
-    if scenario.routes:
+    if scenario.tokens:
+        path, usual = scenario.path.format("00037"), (f"x-tenant: {TENANT}", "x-api-key: key-1")
+        good, bad = callers.samples()
+        yield path, (*usual, f"authorization: Bearer {good}"), f"200 2048 {version}"
+        yield path, (f"authorization: Bearer {good}",), "404"
+        if peer != "nginx":
+            yield path, usual, "401"
+            for what, token in bad.items():
+                # Envoy answers 403 to a token for another audience.
+                status = "403" if (peer, what) == ("envoy", "audience") else "401"
+                yield f"{path}?wrong={what}", (*usual, f"authorization: Bearer {token}"), status
+    elif scenario.routes:
         tenant, key = f"x-tenant: {TENANT}", "x-api-key: key-1"
         yield f"{peers.route(37)}item", (tenant, key), f"200 1024 {version}"
         yield f"{peers.route(37)}item", (key,), "404"
@@ -86,7 +101,7 @@ def check(arguments):
                 metrics, fetched = machine.free_port(), peers.fetches()
                 server, port = running(peer, scenario, origin, metrics)
                 with server:
-                    for path, headers, expected in expectations(scenario):
+                    for path, headers, expected in expectations(scenario, peer):
                         answered = curl(scenario, port, path, headers)
                         if not answered.startswith(expected):
                             wrong.append(f"{scenario.name} {peer} {path}: {answered}, not {expected}")
@@ -94,6 +109,8 @@ def check(arguments):
                         wrong.append(f"{scenario.name} {peer}: {peers.fetches() - fetched} fetches, not 1")
                     if scenario.watched:
                         wrong.extend(watched(scenario, peer, metrics))
+                    if scenario.tokens:
+                        wrong.extend(under_load(scenario, peer, port, metrics))
                 print(f"{scenario.name:4} {peer}", flush=True)
 
     with_origin(work)
@@ -119,6 +136,22 @@ def watched(scenario, peer, metrics):
     yield f"{scenario.name} {peer}: nothing in its access log"
 
 
+def under_load(scenario, peer, port, metrics):
+    """The callers' own requests pass, those with a body too; spans reach the collector; and shoal's limit is that of its cluster."""
+    requests, traces = 2_000, peers.TRACES.stat().st_size
+    result = loads.count(scenario, port, requests, 8)
+    if result["not_2xx"]:
+        yield f"{scenario.name} {peer}: {result['not_2xx']} of {requests} answers are not 2xx"
+    if peer == "shoal" and (counted := members.decided_as_cluster(metrics)) < requests:
+        yield f"{scenario.name} {peer}: the cluster has counted {counted} of {requests} requests"
+    if peer in ("envoy", "shoal"):
+        until = time.monotonic() + 12
+        while peers.TRACES.stat().st_size == traces and time.monotonic() < until:
+            time.sleep(0.2)
+        if peers.TRACES.stat().st_size == traces:
+            yield f"{scenario.name} {peer}: no spans at the collector"
+
+
 def run(arguments):
     for number in range(1, arguments.rounds + 1):
         for scenario in arguments.scenarios:
@@ -130,29 +163,40 @@ def run(arguments):
 def measure(arguments, number, scenario, order, origin):
     """One round. All peers run, and their loads take short turns, so that all meet the same state of the machine."""
     with contextlib.ExitStack() as held:
-        pids, ports = {}, {}
+        pids, ports, others = {}, {}, []
         for peer in order:
             peers.log_of(peer).unlink(missing_ok=True)
-            server, ports[peer] = running(peer, scenario, origin)
+            server, ports[peer] = running(peer, scenario, origin, others=others)
             pids[peer] = held.enter_context(server)
         # A start may leave work behind, which is not idle time.
         time.sleep(0.5)
-        idle_shares = machine.idle_shares(pids.values())
+        idle_shares = machine.idle_shares([*pids.values(), *others])
 
-        def phase(name, load_of):
+        def phase(name, load_of, direct=None):
             with contextlib.ExitStack() as ending:
                 taking = {peer: ending.enter_context(contextlib.closing(load_of(port))) for peer, port in ports.items()}
+                unproxied = [ending.enter_context(contextlib.closing(direct()))] if direct else []
                 fetched = peers.fetches()
-                with machine.Watch(pids.values()) as watch:
-                    loads.in_turns(list(taking.values()))
+                with machine.Watch(others) as beside, machine.Watch(pids.values()) as watch:
+                    loads.in_turns([*taking.values(), *unproxied])
+                of_origin = origin_latency(unproxied[0].result()) if direct else {}
                 if peers.fetches() != fetched:
                     raise RuntimeError(f"{scenario.name}, {name}: {peers.fetches() - fetched} requests were no hits")
                 for peer, load in taking.items():
-                    facts = {"round": number, "scenario": scenario.name, "phase": name, "peer": peer, **load.result(), **watch.facts}
+                    facts = {"round": number, "scenario": scenario.name, "phase": name, "peer": peer, **load.result(), **watch.facts, **of_origin}
+                    if peer == "shoal" and others:
+                        # Counted as the node's own time is, below.
+                        others_idle = sum(idle_shares[pid] for pid in others)
+                        used = sum(beside.used.values()) - others_idle * (watch.seconds - facts["seconds"])
+                        facts |= {"others_us": round(1e6 * used / max(1, facts["done"]), 2), "others_idle_share": round(others_idle, 4)}
                     # Work that a proxy puts off until after its turn counts. What it would do anyway counts only for its own turns.
                     idle = idle_shares[pids[peer]] * (watch.seconds - facts["seconds"])
                     record_measurement({**facts, "idle_share": round(idle_shares[pids[peer]], 4)}, watch.used[pids[peer]] - idle, pids[peer])
 
+        if scenario.tokens:
+            # Whoever remembers tokens has seen each of them before the clock starts.
+            for port in ports.values():
+                loads.count(scenario, port, KEYS, 16)
         # These loads count the time in which they are stopped.
         seconds = arguments.seconds * len(order)
         for path, connections in scenario.paths:
@@ -160,9 +204,16 @@ def measure(arguments, number, scenario, order, origin):
                 loads.closed(scenario, port, 1, path, connections)
             phase("closed loop" if path == "/" else f"closed loop {path}", lambda port: loads.closed_loop(scenario, port, seconds, path, connections))
         if scenario.rate:
-            phase(f"{arguments.rate:,}/s", lambda port: loads.FixedRate(scenario, port, arguments.rate, arguments.seconds))
+            direct = lambda: loads.FixedRate(dataclasses.replace(scenario, tls=False), origin, arguments.rate, arguments.seconds)
+            proxied = lambda port: loads.FixedRate(scenario, port, arguments.rate, arguments.seconds)
+            phase(f"{arguments.rate:,}/s", proxied, direct if scenario.tokens else None)
         if scenario.handshakes:
             phase("full handshakes", lambda port: loads.handshakes(scenario, port, seconds))
+
+
+def origin_latency(result):
+    """What callers wait without a proxy; nothing if that measurement had errors."""
+    return {} if result["errors"] or result["not_2xx"] else {"origin_p50": result["p50"], "origin_p99": result["p99"]}
 
 
 def record_measurement(facts, cpu_seconds, pid):
@@ -170,7 +221,7 @@ def record_measurement(facts, cpu_seconds, pid):
     facts["core"] = round(cpu_seconds / facts["seconds"], 3)
     facts["rss_mib"] = round(machine.resident_kib(pid) / 1024, 1)
     record("rounds.jsonl", facts)
-    shown = ("cpu_us", "core", "load_core", "foreign", "idle_share", "errors", "not_2xx", "p50", "p99", "rss_mib")
+    shown = ("cpu_us", "others_us", "core", "load_core", "foreign", "idle_share", "errors", "not_2xx", "p50", "p99", "origin_p99", "rss_mib")
     line = " ".join(f"{name}={facts[name]}" for name in shown if name in facts)
     print("{round} {scenario:4} {phase:17} {peer:8}".format(**facts), f"{facts['done'] / facts['seconds']:9.0f}/s {line}", flush=True)
 
@@ -252,11 +303,17 @@ def instructions(scenario, origin, requests):
     for old in out.parent.glob(out.name + "*"):
         old.unlink()
     tool = ["valgrind", "--tool=callgrind", "--instr-atstart=no", "--dump-instr=yes", f"--callgrind-out-file={out}"]
-    command = tool + peers.shoal(scenario, port, origin, machine.free_port())
-    with machine.process(command, machine.PROXY_CORE, port, peers.HOME / "run/callgrind.log") as pid:
-        loads.count(scenario, port, 1_000 + scenario.routes)
+    if scenario.nodes > 1:
+        server = members.measured(scenario, port, origin, machine.free_port(), tool=tool)
+    else:
+        command = tool + peers.shoal(scenario, port, origin, machine.free_port())
+        server = machine.process(command, machine.PROXY_CORE, port, peers.HOME / "run/callgrind.log")
+    with server as pid:
+        loads.count(scenario, port, KEYS if scenario.tokens else 1_000 + scenario.routes)
         control(pid, "--instr=on")
-        loads.count(scenario, port, requests)
+        counted = loads.count(scenario, port, requests)
+        if scenario.tokens and counted["not_2xx"]:
+            raise RuntimeError(f"{scenario.name}: {counted['not_2xx']} answers are not 2xx")
         control(pid, "--instr=off")
         control(pid, "--dump")
     dumped = out.with_name(out.name + ".1").read_text()
@@ -300,6 +357,8 @@ def main():
     for name in arguments.peers:
         if name not in peers.PEERS:
             parser.error(f"no peer {name}")
+    if arguments.verb in ("check", "run", "instructions") and any(scenario.tokens for scenario in arguments.scenarios):
+        callers.prepare()
     {"check": check, "run": run, "idle": idle, "routes": routes, "instructions": count, "traces": traces, "report": tables}[arguments.verb](arguments)
 
 

@@ -10,7 +10,7 @@ import subprocess
 import time
 
 from machine import LOAD_CORE
-from peers import HERE, HOME
+from peers import HERE, HOME, REQUESTS
 
 LOAD = str(HOME / "bin/load")
 # Seconds for which a load runs before that of the next proxy does. Connections of shoal free their buffers after 0.25 s without a
@@ -66,12 +66,14 @@ class StoppedBetweenTurns:
 class FixedRate:
     """A load that makes its connections and asks once on each. Then it sends at a rate, in turns that add up to `seconds`."""
 
-    def __init__(self, scenario, port, rate, seconds):
-        asked = pinned(command("rate", scenario, port, "--rate", rate, "--seconds", TURN, "--connections", 64))
+    def __init__(self, scenario, port, rate, seconds, turn=TURN):
+        asked = pinned(command("rate", scenario, port, "--rate", rate, "--seconds", turn, "--connections", 64))
         self.process = subprocess.Popen(asked, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
-        self.turns = round(seconds / TURN)
-        if not self.process.stdout.readline():
+        self.turns = round(seconds / turn)
+        ready = self.process.stdout.readline()
+        if not ready:
             raise RuntimeError(f"{' '.join(asked)}: no answer on some connection")
+        self.opening = json.loads(ready)
 
     def take_turn(self):
         self.process.stdin.write("\n")
@@ -110,6 +112,8 @@ def closed_loop(scenario, port, seconds, path, connections):
     }
     if "x-tenant" in scenario.headers():
         environment["BENCH_TENANT"] = scenario.headers()["x-tenant"]
+    if scenario.tokens:
+        environment["BENCH_FROM"] = str(REQUESTS)
     scheme = "https" if scenario.tls else "http"
     command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout", "10s", "-s", str(HERE / "requests.lua")]
     return StoppedBetweenTurns([*command, f"{scheme}://127.0.0.1:{port}/"], wrk_result, environment)
@@ -138,6 +142,8 @@ def command(mode, scenario, port, *options):
     command += ["--keys", str(scenario.keys()), "--tls", "yes" if scenario.tls else "no"]
     for name, value in scenario.headers().items():
         command += ["--header", f"{name}: {value}"]
+    if scenario.tokens:
+        command += ["--from", str(REQUESTS)]
     return [*command, *map(str, options)]
 
 
@@ -162,8 +168,8 @@ def handshakes(scenario, port, seconds):
     return StoppedBetweenTurns(command("handshakes", scenario, port, "--seconds", seconds, "--connections", 8), last_line)
 
 
-def count(scenario, port, requests):
-    """One request after the other."""
+def count(scenario, port, requests, connections=1):
+    """One request after the other on each connection."""
     if scenario.h2:
         return output(["h2load", f"-n{requests}", f"http://127.0.0.1:{port}/"])
-    return last_line(output(command("count", scenario, port, "--requests", requests, "--connections", 1)))
+    return last_line(output(command("count", scenario, port, "--requests", requests, "--connections", connections)))

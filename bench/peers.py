@@ -10,7 +10,7 @@ import os
 import pathlib
 import shutil
 
-from scenarios import TENANT
+from scenarios import AUDIENCE, ISSUER, KEYS, TENANT
 
 HERE = pathlib.Path(__file__).resolve().parent
 HOME = pathlib.Path(os.environ.get("BENCH_HOME", pathlib.Path.home() / ".cache/shoal-bench"))
@@ -19,6 +19,10 @@ FOREVER = 1_000_000_000
 RATE = 100_000
 # The origin writes a line for each request that a cache lets through.
 FETCHES = HOME / "run/origin.fetches.log"
+# And one for each batch of spans.
+TRACES = HOME / "run/origin.traces.log"
+# What callers.py makes: the issuer's public key in two forms, and the requests with their tokens.
+ISSUER_PEM, ISSUER_JWKS, REQUESTS = (HOME / "callers" / name for name in ("issuer.pem", "issuer.json", "requests"))
 
 
 def shoal_binary():
@@ -52,8 +56,9 @@ def log_of(peer):
 
 
 def origin(port):
-    """Answers 1 KiB to everything but the two large files. Not a peer: what all of them stand in front of."""
+    """Answers 1 KiB to everything but the two large files and paths that end in 2k. Not a peer: what all of them stand in front of."""
     FETCHES.unlink(missing_ok=True)
+    TRACES.unlink(missing_ok=True)
     config = f"""
 worker_processes 1; daemon off; master_process off; pid {HOME}/run/origin.pid; error_log /dev/null;
 worker_rlimit_nofile 20000;
@@ -65,7 +70,8 @@ http {{
     listen 127.0.0.1:{port} backlog=4096;
     location / {{ return 200 "{'x' * 1024}"; }}
     location = /cached {{ access_log {FETCHES}; add_header Cache-Control max-age=3600; return 200 "{'x' * 1024}"; }}
-    location = /v1/traces {{ client_max_body_size 0; return 200; }}
+    location /svc {{ location ~ /2k$ {{ return 200 "{'x' * 2048}"; }} return 200 "{'x' * 1024}"; }}
+    location = /v1/traces {{ access_log {TRACES}; client_max_body_size 0; return 200; }}
     location = /64k {{ root {HOME}/data; }}
     location = /1m {{ root {HOME}/data; }}
   }}
@@ -88,6 +94,8 @@ def nginx(scenario, port, origin, metrics):
         server.append(f"ssl_certificate {CERT}; ssl_certificate_key {KEY}; ssl_protocols TLSv1.2 TLSv1.3;")
     if scenario.routes:
         rewrite = 'proxy_set_header X-Route "matched"; proxy_set_header X-Tenant "";'
+        if scenario.tokens:
+            rewrite += ' proxy_set_header Authorization "";'
         guard = f'if ($http_x_tenant != "{TENANT}") {{ return 404; }}'
         locations = [f"location {route(i)} {{ {guard} {forward} {rewrite} }}" for i in range(scenario.routes)]
         locations.append("location / { return 404; }")
@@ -120,10 +128,24 @@ http {{
 
 def haproxy(scenario, port, origin, metrics):
     front, backends, log = [], [], ""
+    caller = "req.hdr(x-api-key)"
+    if scenario.tokens:
+        caller = "var(txn.client)"
+        claim = "http_auth_bearer,jwt_payload_query"
+        refuse = "http-request deny deny_status 401 unless"
+        front += [
+            "http-request set-var(txn.now) date",
+            f"{refuse} {{ {claim}('$.iss') -m str {ISSUER} }} {{ {claim}('$.aud') -m str {AUDIENCE} }}",
+            f"{refuse} {{ {claim}('$.exp','int'),sub(txn.now) -m int gt 0 }}",
+            f"{refuse} {{ http_auth_bearer,jwt_verify(RS256,{ISSUER_PEM}) -m int 1 }}",
+            f"http-request set-var(txn.client) {claim}('$.sub')",
+            "http-request set-header X-Client %[var(txn.client)]",
+            "http-request del-header Authorization",
+        ]
     if scenario.limit:
         front += [
             "stick-table type string len 32 size 100k expire 60s store http_req_rate(1s)",
-            "http-request track-sc0 req.hdr(x-api-key)",
+            f"http-request track-sc0 {caller}",
             f"http-request deny deny_status 429 if {{ sc_http_req_rate(0) gt {RATE} }}",
         ]
     if scenario.routes:
@@ -175,6 +197,26 @@ backend origin
 def envoy(scenario, port, origin, metrics):
     kind = "type.googleapis.com/envoy."
     filters = []
+    caller = "x-api-key"
+    if scenario.tokens:
+        caller = "x-client"
+        provider = {
+            "issuer": ISSUER,
+            "audiences": [AUDIENCE],
+            "require_expiration": True,
+            "local_jwks": {"filename": str(ISSUER_JWKS)},
+            # The default of 100 would hold none of the tokens until its next use.
+            "jwt_cache_config": {"jwt_cache_size": 2 * KEYS},
+            "claim_to_headers": [{"header_name": caller, "claim_name": "sub"}],
+        }
+        filters.append({
+            "name": "tokens",
+            "typed_config": {
+                "@type": kind + "extensions.filters.http.jwt_authn.v3.JwtAuthentication",
+                "providers": {"issuer": provider},
+                "rules": [{"match": {"prefix": "/"}, "requires": {"provider_name": "issuer"}}],
+            },
+        })
     if scenario.limit:
         bucket = {"max_tokens": RATE, "tokens_per_fill": RATE, "fill_interval": "1s"}
         whole = {"default_value": {"numerator": 100}}
@@ -187,7 +229,7 @@ def envoy(scenario, port, origin, metrics):
                 "filter_enabled": whole,
                 "filter_enforced": whole,
                 "max_dynamic_descriptors": 20_000,
-                "rate_limits": [{"actions": [{"request_headers": {"header_name": "x-api-key", "descriptor_key": "key"}}]}],
+                "rate_limits": [{"actions": [{"request_headers": {"header_name": caller, "descriptor_key": "key"}}]}],
                 "descriptors": [{"entries": [{"key": "key"}], "token_bucket": bucket}],
             },
         })
@@ -221,6 +263,13 @@ def envoy(scenario, port, origin, metrics):
     if scenario.watched:
         logger = {"@type": kind + "extensions.access_loggers.file.v3.FileAccessLog", "path": str(log_of("envoy"))}
         manager["access_log"] = [{"name": "file", "typed_config": logger}]
+    if scenario.traced:
+        collector = {"uri": f"http://127.0.0.1:{origin}/v1/traces", "cluster": "origin", "timeout": "10s"}
+        tracer = {"@type": kind + "config.trace.v3.OpenTelemetryConfig", "service_name": "envoy", "http_service": {"http_uri": collector}}
+        share = {"value": float(scenario.traced.rstrip("%"))}
+        manager["tracing"] = {"random_sampling": share, "provider": {"name": "envoy.tracers.opentelemetry", "typed_config": tracer}}
+        # It chooses the requests to trace by their ids.
+        manager["generate_request_id"] = True
     chain = {"filters": [{"name": "http", "typed_config": manager}]}
     if scenario.tls:
         pair = {"certificate_chain": {"filename": str(CERT)}, "private_key": {"filename": str(KEY)}}
@@ -272,9 +321,12 @@ def varnish(scenario, port, origin, metrics):
     return command + [word for name, value in parameters.items() for word in ("-p", f"{name}={value}")]
 
 
-def shoal(scenario, port, origin, metrics):
-    tls = f'{{ cert = "{CERT}", key = "{KEY}" }}' if scenario.tls else '"none"'
-    http = '"h2"' if scenario.h2 else '"h1"'
+def shoal_provider(public_key):
+    return f'[auth.callers]\ntype = "jwt"\nissuer = "{ISSUER}"\naudiences = "{AUDIENCE}"\npublic_key = "{public_key}"\n'
+
+
+def shoal_served(scenario, origin):
+    """What all nodes of a cluster have alike."""
     limit = '\nlimit = ["keys"]' if scenario.limit else ""
     routes = f'[[route]]\nmatch = "/**"\nservice = "origin"{limit}\n'
     if scenario.cached:
@@ -289,7 +341,21 @@ request = {{ set = {{ x-route = "matched" }}, remove = ["x-tenant"] }}{limit}
 """
             for i in range(scenario.routes)
         )
-    named = f'[limit.keys]\nrate = "{RATE}/s"\nburst = {RATE}\nkey = "header:x-api-key"\n' if scenario.limit else ""
+    key = "client" if scenario.tokens else "header:x-api-key"
+    named = f'[limit.keys]\nrate = "{RATE}/s"\nburst = {RATE}\nkey = "{key}"\n' if scenario.limit else ""
+    provider = shoal_provider(ISSUER_PEM) if scenario.tokens else ""
+    return f"""[service.origin]
+endpoints = ["http://127.0.0.1:{origin}"]
+protocol = "h1"
+pool = {{ max_connections = 1024, max_idle = 512 }}
+
+{provider}{named}
+{routes}"""
+
+
+def shoal(scenario, port, origin, metrics):
+    tls = f'{{ cert = "{CERT}", key = "{KEY}" }}' if scenario.tls else '"none"'
+    http = '"h2"' if scenario.h2 else '"h1"'
     log = '{ to = "off" }'
     admin = "enabled = false"
     if scenario.watched:
@@ -306,13 +372,7 @@ http = [{http}]
 tls = {tls}
 bounds = {{ requests_per_connection = {FOREVER} }}
 
-[service.origin]
-endpoints = ["http://127.0.0.1:{origin}"]
-protocol = "h1"
-pool = {{ max_connections = 1024, max_idle = 512 }}
-
-{named}
-{routes}
+{shoal_served(scenario, origin)}
 [admin]
 {admin}
 

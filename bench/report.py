@@ -3,8 +3,11 @@
 import json
 import statistics
 
+from scenarios import DESIGN_RATE
+
 BASE = "nginx"
 FOREIGN_MAX = 0.05
+ADDED_P99_MAX_US = 2_000
 
 
 def read(path):
@@ -39,6 +42,9 @@ def rounds(records, scenarios):
             of_phase = [record for record in of_scenario if record["phase"] == phase]
             yield from ["", f"### {scenario.name}, {phase}: {scenario.what}", ""]
             yield from phase_table(of_phase)
+            if scenario.tokens:
+                yield from design_table(of_phase)
+                yield from added_latency(of_phase)
             yield ""
 
 
@@ -62,6 +68,49 @@ def phase_table(records):
             middle([record["rss_mib"] for record in of_peer], 0),
         ]
         yield "| " + " | ".join(cells) + " |"
+
+
+def by_peer_and_round(records):
+    return {peer: {r["round"]: r for r in records if r["peer"] == peer} for peer in dict.fromkeys(r["peer"] for r in records)}
+
+
+def design_table(records):
+    """shoal's time beside that of each peer, without and with the nodes of its cluster that get no load."""
+    peers = by_peer_and_round(records)
+    shoal = peers.get("shoal", {})
+    times = {peer: {number: record["cpu_us"] for number, record in of_peer.items()} for peer, of_peer in peers.items()}
+    if shoal:
+        times["shoal's other nodes"] = {number: record["others_us"] for number, record in shoal.items()}
+        times["shoal with its other nodes"] = {number: record["cpu_us"] + record["others_us"] for number, record in shoal.items()}
+    yield ""
+    yield f"| | CPU µs a request | ratio to haproxy in the round | ratio to envoy in the round | cores for {DESIGN_RATE:,} requests/s |"
+    yield "|---|---|---|---|---|"
+    for name, of_name in times.items():
+        bases = [times.get(base, {}) for base in ("haproxy", "envoy")]
+        ratios = [spread([time / base[number] for number, time in of_name.items() if number in base], 2) for base in bases]
+        cores = spread([time * DESIGN_RATE / 1e6 for time in of_name.values()], 1)
+        yield "| " + " | ".join([name, spread(list(of_name.values()), 1), *ratios, cores]) + " |"
+
+
+def added_latency(records):
+    """A round in which the base adds more than the bound says something about the machine, and nothing about a proxy."""
+    records = [record for record in records if "origin_p99" in record]
+    if not records:
+        return
+    peers = by_peer_and_round(records)
+    added = {peer: {number: r["p99"] - r["origin_p99"] for number, r in of_peer.items()} for peer, of_peer in peers.items()}
+    calm = [number for number, more in added.get(BASE, {}).items() if more <= ADDED_P99_MAX_US]
+    direct = {record["round"]: record["origin_p99"] for record in records}
+    yield from ["", f"The origin alone has a p99 of {spread(list(direct.values()), 0)} µs."]
+    yield f"In {len(calm)} of {len(direct)} rounds {BASE} adds at most {ADDED_P99_MAX_US:,} µs to it: these are the calm rounds."
+    yield ""
+    yield f"| peer | µs added to the p99, all rounds | in calm rounds | calm rounds with at most {ADDED_P99_MAX_US:,} µs | by round |"
+    yield "|---|---|---|---|---|"
+    for peer, of_peer in added.items():
+        in_calm = [of_peer[number] for number in calm if number in of_peer]
+        kept = f"{sum(more <= ADDED_P99_MAX_US for more in in_calm)} of {len(calm)}"
+        each = ", ".join(str(of_peer.get(number, "–")) for number in sorted(direct))
+        yield "| " + " | ".join([peer, spread(list(of_peer.values()), 0), spread(in_calm, 0), kept, each]) + " |"
 
 
 def busy_seconds(record):

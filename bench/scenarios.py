@@ -5,6 +5,9 @@ from dataclasses import dataclass
 ROUTES = 100
 KEYS = 10_000
 TENANT = "acme"
+ISSUER, AUDIENCE = "https://login.bench.local", "bench"
+# Requests a second that the design is made for.
+DESIGN_RATE = 105_000
 
 
 @dataclass(frozen=True)
@@ -22,6 +25,10 @@ class Scenario:
     traced: str = ""
     # The origin allows caches to store its answer, and every measured request is a hit.
     cached: bool = False
+    # The requests of callers.py: each has an RS256 token, by whose subject the limit counts, and answers have 2 KiB.
+    tokens: bool = False
+    # How many nodes shoal's cluster has. One of them gets the load.
+    nodes: int = 1
     # Full TLS handshakes are measured too.
     handshakes: bool = False
     # Paths that are measured one after the other, each with its number of connections.
@@ -33,6 +40,8 @@ class Scenario:
     def path(self):
         if self.cached:
             return "/cached"
+        if self.tokens:
+            return "/svc{}/2k"
         return "/svc{}/item" if self.routes else "/"
 
     def headers(self):
@@ -61,5 +70,16 @@ SCENARIOS = {
         ),
         Scenario("s8", "answers of 64 KiB and of 1 MiB", paths=(("/64k", 16), ("/1m", 8)), rate=False),
         Scenario("s9", "hits of a cache, 1 KiB", cached=True),
+        Scenario(
+            "s10",
+            f"the design's load: s7n with RS256 tokens of {KEYS:,} callers, a cluster of three, 1 % traced, 20 % POST, 2 KiB",
+            tls=True,
+            routes=ROUTES,
+            limit=True,
+            watched=True,
+            traced="1%",
+            tokens=True,
+            nodes=3,
+        ),
     )
 }

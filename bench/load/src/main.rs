@@ -6,9 +6,11 @@
 //! sent meanwhile, and not only for those that a stalled connection happened to carry.
 //!
 //! One thread, HTTP/1.1. The last line of standard output is the result, as a JSON object.
+//! It also signs the tokens of its callers.
 
 mod answer;
 mod connection;
+mod signing;
 
 use connection::{Connection, Progress, Target};
 use rustix::{
@@ -32,7 +34,9 @@ const USAGE: &str = "usage: load MODE --to ADDRESS [OPTION VALUE]...
   handshakes  --seconds S --connections C             a full TLS handshake for every request
   idle        --connections C --seconds S             one request on each, then held; ends early when stdin closes
   count       --requests N --connections C            closed loop, exactly N requests
-requests: --path P (`{}` becomes a number of five digits) --paths N --keys N (x-api-key) --header 'NAME: VALUE' --tls yes";
+requests: --path P (`{}` becomes a number of five digits) --paths N --keys N (x-api-key) --header 'NAME: VALUE' --tls yes
+          or --from FILE, which has whole requests with a zero byte after each
+       load sign KEY                                  the RS256 signature of each line of stdin, in hexadecimal";
 
 /// How long answers are waited for once the last request is due.
 const GRACE: Duration = Duration::from_secs(2);
@@ -41,6 +45,11 @@ const GRACE: Duration = Duration::from_secs(2);
 const OPENING_MAX: usize = 64;
 
 fn main() -> ExitCode {
+    if let [mode, key] = &std::env::args().skip(1).collect::<Vec<_>>()[..]
+        && mode == "sign"
+    {
+        return signing::sign_lines(key).inspect_err(|error| eprintln!("{key}: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     let options = match Options::parse(std::env::args().skip(1)) {
         Ok(options) => options,
         Err(wrong) => {
@@ -87,6 +96,8 @@ struct Options {
     paths: usize,
     keys: usize,
     headers: String,
+    /// Whole requests, in place of those that the other options describe.
+    from: Option<String>,
     tls: bool,
 }
 
@@ -110,6 +121,7 @@ impl Options {
             paths: 1,
             keys: 0,
             headers: String::new(),
+            from: None,
             tls: mode == Mode::Handshakes,
         };
         while let Some(name) = arguments.next() {
@@ -125,6 +137,7 @@ impl Options {
                 "--paths" => options.paths = number(&value)?.max(1),
                 "--keys" => options.keys = number(&value)?,
                 "--header" => options.headers.push_str(&format!("{value}\r\n")),
+                "--from" => options.from = Some(value),
                 "--tls" => options.tls = value == "yes",
                 _ => return Err(format!("no option {name}")),
             }
@@ -147,6 +160,11 @@ impl Options {
         };
         (0..self.paths.max(self.keys).max(1)).map(one).collect()
     }
+}
+
+fn read_requests(file: &str) -> io::Result<Vec<Vec<u8>>> {
+    let requests: Vec<_> = std::fs::read(file)?.split(|byte| *byte == 0).filter(|one| !one.is_empty()).map(<[u8]>::to_vec).collect();
+    if requests.is_empty() { Err(io::Error::other(format!("{file} has no request"))) } else { Ok(requests) }
 }
 
 /// What came of the requests.
@@ -201,7 +219,7 @@ impl Load {
     fn new(options: &Options) -> io::Result<Self> {
         Ok(Self {
             target: Target::new(options.to, options.tls)?,
-            requests: options.written(),
+            requests: options.from.as_deref().map_or_else(|| Ok(options.written()), read_requests)?,
             sent: 0,
             poll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             ready: Vec::with_capacity(512),

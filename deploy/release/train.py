@@ -20,7 +20,7 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -41,6 +41,44 @@ LIST = TEXT[: TEXT.index(b"}", 3_000) + 1] + b"]"
 """The start of TEXT, as whole JSON."""
 ORDER = b"\x0a\x06order1\x10\xb9\x60\x1a\x06\x08\x80\xe2\xcf\xaa\x06"
 """An `Order` of examples/orders.proto."""
+CLIENTS = 24
+"""With an API key each, and as many with an RS256 token."""
+DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+END_STREAM, END_HEADERS, ACK = 1, 4, 1
+STREAMS, BURSTS = 32, 8
+"""A connection of HTTP/2 has so many requests at once, so many times."""
+
+SIGNED = """
+[auth.signed]
+type       = "jwt"
+issuer     = "training"
+audiences  = "shop"
+public_key = "issuer.pem"
+
+[limit.client]
+rate  = "100000/s"
+burst = 100000
+key   = "client"
+
+[limit.places]
+concurrent = 1000
+key        = "client"
+
+[[route]]
+match   = "/signed/**"
+service = "shop"
+auth    = "signed"
+limit   = "client"
+request = { set = { x-user = "{claim.sub}" } }
+
+[[route]]
+match   = "/personal/**"
+service = "shop"
+auth    = ["signed", "keys"]
+limit   = ["client", "places"]
+cache   = { ttl = "1m", per = "client" }
+"""
+"""The rest of training.toml: callers with tokens of an issuer, under limits that a cluster counts together."""
 
 
 @dataclass(frozen=True)
@@ -68,6 +106,10 @@ KINDS = [
     Kind(10, "GET /scarce/items", statuses=(200, 429)),
     Kind(50, "GET /keys/items", "X-Api-Key: {key}\r\n"),
     Kind(50, "GET /tokens/items", "Authorization: Bearer {token}\r\n"),
+    Kind(120, "GET /signed/items/{number}", "Authorization: Bearer {signed}\r\n"),
+    Kind(30, "POST /signed/items", "Authorization: Bearer {signed}\r\nContent-Type: application/json\r\n", TEXT[:1_800]),
+    Kind(15, "GET /personal/items", "Authorization: Bearer {signed}\r\n"),
+    Kind(15, "GET /personal/items", "X-Api-Key: {key}\r\n"),
     Kind(2, "GET /tokens/items", statuses=(401,)),
     Kind(10, "GET /compressed/items"),
     Kind(1, "GET /compressed/large"),
@@ -129,13 +171,14 @@ class Node:
         self.program, self.folder, self.name = program, folder, name
         self.file = folder / f"{name}.toml"
         self.secret = (folder / "secret").read_text()
+        self.signed = (folder / "tokens").read_text().split()
         self.ports = free_ports("admin", "plain", "secure", "inner", "inner_secure", "peer")
 
     def configure(self, first: "Node", **values: object) -> None:
         """Nodes of a cluster have the same services, so all send their requests by HTTP/2 to the first."""
         inner = {f"first_{name}": first.ports[name] for name in ("inner", "inner_secure")}
         template = string.Template((HERE / "training.toml").read_text())
-        self.file.write_text(template.substitute(values, name=self.name, **self.ports, **inner))
+        self.file.write_text(template.substitute(values, name=self.name, **self.ports, **inner) + SIGNED)
 
     def command(self, *arguments: str) -> str:
         done = subprocess.run([self.program, *arguments, "-c", self.file], check=False, capture_output=True, text=True)
@@ -177,16 +220,16 @@ class Node:
         return False
 
 
-def token(secret: str, subject: int) -> str:
+def token(algorithm: str, sign: Callable[[bytes], bytes], subject: int) -> str:
     def encoded(part: bytes) -> str:
         return base64.urlsafe_b64encode(part).decode().rstrip("=")
 
     claims = {"iss": "training", "aud": "shop", "sub": f"user-{subject}", "exp": int(time.time()) + 3600}
-    signed = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, claims))
-    return f"{signed}.{encoded(hmac.digest(secret.encode(), signed.encode(), 'sha256'))}"
+    signed = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": algorithm, "typ": "JWT"}, claims))
+    return f"{signed}.{encoded(sign(signed.encode()))}"
 
 
-async def call(node: Node, caller: int, requests: int, key: str) -> None:
+async def call(node: Node, caller: int, requests: int, keys: list[str]) -> None:
     """One caller's requests, one after the other. It opens a new connection for every hundred, and every third one has TLS."""
     draw = random.Random(caller)
     trust = ssl.create_default_context(cafile=node.folder / "cert.pem")
@@ -194,7 +237,12 @@ async def call(node: Node, caller: int, requests: int, key: str) -> None:
         is_secure = (caller + connection) % 3 == 0
         port = node.ports["secure" if is_secure else "plain"]
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trust if is_secure else None)
-        values = {"key": key, "token": token(node.secret, draw.randrange(1_000)), "coding": draw.choice(["gzip", "gzip, br", "gzip, br, zstd"])}
+        values = {
+            "key": draw.choice(keys),
+            "token": token("HS256", lambda text: hmac.digest(node.secret.encode(), text, "sha256"), draw.randrange(1_000)),
+            "signed": draw.choice(node.signed),
+            "coding": draw.choice(["gzip", "gzip, br", "gzip, br, zstd"]),
+        }
         host = draw.choice(["127.0.0.1", f"127.0.0.1:{port}"] if is_secure else ["api.example.com", f"localhost:{port}"])
         usual = draw.choice([BROWSER, PROGRAM, PROGRAM])
         with contextlib.closing(writer):
@@ -208,18 +256,83 @@ async def call(node: Node, caller: int, requests: int, key: str) -> None:
                 await read_body(reader, response)
 
 
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+    return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+
+def field(first: int, value: str) -> bytes:
+    """A header of HPACK (RFC 7541): the byte that names it, and a value of less than 16 KiB."""
+    rest = len(value) - 127
+    length = [len(value)] if rest < 0 else [127, rest] if rest < 128 else [127, rest % 128 + 128, rest // 128]
+    return bytes([first, *length]) + value.encode()
+
+
+async def read_streams(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, paths: dict[int, str]) -> None:
+    """Until all these streams have ended, each with status 200."""
+    answered = set()
+    while paths:
+        head = await reader.readexactly(9)
+        kind, flags, stream = head[3], head[4], int.from_bytes(head[5:])
+        payload = await reader.readexactly(int.from_bytes(head[:3]))
+        if kind in (SETTINGS, PING) and not flags & ACK:
+            writer.write(frame(kind, ACK, 0, payload if kind == PING else b""))
+        # The status comes first, and 200 is one byte of the static table.
+        is_other_status = kind == HEADERS and stream not in answered and payload[0] != 0x88
+        if is_other_status or kind == GOAWAY or (kind == RST_STREAM and stream in paths):
+            sys.exit(f"train.py: {paths.get(stream, 'a connection')} should get 200 by HTTP/2, and got frame {kind}: {payload!r}")
+        if kind in (HEADERS, DATA):
+            answered.add(stream)
+            if flags & END_STREAM:
+                del paths[stream]
+
+
+async def call_with_streams(node: Node, caller: int) -> None:
+    """One connection of HTTP/2 whose requests arrive together, as those of a browser or a load balancer do. Every second one has TLS."""
+    draw, is_secure = random.Random(caller), caller % 2 == 1
+    trust = ssl.create_default_context(cafile=node.folder / "cert.pem")
+    trust.set_alpn_protocols(["h2"])
+    reader, writer = await asyncio.open_connection("127.0.0.1", node.ports["secure" if is_secure else "plain"], ssl=trust if is_secure else None)
+    # :authority, user-agent and accept enter the dynamic table with the first request, and later ones name their places.
+    usual = field(0x41, "127.0.0.1") + field(0x7A, "curl/8.5.0") + field(0x53, "*/*")
+    bearer, body, window = field(0x57, f"Bearer {draw.choice(node.signed)}"), TEXT[:1_800], (2**30).to_bytes(4)
+    with contextlib.closing(writer):
+        writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0) + frame(WINDOW_UPDATE, 0, 0, window))
+        for burst in range(BURSTS):
+            paths, frames = {}, b""
+            for number in range(STREAMS):
+                stream = 2 * (burst * STREAMS + number) + 1
+                # All bodies together fit into the first window of 65,535 bytes, so none has to wait.
+                is_post = number % 8 == 7
+                is_signed = stream == 1 or draw.random() < 0.3
+                path = f"/{'signed' if is_signed else 'plain'}/items/{draw.randrange(5_000)}"
+                paths[stream] = path if is_signed or is_post or draw.random() < 0.8 else "/cached/items"
+                block = bytes([0x83 if is_post else 0x82, 0x87 if is_secure else 0x86]) + field(0x04, paths[stream])
+                block += usual + bearer if stream == 1 else b"\xc1\xc0\xbf" + b"\xbe" * is_signed
+                if is_post:
+                    block += b"\x0f" + field(0x0D, str(len(body)))
+                    frames += frame(HEADERS, END_HEADERS, stream, block) + frame(DATA, END_STREAM, stream, body)
+                else:
+                    frames += frame(HEADERS, END_HEADERS | END_STREAM, stream, block)
+            writer.write(frames)
+            await read_streams(reader, writer, paths)
+
+
 async def send_traffic(node: Node, endpoints: list[int], requests: int) -> None:
-    key = json.loads(node.admin("/v1/apikeys", {"client": f"partner-{node.name}"}))["key"]
+    keys = [json.loads(node.admin("/v1/apikeys", {"client": f"partner-{node.name}-{number}"}))["key"] for number in range(CLIENTS)]
     servers = [await asyncio.start_server(respond, "127.0.0.1", port) for port in endpoints]
     try:
         async with asyncio.timeout(TIMEOUT):
             # A single caller leaves the node idle between requests, and many keep it busy.
-            await call(node, CONNECTIONS, requests // 2, key)
-            await asyncio.gather(*(call(node, caller, requests // 2 // CONNECTIONS, key) for caller in range(CONNECTIONS)))
+            await call(node, CONNECTIONS, requests // 2, keys)
+            await asyncio.gather(*(call(node, caller, requests // 2 // CONNECTIONS, keys) for caller in range(CONNECTIONS)))
+            # A quarter as many again by HTTP/2, on two connections at a time.
+            for pair in range(max(1, requests // 8 // (STREAMS * BURSTS))):
+                await asyncio.gather(call_with_streams(node, 2 * pair), call_with_streams(node, 2 * pair + 1))
     finally:
         for server in servers:
             server.close()
     node.admin("/metrics")
+    node.admin("/v1/usage")
 
 
 def prepare(folder: Path) -> None:
@@ -230,13 +343,22 @@ def prepare(folder: Path) -> None:
     extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"
     subprocess.run(f"{certificate} {extensions}".split(), cwd=folder, check=True, capture_output=True)
 
+    def openssl(arguments: str, given: bytes = b"") -> bytes:
+        return subprocess.run(["openssl", *arguments.split()], input=given, cwd=folder, check=True, capture_output=True).stdout
+
+    openssl("genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:2048 -out issuer.key")
+    openssl("rsa -in issuer.key -pubout -out issuer.pem")
+    tokens = [token("RS256", lambda text: openssl("dgst -sha256 -sign issuer.key", text), subject) for subject in range(CLIENTS)]
+    (folder / "tokens").write_text("\n".join(tokens))
+
 
 def train(program: str, folder: Path, requests: int) -> None:
     endpoints = free_ports("endpoint", "second_endpoint")
     ports = list(endpoints.values())
     silent, logged = 'access_log = { to = "off" }', 'access_log = { to = "stdout" }'
     traced = f'{logged}\notlp = {{ endpoint = "http://127.0.0.1:{ports[0]}", sample = "10%" }}'
-    for name, workers, telemetry in (("silent", 1, silent), ("logged", 1, logged), ("traced", 2, traced)):
+    sampled = traced.replace("10%", "1%")
+    for name, workers, telemetry in (("silent", 1, silent), ("logged", 1, sampled), ("traced", 2, traced)):
         node = Node(program, folder, name)
         node.configure(node, workers=workers, telemetry=telemetry, cluster="", **endpoints)
         with node.running():

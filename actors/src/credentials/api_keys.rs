@@ -270,8 +270,10 @@ impl ApiKeyRegistry {
 
     /// Tells `latest` the minute in which each key was last used here, or 0, and keeps what it returns as the last use anywhere.
     pub fn exchange_last_uses(&self, mut latest: impl FnMut(ApiKeyId, u32) -> u32) {
-        for key in self.all() {
-            key.used_anywhere.store(latest(key.id, key.used.load(Relaxed)), Relaxed);
+        for shard in &self.shards {
+            for (_, key) in shard.load().iter() {
+                key.used_anywhere.store(latest(key.id, key.used.load(Relaxed)), Relaxed);
+            }
         }
     }
 

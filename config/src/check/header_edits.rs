@@ -31,10 +31,15 @@ pub(super) fn header_edits(
         r.problems.warning(codes::NO_EFFECT, name.at, message).help("name each header");
     }
     HeaderEdits {
-        remove: remove.iter().filter_map(|name| editable(name, r)).collect(),
-        set: set.0.iter().filter_map(|(name, value)| edit(name, value, path, r)).collect(),
-        add: add.0.iter().filter_map(|(name, value)| edit(name, value, path, r)).collect(),
+        remove: fitted(remove.iter().filter_map(|name| editable(name, r))),
+        set: fitted(set.0.iter().filter_map(|(name, value)| edit(name, value, path, r))),
+        add: fitted(add.0.iter().filter_map(|(name, value)| edit(name, value, path, r))),
     }
+}
+
+/// Collects without spare capacity, which every route would keep.
+fn fitted<T>(items: impl Iterator<Item = T>) -> Vec<T> {
+    items.collect::<Box<[T]>>().into_vec()
 }
 
 /// Placeholders work only in values written in the file. Values from the environment or other files may be secret and are used unchanged.

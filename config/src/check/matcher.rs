@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Option<(RouteMatcher, Span)> {
     let errors = r.problems.errors();
     report_case_duplicates(&table.headers, r);
-    let mut headers = Vec::new();
+    let mut headers = Vec::with_capacity(table.headers.0.len());
     for (name, wanted) in &table.headers.0 {
         match r.header_names.parse(name) {
             Ok(header) if header == http::header::HOST => {

@@ -273,7 +273,7 @@ fn split(
     } else if valid && written.iter().all(|part| part.weight.0 == 0) {
         r.problems.error(codes::NO_WEIGHT, written.at, "all weights of this split are 0").help("give one of them a weight");
     }
-    let mut split = Vec::new();
+    let mut split = Vec::with_capacity(written.len());
     let mut complete = valid;
     let mut seen: HashMap<&str, Span> = HashMap::new();
     for part in written.iter() {

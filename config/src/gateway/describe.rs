@@ -64,29 +64,28 @@ impl GatewayConfig {
     /// Settings of the node itself, its listeners and its admin API are left out. Whitespace, comments, order, files, and defaults that are
     /// written out do not change the hash.
     pub(crate) fn hash_shared_parts(&self) -> Revision {
-        let sorted = |parts: Vec<Value>| -> Value {
-            let mut parts: Vec<String> = parts
-                .into_iter()
-                .map(|mut part| {
-                    remove_locations(&mut part);
-                    part.to_string()
-                })
-                .collect();
+        // One after the other: as a tree, the description of a route takes many times the memory of the route.
+        fn sorted(parts: impl Iterator<Item = Value>) -> Value {
+            let text = |mut part: Value| {
+                remove_locations(&mut part);
+                part.to_string()
+            };
+            let mut parts: Vec<String> = parts.map(text).collect();
             parts.sort_unstable();
             parts.into()
-        };
+        }
         let mut common = json!({
-            "services": sorted(self.services.iter().map(|service| without_environment(json!(service))).collect()),
-            "limits": sorted(self.limits.iter().map(|limit| json!(limit)).collect()),
-            "auth": sorted(self.providers.iter().map(|provider| json!(provider)).collect()),
-            "routes": sorted(self.routes.iter().map(|route| route.describe()).collect()),
+            "services": sorted(self.services.iter().map(|service| without_environment(json!(service)))),
+            "limits": sorted(self.limits.iter().map(|limit| json!(limit))),
+            "auth": sorted(self.providers.iter().map(|provider| json!(provider))),
+            "routes": sorted(self.routes.iter().map(|route| route.describe())),
         });
         // Nodes of earlier versions compute the same hash as long as nothing about it is set.
         if self.tokens != TokensConfig::default() {
             common["tokens"] = json!(self.tokens);
         }
         if !self.queues.is_empty() {
-            common["queues"] = sorted(self.queues.iter().map(|queue| json!(queue.config)).collect());
+            common["queues"] = sorted(self.queues.iter().map(|queue| json!(queue.config)));
         }
         if let Some(errors) = self.routes.default_errors() {
             common["errors"] = json!(errors);

@@ -6,7 +6,7 @@ mod http1;
 
 use self::http1::Http1Guard;
 use super::frames::{self, FrameVerdict, InboundFrames, OutboundFrames};
-use crate::{live::pressure::NodePressure, request::connection_timer::ConnectionTimer};
+use crate::{live::pressure::NodePressure, protocol::http2::GatheredWrites, request::connection_timer::ConnectionTimer};
 use cluster::BoxStream;
 use std::{
     future::Future,
@@ -100,6 +100,13 @@ impl GuardedStream {
     pub(super) fn guard_frames(&mut self, control_frames: u32) {
         self.frames =
             Some(Box::new(FrameGuard { inbound: InboundFrames::new(control_frames), outbound: OutboundFrames::default(), completed: 0 }));
+    }
+
+    /// From now on, small writes leave only when the returned handle sends them.
+    pub(super) fn gather_writes(mut self) -> (Self, GatheredWrites) {
+        let writes = GatheredWrites::new(self.io);
+        self.io = Box::new(writes.clone());
+        (self, writes)
     }
 
     /// The bytes that were read so far. The codec will read them again.

@@ -7,11 +7,11 @@ use super::{
 use crate::{
     protocol::{
         head_checks::ExtendedConnect,
-        http2::{self, BodyReceiver, BodySender, FlowControlWindows, ReceivedBody, declared_length},
+        http2::{self, BodyReceiver, BodySender, FlowControlWindows, GatheredWrites, ReceivedBody, declared_length},
         incoming_body::{IncomingBody, InterimResponses, TrailerCheck as _},
     },
     request::{self, connection::ConnectionContext},
-    telemetry::{metrics::ConnectionEnd, unreadable_requests::UnreadableCause},
+    telemetry::{metrics::ConnectionEnd, request_id::X_REQUEST_ID, unreadable_requests::UnreadableCause},
 };
 use bytes::Bytes;
 use h2::{
@@ -55,6 +55,7 @@ const REFUSED: UnreadableCause = UnreadableCause {
 pub(super) async fn serve(mut io: GuardedStream, caller: Arc<ConnectionContext>) -> Result<(), ConnectionEnd> {
     let bounds = caller.settings.listener.bounds;
     io.guard_frames(bounds.h2_control_frames);
+    let (io, writes) = io.gather_writes();
     let mut builder = h2::server::Builder::new();
     builder
         .max_concurrent_streams(bounds.h2_streams)
@@ -67,6 +68,7 @@ pub(super) async fn serve(mut io: GuardedStream, caller: Arc<ConnectionContext>)
         state: DownstreamH2State::Handshaking(builder.handshake(io)),
         bodies: BodyReceiver::new(caller.environment.world.clone(), STREAM_WINDOW),
         windows: FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, caller.environment.windows.clone()),
+        writes,
         shutdown_requested: false,
         caller: caller.clone(),
     };
@@ -77,6 +79,7 @@ struct DownstreamH2 {
     state: DownstreamH2State,
     bodies: Arc<BodyReceiver>,
     windows: FlowControlWindows,
+    writes: GatheredWrites,
     /// Whether a shutdown was requested during the handshake.
     shutdown_requested: bool,
     caller: Arc<ConnectionContext>,
@@ -95,6 +98,12 @@ impl DrivenConnection for DownstreamH2 {
         let ended = self.poll_streams(cx);
         for _ in 0..self.caller.timer.take_refused_streams() {
             self.caller.environment.log_unread(self.caller.address.ip(), REFUSED, None);
+        }
+        // Also after an error, for its GOAWAY.
+        match self.writes.poll_send(cx) {
+            Poll::Pending => self.caller.timer.write_blocked(),
+            Poll::Ready(Err(_)) if ended.is_pending() => return Poll::Ready(Err(ConnectionEnd::Broken)),
+            Poll::Ready(_) => {}
         }
         ended.map_err(|error| match error {
             _ if self.caller.timer.is_flooded() => ConnectionEnd::Flood,
@@ -205,6 +214,10 @@ async fn answer(
     http2::remove_connection_headers(&mut head.headers);
     if !head.headers.contains_key(header::DATE) {
         head.headers.insert(header::DATE, date(caller.environment.world.wall_time()));
+    }
+    // An id never comes again. Marked like this, it takes no place in the compression table and evicts no other field.
+    if let Some(id) = head.headers.get_mut(&X_REQUEST_ID) {
+        id.set_sensitive(true);
     }
     if body.is_end_stream() {
         if respond.send_response(Response::from_parts(head, ()), true).is_err() {

@@ -4,11 +4,13 @@
 mod body_receiver;
 mod body_sender;
 mod flow_control;
+mod gathered_writes;
 mod read_brake;
 
 pub(crate) use body_receiver::{BodyReceiver, ReceivedBody};
 pub(crate) use body_sender::{BodySender, SendError};
 pub(crate) use flow_control::{FlowControlWindows, WindowBudget};
+pub(crate) use gathered_writes::GatheredWrites;
 pub(crate) use read_brake::ReadBrake;
 
 use crate::protocol::header_map::remove_all;

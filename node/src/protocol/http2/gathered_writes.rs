@@ -1,0 +1,171 @@
+//! Joins the frames of several streams into one write.
+//!
+//! The codec writes and flushes after each DATA frame, which costs a system call and a TLS record for each small response. Here its flushes
+//! wait until it has been polled to its end.
+
+use cluster::BoxStream;
+use std::{
+    io,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll, ready},
+};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The most bytes that wait. They take memory only until they are sent.
+const GATHERED_MAX: usize = 32 * 1024;
+
+/// A larger write is not copied.
+const PIECE_MAX: usize = 8 * 1024;
+
+/// The codec has one clone, and whatever polls the codec has another for [`GatheredWrites::poll_send`]. Both are in the same task.
+#[derive(Clone)]
+pub(crate) struct GatheredWrites(Arc<Mutex<Gathered>>);
+
+struct Gathered {
+    io: BoxStream,
+    bytes: Vec<u8>,
+    written: usize,
+    /// Whether `io` was written to since its last flush.
+    is_unflushed: bool,
+    /// Whether `io` has had no room. Nothing is gathered then, so that the codec notices a caller that does not read.
+    is_blocked: bool,
+}
+
+impl GatheredWrites {
+    pub(crate) fn new(io: BoxStream) -> Self {
+        Self(Arc::new(Mutex::new(Gathered { io, bytes: Vec::new(), written: 0, is_unflushed: false, is_blocked: false })))
+    }
+
+    /// Has to be called after each poll of the codec.
+    pub(crate) fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.lock().poll_send(cx)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Gathered> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Gathered {
+    fn poll_write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.written < self.bytes.len() {
+            (self.is_unflushed, self.is_blocked) = (true, true);
+            match ready!(Pin::new(&mut self.io).poll_write(cx, &self.bytes[self.written..]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => self.written += count,
+            }
+        }
+        (self.bytes, self.written, self.is_blocked) = (Vec::new(), 0, false);
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_write_out(cx))?;
+        if self.is_unflushed {
+            let flushed = Pin::new(&mut self.io).poll_flush(cx)?;
+            (self.is_unflushed, self.is_blocked) = (flushed.is_pending(), flushed.is_pending());
+            ready!(flushed);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for GatheredWrites {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.lock().io).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for GatheredWrites {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        let (mut this, total) = (self.lock(), bufs.iter().map(|buf| buf.len()).sum::<usize>());
+        if this.is_blocked {
+            ready!(this.poll_send(cx))?;
+        }
+        if total > PIECE_MAX || this.bytes.len() + total > GATHERED_MAX {
+            ready!(this.poll_write_out(cx))?;
+        }
+        if total > PIECE_MAX {
+            let written = Pin::new(&mut this.io).poll_write_vectored(cx, bufs);
+            (this.is_unflushed, this.is_blocked) = (true, written.is_pending());
+            return written;
+        }
+        // Most batches are one response or many, so it grows at most once.
+        let room = if this.bytes.is_empty() { total } else { GATHERED_MAX - this.bytes.len() };
+        this.bytes.reserve_exact(room);
+        bufs.iter().for_each(|buf| this.bytes.extend_from_slice(buf));
+        Poll::Ready(Ok(total))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut this = self.lock();
+        if this.is_blocked { this.poll_send(cx) } else { Poll::Ready(Ok(())) }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut this = self.lock();
+        ready!(this.poll_send(cx))?;
+        Pin::new(&mut this.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::task::Waker;
+    use tokio::io::{DuplexStream, duplex};
+
+    fn received(far: &mut DuplexStream, most: usize) -> Vec<u8> {
+        let mut room = vec![0; most];
+        let mut buf = ReadBuf::new(&mut room);
+        let _ = Pin::new(far).poll_read(&mut Context::from_waker(Waker::noop()), &mut buf);
+        buf.filled().to_vec()
+    }
+
+    #[test]
+    fn small_writes_leave_together_and_a_reader_without_room_stops_the_writer() {
+        let ((near, mut far), cx) = (duplex(4), &mut Context::from_waker(Waker::noop()));
+        let mut writes = GatheredWrites::new(Box::new(near));
+        for piece in [b"abc", b"def"] {
+            assert!(Pin::new(&mut writes).poll_write(cx, piece).is_ready() && Pin::new(&mut writes).poll_flush(cx).is_ready());
+        }
+        assert_eq!(received(&mut far, 9), b"");
+        assert!(writes.poll_send(cx).is_pending());
+        assert!(Pin::new(&mut writes).poll_write(cx, b"g").is_pending() && Pin::new(&mut writes).poll_flush(cx).is_pending());
+        assert_eq!(received(&mut far, 9), b"abcd");
+        assert!(Pin::new(&mut writes).poll_shutdown(cx).is_ready());
+        assert_eq!(received(&mut far, 9), b"ef");
+    }
+
+    proptest! {
+        #[test]
+        fn all_bytes_arrive_in_order_and_few_wait(steps in prop::collection::vec((1..2 * PIECE_MAX, 0..PIECE_MAX, any::<bool>()), 1..40)) {
+            let ((near, mut far), cx) = (duplex(20_000), &mut Context::from_waker(Waker::noop()));
+            let (mut writes, mut sent, mut arrived) = (GatheredWrites::new(Box::new(near)), Vec::new(), Vec::new());
+            for (number, (length, read, sends)) in (0_u8..).zip(steps) {
+                if let Poll::Ready(Ok(count)) = Pin::new(&mut writes).poll_write(cx, &vec![number; length]) {
+                    sent.resize(sent.len() + count, number);
+                }
+                let _ = sends.then(|| writes.poll_send(cx));
+                prop_assert!(writes.lock().bytes.capacity() <= GATHERED_MAX);
+                arrived.extend(received(&mut far, read));
+            }
+            for _ in 0..3 {
+                arrived.extend(received(&mut far, 20_000));
+                let _ = writes.poll_send(cx);
+            }
+            arrived.extend(received(&mut far, 20_000));
+            prop_assert!(arrived == sent);
+        }
+    }
+}

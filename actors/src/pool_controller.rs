@@ -12,12 +12,17 @@ mod actor;
 
 pub use self::actor::{ConnectionPool, PoolCommand, child};
 
+use crate::service::REST_AFTER;
 use cluster::backoff::backoff;
 use config::PoolPolicy;
 use std::time::{Duration, Instant};
 
 /// Time between two observations.
 pub const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A pool that has had no request and no connection for [`REST_AFTER`], and needs none, is observed only so often. The node tells its actor of the first
+/// request, so that thousands of unused endpoints cost next to nothing.
+const RESTING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Most connections that are opened in advance after one observation, so that an endpoint which has just started is not
 /// overloaded.
@@ -55,6 +60,8 @@ pub struct PoolObservation {
     pub streams: usize,
     /// Idle connections that turned out to be dead when a request used them. Only grows.
     pub lost: u64,
+    /// Requests that were sent to the endpoint, whatever their outcome. Only grows.
+    pub requests: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -122,6 +129,8 @@ pub struct PoolController {
     phase: PoolPhase,
     observation: PoolObservation,
     observed_at: Instant,
+    /// Since when no observation has found a request, a connection or a need for one.
+    unused_since: Option<Instant>,
     /// The highest number of requests at the same time, decaying.
     peak: f64,
     /// Connections being opened in advance, and when the last of them was requested.
@@ -140,6 +149,7 @@ impl PoolController {
             phase: PoolPhase::Serving,
             observation: PoolObservation::default(),
             observed_at: now.checked_sub(OBSERVE_INTERVAL).unwrap_or(now),
+            unused_since: None,
             peak: 0.0,
             opening: 0,
             requested_at: now,
@@ -152,12 +162,15 @@ impl PoolController {
     /// Takes an observation and decides what to do.
     pub fn observe(&mut self, observation: PoolObservation, now: Instant) {
         let lost = observation.lost.saturating_sub(self.observation.lost);
+        let has_no_requests = observation.requests == self.observation.requests;
         self.update_peak(observation, now);
         self.observation = observation;
         self.observed_at = now;
         if now.saturating_duration_since(self.requested_at) >= OPENING_MAX {
             self.opening = 0;
         }
+        let is_unused = has_no_requests && observation.open + observation.waiting + self.opening + self.target() == 0;
+        self.unused_since = is_unused.then(|| self.unused_since.unwrap_or(now));
         match self.phase {
             PoolPhase::Serving => {
                 self.reap(lost);
@@ -193,10 +206,18 @@ impl PoolController {
         }
     }
 
+    /// The pool may be used again, so it is observed at the usual interval.
+    pub fn end_rest(&mut self) {
+        self.unused_since = None;
+    }
+
     /// When the next observation is due.
     pub fn deadline(&self) -> Option<Instant> {
         let next_observation = self.observed_at + OBSERVE_INTERVAL;
         match self.phase {
+            PoolPhase::Serving if self.unused_since.is_some_and(|since| since + REST_AFTER <= self.observed_at) => {
+                Some(self.observed_at + RESTING_INTERVAL)
+            }
             PoolPhase::Serving => Some(next_observation),
             // There is an observation exactly at the end of the drain time, and then at the usual interval.
             PoolPhase::Draining { until } if self.observed_at < until => Some(next_observation.min(until)),

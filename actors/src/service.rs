@@ -20,7 +20,7 @@ mod service_state;
 mod verdict;
 
 pub use self::{
-    actor::{ServiceCommand, ServiceEnvironment, child},
+    actor::{REST_AFTER, ServiceCommand, ServiceEnvironment, child},
     balancer::{Balancer, BalancerTarget, EndpointRank, LEVELS_MAX, LevelAllocator, LevelCapacity, LevelShares, TriedEndpoints},
     breaker::{Breaker, BreakerRefusal, Permit, pick_and_admit},
     endpoint_drain::{DrainCommand, DrainError, DrainResult},

@@ -6,7 +6,7 @@ use std::{
 };
 
 /// Further threads share a slot with another one.
-pub const WORKER_SLOTS: usize = 8;
+pub const WORKER_SLOTS: usize = 16;
 
 /// A worker writes its own value; whatever needs the total reads all of them.
 #[derive(Debug, Default)]
@@ -20,6 +20,12 @@ impl<T> PerWorker<T> {
     #[inline]
     pub fn own(&self) -> &T {
         &self.0[own_slot()].0
+    }
+
+    /// The values of all other threads, beginning with the next one's, so that threads do not all turn to the same.
+    pub fn others(&self) -> impl Iterator<Item = &T> {
+        let own = own_slot();
+        (1..WORKER_SLOTS).map(move |step| &self.0[(own + step) % WORKER_SLOTS].0)
     }
 
     pub fn all(&self) -> impl Iterator<Item = &T> {

@@ -66,6 +66,11 @@ pub trait World: Send + Sync + 'static {
     /// A random number that callers cannot predict.
     fn random_u64(&self) -> u64;
 
+    /// The three that every request needs for its ids.
+    fn random_triple(&self) -> [u64; 3] {
+        [(); 3].map(|()| self.random_u64())
+    }
+
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>>;
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>>;

@@ -26,3 +26,4 @@ pub use lifecycle::startup::{StartOptions, start, start_with_options};
 pub use live::drain::ShutdownMode;
 pub use live::start_error::{StartError, StartProblem};
 pub use outbound::http_client::ProxySettings;
+pub use world::workers::WorkerSet;

@@ -134,9 +134,9 @@ fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListen
         Ok(counted) => {
             let connection = AcceptedConnection { environment: environment.clone(), listener: live.clone(), settings, peer, counted };
             if is_overloaded {
-                tokio::spawn(connection.serve_once(stream, environment.pressure.take_spare_place()));
+                environment.workers.serve(connection.serve_once(stream, environment.pressure.take_spare_place()));
             } else {
-                tokio::spawn(connection.serve(stream));
+                environment.workers.serve(connection.serve(stream));
             }
         }
         Err(refused) => live.metrics.count_refusal(refused),

@@ -5,14 +5,16 @@
 pub(crate) mod address_guard;
 mod random;
 pub(crate) mod resolve;
+mod stream;
+pub(crate) mod workers;
 
+use self::stream::RealStream;
 use cluster::{
     BoxFuture, BoxStream, Disk, DiskFile, FileStamp, Listener, WorkQueue, World,
     dns::{DnsQuery, DnsResponse},
 };
 use std::{
     io::{self, Read as _, Write as _},
-    mem::MaybeUninit,
     net::SocketAddr,
     os::{
         fd::AsRawFd,
@@ -20,14 +22,12 @@ use std::{
     },
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::{Path, PathBuf},
-    pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
     runtime::Handle,
     sync::{mpsc, oneshot},
@@ -99,7 +99,11 @@ impl World for RealWorld {
     }
 
     fn random_u64(&self) -> u64 {
-        random::random_u64()
+        random::random_numbers::<1>()[0]
+    }
+
+    fn random_triple(&self) -> [u64; 3] {
+        random::random_numbers()
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
@@ -121,7 +125,7 @@ impl World for RealWorld {
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        Box::pin(async move { Ok(Box::new(RealStream(connect_tcp(address).await?)) as BoxStream) })
+        Box::pin(async move { Ok(Box::new(RealStream::connected(connect_tcp(address).await?)) as BoxStream) })
     }
 
     fn lookup<'a>(&'a self, servers: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
@@ -226,7 +230,7 @@ impl Listener for RealListener {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(BoxStream, SocketAddr)>> {
         let (stream, peer) = std::task::ready!(self.listener.poll_accept(cx))?;
         stream.set_nodelay(true)?;
-        Poll::Ready(Ok((Box::new(RealStream(stream)), peer)))
+        Poll::Ready(Ok((Box::new(RealStream::accepted(stream)), peer)))
     }
 
     /// Linux drops the SYN of new connections. The caller sends it again after a second, and may then reach another listener at this address.
@@ -238,52 +242,6 @@ impl Listener for RealListener {
 
     fn address(&self) -> SocketAddr {
         self.address
-    }
-}
-
-/// Buffers of up to so many bytes together are copied into one before they are written.
-const JOIN_MAX: usize = 4096;
-
-/// A TCP connection. It writes a head and a small body with one plain `send`, because `writev` costs more than copying them.
-struct RealStream(TcpStream);
-
-impl AsyncRead for RealStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for RealStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().0).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        let stream = Pin::new(&mut self.get_mut().0);
-        let total: usize = bufs.iter().map(|buf| buf.len()).sum();
-        match bufs {
-            [only] => stream.poll_write(cx, only),
-            _ if total <= JOIN_MAX => {
-                // Filling the buffer with zeros would cost more than all else here.
-                let mut room = [MaybeUninit::uninit(); JOIN_MAX];
-                let mut joined = ReadBuf::uninit(&mut room);
-                bufs.iter().for_each(|buf| joined.put_slice(buf));
-                stream.poll_write(cx, joined.filled())
-            }
-            _ => stream.poll_write_vectored(cx, bufs),
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_shutdown(cx)
     }
 }
 

@@ -63,7 +63,7 @@ impl ProcessNode {
         let (folder, own, first) = (folder.join(name), ip(number), ip(number / 10 * 10 + 1));
         std::fs::create_dir_all(&folder).expect("a folder");
         let text = format!(
-            "[node]\nname = \"{name}\"\nregion = \"{region}\"\nstate_dir = {folder:?}\nworkers = 1\ndrain = {{ wait = \"1s\", bound = \"10s\" }}\n\
+            "[node]\nname = \"{name}\"\nregion = \"{region}\"\nstate_dir = {folder:?}\nworkers = 3\ndrain = {{ wait = \"1s\", bound = \"10s\" }}\n\
              [cluster]\nname = \"shop\"\nbind = \"{own}:7900\"\njoin = [\"{first}:7900\"]\n\
              [listen.main]\nbind = \"{own}:8080\"\nserve = [\"health\"]\n\
              [admin]\nbind = \"{own}:9901\"\ntoken = {{ env = \"TOKEN\" }}\n[telemetry]\naccess_log = {{ to = \"off\" }}\n{rest}"

@@ -110,4 +110,5 @@ mod journeys {
     mod versions;
     mod webhooks;
     mod websocket;
+    mod workers;
 }

@@ -12,13 +12,19 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicU32, AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
     time::{Duration, Instant},
 };
 
 /// A request that takes [`LONG_POLL`], and this many times as long as its route usually does or the service does now, is no sample.
 const OUTLIER_FACTOR: u32 = 10;
+
+/// Below this many requests a second, the rate of a service without requests is not lowered any further.
+const RATE_MIN: f64 = 1e-3;
 
 /// The low bits of a route's counter are the sum of its samples in microseconds, and the high ones their number.
 const SUM_BITS: u32 = 44;
@@ -33,6 +39,8 @@ pub struct ServiceLoad {
     routes: Mutex<BTreeMap<u64, Arc<RouteLoad>>>,
     /// Spares requests the look at `applied` in calm times.
     is_limiting: AtomicBool,
+    /// Set by requests, and cleared by a report that finds nothing. It spares ticks the counters of a service without requests.
+    is_used: AtomicBool,
     applied: ArcSwapOption<AppliedDecision>,
     history: Mutex<History>,
 }
@@ -104,6 +112,7 @@ impl ServiceLoad {
             counts: PerWorker::default(),
             routes: Mutex::default(),
             is_limiting: AtomicBool::new(false),
+            is_used: AtomicBool::new(false),
             applied: ArcSwapOption::empty(),
             history: Mutex::default(),
         })
@@ -135,6 +144,7 @@ impl ServiceLoad {
         if verdict == Verdict::Pass || verdict == Verdict::Full && !self.has_long_queue() {
             counts.passed.fetch_add(1, Relaxed);
         }
+        self.note_use();
         verdict
     }
 
@@ -171,6 +181,15 @@ impl ServiceLoad {
     #[inline]
     pub fn begin(&self) {
         self.counts.own().started.fetch_add(1, Relaxed);
+        self.note_use();
+    }
+
+    /// Only the first request after a rest writes, so that cores share the flag.
+    #[inline]
+    fn note_use(&self) {
+        if !self.is_used.load(Relaxed) {
+            self.is_used.store(true, Relaxed);
+        }
     }
 
     /// The head of its response has come, or none will.
@@ -201,6 +220,9 @@ impl ServiceLoad {
 
     /// What was counted since the last call, `span` ago. `None` if there was no request, and none is in flight.
     pub(super) fn take_report(&self, span: Duration) -> Option<LoadReport> {
+        if !self.is_used.load(Relaxed) {
+            return None;
+        }
         let mut history = lock(&self.history);
         let counters: [fn(&WorkerCounts) -> &AtomicU32; 4] = [|it| &it.started, |it| &it.ended, |it| &it.passed, |it| &it.given_up];
         let totals = counters.map(|counter| self.total(counter));
@@ -211,6 +233,11 @@ impl ServiceLoad {
         let rate = arrivals.iter().map(|(_, count)| f64::from(*count)).sum::<f64>() / span.as_secs_f64().max(0.01);
         history.rate += (rate - history.rate) / 2.0;
         if started == 0 && ended == 0 && in_flight == 0 && arrivals.is_empty() {
+            if history.rate < RATE_MIN {
+                self.is_used.store(false, SeqCst);
+                // A request that has just come may have found the flag still set.
+                self.is_used.fetch_or(counters.map(|counter| self.total(counter)) != totals, SeqCst);
+            }
             return None;
         }
         let span = u32::try_from(span.as_micros()).unwrap_or(u32::MAX);

@@ -123,7 +123,10 @@ impl ActorLogic for PoolActor {
 
     fn handle(&mut self, command: PoolCommand, context: &mut ActorContext<'_, PoolCommand>) {
         match command {
-            PoolCommand::ConnectionsChanged => self.observe(context),
+            PoolCommand::ConnectionsChanged => {
+                self.pool.end_rest();
+                self.observe(context);
+            }
             PoolCommand::Opened(succeeded) => self.pool.opened(succeeded, context.now(), context.random_u64()),
         }
     }

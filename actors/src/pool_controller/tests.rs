@@ -14,7 +14,7 @@ fn policy() -> PoolPolicy {
 }
 
 fn seen(open: usize, idle: usize, in_flight: usize) -> PoolObservation {
-    PoolObservation { open, idle, in_flight, waiting: 0, streams: 1, lost: 0 }
+    PoolObservation { open, idle, in_flight, waiting: 0, streams: 1, lost: 0, requests: 0 }
 }
 
 /// Passes in an observation `millis` after the epoch and returns the effects.
@@ -25,6 +25,27 @@ fn observe(pool: &mut PoolController, epoch: Instant, millis: u64, seen: PoolObs
 
 fn opens(effects: &[PoolEffect]) -> usize {
     effects.iter().map(|effect| if let PoolEffect::Open(opens) = effect { *opens } else { 0 }).sum()
+}
+
+#[test]
+fn a_pool_without_requests_or_connections_rests_and_a_warm_one_does_not() {
+    let epoch = epoch();
+    let pause_after = |warm, seen: &dyn Fn(u64) -> PoolObservation| {
+        let mut pool = PoolController::new(PoolPolicy { warm, ..policy() }, epoch);
+        (0..=5).for_each(|second| _ = observe(&mut pool, epoch, second * 1_000, seen(second)));
+        (pool.deadline().map(|due| due - epoch - Duration::from_secs(5)), pool)
+    };
+    let (pause, mut resting) = pause_after(0, &|_| seen(0, 0, 0));
+    assert_eq!(pause, Some(RESTING_INTERVAL));
+    resting.end_rest();
+    assert_eq!(resting.deadline(), Some(epoch + Duration::from_secs(6)));
+    assert_eq!(pause_after(1, &|_| seen(0, 0, 0)).0, Some(OBSERVE_INTERVAL));
+    assert_eq!(pause_after(0, &|_| seen(1, 1, 0)).0, Some(OBSERVE_INTERVAL));
+    assert_eq!(
+        pause_after(0, &|requests| PoolObservation { requests, ..seen(0, 0, 0) }).0,
+        Some(OBSERVE_INTERVAL),
+        "no connection succeeds"
+    );
 }
 
 #[test]
@@ -206,7 +227,7 @@ proptest! {
                     busy = in_flight.min(max_connections - asked.min(max_connections));
                     open = open.max(busy);
                     lost += more;
-                    let seen = PoolObservation { open, idle: open - busy, in_flight: busy, waiting: in_flight - busy, streams: 1, lost };
+                    let seen = PoolObservation { open, idle: open - busy, in_flight: busy, waiting: in_flight - busy, streams: 1, lost, requests: 0 };
                     pool.observe(seen, now);
                 }
                 PoolStep::Opened { succeeded } if asked > 0 => {

@@ -15,7 +15,7 @@ use super::{
     health_probes::{self, EndpointHealth, ProbeError},
     outlier::OutlierDetector,
     pods::ServicePods,
-    service_state::{EndpointSet, ServiceState},
+    service_state::{EndpointSet, ServiceEndpoint, ServiceState},
     verdict::{EndpointFailure, EndpointReport, EndpointVerdict},
 };
 use crate::runtime::{
@@ -34,6 +34,11 @@ use std::{
 
 /// How often the actor checks what requests have changed. If a level fails in between, picks avoid it themselves.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// After so long without a request, and with all endpoints in rotation, the actor checks only at [`RESTING_INTERVAL`]. The node sends it
+/// [`ServiceCommand::EndpointsChanged`] when requests come again.
+pub const REST_AFTER: Duration = Duration::from_secs(5);
+const RESTING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What the actor of a service needs from the node.
 pub trait ServiceEnvironment: Send + Sync + 'static {
@@ -135,6 +140,9 @@ struct ServiceActor {
     verdicts: ServiceReport,
     next_check: Instant,
     last_check: Instant,
+    /// The number of requests at the last check, and when there was last a reason to check.
+    picks: u64,
+    busy_at: Instant,
 }
 
 impl ServiceActor {
@@ -158,6 +166,8 @@ impl ServiceActor {
             verdicts: state.report(now),
             next_check: now + CHECK_INTERVAL,
             last_check: now,
+            picks: 0,
+            busy_at: now,
             state,
             environment,
             endpoint_set,
@@ -333,6 +343,21 @@ impl ServiceActor {
         self.check(now);
     }
 
+    /// Whether checks could find nothing new until a request or a message comes.
+    fn is_quiet(&self, picks: u64) -> bool {
+        let is_calm = |target: &ServiceEndpoint| target.load.in_flight() == 0;
+        picks == self.picks
+            && self.healths.is_empty()
+            && self.endpoint_set.endpoints.iter().all(is_calm)
+            && self.verdicts.endpoints.iter().all(|report| report.verdict == EndpointVerdict::Healthy)
+            && *self.resolver.endpoints() == self.endpoint_set.located
+            && self.resolver.pod_services().all(|(service, _)| self.awaited_pods.contains(service))
+    }
+
+    fn is_resting(&self) -> bool {
+        self.last_check >= self.busy_at + REST_AFTER
+    }
+
     /// Counts new ejections, whatever caused them, and updates the shares of the levels.
     fn check(&mut self, now: Instant) {
         let verdicts = self.state.report(now);
@@ -365,6 +390,7 @@ impl ActorLogic for ServiceActor {
     const TASKS_MAX: usize = 512;
 
     fn handle(&mut self, command: ServiceCommand, context: &mut ActorContext<'_, ServiceCommand>) {
+        (self.busy_at, self.next_check) = (context.now(), self.next_check.min(context.now() + CHECK_INTERVAL));
         match command {
             ServiceCommand::EndpointsChanged => self.apply_changes(context),
             ServiceCommand::Probed(probed) => self.observe(probed, context),
@@ -394,7 +420,8 @@ impl ActorLogic for ServiceActor {
 
     fn deadline(&self) -> Option<Instant> {
         let probes = self.healths.values().filter_map(EndpointHealth::deadline);
-        probes.chain(self.resolver.deadline()).chain(self.outlier.deadline()).chain(self.levels.deadline()).chain([self.next_check]).min()
+        let outlier = self.outlier.deadline().filter(|_| !self.is_resting());
+        probes.chain(self.resolver.deadline()).chain(outlier).chain(self.levels.deadline()).chain([self.next_check]).min()
     }
 
     fn expire(&mut self, context: &mut ActorContext<'_, ServiceCommand>) {
@@ -414,7 +441,12 @@ impl ActorLogic for ServiceActor {
             self.share_probes();
             self.await_pods(context);
             self.publish(context);
-            (self.last_check, self.next_check) = (now, now + CHECK_INTERVAL);
+            let picks = self.endpoint_set.endpoints.iter().map(|target| target.load.picks()).sum();
+            if !self.is_quiet(picks) {
+                self.busy_at = now;
+            }
+            (self.picks, self.last_check) = (picks, now);
+            self.next_check = now + if self.is_resting() { RESTING_INTERVAL } else { CHECK_INTERVAL };
         }
     }
 

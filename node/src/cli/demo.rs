@@ -17,7 +17,10 @@ use super::{
     error,
     version::VERSION,
 };
-use crate::cli::{serve::runtime, signals::Signals};
+use crate::cli::{
+    signals::{Signals, setup_failed},
+    workers::Threads,
+};
 use cluster::World;
 use control::DemoCommand;
 use folder::DemoFolder;
@@ -66,7 +69,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn demo(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let runtime = runtime(None)?;
+    let runtime = Threads::shared().map_err(|error| setup_failed(&error))?;
     if let Some(wish) = &args.wish {
         return runtime.block_on(control::send_command(wish, context, terminal));
     }

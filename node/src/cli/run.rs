@@ -68,7 +68,7 @@ fn start(
         proxy: ProxySettings::from_environment(&context.environment),
         environment: context.environment.clone(),
         key_vault: Some(context.key_vault.clone()),
-        demo: None,
+        ..StartOptions::default()
     };
     serve(gateway, Some(files), given, context, terminal)
 }

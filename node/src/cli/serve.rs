@@ -10,7 +10,7 @@ use super::{
     count,
     local_node::{TokenFile, remove_old_tokens},
     signals::{Signals, setup_failed},
-    workers::Workers,
+    workers::Threads,
 };
 use crate::{
     lifecycle::{
@@ -41,7 +41,8 @@ pub(super) fn serve(
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let runtime = runtime(gateway.node.workers)?;
+    let runtime = Threads::start(gateway.node.workers).map_err(|error| setup_failed(&error))?;
+    let given = StartOptions { workers: runtime.workers(), ..given };
     let terminal = &mut Terminal { out: terminal.out, err: &mut TimestampWriter(terminal.err) };
     let served = runtime.block_on(async {
         let mut signals = Signals::new()?;
@@ -62,10 +63,6 @@ pub(super) fn serve(
     // A task that is stuck in a write to a blocked terminal must not keep the process alive.
     runtime.stop(LAST_TASKS);
     served
-}
-
-pub(super) fn runtime(workers: Option<usize>) -> Result<Workers, CliError> {
-    Workers::start(workers).map_err(|error| setup_failed(&error))
 }
 
 /// What made a node leave.

@@ -326,7 +326,7 @@ fn health_works_with_tls_on_the_admin_listener() {
     );
     let source = ::config::OsSource::default();
     let gateway = ::config::load_text(Path::new("test.toml"), &text, &source).gateway.expect("it is good");
-    let runtime = serve::runtime(Some(1)).expect("a runtime");
+    let runtime = workers::Threads::start(Some(1)).expect("a runtime");
     let running = runtime.block_on(crate::start(Arc::new(RealWorld::new()), gateway)).expect("a node");
     let admin = running.admin_address().expect("it has one");
     check(&format!("health --admin {admin}"), "", Exit::Ok, "ready");

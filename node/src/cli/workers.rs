@@ -1,60 +1,102 @@
 //! The threads that run the tasks of a process.
+//!
+//! Several workers serve only callers' connections. Actors, the cluster and the admin API then have threads of their own, so that a busy
+//! worker delays no heartbeat. A single worker runs all of it, and so never wakes another thread.
 
+use crate::world::workers::{WorkerSet, become_worker};
 use std::{io, num::NonZero, sync::mpsc, thread, time::Duration};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     sync::oneshot,
 };
 
-pub(super) enum Workers {
-    Several(Runtime),
-    /// A single worker has no other to share tasks with, and saves what that costs at every wake-up.
-    One {
-        runtime: Handle,
-        /// Ends the worker, and tells it how long it may wait for tasks that block.
-        stop: oneshot::Sender<Duration>,
-        /// Closed when the worker has ended.
-        ended: mpsc::Receiver<()>,
-    },
+/// There is one thread for all other tasks for so many workers.
+const WORKERS_FOR_BACKGROUND: usize = 4;
+
+pub(super) struct Threads {
+    background: Background,
+    workers: Vec<RuntimeThread>,
 }
 
-impl Workers {
-    /// `None` starts one for each core.
-    pub(super) fn start(count: Option<usize>) -> io::Result<Self> {
-        if count.or_else(|| thread::available_parallelism().ok().map(NonZero::get)) != Some(1) {
-            let mut builder = Builder::new_multi_thread();
-            if let Some(count) = count {
-                builder.worker_threads(count);
-            }
-            return builder.enable_all().build().map(Self::Several);
-        }
+enum Background {
+    Several(Runtime),
+    /// A single thread has no other to share tasks with, and saves what that costs at every wake-up.
+    One(RuntimeThread),
+}
+
+/// A thread with a runtime of its own.
+struct RuntimeThread {
+    runtime: Handle,
+    /// Ends the thread, and tells it how long it may wait for tasks that block.
+    stop: oneshot::Sender<Duration>,
+    /// Closed when the thread has ended.
+    ended: mpsc::Receiver<()>,
+}
+
+impl RuntimeThread {
+    /// Returns once `prepare` has run on the thread.
+    fn start(name: &str, prepare: fn()) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let ((stop, stopped), (is_running, ended)) = (oneshot::channel(), mpsc::channel());
-        thread::Builder::new().name("worker".into()).spawn(move || {
+        thread::Builder::new().name(name.into()).spawn(move || {
+            prepare();
+            let _ = is_running.send(());
             let within = runtime.block_on(stopped).unwrap_or_default();
             runtime.shutdown_timeout(within);
             drop(is_running);
         })?;
-        Ok(Self::One { runtime: handle, stop, ended })
+        ended.recv().map_err(io::Error::other)?;
+        Ok(Self { runtime: handle, stop, ended })
     }
 
-    /// Runs a future on the calling thread, which is no worker: it may block on a terminal without holding up requests.
+    fn stop_all(threads: Vec<Self>, within: Duration) {
+        let ending: Vec<_> = threads.into_iter().map(|thread| (thread.stop.send(within), thread.ended)).collect();
+        // Only those that are stuck take their time, and after the first of them the others have had theirs.
+        let _ = ending.iter().any(|(_, ended)| ended.recv_timeout(within) == Err(mpsc::RecvTimeoutError::Timeout));
+    }
+}
+
+impl Threads {
+    /// `None` starts a worker for each core.
+    pub(super) fn start(workers: Option<usize>) -> io::Result<Self> {
+        let count = workers.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get));
+        if count == 1 {
+            return Ok(Self { background: Background::One(RuntimeThread::start("worker", || ())?), workers: Vec::new() });
+        }
+        let workers = (0..count).map(|_| RuntimeThread::start("worker", become_worker)).collect::<io::Result<_>>()?;
+        let background = match count.div_ceil(WORKERS_FOR_BACKGROUND) {
+            1 => Background::One(RuntimeThread::start("background", || ())?),
+            threads => {
+                Background::Several(Builder::new_multi_thread().thread_name("background").worker_threads(threads).enable_all().build()?)
+            }
+        };
+        Ok(Self { background, workers })
+    }
+
+    /// Threads that share their tasks, one for each core, and no workers.
+    pub(super) fn shared() -> io::Result<Self> {
+        Ok(Self { background: Background::Several(Builder::new_multi_thread().enable_all().build()?), workers: Vec::new() })
+    }
+
+    pub(super) fn workers(&self) -> WorkerSet {
+        WorkerSet::new(self.workers.iter().map(|worker| worker.runtime.clone()))
+    }
+
+    /// Runs a future on the calling thread, which is none of these: it may block on a terminal without holding up requests.
     pub(super) fn block_on<F: Future>(&self, future: F) -> F::Output {
-        match self {
-            Self::Several(runtime) => runtime.block_on(future),
-            Self::One { runtime, .. } => runtime.block_on(future),
+        match &self.background {
+            Background::Several(runtime) => runtime.block_on(future),
+            Background::One(thread) => thread.runtime.block_on(future),
         }
     }
 
-    /// Ends all tasks, and waits no longer than `within` for those that block.
+    /// Ends all tasks, and waits no longer than `within` for the workers, and again for the other threads, if a task blocks.
     pub(super) fn stop(self, within: Duration) {
-        match self {
-            Self::Several(runtime) => runtime.shutdown_timeout(within),
-            Self::One { stop, ended, .. } => {
-                let _ = stop.send(within);
-                let _ = ended.recv_timeout(within);
-            }
+        RuntimeThread::stop_all(self.workers, within);
+        match self.background {
+            Background::Several(runtime) => runtime.shutdown_timeout(within),
+            Background::One(thread) => RuntimeThread::stop_all(vec![thread], within),
         }
     }
 }
@@ -62,22 +104,82 @@ impl Workers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::world::RealWorld;
+    use cluster::World as _;
+    use std::future::{pending, poll_fn};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    const PATIENCE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn tasks_run_while_the_starting_thread_blocks_and_end_with_the_workers() {
-        for count in [1, 2] {
-            let workers = Workers::start(Some(count)).expect("threads");
+    fn tasks_run_while_the_starting_thread_blocks_and_end_with_the_threads() {
+        for count in [1, 2, 5] {
+            let threads = Threads::start(Some(count)).expect("threads");
             let (tell, told) = mpsc::channel();
-            workers.block_on(async {
-                tokio::spawn(async move {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                    tell.send(()).expect("the test waits");
-                    std::future::pending::<()>().await;
-                });
-                assert_eq!(told.recv(), Ok(()));
+            let task = |tell: mpsc::Sender<()>| async move {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                tell.send(()).expect("the test waits");
+                pending::<()>().await;
+            };
+            threads.block_on(async {
+                tokio::spawn(task(tell.clone()));
+                threads.workers().serve(task(tell));
+                assert_eq!([told.recv(), told.recv()], [Ok(()); 2]);
             });
-            workers.stop(Duration::from_secs(60));
-            assert_eq!(told.recv(), Err(mpsc::RecvError), "the task was dropped");
+            threads.stop(PATIENCE);
+            assert_eq!(told.recv(), Err(mpsc::RecvError), "the tasks were dropped");
         }
+    }
+
+    #[test]
+    fn a_connection_goes_to_the_worker_that_has_the_fewest() {
+        let threads = Threads::start(Some(3)).expect("threads");
+        let (workers, (tell, told)) = (threads.workers(), mpsc::channel());
+        let open = || {
+            let (tell, (close, closed)) = (tell.clone(), oneshot::channel::<()>());
+            workers.serve(async move {
+                tell.send(thread::current().id()).expect("the test waits");
+                let _ = closed.await;
+            });
+            (told.recv().expect("it is served"), close)
+        };
+        let [first, second, third, fourth] = [(); 4].map(|()| open());
+        assert!(first.0 != second.0 && second.0 != third.0 && third.0 != first.0 && fourth.0 == first.0);
+        drop(third.1);
+        // Its task has ended when a later one of that worker runs.
+        threads.block_on(futures_util::future::join_all(workers.on_each(tokio::task::yield_now)));
+        assert_eq!(open().0, third.0);
+        threads.stop(PATIENCE);
+    }
+
+    #[test]
+    fn a_socket_moves_to_the_worker_that_uses_it_and_no_longer_needs_the_runtime_that_made_it() {
+        let (first, second) = (Threads::start(Some(2)).expect("threads"), Threads::start(Some(2)).expect("threads"));
+        let (mut near, mut far) = first.block_on(async {
+            let world = RealWorld::new();
+            let mut listener = world.listen(([127, 0, 0, 1], 0).into()).await.expect("a port");
+            let near = world.connect(listener.address()).await.expect("a listener");
+            (near, poll_fn(|cx| listener.poll_accept(cx)).await.expect("a connection").0)
+        });
+        let ((tell, told), (go_on, may_go_on)) = (mpsc::channel(), oneshot::channel::<()>());
+        second.workers().serve(async move {
+            while let Ok(byte) = far.read_u8().await {
+                far.write_u8(byte + 1).await.expect("it is open");
+            }
+        });
+        second.workers().serve(async move {
+            let mut ask = async |byte| {
+                near.write_u8(byte).await.expect("it is open");
+                tell.send(near.read_u8().await.ok()).expect("the test waits");
+            };
+            ask(1).await;
+            let _ = may_go_on.await;
+            ask(5).await;
+        });
+        assert_eq!(told.recv_timeout(PATIENCE), Ok(Some(2)));
+        first.stop(PATIENCE);
+        drop(go_on);
+        assert_eq!(told.recv_timeout(PATIENCE), Ok(Some(6)));
+        second.stop(PATIENCE);
     }
 }

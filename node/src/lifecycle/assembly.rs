@@ -16,6 +16,7 @@ use crate::{
     request::{ListenerPages, environment::RequestEnvironment, token_service::TokenService},
     telemetry::Telemetry,
     usage::{Usage, UsageEnvironment},
+    world::workers::WorkerSet,
 };
 use actors::limiter::Limiter;
 use cluster::store::NodeStore;
@@ -34,11 +35,12 @@ pub(super) struct OpenedParts {
     pub(super) node_store: Option<Arc<NodeStore>>,
     pub(super) composer: Arc<Composer>,
     pub(super) serving: Serving,
+    pub(super) workers: WorkerSet,
 }
 
 /// Nothing runs yet.
 pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
-    let OpenedParts { telemetry, outbound, records, limiter, cache, cluster_node, node_store, composer, serving } = opened;
+    let OpenedParts { telemetry, outbound, records, limiter, cache, cluster_node, node_store, composer, serving, workers } = opened;
     let world = outbound.world.clone();
     let startup_settings = StartupSettings::new(&first.gateway);
     let queues = Arc::new(Queues::new(world.clone(), telemetry.metrics.clone(), first.gateway.node.state_dir.as_deref()));
@@ -89,6 +91,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         let refresh_metrics = move || node.upgrade().iter().for_each(|node| update_metrics(node));
         let requests = RequestEnvironment {
             world: world.clone(),
+            workers,
             snapshot: snapshot.clone(),
             status: status.clone(),
             telemetry: telemetry.clone(),

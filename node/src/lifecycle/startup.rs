@@ -38,6 +38,7 @@ use crate::{
         events::{Event, EventKind, EventLog},
         metrics::Metrics,
     },
+    world::workers::WorkerSet,
 };
 use actors::{
     credentials::api_keys::ApiKeyRegistry,
@@ -71,6 +72,8 @@ pub struct StartOptions {
     pub key_vault: Option<Arc<KeyVault>>,
     /// The buttons of the console in `shoal demo`.
     pub demo: Option<Arc<dyn DemoControl>>,
+    /// The threads for callers' connections.
+    pub workers: WorkerSet,
 }
 
 /// Starts a node. When this returns, every address is bound and answers.
@@ -130,7 +133,7 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let records = Arc::new(open_records(&world, &gateway, node_store.clone(), cluster_node.is_none(), keys).await);
     let telemetry = Arc::new(Telemetry::new(metrics, events, gateway.node.workers.unwrap_or(8), &*world));
     let node = assemble(
-        OpenedParts { telemetry, outbound, records, limiter, cache, cluster_node, node_store, composer, serving },
+        OpenedParts { telemetry, outbound, records, limiter, cache, cluster_node, node_store, composer, serving, workers: options.workers },
         rollout.snapshot.clone(),
     );
     let console = Console::new(world.clone(), &gateway.node.name, &gateway.node.region, gateway.admin.tls.is_some(), options.demo);

@@ -51,8 +51,10 @@ impl NodeTasks {
             cluster_node: node.cluster_node.clone(),
             events: node.telemetry.events.clone(),
         })));
+        tasks.add(node.supervision.clone().wake_used());
         let pressure = PressureWatch {
             world: node.world.clone(),
+            workers: node.requests.workers.clone(),
             snapshot: node.snapshot.clone(),
             listeners: node.listeners.clone(),
             windows: node.requests.windows.clone(),

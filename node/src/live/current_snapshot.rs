@@ -2,17 +2,34 @@
 
 use super::snapshot::Snapshot;
 use arc_swap::{ArcSwap, Guard};
-use std::sync::Arc;
+use cluster::per_worker::PerWorker;
+use std::{
+    ops::Deref,
+    sync::{Arc, Mutex, PoisonError},
+};
 use tokio::sync::watch;
 
 pub(crate) struct CurrentSnapshot {
     snapshot: ArcSwap<Snapshot>,
+    for_requests: PerWorker<Mutex<Option<Arc<WorkerSnapshot>>>>,
     changes: watch::Sender<()>,
+}
+
+/// A snapshot behind a reference count that only one worker writes, on a cache line of its own.
+#[repr(align(64))]
+pub(crate) struct WorkerSnapshot(Arc<Snapshot>);
+
+impl Deref for WorkerSnapshot {
+    type Target = Arc<Snapshot>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
 impl CurrentSnapshot {
     pub(crate) fn new(first: Arc<Snapshot>) -> Self {
-        Self { snapshot: ArcSwap::new(first), changes: watch::Sender::new(()) }
+        Self { snapshot: ArcSwap::new(first), for_requests: PerWorker::default(), changes: watch::Sender::new(()) }
     }
 
     /// For a short look. What waits takes [`CurrentSnapshot::load_full`].
@@ -24,9 +41,19 @@ impl CurrentSnapshot {
         self.snapshot.load_full()
     }
 
+    /// For the whole of a request.
+    #[inline]
+    pub(crate) fn load_for_request(&self) -> Arc<WorkerSnapshot> {
+        let mut own = self.for_requests.own().lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(own.get_or_insert_with(|| Arc::new(WorkerSnapshot(self.load_full()))))
+    }
+
     /// Makes another revision serve, and returns the previous one.
     pub(crate) fn replace(&self, next: Arc<Snapshot>) -> Arc<Snapshot> {
         let previous = self.snapshot.swap(next);
+        for kept in self.for_requests.all() {
+            *kept.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
         self.changes.send_replace(());
         previous
     }

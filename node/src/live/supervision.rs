@@ -7,9 +7,10 @@
 //! its last pool has.
 
 mod pool_slot;
+mod resting;
 mod service_environment;
 
-use self::{pool_slot::PoolSlot, service_environment::NodeServiceEnvironment};
+use self::{pool_slot::PoolSlot, resting::UseWatch, service_environment::NodeServiceEnvironment};
 use crate::{
     live::{
         current_snapshot::CurrentSnapshot,
@@ -77,6 +78,7 @@ struct ServiceActors {
     methods: Option<(ActorPath, Arc<ReflectedMethods>)>,
     /// By endpoint name.
     pools: BTreeMap<String, Arc<PoolSlot>>,
+    use_watch: UseWatch,
     is_configured: bool,
     /// What all these actors have been set up for. A revision that takes it over changes nothing for them.
     applied: Weak<LiveService>,
@@ -205,6 +207,7 @@ impl Supervision {
                 tokens: None,
                 methods: None,
                 pools: BTreeMap::new(),
+                use_watch: UseWatch::default(),
                 is_configured: true,
                 applied: Weak::new(),
             };

@@ -108,7 +108,12 @@ impl Upstreams {
             proxy_protocol: service.proxy_protocol,
         };
         let mut known = self.known.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        known.retain(|_, upstream| upstream.strong_count() > 0);
+        // Only before the table would grow: a pass for each new endpoint would take the square of their number.
+        if known.len() == known.capacity() {
+            known.retain(|_, upstream| upstream.strong_count() > 0);
+            let kept = known.len();
+            known.reserve(kept);
+        }
         // A service that was removed and added again has a new breaker, which an old upstream does not report to.
         let same = |upstream: &Arc<Upstream>| Arc::ptr_eq(upstream.load.breaker(), breaker);
         if let Some(upstream) = known.get(&key).and_then(Weak::upgrade).filter(same) {

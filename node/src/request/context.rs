@@ -8,7 +8,7 @@ mod tracing;
 pub(crate) use report::{RemainingLimit, RequestReport};
 
 use crate::{
-    live::{auth::HeaderEdit, snapshot::Snapshot},
+    live::{auth::HeaderEdit, current_snapshot::WorkerSnapshot},
     outbound::added_headers::AddedHeaders,
     protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{
@@ -36,7 +36,7 @@ use std::{
 pub(crate) struct RequestContext {
     pub(crate) connection: Arc<ConnectionContext>,
     /// One snapshot serves the whole request, so that a reload never changes the rules half-way.
-    pub(crate) snapshot: Arc<Snapshot>,
+    pub(crate) snapshot: Arc<WorkerSnapshot>,
     pub(crate) report: RequestReport,
     pub(crate) attempts: Attempts,
     /// `None` unless the request was admitted to a route whose responses report their cost.
@@ -63,7 +63,7 @@ impl RequestContext {
     pub(crate) fn new(connection: &Arc<ConnectionContext>, request: &Parts, interims: Option<Arc<InterimResponses>>) -> Box<Self> {
         connection.timer.request_started();
         connection.listener.metrics.active_requests.add(1);
-        let snapshot = connection.environment.snapshot.load_full();
+        let snapshot = connection.environment.snapshot.load_for_request();
         // With the memory at hand, the fields are written into it and not copied there.
         Box::write(
             Box::new_uninit(),

@@ -18,6 +18,7 @@ use crate::{
     queues::{Queues, SigningKeys},
     request::{BodyResources, ListenerPages},
     telemetry::{Telemetry, access_log::UnreadableLine, unreadable_requests::UnreadableCause},
+    world::workers::WorkerSet,
 };
 use actors::{
     credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle},
@@ -29,6 +30,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 pub(crate) struct RequestEnvironment {
     pub(crate) world: Arc<dyn World>,
+    pub(crate) workers: WorkerSet,
     pub(crate) snapshot: Arc<CurrentSnapshot>,
     pub(crate) status: Arc<NodeStatus>,
     pub(crate) telemetry: Arc<Telemetry>,

@@ -16,7 +16,8 @@ thread_local! {
     static RANDOM: RefCell<KeyStream> = RefCell::new(KeyStream::new());
 }
 
-pub(super) fn random_u64() -> u64 {
+#[inline]
+pub(super) fn random_numbers<const N: usize>() -> [u64; N] {
     RANDOM.with_borrow_mut(KeyStream::next)
 }
 
@@ -37,12 +38,14 @@ impl KeyStream {
         Self { key, batches: 0, numbers: Box::new([[0; 8]; BATCH]), used: BATCH }
     }
 
-    fn next(&mut self) -> u64 {
-        if self.used >= BATCH {
+    #[inline]
+    fn next<const N: usize>(&mut self) -> [u64; N] {
+        if self.used > BATCH - N {
             self.refill();
         }
-        self.used += 1;
-        u64::from_le_bytes(self.numbers[self.used - 1])
+        let first = self.used;
+        self.used += N;
+        std::array::from_fn(|at| u64::from_le_bytes(self.numbers[first + at]))
     }
 
     #[cold]
@@ -62,7 +65,7 @@ mod tests {
     #[test]
     fn numbers_repeat_neither_between_batches_nor_between_threads() {
         let mut streams = [KeyStream::new(), KeyStream::new()];
-        let numbers: HashSet<u64> = (0..8 * BATCH).map(|at| streams[at % 2].next()).collect();
+        let numbers: HashSet<u64> = (0..8 * BATCH).map(|at| streams[at % 2].next::<1>()[0]).collect();
         assert_eq!(numbers.len(), 8 * BATCH);
     }
 }

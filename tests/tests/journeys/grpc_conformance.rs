@@ -17,7 +17,7 @@ async fn json_is_read_and_written_as_the_conformance_suite_of_protobuf_demands()
     let (Some(program), Some(suite)) = (shoal_program(), Suite::start().await) else { return };
     let (folder, address) = (tempfile::tempdir().expect("a folder"), unused_address().await);
     let file = folder.path().join("shoal.toml");
-    let node = format!("[node]\nstate_dir = {:?}\nworkers = 1\n[listen.main]\nbind = \"{address}\"\n", folder.path());
+    let node = format!("[node]\nstate_dir = {:?}\nworkers = 2\n[listen.main]\nbind = \"{address}\"\n", folder.path());
     std::fs::write(&file, whole(&(node + &suite.routes()))).expect("a file");
     let Some(_node) = start(&program.display().to_string(), &["run", "-c", &file.display().to_string()]).await else { return };
     until("a node that listens", || TcpStream::connect(address).is_ok()).await;

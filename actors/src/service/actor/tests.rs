@@ -196,6 +196,21 @@ fn an_endpoint_that_fails_its_probes_is_out_until_it_passes_them() {
 }
 
 #[test]
+fn a_service_without_probes_rests_until_requests_come_and_not_while_an_endpoint_is_out() {
+    let mut fixture = ServiceActorFixture::new(3, 1);
+    fixture.watch.set_endpoints(roster(&fixture.loads, &fixture.probers, 1, None, fixture.now), fixture.now);
+    fixture.kill();
+    let pause = |fixture: &ServiceActorFixture| fixture.life.deadline().expect("it is always due again") - fixture.now;
+    fixture.pass(6);
+    assert!(pause(&fixture) > RESTING_INTERVAL / 2);
+    (0..5).for_each(|_| fixture.loads[0].force_admit(fixture.now).record_failure(EndpointFailure::Timeout, fixture.now));
+    fixture.life.handle(ServiceCommand::EndpointsChanged, &mut ActorContext::new(fixture.now, &|| 0, 64));
+    fixture.pass(8);
+    assert!(pause(&fixture) <= CHECK_INTERVAL);
+    assert_eq!(fixture.watch.counters().ejections.iter().map(|(_, count)| count).sum::<u64>(), 1);
+}
+
+#[test]
 fn nodes_share_the_work_of_probing() {
     let asked = |nodes| {
         let mut fixture = ServiceActorFixture::new(1, 1);

@@ -19,8 +19,10 @@ use crate::{
         log,
         metrics::PressureMetrics,
     },
+    world::workers::WorkerSet,
 };
 use cluster::World;
+use futures_util::future::join_all;
 use std::{
     collections::BTreeMap,
     io,
@@ -35,10 +37,14 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between two calls of [`release_freed_memory`], and between two checks whether an episode is over.
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The same in calm times, for what reading a configuration has left.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+
 const MIB: u64 = 1024 * 1024;
 
 pub(crate) struct PressureWatch {
     pub(crate) world: Arc<dyn World>,
+    pub(crate) workers: WorkerSet,
     pub(crate) snapshot: Arc<CurrentSnapshot>,
     pub(crate) listeners: Arc<Listeners>,
     pub(crate) windows: Arc<WindowBudget>,
@@ -75,11 +81,8 @@ impl PressureWatch {
         let (mut workers, mut episodes, mut revisions) = (WorkerDelay::default(), Episodes::default(), self.snapshot.changes());
         loop {
             let (step, delay) = if self.snapshot.load().gateway.node.overload {
-                let due = self.world.now() + worker_delay::INTERVAL;
-                tokio::time::sleep(worker_delay::INTERVAL).await;
-                let now = self.world.now();
-                let delay = now.saturating_duration_since(due);
-                (workers.update(delay, now), delay)
+                let delay = self.measure_workers().await;
+                (workers.update(delay, self.world.now()), delay)
             } else {
                 workers = WorkerDelay::default();
                 tokio::select! {
@@ -99,6 +102,23 @@ impl PressureWatch {
                 let memory = memory_cause.borrow().filter(|_| step == PressureStep::NONE);
                 self.report(change, memory, delay);
             }
+        }
+    }
+
+    /// The mean over the workers, because the whole node refuses: one busy connection is no reason for that where many workers are free.
+    async fn measure_workers(&self) -> Duration {
+        let lateness = || {
+            let world = self.world.clone();
+            async move {
+                let due = world.now() + worker_delay::INTERVAL;
+                tokio::time::sleep(worker_delay::INTERVAL).await;
+                world.now().saturating_duration_since(due)
+            }
+        };
+        let delays: Vec<Duration> = join_all(self.workers.on_each(lateness)).await.into_iter().flatten().collect();
+        match delays.iter().sum::<Duration>().checked_div(delays.len() as u32) {
+            Some(mean) => mean,
+            None => lateness().await,
         }
     }
 
@@ -182,7 +202,7 @@ impl MemoryWatch {
         if step >= PressureStep::NORMAL && is_due(&mut self.swept_at, SWEEP_INTERVAL, now) {
             parts.pressure.sweep();
         }
-        if step > PressureStep::NONE && is_due(&mut self.released_at, RECOVERY_INTERVAL, now) {
+        if is_due(&mut self.released_at, if step > PressureStep::NONE { RECOVERY_INTERVAL } else { RELEASE_INTERVAL }, now) {
             release_freed_memory();
         }
         self.metrics.memory_step.set(step.0);

@@ -1,6 +1,6 @@
 //! The place of a connection pool in the tree of actors, and what its actor may do to the connections.
 
-use super::Supervision;
+use super::{Supervision, resting::UseWatch};
 use crate::outbound::upstream::Upstream;
 use actors::{
     pool_controller::{self, ConnectionPool, PoolCommand, PoolObservation, ReapCriteria},
@@ -13,7 +13,7 @@ use actors::{
 use cluster::{BoxFuture, World};
 use config::PoolPolicy;
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,7 @@ const WARM_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct PoolSlot {
     upstream: Arc<Upstream>,
     actor: MailboxSender<PoolCommand>,
+    use_watch: Mutex<UseWatch>,
 }
 
 /// What the actor sees of the node.
@@ -54,7 +55,7 @@ impl PoolSlot {
         let (child, actor) = pool_controller::child(service, endpoint, Arc::new(connections));
         service.add(child)?;
         upstream.reinstate();
-        Ok(Arc::new(Self { upstream: upstream.clone(), actor }))
+        Ok(Arc::new(Self { upstream: upstream.clone(), actor, use_watch: Mutex::default() }))
     }
 
     pub(super) fn id(&self) -> &ActorPath {
@@ -63,6 +64,10 @@ impl PoolSlot {
 
     pub(super) fn upstream(&self) -> &Arc<Upstream> {
         &self.upstream
+    }
+
+    pub(super) fn use_watch(&self) -> MutexGuard<'_, UseWatch> {
+        self.use_watch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn wake(&self) {

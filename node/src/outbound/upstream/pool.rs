@@ -15,11 +15,7 @@ use super::{
 use crate::protocol::{http2::WindowBudget, tls::UpstreamTls};
 use actors::service::EndpointState;
 use arc_swap::ArcSwapOption;
-use cluster::{
-    BoxStream, World,
-    per_worker::{WORKER_SLOTS, own_slot},
-    planted,
-};
+use cluster::{BoxStream, World, per_worker::PerWorker, planted};
 use config::{EndpointProtocol, PoolPolicy, ServiceConfig};
 use std::{
     pin::pin,
@@ -46,8 +42,9 @@ pub(crate) struct Upstream {
     tls: ArcSwapOption<UpstreamTls>,
     policy: Mutex<PoolPolicy>,
     bounds: PoolBounds,
-    /// Each thread returns connections to its own list, so that threads rarely wait for a lock.
-    idle_lists: [Mutex<IdleList>; WORKER_SLOTS],
+    /// Each thread returns connections to its own list, so that threads rarely wait for a lock, and a connection stays with its worker. A
+    /// thread whose list is empty takes from the others before it opens one, so the bounds hold for the node.
+    idle_lists: PerWorker<Mutex<IdleList>>,
     /// The number of connections in all idle lists.
     idle: AtomicUsize,
     h2_connections: Mutex<Vec<PooledH2>>,
@@ -259,24 +256,24 @@ impl Upstream {
     /// Returns the idle connection that was returned last, because the endpoint is least likely to have closed it. Connections that exceed
     /// our idle timeout or the endpoint's are skipped, even if the pool's actor has not closed them yet.
     fn take_idle(&self) -> Option<Box<UpstreamH1>> {
-        let own = own_slot();
+        self.take_from(self.idle_lists.own()).or_else(|| self.idle_lists.others().find_map(|list| self.take_from(list)))
+    }
+
+    fn take_from(&self, list: &Mutex<IdleList>) -> Option<Box<UpstreamH1>> {
         let (now, idle_max) = (self.tick.load(Relaxed), self.bounds.idle_ticks.load(Relaxed));
         let mut cx = Context::from_waker(Waker::noop());
-        for list in (0..WORKER_SLOTS).map(|step| (own + step) % WORKER_SLOTS) {
-            loop {
-                let Some(mut connection) = lock(&self.idle_lists[list]).pop() else { break };
-                self.idle.fetch_sub(1, Relaxed);
-                if now.wrapping_sub(connection.idle_since) > idle_max || connection.is_closing(now) {
-                    continue;
-                }
-                if connection.is_alive(&mut cx) {
-                    connection.taken_at = now;
-                    return Some(connection);
-                }
-                self.lost_connections.fetch_add(1, Relaxed);
+        loop {
+            let mut connection = lock(list).pop()?;
+            self.idle.fetch_sub(1, Relaxed);
+            if now.wrapping_sub(connection.idle_since) > idle_max || connection.is_closing(now) {
+                continue;
             }
+            if connection.is_alive(&mut cx) {
+                connection.taken_at = now;
+                return Some(connection);
+            }
+            self.lost_connections.fetch_add(1, Relaxed);
         }
-        None
     }
 
     /// Returns a connection to the pool after an exchange. If it cannot carry another request, it is closed.
@@ -286,7 +283,7 @@ impl Upstream {
         }
         connection.set_idle(self.tick.load(Relaxed));
         if self.idle.fetch_add(1, Relaxed) < self.bounds.idle.load(Relaxed) {
-            lock(&self.idle_lists[own_slot()]).push(connection);
+            lock(self.idle_lists.own()).push(connection);
         } else {
             self.idle.fetch_sub(1, Relaxed);
         }

@@ -229,7 +229,7 @@ impl<'a> Miss<'a> {
         let stale = found.usable.as_ref();
         Fetch {
             environment: self.environment.clone(),
-            snapshot: self.context.snapshot.clone(),
+            snapshot: Arc::clone(&self.context.snapshot),
             live: self.context.report.route.clone().expect("the request has a route"),
             to: target.to.clone(),
             affinity: target.affinity,

@@ -99,9 +99,10 @@ impl RequestReport {
         let headers = &request.headers;
         let trusted = snapshot.is_trusted(connection.address.ip());
         // The id of a trace that begins here has the same random numbers, which cost more than most else here.
-        let chance = [world.random_u64(), world.random_u64()];
+        let [high, low, span] = world.random_triple();
+        let chance = [high, low];
         let request_id = RequestId::of(headers, trusted, wall, chance);
-        let trace = Trace::of(headers, world.random_u64(), chance);
+        let trace = Trace::of(headers, span, chance);
         let logged = snapshot.log.select_headers(headers);
         Self {
             started,

@@ -88,7 +88,7 @@ impl Upstream {
     }
 
     fn remove_idle(&self, caller: Option<CallerAddresses>) -> Option<Box<UpstreamH1>> {
-        let found = self.idle_lists.iter().find_map(|list| {
+        let found = self.idle_lists.all().find_map(|list| {
             let mut list = lock(list);
             list.iter().rposition(|connection| connection.caller == caller).map(|at| list.remove(at))
         });
@@ -99,7 +99,7 @@ impl Upstream {
     fn close_unused(&self) {
         let now = self.tick.load(Relaxed);
         let oldest_of = |list| Some((now.wrapping_sub(lock::<super::IdleList>(list).first()?.idle_since), list));
-        if let Some((_, list)) = self.idle_lists.iter().filter_map(oldest_of).max_by_key(|(idle, _)| *idle) {
+        if let Some((_, list)) = self.idle_lists.all().filter_map(oldest_of).max_by_key(|(idle, _)| *idle) {
             let mut list = lock(list);
             let closed = (!list.is_empty()).then(|| list.remove(0));
             // Closing takes a system call.

@@ -67,6 +67,7 @@ impl Upstream {
             in_flight: self.load.in_flight() as usize,
             waiting: self.counts.waiting.load(Relaxed),
             streams: if self.prefers_h2() { STREAMS_MAX } else { 1 },
+            requests: self.load.picks(),
             lost: self.lost_connections.load(Relaxed),
         }
     }
@@ -76,7 +77,7 @@ impl Upstream {
     pub(crate) fn close_idle(&self, mut reap: ReapCriteria) {
         let now = self.tick.load(Relaxed);
         let mut cx = Context::from_waker(Waker::noop());
-        for list in &self.idle_lists {
+        for list in self.idle_lists.all() {
             // Dropped after the lock is released: closing takes a system call for each connection.
             let mut closed = Vec::new();
             let mut list = lock(list);
@@ -122,7 +123,7 @@ impl Upstream {
     /// Closes all connections, including those with requests in flight.
     pub(crate) fn close_all(&self) {
         self.counts.close_all();
-        for list in &self.idle_lists {
+        for list in self.idle_lists.all() {
             let closed = std::mem::take(&mut *lock(list));
             self.idle.fetch_sub(closed.len(), Relaxed);
         }

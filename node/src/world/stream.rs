@@ -1,0 +1,112 @@
+//! A TCP connection of the machine.
+//!
+//! The runtime that has registered a socket learns of its events, and would have to wake another thread for each of them. So a socket moves
+//! to the worker that uses it: an accepted one at its first read, and one from a pool when a request is written to it. It must not be used by
+//! tasks of two workers at once, because the one that waits would not be woken.
+
+use super::workers::{WorkerId, own_worker};
+use std::{
+    io,
+    mem::MaybeUninit,
+    pin::Pin,
+    task::{Context, Poll},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+};
+
+/// Buffers of up to so many bytes together are copied into one before they are written, because `writev` costs more than copying them.
+const JOIN_MAX: usize = 4096;
+
+pub(super) struct RealStream {
+    /// `None` after a move has failed.
+    socket: Option<TcpStream>,
+    /// The worker whose runtime has registered it.
+    worker: Option<WorkerId>,
+    /// Other reads do not move it: a pool reads to learn what the last runtime has seen, and a new one has seen nothing yet.
+    moves_at_read: bool,
+}
+
+impl RealStream {
+    pub(super) fn accepted(socket: TcpStream) -> Self {
+        Self { socket: Some(socket), worker: own_worker(), moves_at_read: true }
+    }
+
+    pub(super) fn connected(socket: TcpStream) -> Self {
+        Self { socket: Some(socket), worker: own_worker(), moves_at_read: false }
+    }
+
+    #[inline]
+    fn socket(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        self.socket.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+
+    #[inline]
+    fn own_socket(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
+        if own_worker() != self.worker {
+            self.move_here(cx)?;
+        }
+        self.socket()
+    }
+
+    /// Threads that are no workers use a socket where it is.
+    #[cold]
+    fn move_here(&mut self, cx: &Context<'_>) -> io::Result<()> {
+        if own_worker().is_some()
+            && let Some(socket) = self.socket.take()
+        {
+            self.socket = Some(TcpStream::from_std(socket.into_std()?)?);
+            self.worker = own_worker();
+            // The task may have left its waker with the last runtime.
+            cx.waker().wake_by_ref();
+        }
+        Ok(())
+    }
+}
+
+impl AsyncRead for RealStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.moves_at_read {
+            this.moves_at_read = false;
+            this.own_socket(cx)?;
+        }
+        this.socket()?.poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for RealStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.get_mut().own_socket(cx)?.poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        let stream = self.get_mut().own_socket(cx)?;
+        let total: usize = bufs.iter().map(|buf| buf.len()).sum();
+        match bufs {
+            [only] => stream.poll_write(cx, only),
+            _ if total <= JOIN_MAX => {
+                // Filling the buffer with zeros would cost more than all else here.
+                let mut room = [MaybeUninit::uninit(); JOIN_MAX];
+                let mut joined = ReadBuf::uninit(&mut room);
+                bufs.iter().for_each(|buf| joined.put_slice(buf));
+                stream.poll_write(cx, joined.filled())
+            }
+            _ => stream.poll_write_vectored(cx, bufs),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    /// TCP has no buffer outside the kernel.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().socket()?.poll_shutdown(cx)
+    }
+}

@@ -32,7 +32,8 @@ async fn workers_share_a_pool_within_its_bound_and_each_caller_gets_its_own_answ
         let (mut plain, mut streams) = (Caller::connect(main).await, H2Caller::connect(main).await);
         for (number, path) in ["/h1", "/h2"].into_iter().cycle().take(REQUESTS).enumerate() {
             let body = format!("{caller} {number}");
-            let answer = plain.ask(request(&format!("POST {path}"), &[], &body)).await;
+            let length = format!("content-length: {}", body.len());
+            let answer = plain.ask(request(&format!("POST {path}"), &[&length], &body)).await;
             assert_eq!((answer.status, answer.text()), (200, body.clone()));
             let reply = streams.send(http2::request(Method::POST, path).body(http2::full(body.clone())).expect("a request")).await;
             assert_eq!(reply.text(), body);

@@ -134,10 +134,11 @@ impl World for RealWorld {
 
     fn offload(&self, work: BlockingJob) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Err(error) = tokio::task::spawn_blocking(work).await
-                && error.is_panic()
-            {
-                resume_unwind(error.into_panic());
+            match tokio::task::spawn_blocking(work).await {
+                Ok(()) => {}
+                Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+                // The runtime is ending and has dropped the work. It drops the waiting task next.
+                Err(_) => std::future::pending().await,
             }
         })
     }

@@ -35,6 +35,9 @@ const LOCK_FILE: &str = "node.lock";
 const SERVED_MAX: Duration = Duration::from_secs(10);
 const SERVED_INTERVAL: Duration = Duration::from_millis(5);
 
+/// How long a kill waits for the node's threads.
+const ENDED_MAX: Duration = Duration::from_secs(10);
+
 /// The admin token of all nodes.
 const TOKEN: &str = "DEMO_TOKEN";
 
@@ -62,6 +65,13 @@ impl NodeRuntime {
         F: Future<Output: Send + 'static> + Send + 'static,
     {
         self.0.as_ref().expect("they run until they are dropped").spawn(task)
+    }
+
+    /// Blocks until all tasks have been dropped.
+    fn end(mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_timeout(ENDED_MAX);
+        }
     }
 }
 
@@ -166,11 +176,14 @@ impl DemoCluster {
 
     /// Ends a node without a drain. Returns false if it is not running.
     pub(super) async fn kill(&mut self, name: &str) -> bool {
-        let Some((running, _threads)) = self.nodes.iter_mut().find(|seat| seat.name == name).and_then(|seat| seat.node.take()) else {
+        let Some((running, threads)) = self.nodes.iter_mut().find(|seat| seat.name == name).and_then(|seat| seat.node.take()) else {
             return false;
         };
         // Otherwise the node would blame its documents after the third kill, and start with earlier ones.
         running.node.documents.stop().await;
+        drop(running);
+        // Its ports are free only when its tasks have been dropped, and the next start needs them.
+        offload(&*self.world, move || threads.end()).await;
         true
     }
 

@@ -64,7 +64,8 @@ type ShardChange = (ApiKeyId, Option<Arc<ApiKey>>);
 
 /// All API keys that a node knows.
 pub struct ApiKeyRegistry {
-    shards: Box<[ArcSwap<ApiKeyShard>]>,
+    /// Made for the first key, so that a node without keys does not make, search and drop them.
+    shards: OnceLock<Box<[ArcSwap<ApiKeyShard>]>>,
     /// By the id of the client's record.
     clients: Mutex<BTreeMap<RecordId, Arc<Client>>>,
     /// New keys are made with the first one.
@@ -163,9 +164,8 @@ impl From<RefusedApiKey> for KeyRefusal {
 
 impl Default for ApiKeyRegistry {
     fn default() -> Self {
-        let none = Arc::<ApiKeyShard>::default();
         Self {
-            shards: (0..SHARDS).map(|_| ArcSwap::new(none.clone())).collect(),
+            shards: OnceLock::new(),
             clients: Mutex::default(),
             peppers: ArcSwap::default(),
             short: OnceLock::new(),
@@ -175,6 +175,11 @@ impl Default for ApiKeyRegistry {
             issued: IssuedTokens::default(),
         }
     }
+}
+
+fn empty_shards() -> Box<[ArcSwap<ApiKeyShard>]> {
+    let none = Arc::<ApiKeyShard>::default();
+    (0..SHARDS).map(|_| ArcSwap::new(none.clone())).collect()
 }
 
 impl ApiKeyRegistry {
@@ -244,19 +249,24 @@ impl ApiKeyRegistry {
         self.find(id.bytes())
     }
 
+    /// Empty before the first key.
+    fn shards(&self) -> &[ArcSwap<ApiKeyShard>] {
+        self.shards.get().map_or(&[], |shards| shards)
+    }
+
     fn find(&self, id: &[u8; ID_LENGTH]) -> Option<Arc<ApiKey>> {
         let (shard, tag) = shard_and_tag(id);
-        self.shards[shard].load().iter().find(|(known, key)| *known == tag && key.id.bytes() == id).map(|(_, key)| key.clone())
+        self.shards().get(shard)?.load().iter().find(|(known, key)| *known == tag && key.id.bytes() == id).map(|(_, key)| key.clone())
     }
 
     fn all(&self) -> impl Iterator<Item = Arc<ApiKey>> {
-        self.shards.iter().flat_map(|shard| ApiKeyShard::clone(&shard.load())).map(|(_, key)| key)
+        self.shards().iter().flat_map(|shard| ApiKeyShard::clone(&shard.load())).map(|(_, key)| key)
     }
 
     /// The keys and secrets of all clients that have or had this name, in any order.
     pub fn keys_of_client(&self, name: &str) -> Vec<Arc<ApiKey>> {
         let mut found = Vec::new();
-        for shard in &self.shards {
+        for shard in self.shards() {
             let is_theirs = |key: &&Arc<ApiKey>| key.purpose != ApiKeyPurpose::Operator && *key.client.name == *name;
             found.extend(shard.load().iter().map(|(_, key)| key).filter(is_theirs).cloned());
         }
@@ -270,7 +280,7 @@ impl ApiKeyRegistry {
 
     /// Tells `latest` the minute in which each key was last used here, or 0, and keeps what it returns as the last use anywhere.
     pub fn exchange_last_uses(&self, mut latest: impl FnMut(ApiKeyId, u32) -> u32) {
-        for shard in &self.shards {
+        for shard in self.shards() {
             for (_, key) in shard.load().iter() {
                 key.used_anywhere.store(latest(key.id, key.used.load(Relaxed)), Relaxed);
             }
@@ -278,7 +288,7 @@ impl ApiKeyRegistry {
     }
 
     pub fn len(&self) -> usize {
-        self.shards.iter().map(|shard| shard.load().len()).sum()
+        self.shards().iter().map(|shard| shard.load().len()).sum()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -365,7 +375,8 @@ impl ApiKeyRegistry {
             }
         }
         for (shard, keys) in changed {
-            let mut next = ApiKeyShard::clone(&self.shards[shard].load());
+            let shard = &self.shards.get_or_init(empty_shards)[shard];
+            let mut next = ApiKeyShard::clone(&shard.load());
             for (id, key) in keys {
                 let before = next.iter().position(|(_, known)| known.id == id).map(|at| next.swap_remove(at).1);
                 if let Some(key) = key {
@@ -377,7 +388,7 @@ impl ApiKeyRegistry {
                 }
             }
             next.shrink_to_fit();
-            self.shards[shard].store(Arc::new(next));
+            shard.store(Arc::new(next));
         }
     }
 

@@ -92,7 +92,7 @@ impl ApiKeyRegistry {
     /// The key if it was verified before and has not changed since.
     fn recognise_imported(&self, shown: &[u8], short: u64) -> Option<Arc<ApiKey>> {
         let (shard, tag) = self.shortcuts.get()?.find(shown)?;
-        let shard = self.shards[shard].load();
+        let shard = self.shards().get(shard)?.load();
         shard.iter().find(|(known, key)| *known == tag && key.is_imported && key.is_proven_by(short)).map(|(_, key)| key.clone())
     }
 }

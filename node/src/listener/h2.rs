@@ -172,7 +172,8 @@ fn start_request(
         (IncomingBody::H2 { body: received, expects, stream, trailers: caller.timer.clone() }, Some(rest))
     };
     let caller = caller.clone();
-    tokio::spawn(async move { answer(&caller, &mut parts, body, interims, &mut respond, rest).await });
+    // Boxed, because tokio copies a task's future several times, and this one has some KiB.
+    tokio::spawn(Box::pin(async move { answer(&caller, &mut parts, body, interims, &mut respond, rest).await }));
 }
 
 /// Answers one stream. An error resets it and does not affect the others.

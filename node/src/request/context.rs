@@ -64,15 +64,17 @@ impl RequestContext {
         connection.timer.request_started();
         connection.listener.metrics.active_requests.add(1);
         let snapshot = connection.environment.snapshot.load_for_request();
-        // With the memory at hand, the fields are written into it and not copied there.
+        let is_grpc = is_grpc(request.version, &request.method, &request.headers);
+        // With the memory at hand, and no call after the report that may unwind, the fields are written into it and not copied there.
         Box::write(
             Box::new_uninit(),
             Self {
+                connection: connection.clone(),
                 report: RequestReport::new(connection, &snapshot, request),
                 attempts: Attempts::default(),
                 cost: None,
                 interims,
-                is_grpc: is_grpc(request.version, &request.method, &request.headers),
+                is_grpc,
                 page_origin: None,
                 accepted_by: None,
                 accepted_callers: Vec::new(),
@@ -80,7 +82,6 @@ impl RequestContext {
                 has_unread_body: false,
                 is_guessing: false,
                 snapshot,
-                connection: connection.clone(),
             },
         )
     }

@@ -8,6 +8,7 @@ mod body;
 mod head;
 mod keep_alive;
 mod read_buffer;
+mod repeated_values;
 mod request_writer;
 
 pub(crate) use self::{body::BodyError, head::RequestHead};

@@ -3,6 +3,7 @@
 use super::TargetError;
 use std::{
     borrow::Cow,
+    cell::RefCell,
     fmt::{self, Write},
     net::{Ipv4Addr, Ipv6Addr},
 };
@@ -51,8 +52,23 @@ pub fn parse_host(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     Ok(RequestHost { name, port })
 }
 
-/// The length of the name and the port of a host that is in normal form already, in one pass. `None` leaves it to [`parse_host`].
-pub(crate) fn scan_normal_host(raw: &[u8]) -> Option<(usize, Option<u16>)> {
+/// The length of a host's name, and its port.
+type NormalHost = (usize, Option<u16>);
+
+/// Reads a host that is in normal form already. `None` leaves it to [`parse_host`].
+pub(crate) fn scan_normal_host(raw: &[u8]) -> Option<NormalHost> {
+    // Most requests ask for the host of the one before, and comparing costs a tenth of scanning.
+    thread_local!(static LAST: RefCell<(Vec<u8>, Option<NormalHost>)> = const { RefCell::new((Vec::new(), None)) });
+    LAST.with_borrow_mut(|(text, host)| {
+        if text != raw {
+            *host = Some(scan(raw)?);
+            raw.clone_into(text);
+        }
+        *host
+    })
+}
+
+fn scan(raw: &[u8]) -> Option<NormalHost> {
     // `number` is the value of a label of digits, and more than an octet for one that cannot be a part of an address.
     const NO_OCTET: u32 = 256;
     let (mut length, mut label, mut number, mut is_digits, mut octets, mut labels) = (0, 0, 0, true, 0, 1);

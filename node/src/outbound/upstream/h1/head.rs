@@ -1,6 +1,6 @@
 //! Writes the heads of HTTP/1.1 requests and parses those of responses (RFC 9112).
 
-use super::{body::BodyDecoder, keep_alive};
+use super::{body::BodyDecoder, keep_alive, repeated_values};
 use crate::{
     outbound::added_headers::AddedHeaders,
     protocol::{header_map, json::write_number},
@@ -260,8 +260,9 @@ pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<P
         if !length_fields.read(&name, field.value)? {
             continue;
         }
-        let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value))
-            .map_err(|_| ResponseHeadError::Malformed(httparse::Error::HeaderValue))?;
+        let value = repeated_values::value(&name, field.value)
+            .or_else(|| HeaderValue::from_maybe_shared(bytes.slice_ref(field.value)).ok())
+            .ok_or(ResponseHeadError::Malformed(httparse::Error::HeaderValue))?;
         headers.append(name, value);
     }
     let is_http10 = read.version == Some(0);

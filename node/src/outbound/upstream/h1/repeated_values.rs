@@ -1,0 +1,48 @@
+//! Values that most responses share with the one before. Comparing one costs a quarter of checking it and making it again.
+
+use http::{HeaderName, HeaderValue, header};
+use std::cell::RefCell;
+
+/// A longer value, such as a type with a boundary, is unlikely to come again.
+const LENGTH_MAX: usize = 64;
+
+thread_local! {
+    static LAST: RefCell<[Option<HeaderValue>; 3]> = const { RefCell::new([None, None, None]) };
+}
+
+/// The value of a field that usually repeats. `None` for other fields, and for bytes that are no value.
+#[inline]
+pub(super) fn value(name: &HeaderName, bytes: &[u8]) -> Option<HeaderValue> {
+    let place = [*name == header::DATE, *name == header::SERVER, *name == header::CONTENT_TYPE].into_iter().position(|is_it| is_it)?;
+    if bytes.len() > LENGTH_MAX {
+        return None;
+    }
+    LAST.with_borrow_mut(|values| {
+        let last = &mut values[place];
+        if last.as_ref().is_none_or(|last| last.as_bytes() != bytes) {
+            // A copy, because a part of the response would keep its whole buffer.
+            *last = HeaderValue::from_bytes(bytes).ok();
+        }
+        last.clone()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_response_has_its_own_values_whatever_came_before() {
+        for text in ["text/plain", "text/plain", "text/Plain", "", "text/plain; charset=utf-8", "text/plain"] {
+            for name in [header::CONTENT_TYPE, header::SERVER] {
+                assert_eq!(value(&name, text.as_bytes()), Some(HeaderValue::from_static(text)));
+            }
+        }
+        assert_eq!(value(&header::CONTENT_TYPE, b"text/\0"), None);
+    }
+
+    #[test]
+    fn no_other_field_is_kept() {
+        assert_eq!(value(&header::SET_COOKIE, b"session=1"), None);
+    }
+}

@@ -41,7 +41,10 @@ pub(super) fn serve(
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let runtime = Threads::start(gateway.node.workers).map_err(|error| setup_failed(&error))?;
+    let runtime = Threads::start(gateway.node.workers).map_err(|error| CliError {
+        help: Some("each worker takes a thread and four open files: lower `[node] workers`, or raise the limits of the process".into()),
+        ..setup_failed(&error)
+    })?;
     let given = StartOptions { workers: runtime.workers(), ..given };
     let terminal = &mut Terminal { out: terminal.out, err: &mut TimestampWriter(terminal.err) };
     let served = runtime.block_on(async {

@@ -393,9 +393,13 @@ impl Load {
                 self.send(index)?;
             }
             for index in self.wait(Instant::now() + Duration::from_secs(10))? {
-                if let Progress::Answered { status, .. } = self.receive(index)? {
+                if let Progress::Answered { status, last_one } = self.receive(index)? {
                     answered += 1;
                     not_2xx += usize::from(!(200..300).contains(&status));
+                    // A proxy that drains closes each connection after one answer.
+                    if last_one {
+                        self.reopen(index)?;
+                    }
                 }
             }
         }

@@ -10,7 +10,10 @@
 //!
 //! Neither of them allocates, and the bytes may be split anywhere.
 
-use crate::request::open_streams::OpenStreams;
+use crate::{
+    protocol::http2::frame_reader::{END_HEADERS, END_STREAM, FrameHeader, FrameReader, FrameType, STREAM},
+    request::open_streams::OpenStreams,
+};
 use std::{
     cell::LazyCell,
     time::{Duration, Instant},
@@ -18,7 +21,6 @@ use std::{
 
 /// The length of the preface that a caller sends before its first frame.
 const PREFACE: u32 = 24;
-const HEADER: usize = 9;
 
 /// The period in which control frames are counted.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -67,7 +69,7 @@ impl InboundFrames {
     /// `control_frames_max` is the number of control frames that are allowed within ten seconds without a completed stream.
     pub fn new(control_frames_max: u32) -> Self {
         Self {
-            frames: FrameReader { skip: PREFACE, ..FrameReader::default() },
+            frames: FrameReader::after(PREFACE),
             control_frames_max,
             control_frames: 0,
             since: None,
@@ -122,13 +124,13 @@ impl InboundFrames {
     /// the first field has to be checked: anywhere else the codec refuses them.
     fn read_trailers(&mut self, bytes: &[u8], streams: &mut OpenStreams) {
         let Some((stream, start)) = &mut self.trailers else { return };
-        let payload = &bytes[..bytes.len().min(self.frames.skip as usize)];
+        let payload = &bytes[..bytes.len().min(self.frames.payload_left())];
         if let Some(pseudo) = payload.iter().find_map(|byte| start.take(*byte)) {
             if pseudo {
                 streams.set_malformed(*stream);
             }
             self.trailers = None;
-        } else if payload.len() == self.frames.skip as usize {
+        } else if payload.len() == self.frames.payload_left() {
             self.trailers = None;
         }
     }
@@ -205,7 +207,7 @@ impl OutboundFrames {
 
     /// Whether any frame may follow the bytes written so far.
     pub fn at_boundary(&self) -> bool {
-        self.frames.known == 0 && self.frames.skip == 0 && !self.in_block
+        self.frames.at_boundary() && !self.in_block
     }
 }
 
@@ -214,42 +216,6 @@ pub fn goaway_enhance_your_calm(last_stream: u32) -> [u8; 17] {
     const ENHANCE_YOUR_CALM: u8 = 0x0b;
     let [a, b, c, d] = (last_stream & STREAM).to_be_bytes();
     [0, 0, 8, FrameType::GOAWAY.0, 0, 0, 0, 0, 0, a, b, c, d, 0, 0, 0, ENHANCE_YOUR_CALM]
-}
-
-const END_STREAM: u8 = 0x1;
-const END_HEADERS: u8 = 0x4;
-/// The bits of a stream's number. The highest bit is reserved.
-const STREAM: u32 = 0x7fff_ffff;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct FrameType(u8);
-
-impl FrameType {
-    const DATA: Self = Self(0x0);
-    const HEADERS: Self = Self(0x1);
-    const RST_STREAM: Self = Self(0x3);
-    const PUSH_PROMISE: Self = Self(0x5);
-    const PING: Self = Self(0x6);
-    const GOAWAY: Self = Self(0x7);
-    const WINDOW_UPDATE: Self = Self(0x8);
-    const CONTINUATION: Self = Self(0x9);
-}
-
-/// The header of a frame.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct FrameHeader {
-    length: u32,
-    kind: FrameType,
-    flags: u8,
-    stream: u32,
-}
-
-impl FrameHeader {
-    fn read(header: &[u8; HEADER]) -> Self {
-        let [high, middle, low, kind, flags, stream @ ..] = *header;
-        let length = u32::from_be_bytes([0, high, middle, low]);
-        Self { length, kind: FrameType(kind), flags, stream: u32::from_be_bytes(stream) & STREAM }
-    }
 }
 
 /// Detects whether a header block begins with a pseudo-header field, as far as that is possible without the dynamic table (RFC 7541,
@@ -307,43 +273,10 @@ impl PseudoHeaderDetector {
     }
 }
 
-/// Finds the frame headers in a stream of bytes.
-#[derive(Debug, Default)]
-struct FrameReader {
-    /// The beginning of an incomplete frame header.
-    header: [u8; HEADER],
-    known: usize,
-    /// The number of payload bytes before the next header.
-    skip: u32,
-}
-
-impl FrameReader {
-    /// Returns the next complete header and the bytes after it, or `None` once all of `bytes` is processed.
-    fn next<'a>(&mut self, bytes: &'a [u8]) -> Option<(FrameHeader, &'a [u8])> {
-        let skipped = (self.skip as usize).min(bytes.len());
-        self.skip -= skipped as u32;
-        let bytes = &bytes[skipped..];
-        let frame = match bytes.split_first_chunk::<HEADER>() {
-            Some((header, behind)) if self.known == 0 => (FrameHeader::read(header), behind),
-            _ => {
-                let taken = (HEADER - self.known).min(bytes.len());
-                self.header[self.known..][..taken].copy_from_slice(&bytes[..taken]);
-                self.known += taken;
-                if self.known < HEADER {
-                    return None;
-                }
-                self.known = 0;
-                (FrameHeader::read(&self.header), &bytes[taken..])
-            }
-        };
-        self.skip = frame.0.length;
-        Some(frame)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::http2::frame_reader::HEADER;
     use proptest::prelude::*;
 
     const PRIORITY: u8 = 2;

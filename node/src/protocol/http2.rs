@@ -4,6 +4,7 @@
 mod body_receiver;
 mod body_sender;
 mod flow_control;
+pub(crate) mod frame_reader;
 mod gathered_writes;
 mod read_brake;
 

@@ -163,3 +163,30 @@ async fn an_endpoint_may_send_more_ahead_where_a_stream_takes_all_of_it() {
     assert_eq!(settings, [&[0, 4][..], &(512 * 1024_u32).to_be_bytes()].concat());
     reading.abort();
 }
+
+#[tokio::test]
+async fn an_endpoint_that_sends_an_empty_frame_with_each_response_loses_no_request() {
+    let listener = listen();
+    let gateway = before(&listener).await;
+    let serve = async |mut endpoint: Framed| {
+        while let Some(frame) = endpoint.next().await {
+            if frame.kind == h2::HEADERS {
+                let data = |flags, text: &str| Frame::new(h2::DATA, flags, frame.stream, text.as_bytes().to_vec());
+                for part in [ok(frame.stream), data(0, ""), data(h2::END_STREAM, "whole")] {
+                    endpoint.send(&part).await.expect("the gateway reads");
+                }
+            }
+        }
+    };
+    let serving = tokio::spawn(async move {
+        loop {
+            tokio::spawn(serve(Framed::accept(&listener).await));
+        }
+    });
+    let mut caller = Caller::connect(gateway.main()).await;
+    // The codec allows a hundred on one connection.
+    for _ in 0..120 {
+        assert_eq!(caller.ask(request("GET /", &[], "")).await.text(), "whole");
+    }
+    serving.abort();
+}

@@ -9,6 +9,7 @@ use crate::{
     outbound::request_body::UploadBody,
     protocol::http2::{
         self, BodyReceiver, BodySender, FlowControlWindows, ReadBrake, ReceivedBody, SendError, WindowBudget, declared_length,
+        frame_reader::{END_STREAM, FrameReader, FrameType},
     },
 };
 use bytes::Bytes;
@@ -111,7 +112,13 @@ impl UpstreamH2 {
             .max_header_list_size(64 * 1024)
             .max_send_buffer_size(1024 * 1024)
             .enable_push(false);
-        let io = ReadCountingStream { io: stream, state: state.clone(), brake: ReadBrake::new(budget.clone()) };
+        let io = ReadCountingStream {
+            io: stream,
+            state: state.clone(),
+            brake: ReadBrake::new(budget.clone()),
+            frames: FrameReader::default(),
+            empty_frames: 0,
+        };
         let handshake = builder.handshake::<_, Bytes>(io).await;
         let (sender, connection) = handshake.map_err(|error| ConnectError::Refused(io::Error::other(error)))?;
         let windows = FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, budget.clone());
@@ -156,9 +163,6 @@ async fn drive(
         let streams_max = connection.max_concurrent_send_streams();
         state.counts.streams.store(streams_max, Relaxed);
         state.allowed.store(streams_max.min(room).min(STREAMS_MAX), Relaxed);
-        if state.bodies.empty_frames() >= EMPTY_FRAMES_MAX {
-            state.closing.store(true, Relaxed);
-        }
         if ended.is_ready() { ended } else { permit.poll_close(cx) }
     })
     .await;
@@ -275,11 +279,26 @@ fn exchange_error(error: h2::Error) -> ExchangeError {
     ExchangeError::Broken(error.into())
 }
 
-/// A stream that counts reads.
+/// A stream that counts reads, and the empty DATA frames in them.
 struct ReadCountingStream {
     io: BoxStream,
     state: Arc<UpstreamH2State>,
     brake: ReadBrake,
+    frames: FrameReader,
+    empty_frames: usize,
+}
+
+impl ReadCountingStream {
+    /// The codec counts those that do not end a body, and reports none of them.
+    fn count_empty_frames(&mut self, mut bytes: &[u8]) {
+        while let Some((frame, behind)) = self.frames.next(bytes) {
+            bytes = behind;
+            self.empty_frames += usize::from(frame.kind == FrameType::DATA && frame.length == 0 && frame.flags & END_STREAM == 0);
+        }
+        if self.empty_frames >= EMPTY_FRAMES_MAX {
+            self.state.closing.store(true, Relaxed);
+        }
+    }
 }
 
 impl AsyncRead for ReadCountingStream {
@@ -289,6 +308,7 @@ impl AsyncRead for ReadCountingStream {
         ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
         self.brake.count_read(buf.filled().len() - before);
         self.state.reads.fetch_add(1, Relaxed);
+        self.count_empty_frames(&buf.filled()[before..]);
         Poll::Ready(Ok(()))
     }
 }

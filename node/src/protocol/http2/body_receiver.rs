@@ -14,7 +14,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     task::{Context, Poll, Waker, ready},
     time::{Duration, Instant},
@@ -34,14 +34,11 @@ pub(crate) struct BodyReceiver {
     window: AtomicU32,
     /// Whether a stream may have been limited by its window since the last call of `take_window_limited`.
     window_limited: AtomicBool,
-    /// The number of empty DATA frames received. The codec allows a hundred in the life of a connection.
-    empty: AtomicUsize,
 }
 
 impl BodyReceiver {
     pub(crate) fn new(world: Arc<dyn World>, window: u32) -> Arc<Self> {
-        let (window, window_limited, empty) = (AtomicU32::new(window), AtomicBool::new(false), AtomicUsize::new(0));
-        Arc::new(Self { world, open: Mutex::default(), window, window_limited, empty })
+        Arc::new(Self { world, open: Mutex::default(), window: AtomicU32::new(window), window_limited: AtomicBool::new(false) })
     }
 
     /// Returns the body of a message. `length` is the declared one, if there is one.
@@ -63,7 +60,7 @@ impl BodyReceiver {
     /// Collects data for streams that are not being read. The connection calls this after it has read frames.
     pub(crate) fn buffer_received(&self) {
         lock(&self.open).retain(|stream| match stream.upgrade() {
-            Some(stream) => lock(&stream.state).collect(&self.empty),
+            Some(stream) => lock(&stream.state).collect(),
             None => false,
         });
     }
@@ -79,11 +76,6 @@ impl BodyReceiver {
 
     pub(crate) fn window(&self) -> u32 {
         self.window.load(Relaxed)
-    }
-
-    /// The number of empty DATA frames received so far.
-    pub(crate) fn empty_frames(&self) -> usize {
-        self.empty.load(Relaxed)
     }
 }
 
@@ -114,12 +106,12 @@ enum BodyEnd {
 
 impl BodyStreamState {
     /// Takes the data that the codec holds, unless the reader is waiting for it. Returns whether more may arrive.
-    fn collect(&mut self, empty: &AtomicUsize) -> bool {
+    fn collect(&mut self) -> bool {
         if self.awaited || self.end.is_some() {
             return self.end.is_none();
         }
         let mut cx = Context::from_waker(Waker::noop());
-        while let Poll::Ready(next) = self.poll_codec(&mut cx, empty) {
+        while let Poll::Ready(next) = self.poll_codec(&mut cx) {
             match next {
                 Ok(Some(data)) => self.waiting.push(data),
                 Ok(None) => return false,
@@ -133,10 +125,10 @@ impl BodyStreamState {
     }
 
     /// Returns the next data from the codec, or `None` once `end` says how the body has ended.
-    fn poll_codec(&mut self, cx: &mut Context<'_>, empty: &AtomicUsize) -> Poll<Result<Option<Bytes>, h2::Error>> {
+    fn poll_codec(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, h2::Error>> {
         loop {
             match ready!(self.stream.poll_data(cx)) {
-                Some(Ok(data)) if data.is_empty() => _ = empty.fetch_add(1, Relaxed),
+                Some(Ok(data)) if data.is_empty() => {}
                 Some(data) => return Poll::Ready(data.map(Some)),
                 None => {
                     let trailers = ready!(self.stream.poll_trailers(cx))?;
@@ -153,7 +145,7 @@ impl BodyStreamState {
             return Poll::Ready(Some(self.read(data, bodies)));
         }
         if self.end.is_none() {
-            match self.poll_codec(cx, &bodies.empty) {
+            match self.poll_codec(cx) {
                 Poll::Pending => {
                     self.awaited = true;
                     return Poll::Pending;

@@ -1,0 +1,89 @@
+//! Reads the headers of HTTP/2 frames beside the codec, for frames that it does not report. The bytes may be split anywhere.
+
+pub(crate) const HEADER: usize = 9;
+
+pub(crate) const END_STREAM: u8 = 0x1;
+pub(crate) const END_HEADERS: u8 = 0x4;
+/// The bits of a stream's number. The highest bit is reserved.
+pub(crate) const STREAM: u32 = 0x7fff_ffff;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct FrameType(pub(crate) u8);
+
+impl FrameType {
+    pub(crate) const DATA: Self = Self(0x0);
+    pub(crate) const HEADERS: Self = Self(0x1);
+    pub(crate) const RST_STREAM: Self = Self(0x3);
+    pub(crate) const PUSH_PROMISE: Self = Self(0x5);
+    pub(crate) const PING: Self = Self(0x6);
+    pub(crate) const GOAWAY: Self = Self(0x7);
+    pub(crate) const WINDOW_UPDATE: Self = Self(0x8);
+    pub(crate) const CONTINUATION: Self = Self(0x9);
+}
+
+/// The header of a frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct FrameHeader {
+    pub(crate) length: u32,
+    pub(crate) kind: FrameType,
+    pub(crate) flags: u8,
+    pub(crate) stream: u32,
+}
+
+impl FrameHeader {
+    pub(crate) fn read(header: &[u8; HEADER]) -> Self {
+        let [high, middle, low, kind, flags, stream @ ..] = *header;
+        let length = u32::from_be_bytes([0, high, middle, low]);
+        Self { length, kind: FrameType(kind), flags, stream: u32::from_be_bytes(stream) & STREAM }
+    }
+}
+
+/// Finds the frame headers in a stream of bytes.
+#[derive(Debug, Default)]
+pub(crate) struct FrameReader {
+    /// The beginning of an incomplete frame header.
+    header: [u8; HEADER],
+    known: usize,
+    /// The number of payload bytes before the next header.
+    skip: u32,
+}
+
+impl FrameReader {
+    /// For bytes that begin with a preface of this length.
+    pub(crate) fn after(preface: u32) -> Self {
+        Self { skip: preface, ..Self::default() }
+    }
+
+    /// The number of bytes before the next header.
+    pub(crate) fn payload_left(&self) -> usize {
+        self.skip as usize
+    }
+
+    /// Whether the bytes so far end with a whole frame.
+    pub(crate) fn at_boundary(&self) -> bool {
+        self.known == 0 && self.skip == 0
+    }
+
+    /// Returns the next complete header and the bytes after it, or `None` once all of `bytes` is processed.
+    #[inline]
+    pub(crate) fn next<'a>(&mut self, bytes: &'a [u8]) -> Option<(FrameHeader, &'a [u8])> {
+        let skipped = (self.skip as usize).min(bytes.len());
+        self.skip -= skipped as u32;
+        let bytes = &bytes[skipped..];
+        let frame = match bytes.split_first_chunk::<HEADER>() {
+            Some((header, behind)) if self.known == 0 => (FrameHeader::read(header), behind),
+            _ => {
+                let taken = (HEADER - self.known).min(bytes.len());
+                self.header[self.known..][..taken].copy_from_slice(&bytes[..taken]);
+                self.known += taken;
+                if self.known < HEADER {
+                    return None;
+                }
+                self.known = 0;
+                (FrameHeader::read(&self.header), &bytes[taken..])
+            }
+        };
+        self.skip = frame.0.length;
+        Some(frame)
+    }
+}

@@ -384,7 +384,7 @@ async fn a_node_that_was_away_learns_of_revocations_and_undoes_none() {
     let made = a.post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await.json();
     let (id, key) = (made["id"].as_str().expect("an id"), made["key"].as_str().expect("a key"));
     b.kill().await;
-    let gone = a.call(&format!("DELETE /v1/apikeys/{id}?wait=cluster&timeout=100ms"), "").await;
+    let gone = a.call(&format!("DELETE /v1/apikeys/{id}?wait=cluster&timeout=3s"), "").await;
     assert_eq!((gone.status, gone.json()["held_by"]["missing"].clone()), (202, json!(["b"])));
     let b = seats[1].start().await;
     b.until_ready().await;

@@ -387,7 +387,7 @@ mod tests {
 
     #[test]
     fn the_own_file_has_no_problems_in_a_folder_of_any_name() {
-        let folder = Path::new("/tmp/NAME \"of\" it");
+        let folder = Path::new("/srv/NAME \"of\" it");
         let text = nodes::node_config(folder, &nodes::DemoNode::unbound(), "\"127.0.0.1:6\"");
         let source = OsSource::new([("DEMO_TOKEN".to_string(), "0123456789abcdef0123456789abcdef".to_string())]);
         let loaded = load_text(Path::new("node.toml"), &text, &source);

@@ -53,6 +53,8 @@ pub(crate) struct ResponseCache {
     pub(crate) fetches: Arc<Fetches>,
     pub(crate) metrics: CacheMetrics,
     purge_times: PurgeTimes,
+    /// Notifies the one task that frees the memory of purged responses.
+    pub(crate) purged: Notify,
     /// `None` without a cluster.
     logs: Option<Mutex<PurgeLogs>>,
     /// Notifies all that wait whenever the logs have grown.
@@ -74,6 +76,7 @@ impl ResponseCache {
             fetches: Arc::default(),
             metrics: CacheMetrics::new(metrics),
             purge_times: PurgeTimes::new(world.now(), world.random_u64()),
+            purged: Notify::new(),
             logs: has_cluster.then(Mutex::default),
             logs_grown: Notify::new(),
         }
@@ -114,7 +117,7 @@ impl ResponseCache {
     /// Purges here at once, and has the other members told. Returns the position that they have to reach.
     pub(crate) fn purge(&self, purges: &[Purge]) -> Option<PurgePosition> {
         let now = self.world.now();
-        self.purge_times.record(purges, now);
+        self.record(purges, now);
         self.metrics.count_purges("own", purges.len());
         let position = self.logs()?.add(purges, self.world.random_u64(), now);
         self.logs_grown.notify_waiters();
@@ -134,11 +137,18 @@ impl ResponseCache {
         }
         if !received.purges.is_empty() {
             if !planted("purges-unmade") {
-                self.purge_times.record(&received.purges, now);
+                self.record(&received.purges, now);
             }
             self.logs_grown.notify_waiters();
         }
         received.replies
+    }
+
+    fn record(&self, purges: &[Purge], now: Instant) {
+        self.purge_times.record(purges, now);
+        if purges.iter().any(|purge| !purge.is_soft()) {
+            self.purged.notify_one();
+        }
     }
 
     /// Waits until this node has made all purges before the position.

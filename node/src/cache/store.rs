@@ -7,11 +7,13 @@ use super::{
     stored_response::{StoredResponse, allocated},
     tags::Tag,
 };
+use crate::protocol::content_coding::ContentCoding;
 use bytes::Bytes;
 use config::CacheConfig;
 use http::HeaderName;
 use quick_cache::{OptionsBuilder, Weighter, sync::DefaultLifecycle};
 use std::{
+    collections::BTreeSet,
     hash::{BuildHasherDefault, Hasher},
     sync::{
         Arc, Mutex, PoisonError,
@@ -147,6 +149,28 @@ impl Store {
         self.items.remove_if(&response.variant, |item| matches!(item, Item::Response(known) if Arc::ptr_eq(known, response)));
     }
 
+    /// Removes the other responses, with what is stored beside them. It holds no lock for long, so that requests do not wait for it.
+    pub(crate) fn retain(&self, is_kept: impl Fn(&Arc<StoredResponse>) -> bool) {
+        let (mut bodies, mut urls, mut beside) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        for (key, item) in self.items.iter() {
+            match item {
+                Item::Response(response) if is_kept(&response) => {
+                    bodies.insert(response.body.id);
+                    urls.extend((!response.vary.is_empty()).then_some(response.key));
+                }
+                Item::Response(response) => self.remove(&response),
+                Item::Varies(_) | Item::Compressed(..) => beside.push(key),
+            }
+        }
+        for key in beside {
+            self.items.remove_if(&key, |item| match item {
+                Item::Response(_) => false,
+                Item::Varies(_) => !urls.contains(&key),
+                Item::Compressed(..) => !bodies.contains(&body_of(key)),
+            });
+        }
+    }
+
     pub(crate) fn reserve(&self) -> Reservation {
         Reservation { reserved: self.reserved.clone(), bytes: 0, max: self.memory() / 8 }
     }
@@ -171,6 +195,15 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.reserved.fetch_sub(self.bytes, Relaxed);
     }
+}
+
+/// The key of the stored body with this id in one coding.
+pub(crate) fn compressed_key(body: u64, coding: ContentCoding) -> CacheKey {
+    u128::from(body) << 64 | u128::from(body ^ coding as u64)
+}
+
+fn body_of(compressed: CacheKey) -> u64 {
+    (compressed >> 64) as u64
 }
 
 pub(super) fn keyed_cache<V: Clone, W: Weighter<CacheKey, V> + Clone>(

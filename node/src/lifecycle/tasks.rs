@@ -6,7 +6,7 @@ use crate::{
         watch::{self, WatchedParts},
     },
     documents::{Documents, Follower},
-    live::{auth::IssuerKeysTask, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
+    live::{auth::IssuerKeysTask, cache_sweep, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
     membership::{cluster_node::MemberEnvironment, load_task::LoadTask},
     node::Node,
     records::RecordWriter,
@@ -63,6 +63,7 @@ impl NodeTasks {
             cache: node.cache.clone(),
         };
         tasks.add(pressure.run());
+        tasks.add(cache_sweep::run(node.world.clone(), node.snapshot.clone(), node.cache.clone()));
         tasks.add(node.acme.clone().run());
         tasks.add(delivery::run(node.requests.clone(), node.outbound.clone()));
         tasks

@@ -13,7 +13,10 @@ pub(crate) use compressor::Compressor;
 
 use super::{cache::StoredBodyId, response_body::ResponseBody};
 use crate::{
-    bodies::content_head::OF_ORIGINAL_BYTES, cache::store::Item, live::snapshot::LiveRoute, protocol::content_coding::ContentCoding,
+    bodies::content_head::OF_ORIGINAL_BYTES,
+    cache::store::{Item, compressed_key},
+    live::snapshot::LiveRoute,
+    protocol::content_coding::ContentCoding,
     request::environment::RequestEnvironment,
 };
 use accepted_codings::AcceptedCodings;
@@ -92,7 +95,7 @@ impl ResponseCompression {
         }
         // The compressed forms of a stored body are stored beside it.
         let (store, stored) = (&environment.cache.store, response.extensions().get::<StoredBodyId>().copied());
-        let key = stored.map(|body| u128::from(body.id) << 64 | u128::from(body.id ^ coding as u64));
+        let key = stored.map(|body| compressed_key(body.id, coding));
         if let Some(Item::Compressed(body, _)) = key.and_then(|key| store.get(key)) {
             describe_coding(coding, response.headers_mut());
             return response.map(|_| ResponseBody::whole(body));

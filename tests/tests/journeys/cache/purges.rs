@@ -6,7 +6,10 @@ use super::{
     order, send, status,
 };
 use serde_json::json;
-use shoal_tests::{Gateway, Origin, in_front_of, wait::until};
+use shoal_tests::{
+    Gateway, Origin, in_front_of,
+    wait::{until, within},
+};
 
 fn shop(origin: &Origin) -> String {
     format!(
@@ -140,6 +143,28 @@ async fn a_change_of_a_route_invalidates_what_it_affects_and_nothing_else() {
         assert_eq!(missed(&gateway).await, expected, "{new}");
         gateway.reload(&text).await.expect("it is valid");
         missed(&gateway).await;
+    }
+}
+
+#[tokio::test]
+async fn a_purge_or_a_change_frees_the_memory_of_what_it_affects() {
+    let origin = counter().await;
+    let news = "cache = { ttl = \"1m\" }";
+    let text = shop(&origin).replace("cache = {", "compress = true\ncache = {");
+    let fields = ["say: content-type: text/plain", "say: vary: x-edition", "pad: 5000", "accept-encoding: gzip"];
+    for changed in [None, Some("cache = { ttl = \"1h\" }"), Some("")] {
+        let gateway = Gateway::start(&text).await;
+        let used = async || order(&gateway, "GET /v1/cache", json!({})).await.json()["used"].as_u64().expect("a number");
+        send(gateway.main(), "GET /products/1", &fields).await;
+        let for_the_product = used().await;
+        send(gateway.main(), "GET /news/today", &fields).await;
+        assert!(used().await > for_the_product + 5000);
+        match changed {
+            Some(changed) => gateway.reload(&text.replace(news, changed)).await.expect("it is valid"),
+            None => assert_eq!(order(&gateway, "POST /v1/cache/purge", json!({ "routes": ["news"] })).await.status, 200),
+        }
+        within("the memory of the news", async { while used().await != for_the_product {} }).await;
+        assert_eq!(status(&send(gateway.main(), "GET /products/1", &fields).await), "shoal; hit");
     }
 }
 

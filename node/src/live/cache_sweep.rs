@@ -1,0 +1,39 @@
+//! Removes from the cache what a purge or a change of the configuration has made useless.
+//!
+//! Neither looks at the stored responses, and those of a changed route have keys that no request has any more. They would stay until the
+//! cache is full.
+
+use super::current_snapshot::CurrentSnapshot;
+use crate::cache::ResponseCache;
+use cluster::{World, offload};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+/// The least time between two sweeps, each of which looks at all that is stored.
+const PAUSE: Duration = Duration::from_secs(30);
+
+/// Runs until the future is dropped.
+pub(crate) async fn run(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: Arc<ResponseCache>) {
+    let (mut revisions, mut changed) = (snapshot.changes(), world.now());
+    loop {
+        tokio::select! {
+            biased;
+            Ok(()) = revisions.changed() => changed = world.now(),
+            () = cache.purged.notified() => {}
+        }
+        if cache.store.used() == 0 {
+            continue;
+        }
+        let (current, cache, now) = (snapshot.load_full(), cache.clone(), world.now());
+        offload(&*world, move || {
+            let routes = current.served_routes().filter_map(|live| live.cache.as_ref());
+            let since: BTreeMap<_, _> = routes.map(|route| (route.tags[0], route.since)).collect();
+            cache.store.retain(|response| {
+                // A route that is unknown here has been removed, or belongs to another node of the region.
+                let since = since.get(&response.tags[0]).unwrap_or(&changed);
+                response.began >= *since && cache.check(response.clone(), now).is_some()
+            });
+        })
+        .await;
+        tokio::time::sleep(PAUSE).await;
+    }
+}

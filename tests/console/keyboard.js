@@ -101,7 +101,8 @@ async function changeScope(page) {
   await page.getByText('No mistakes').waitFor();
 
   await press(page, 'button', 'Review the change');
-  console.log(await page.locator('.diff ins').innerText().then((text) => text.trim()), /would be newly refused \(403, scope `stock:read` is missing\)/.exec(await page.locator('.impact').innerText())?.[0]);
+  const [added, impact] = [await page.locator('.diff ins').innerText(), await page.locator('.impact').innerText()];
+  console.log(added.trim(), /would be newly refused \(403, scope `stock:read` is missing\)/.exec(impact)?.[0] ?? impact);
   await checkAccessibility(page, 'a review');
   await reach(page, page.getByLabel('Why, for the history'));
   await page.keyboard.type('stock needs its scope');

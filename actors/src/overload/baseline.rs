@@ -42,7 +42,9 @@ struct RouteBase {
 impl Baseline {
     /// Compares a window with the bases. `latency` is that of the configuration. `None` if it has no sample of a known route.
     pub(super) fn measure(&self, window: &Window, latency: Option<f64>) -> Option<Measurement> {
-        let known = || window.routes.iter().filter_map(|(route, (count, sum))| Some((*count, *sum, self.routes.get(route)?.seconds)));
+        let known: Vec<_> =
+            window.routes.iter().filter_map(|(route, (count, sum))| Some((*count, *sum, self.routes.get(route)?.seconds))).collect();
+        let known = || known.iter().copied();
         // The harmonic mean, which a few slow routes do not move.
         let typical = known().map(|(count, ..)| count).sum::<f64>() / known().map(|(count, _, base)| count / base).sum::<f64>();
         let counted = known().filter(|(.., base)| *base < LONG_POLL.as_secs_f64().max(LONG_POLL_FACTOR * typical));
@@ -67,13 +69,17 @@ impl Baseline {
     }
 
     /// Gives routes that have none a first base: their latency in this window, divided by how much slower than usual the service is.
-    pub(super) fn add_new_routes(&mut self, window: &Window, slowdown: f64) {
+    /// Returns whether there were any.
+    pub(super) fn add_new_routes(&mut self, window: &Window, slowdown: f64) -> bool {
         self.round += 1;
+        let before = self.routes.len();
         for (route, (count, sum)) in &window.routes {
             let first = RouteBase { seconds: (sum / count / slowdown).max(1e-6), samples: 0.0, used: 0 };
             self.routes.entry(*route).or_insert(first).used = self.round;
         }
+        let has_added = self.routes.len() > before;
         self.forget_unused();
+        has_added
     }
 
     /// Learns from a window in which nothing was refused and the service was not slow.

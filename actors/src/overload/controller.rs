@@ -14,10 +14,7 @@ use super::{
 };
 use cluster::load::{COHORTS, LoadDecision, LoadLimit, LoadReport, ROUTES_MAX};
 use config::{LimitMode, OverloadPolicy};
-use std::{
-    collections::BTreeSet,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The seconds over which the usual rate and the standing requests are averaged.
 const USUAL_SECONDS: f64 = 5.0;
@@ -101,6 +98,11 @@ impl Controller {
         self.limiting.is_some()
     }
 
+    /// Whether the usual load is known, and the last window was like it.
+    pub(super) fn is_calm(&self) -> bool {
+        self.calm_seconds >= CALM_KNOWN && self.slow.is_empty() && !self.is_overloaded()
+    }
+
     pub(super) fn decide(&mut self, service: u64, tick: &Tick<'_>) -> LoadDecision {
         let Tick { reports, seconds, .. } = *tick;
         self.set_nodes(tick.nodes);
@@ -117,7 +119,9 @@ impl Controller {
             let window = std::mem::take(&mut self.window);
             self.judge(&window, in_flight, tick.policy);
         }
-        let routes: BTreeSet<u64> = reports.iter().flat_map(|report| &report.routes).map(|times| times.route).collect();
+        let mut routes: Vec<u64> = reports.iter().flat_map(|report| &report.routes).map(|times| times.route).collect();
+        routes.sort_unstable();
+        routes.dedup();
         LoadDecision {
             service,
             nodes: self.nodes,
@@ -161,14 +165,15 @@ impl Controller {
 
     fn judge(&mut self, window: &Window, in_flight: f64, policy: Option<OverloadPolicy>) {
         let written = policy.and_then(|policy| policy.latency).map(|latency| latency.as_secs_f64());
-        let slowdown = match self.baseline.measure(window, written) {
+        let of_known_routes = self.baseline.measure(window, written);
+        let slowdown = match of_known_routes {
             Some(seen) if seen.is_slow() || self.is_overloaded() => seen.latency / seen.base,
             Some(_) => 1.0,
             // The first window may be one of overload. Then the configuration knows better.
             None => written.map_or(1.0, |written| 2.0 * mean_latency(window) / written),
         };
-        self.baseline.add_new_routes(window, slowdown.max(1.0));
-        let Some(seen) = self.baseline.measure(window, written) else { return };
+        let has_new_routes = self.baseline.add_new_routes(window, slowdown.max(1.0));
+        let Some(seen) = (if has_new_routes { self.baseline.measure(window, written) } else { of_known_routes }) else { return };
         self.seen = seen;
         let slowdown = match &mut self.limiting {
             Some(limiting) if is_enforced(policy) => {

@@ -18,6 +18,9 @@ use std::{
 /// The interval of reports and decisions.
 pub const TICK: Duration = Duration::from_millis(100);
 
+/// The same for a service without a policy while it is calm. Nothing is refused for it, and each decision costs time for each of its routes.
+const CALM_WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A report stands for its node until the next one comes, and for no longer than this.
 const REPORT_LASTS: Duration = Duration::from_millis(500);
 
@@ -60,6 +63,8 @@ struct WatchedService {
     waiting_since: Option<Instant>,
     /// Whether the last tick had a report of this node.
     was_busy: bool,
+    /// The time that the next report of this node covers so far.
+    unreported: Duration,
 }
 
 impl RegionLoad {
@@ -69,16 +74,22 @@ impl RegionLoad {
         for (load, policy) in services {
             load.forget_unused_routes();
             let known = before.remove(&load.id());
-            let (controller, reports) = known.map(|known| (known.controller, known.reports)).unwrap_or_default();
-            self.services.insert(load.id(), WatchedService { load, policy, controller, reports, waiting_since: None, was_busy: true });
+            let (controller, reports, unreported) = known.map(|it| (it.controller, it.reports, it.unreported)).unwrap_or_default();
+            let service = WatchedService { load, policy, controller, reports, waiting_since: None, was_busy: true, unreported };
+            self.services.insert(service.load.id(), service);
         }
     }
 
     pub fn tick(&mut self, members: &RegionMembers, now: Instant, wall: SystemTime) -> Outgoing {
-        let span = self.last_tick.replace(now).map_or(TICK, |last| now.saturating_duration_since(last));
+        let passed = self.last_tick.replace(now).map_or(TICK, |last| now.saturating_duration_since(last));
         self.decider.clone_from(&members.decider);
         let (mut reports, mut decisions) = (Vec::new(), Vec::new());
         for (id, service) in &mut self.services {
+            service.unreported += passed;
+            if service.policy.is_none() && service.unreported < CALM_WATCH_INTERVAL && service.controller.is_calm() {
+                continue;
+            }
+            let span = std::mem::take(&mut service.unreported);
             let own = service.load.take_report(span);
             let was_busy = std::mem::replace(&mut service.was_busy, own.is_some());
             service.reports.retain(|_, (at, _)| now.saturating_duration_since(*at) <= REPORT_LASTS);

@@ -3,7 +3,7 @@
 use super::{count, version::VERSION};
 use crate::lifecycle::running_node::RunningNode;
 use config::{ListenerConfig, TlsVersion};
-use std::{fmt, net::SocketAddr};
+use std::{collections::HashSet, fmt, net::SocketAddr};
 
 /// What a node prints once all its listeners are bound.
 pub(super) struct StartupBanner {
@@ -31,8 +31,9 @@ impl StartupBanner {
         }
         let admin = running.admin_address().map(|address| url(address, gateway.admin.tls.is_some()));
         let made = gateway.admin.token.is_none().then(|| running.admin_token().reveal().to_string());
-        let for_envoy = gateway.limits.iter().filter(|limit| limit.envoy.is_some()).count();
-        let limits = gateway.routes.iter().map(|route| route.limits.len()).sum::<usize>() + for_envoy;
+        let for_envoy = gateway.limits.iter().filter(|limit| limit.envoy.is_some());
+        let used = gateway.routes.iter().flat_map(|route| &route.limits).chain(for_envoy);
+        let limits = used.map(|limit| &limit.name).collect::<HashSet<_>>().len();
         let serves = [count(gateway.routes.len(), "route"), count(gateway.services.len(), "service"), count(limits, "limit")];
         Self {
             source,

@@ -203,6 +203,7 @@ impl Snapshot {
     }
 
     /// Whether an address is that of a trusted proxy.
+    #[inline]
     pub(crate) fn is_trusted(&self, address: IpAddr) -> bool {
         self.gateway.node.trusted_proxies.iter().any(|network| network.contains(&address.to_canonical()))
     }

@@ -346,6 +346,7 @@ pub(crate) fn first_underscored(headers: &HeaderMap) -> Option<&HeaderName> {
 
 /// Applies the listener's rule to headers with underscores in their names. If it keeps them, those are removed that an endpoint could take
 /// for a header which only shoal may set. Has to be called before anything is decided by a header.
+#[inline]
 pub fn apply_underscore_rule(headers: &mut HeaderMap, head: &CheckedHead, rule: UnderscoreRule) {
     if head.fields.contains(FieldKind::Underscored) {
         remove_underscored(headers, |hyphened, _| {
@@ -451,14 +452,11 @@ pub fn has_unambiguous_length<B>(response: &Response<B>) -> bool {
 /// End-to-end headers stay, also if the endpoint's `Connection` names them.
 pub fn strip_response(headers: &mut HeaderMap) {
     let mut fields = FieldSet::default();
-    for (name, value) in &*headers {
-        let field = FieldKind::of(name.as_str());
-        fields.insert(field);
-        if field == FieldKind::Connection && connection::parse_leniently(value).others {
+    headers.keys().for_each(|name| _ = fields.insert(FieldKind::of(name.as_str())));
+    if fields.has_hop_by_hop() {
+        if headers.get_all(CONNECTION).iter().any(|value| connection::parse_leniently(value).others) {
             fields.insert(FieldKind::NamedByConnection);
         }
-    }
-    if fields.has_hop_by_hop() {
         strip_connection(headers, &fields, connection::may_nominate);
     }
 }

@@ -38,9 +38,18 @@ const PLAIN: [bool; 256] = {
     plain
 };
 
-/// Whether a text has nothing to escape. Most have not, and a test without a branch for each byte shows that sooner.
+/// Whether a text has nothing to escape. Most have not, and a test of eight bytes at once shows that sooner.
 pub(crate) fn is_plain(text: &[u8]) -> bool {
-    text.iter().fold(true, |is_plain, byte| is_plain & PLAIN[usize::from(*byte)])
+    let (words, rest) = text.as_chunks();
+    words.iter().all(|word| is_plain_word(u64::from_ne_bytes(*word))) && rest.iter().all(|byte| PLAIN[usize::from(*byte)])
+}
+
+/// Each term sets the high bit of the bytes of one kind. Only such a byte causes a carry into the next one.
+fn is_plain_word(word: u64) -> bool {
+    let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
+    let equal_to = |byte: u8| (word ^ each(byte)).wrapping_sub(each(1));
+    let (control, above_tilde) = (word.wrapping_sub(each(b' ')), word | word.wrapping_add(each(1)));
+    (control | above_tilde | equal_to(b'"') | equal_to(b'\\')) & each(0x80) == 0
 }
 
 fn write_escaped(out: &mut Vec<u8>, mut text: &[u8]) {
@@ -115,13 +124,19 @@ pub(crate) fn decimal(mut number: u64, room: &mut [u8; 20]) -> &[u8] {
 }
 
 /// Writes exactly `N` digits, with leading zeros. Higher digits are lost.
-pub fn write_digits<const N: usize>(out: &mut Vec<u8>, mut number: u32) {
+pub fn write_digits<const N: usize>(out: &mut Vec<u8>, number: u32) {
     let mut digits = [b'0'; N];
+    fill_digits(&mut digits, number);
+    out.extend_from_slice(&digits);
+}
+
+/// The same into a place of a fixed width.
+#[inline(always)]
+pub(crate) fn fill_digits(digits: &mut [u8], mut number: u32) {
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;
         number /= 10;
     }
-    out.extend_from_slice(&digits);
 }
 
 #[cfg(test)]
@@ -138,6 +153,17 @@ mod tests {
     #[track_caller]
     fn check(bytes: &[u8], expected: &str) {
         assert_eq!(written(bytes, 16), expected);
+    }
+
+    #[test]
+    fn a_byte_that_needs_an_escape_is_found_at_any_place() {
+        for (byte, other) in (0..=u8::MAX).flat_map(|byte| b" !#[]~".map(|other| (byte, other))) {
+            for at in 0..19 {
+                let mut text = [other; 19];
+                text[at] = byte;
+                assert_eq!(is_plain(&text), PLAIN[usize::from(byte)], "{text:?}");
+            }
+        }
     }
 
     #[test]

@@ -58,6 +58,7 @@ pub(crate) struct ConnectionInfo<'a> {
 
 impl ConnectionInfo<'_> {
     /// Refuses a host that the certificate of this connection does not cover (RFC 9110, section 15.5.20).
+    #[inline]
     pub(crate) fn check_host(&self, head: &CheckedHead) -> Result<(), Rejection> {
         match self.tls {
             Some((_, Some(server_name))) if server_name.as_bytes() == head.host_bytes() => Ok(()),
@@ -114,6 +115,7 @@ impl ConnectionContext {
         })
     }
 
+    #[inline]
     pub(crate) fn info(&self) -> ConnectionInfo<'_> {
         let tls = self.tls.as_ref().map(|tls| (&*tls.server, tls.server_name.as_deref()));
         ConnectionInfo { listener: &self.settings.listener, facts: self.connection_facts(), tls }

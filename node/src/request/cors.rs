@@ -14,6 +14,7 @@ use config::{CorsOrigin, CorsPolicy, Route, RouteAction, RoutingRequest, Routing
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 
 /// The method that a preflight asks about; `None` for other requests.
+#[inline]
 pub(crate) fn preflight_method(parts: &Parts) -> Option<Method> {
     if parts.method != Method::OPTIONS || !parts.headers.contains_key(header::ORIGIN) {
         return None;

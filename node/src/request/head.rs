@@ -11,7 +11,7 @@ use crate::{
     request::{connection::ConnectionInfo, hooks::AdmitHooks, limits::KeyInputs, rejection::Rejection, sent_values::SentValues},
 };
 use actors::credentials::identity::Identity;
-use config::{ListenerConfig, Route, RoutingRequest};
+use config::{ListenerConfig, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, HeaderName, Method, Uri, request::Parts};
 use std::borrow::Cow;
 
@@ -62,8 +62,11 @@ impl CheckedRequest<'_> {
         Ok(())
     }
 
+    /// What `table` needs to know of the request.
+    #[inline]
     pub(crate) fn routing_request<'k>(
         &'k self,
+        table: &RoutingTable,
         listener: &'k ListenerConfig,
         method: &'k Method,
         headers: &'k HeaderMap,
@@ -72,7 +75,8 @@ impl CheckedRequest<'_> {
         RoutingRequest {
             listener: &listener.name,
             method,
-            host: self.head.host(),
+            // Making text of the host costs as much as finding the route.
+            host: if table.names_hosts() { self.head.host() } else { "" },
             path: self.path.match_text(),
             query: &self.query,
             headers,
@@ -81,6 +85,7 @@ impl CheckedRequest<'_> {
         }
     }
 
+    #[inline]
     pub(crate) fn key_inputs<'k>(&'k self, headers: &'k HeaderMap, route: &'k Route, identity: Option<&'k Identity>) -> KeyInputs<'k> {
         KeyInputs { client_ip: self.origin.client_ip, headers, host: self.head.host_bytes(), path: self.path.match_text(), route, identity }
     }

@@ -354,6 +354,7 @@ impl<'a> LimitResult<'a> {
     }
 
     /// The limit with the least left; `None` where no limit decided.
+    #[inline]
     pub(crate) fn remaining(&self) -> Option<RemainingLimit> {
         let decision = self.decision.as_ref()?;
         let tightest = decision.tightest()?;

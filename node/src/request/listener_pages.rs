@@ -106,6 +106,7 @@ impl HealthProbe {
 
 impl ListenerPage {
     /// The page at this path, if the listener serves it.
+    #[inline]
     pub(crate) fn of(request: &CheckedRequest<'_>, listener: &ListenerConfig, tokens: &TokensConfig) -> Option<Self> {
         let path = &*request.path.text;
         if let Some(page) = TokenPage::of(path, listener, tokens) {

@@ -29,7 +29,7 @@ pub(super) fn find_route<'a>(
     hooks: &mut impl AdmitHooks,
 ) -> Result<&'a Arc<LiveRoute>, EarlyAnswer<'a>> {
     let Arrival { connection, snapshot, .. } = arrival;
-    let routing = checked.routing_request(connection.listener, &parts.method, &parts.headers);
+    let routing = checked.routing_request(snapshot.routing_table(), connection.listener, &parts.method, &parts.headers);
     let mut found = None;
     // A preflight is sent with `OPTIONS` and names the method that it asks about.
     if let Some(method) = cors::preflight_method(parts) {
@@ -130,8 +130,9 @@ pub(super) fn check_route<'a>(
     if checked.path.double_slash && route.double_slash && matches!(live.action, LiveAction::Forward(_)) {
         let path = request_target::normalise_keeping_slashes(arrival.uri.path())?;
         // The endpoint receives the path that was matched, so the route has to match it in both forms.
-        let routing = RoutingRequest { path: path.match_text(), ..checked.routing_request(listener, &parts.method, &parts.headers) };
-        if arrival.snapshot.routing_table().find(&routing, &mut ()).is_some_and(|other| other.index == route.index) {
+        let table = arrival.snapshot.routing_table();
+        let routing = RoutingRequest { path: path.match_text(), ..checked.routing_request(table, listener, &parts.method, &parts.headers) };
+        if table.find(&routing, &mut ()).is_some_and(|other| other.index == route.index) {
             checked.path = path;
             hooks.head_checked(checked);
         }

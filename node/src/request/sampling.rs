@@ -64,7 +64,7 @@ fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> Sa
         hidden_matches: Vec::new(),
         answers: identify::answers_of_all_providers(parts, checked, cors, context),
     };
-    let routing = checked.routing_request(arrival.connection.listener, &parts.method, &parts.headers);
+    let routing = checked.routing_request(&gateway.routes, arrival.connection.listener, &parts.method, &parts.headers);
     sampled.hidden_matches = hidden_matches(&sampled, &gateway.routes, &routing);
     sampled
 }

@@ -9,7 +9,8 @@ use std::{
 /// the size of every request.
 #[inline(always)]
 pub(super) fn when<F: Future>(is_needed: bool, step: impl FnOnce() -> F) -> OptionalStep<F> {
-    OptionalStep(is_needed.then(|| Box::pin(step())))
+    // Not `bool::then`, which is not always inlined.
+    OptionalStep(if is_needed { Some(Box::pin(step())) } else { None })
 }
 
 pub(super) struct OptionalStep<F>(Option<Pin<Box<F>>>);

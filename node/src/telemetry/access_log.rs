@@ -257,8 +257,8 @@ impl AccessLog {
     fn take(&self, buffer: &LineBuffer) -> Vec<u8> {
         let mut lines = lock(&buffer.0);
         self.waiting.fetch_sub(lines.len(), Relaxed);
-        // The next lines will need about as much space.
-        let next = Vec::with_capacity(lines.len());
+        // The next lines will need about as much space. With exactly as much, every second buffer would be copied to grow.
+        let next = Vec::with_capacity(lines.len() + lines.len() / 2);
         std::mem::replace(&mut lines, next)
     }
 }

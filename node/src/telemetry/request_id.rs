@@ -19,10 +19,15 @@ pub struct RequestId(RequestIdValue);
 
 #[derive(Clone)]
 enum RequestIdValue {
-    Created([u8; 36]),
+    Created(UuidText),
     /// From a trusted proxy: 1 to `EXTERNAL_ID_MAX` visible ASCII characters.
     External(HeaderValue),
 }
+
+/// Aligned, because the check for UTF-8 then reads whole words.
+#[derive(Clone)]
+#[repr(align(8))]
+struct UuidText([u8; 36]);
 
 impl RequestId {
     /// Uses the id of a trusted proxy if there is exactly one, of 1 to 128 visible ASCII characters. Otherwise creates an id.
@@ -50,12 +55,12 @@ impl RequestId {
         for (to, from) in [(0..8, 0..8), (9..13, 8..12), (14..18, 12..16), (19..23, 16..20), (24..36, 20..32)] {
             text[to].copy_from_slice(&digits[from]);
         }
-        Self(RequestIdValue::Created(text))
+        Self(RequestIdValue::Created(UuidText(text)))
     }
 
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
-            RequestIdValue::Created(text) => text,
+            RequestIdValue::Created(UuidText(text)) => text,
             RequestIdValue::External(text) => text.as_bytes(),
         }
     }
@@ -66,7 +71,7 @@ impl RequestId {
 
     pub fn header(&self) -> HeaderValue {
         match &self.0 {
-            RequestIdValue::Created(text) => HeaderValue::from_bytes(text).expect("an id is ASCII"),
+            RequestIdValue::Created(UuidText(text)) => HeaderValue::from_bytes(text).expect("an id is ASCII"),
             RequestIdValue::External(text) => text.clone(),
         }
     }

@@ -46,9 +46,8 @@ pub(super) fn scan_normal(path: &[u8]) -> Option<bool> {
         return None;
     }
     let mut semicolon = false;
-    for (at, byte) in path.iter().enumerate() {
+    for (at, byte) in path.iter().enumerate().filter(|(_, byte)| !matches!(PATH_BYTES[**byte as usize], PathByte::Plain)) {
         match PATH_BYTES[*byte as usize] {
-            PathByte::Plain => {}
             PathByte::Slash if path.get(at + 1) == Some(&b'/') => return None,
             PathByte::Slash if begins_with_dots(&path[at + 1..]) => return None,
             PathByte::Slash => {}

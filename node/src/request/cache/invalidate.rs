@@ -15,7 +15,7 @@ pub(super) fn after_write(headers: Option<&HeaderMap>, admitted: &AdmittedReques
     let mut purged: Vec<Tag> = admitted.live_route.route.purge.iter().filter_map(|tag| template.render(tag)).map(Tag::named).collect();
     if let Some(headers) = headers {
         let (host, own) = (checked.head.host(), checked.path.match_text());
-        let read = checked.routing_request(&context.connection.settings.listener, &Method::GET, headers);
+        let read = checked.routing_request(context.snapshot.routing_table(), &context.connection.settings.listener, &Method::GET, headers);
         // Most writes concern no route with a cache, and no other node has to hear of them.
         let is_cached =
             |path: &str| context.snapshot.routing_table().any_for_path(&RoutingRequest { path, ..read }, |it| it.cache.is_some());

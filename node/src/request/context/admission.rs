@@ -37,6 +37,7 @@ use std::{
 };
 
 impl AdmitHooks for RequestContext {
+    #[inline]
     fn head_checked(&mut self, checked: &CheckedRequest<'_>) {
         self.report.authority.clone_from(&checked.head.authority);
         self.report.client_ip = checked.origin.client_ip;
@@ -47,6 +48,7 @@ impl AdmitHooks for RequestContext {
         table.find(request, &mut ())
     }
 
+    #[inline]
     fn route_found(&mut self, live: &Arc<LiveRoute>, headers: &HeaderMap) {
         if live.route.cors.is_some() {
             self.page_origin = headers.get(header::ORIGIN).cloned();
@@ -107,6 +109,7 @@ impl AdmitHooks for RequestContext {
         provider.metrics.count_result(identify::GRANTED);
     }
 
+    #[inline]
     fn check_pressure(&self, importance: impl FnOnce() -> Importance) -> Result<(), Rejection> {
         pressure::admit(self, importance)
     }

@@ -8,7 +8,6 @@ use crate::{
 use actors::limiter::LimitVerdict;
 use config::LimitHeaderFormat;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use smallvec::SmallVec;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 static RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
@@ -93,12 +92,15 @@ impl LimitResult<'_> {
             _ => self.live.limit_policies.clone()?,
         };
         // A value that takes over a `Vec` with room to spare needs a second allocation.
-        let mut text = SmallVec::<[u8; 64]>::new();
-        text.extend_from_slice(self.limit(tightest).quoted_name.as_bytes());
+        let (left, seconds) = (&mut [0; 20], &mut [0; 20]);
+        let (left, seconds) = (decimal(verdict.remaining(), left), decimal(seconds_rounded_up(wait), seconds));
+        let name = self.limit(tightest).quoted_name.as_bytes();
+        let mut text = Vec::with_capacity(name.len() + left.len() + seconds.len() + ";r=;t=".len());
+        text.extend_from_slice(name);
         text.extend_from_slice(b";r=");
-        text.extend_from_slice(decimal(verdict.remaining(), &mut [0; 20]));
+        text.extend_from_slice(left);
         text.extend_from_slice(b";t=");
-        text.extend_from_slice(decimal(seconds_rounded_up(wait), &mut [0; 20]));
-        Some((policy, HeaderValue::from_bytes(&text).ok()?))
+        text.extend_from_slice(seconds);
+        Some((policy, HeaderValue::try_from(text).ok()?))
     }
 }

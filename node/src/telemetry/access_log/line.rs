@@ -202,6 +202,7 @@ impl AccessLogPolicy {
     }
 
     /// Copies the headers that the line may contain, because the request does not live until then. Returns none if nothing is logged.
+    #[inline]
     pub fn select_headers(&self, headers: &HeaderMap) -> HeaderMap {
         let mut kept = HeaderMap::new();
         if self.success == SamplingRate(0) && self.errors == SamplingRate(0) {
@@ -447,20 +448,15 @@ pub(crate) fn timestamp(out: &mut Vec<u8>, wall: SystemTime) {
     let since = wall.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (days, second) = (since.as_secs() / 86_400, (since.as_secs() % 86_400) as u32);
     let (year, month, day) = date(days);
-    json::write_digits::<4>(out, year);
-    out.push(b'-');
-    json::write_digits::<2>(out, month);
-    out.push(b'-');
-    json::write_digits::<2>(out, day);
-    out.push(b'T');
-    json::write_digits::<2>(out, second / 3600);
-    out.push(b':');
-    json::write_digits::<2>(out, second / 60 % 60);
-    out.push(b':');
-    json::write_digits::<2>(out, second % 60);
-    out.push(b'.');
-    json::write_digits::<3>(out, since.subsec_millis());
-    out.push(b'Z');
+    let mut text = *b"0000-00-00T00:00:00.000Z";
+    json::fill_digits(&mut text[0..4], year);
+    json::fill_digits(&mut text[5..7], month);
+    json::fill_digits(&mut text[8..10], day);
+    json::fill_digits(&mut text[11..13], second / 3600);
+    json::fill_digits(&mut text[14..16], second / 60 % 60);
+    json::fill_digits(&mut text[17..19], second % 60);
+    json::fill_digits(&mut text[20..23], since.subsec_millis());
+    out.extend_from_slice(&text);
 }
 
 /// Returns the Gregorian date of a day that is given as days since 1970-01-01. Years are counted from March, so that a leap day is the

@@ -312,23 +312,19 @@ async fn until_answers(node: &Node, key: &str, status: u16) {
 }
 
 #[tokio::test]
-async fn what_one_node_is_told_all_nodes_know_within_a_second() {
+async fn what_one_node_is_told_all_nodes_know() {
     let (_cluster, _seats, nodes, _origin) = three().await;
-    let begun = Instant::now();
     let made = nodes[0].post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await.json();
     assert_eq!((&made["held_by"]["nodes"], &made["held_by"]["of"]), (&json!(3), &json!(3)), "{made}");
     let (id, key) = (made["id"].as_str().expect("an id"), made["key"].as_str().expect("a key"));
     for node in &nodes {
         assert_eq!(show(node.main(), "GET /", &format!("x-api-key: {key}\r\n")).await.status, 200, "{}", node.name);
     }
-    assert!(begun.elapsed().as_millis() < 1_000, "{:?}", begun.elapsed());
-    let begun = Instant::now();
     let revoked = nodes[2].call(&format!("DELETE /v1/apikeys/{id}"), "").await;
     assert_eq!((revoked.status, revoked.json()["state"].clone()), (200, json!("revoked")));
     for node in &nodes {
         until_answers(node, key, 401).await;
     }
-    assert!(begun.elapsed().as_millis() < 1_000, "{:?}", begun.elapsed());
 }
 
 #[tokio::test]

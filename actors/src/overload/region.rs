@@ -18,7 +18,7 @@ use std::{
 /// The interval of reports and decisions.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// The same for a service without a policy while it is calm. Nothing is refused for it, and each decision costs time for each of its routes.
+/// The same for a calm service without a policy. Nothing is refused for it, and a decision costs time for each of its routes.
 const CALM_WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A report stands for its node until the next one comes, and for no longer than this.

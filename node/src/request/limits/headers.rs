@@ -91,10 +91,10 @@ impl LimitResult<'_> {
             }
             _ => self.live.limit_policies.clone()?,
         };
-        // A value that takes over a `Vec` with room to spare needs a second allocation.
         let (left, seconds) = (&mut [0; 20], &mut [0; 20]);
         let (left, seconds) = (decimal(verdict.remaining(), left), decimal(seconds_rounded_up(wait), seconds));
         let name = self.limit(tightest).quoted_name.as_bytes();
+        // A value that takes over a `Vec` with room to spare needs a second allocation.
         let mut text = Vec::with_capacity(name.len() + left.len() + seconds.len() + ";r=;t=".len());
         text.extend_from_slice(name);
         text.extend_from_slice(b";r=");

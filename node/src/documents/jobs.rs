@@ -15,6 +15,9 @@ pub(super) const CALL_WAIT: Duration = Duration::from_secs(1);
 /// How long a result waits for the member that has asked for it.
 const UNCLAIMED_KEPT: Duration = Duration::from_secs(60);
 
+/// How long a result is kept after it was sent, if there is room. The reply may have been lost with its link.
+const ANSWERED_KEPT: Duration = Duration::from_secs(5);
+
 const JOBS_MAX: usize = 256;
 
 pub(super) const RESTARTED: &str = "it has restarted while it loaded the change";
@@ -28,6 +31,7 @@ pub(super) struct Jobs(Mutex<BTreeMap<u64, Job>>);
 struct Job {
     result: watch::Receiver<Option<JobResult>>,
     asked: Instant,
+    is_answered: bool,
 }
 
 impl Jobs {
@@ -36,11 +40,15 @@ impl Jobs {
         if jobs.contains_key(&id) {
             return Ok(());
         }
+        jobs.retain(|_, job| !job.is_answered || now.saturating_duration_since(job.asked) < ANSWERED_KEPT);
+        if jobs.len() >= JOBS_MAX {
+            jobs.retain(|_, job| !job.is_answered);
+        }
         if jobs.len() >= JOBS_MAX {
             return Err(format!("it works on {JOBS_MAX} drafts already"));
         }
         let (sender, result) = watch::channel(None);
-        jobs.insert(id, Job { result, asked: now });
+        jobs.insert(id, Job { result, asked: now, is_answered: false });
         tokio::spawn(async move { sender.send_replace(Some(work.await)) });
         Ok(())
     }
@@ -53,11 +61,29 @@ impl Jobs {
         });
         let Some(mut result) = job else { return Some(Err(RESTARTED.into())) };
         let ended = tokio::time::timeout(CALL_WAIT, result.wait_for(Option::is_some)).await.ok()?.ok().and_then(|ended| ended.clone());
-        lock(&self.0).remove(&id);
+        lock(&self.0).entry(id).and_modify(|job| job.is_answered = true);
         ended.or_else(|| Some(Err(PANICKED.into())))
     }
 
     pub(super) fn forget_unclaimed(&self, now: Instant) {
         lock(&self.0).retain(|_, job| now.saturating_duration_since(job.asked) < UNCLAIMED_KEPT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::RealWorld;
+    use cluster::World as _;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_call_gets_the_first_result_and_answered_jobs_leave_room_for_new_ones() {
+        let (jobs, now) = (Jobs::default(), RealWorld::new().now());
+        for id in 0..2 * JOBS_MAX as u64 {
+            for result in ["first", "second"] {
+                assert_eq!(jobs.start(id, now, async move { Ok(result.into()) }), Ok(()));
+                assert_eq!(jobs.result(id, now).await, Some(Ok("first".into())));
+            }
+        }
     }
 }

@@ -43,6 +43,7 @@ mod purge_messages;
 mod queue_orders;
 mod quota_fetch;
 mod record_sync;
+mod repeated_ask;
 mod seeds;
 mod usage_peers;
 mod view_changes;

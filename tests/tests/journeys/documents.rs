@@ -14,7 +14,7 @@ use shoal_tests::{
 };
 use std::{
     net::{IpAddr, Ipv4Addr},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 const EU: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 1));
@@ -98,6 +98,17 @@ async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_r
     nodes[2].until_page("/v1/audit", |audit| audit.to_string().contains("new pods")).await;
     assert!(nodes[2].get("/v1/events?kind=config").await.text().contains("by admin at a: new pods"));
     assert_eq!(applied(&nodes[1], "shop", &forwarding(&new.url())).await["stored"], false, "equal content makes no revision");
+}
+
+#[tokio::test]
+async fn changes_go_on_while_links_end_with_their_certificates() {
+    let cluster = Cluster::called("shop", Duration::from_secs(15), 1);
+    let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
+    let expires = Duration::from_secs_f64(nodes[2].metric("shoal_cluster_cert_not_after_timestamp_seconds").await);
+    for version in (0..100).take_while(|_| UNIX_EPOCH.elapsed().expect("a date after 1970") < expires + Duration::from_secs(2)) {
+        let report = applied(&nodes[0], "shop", &saying("shop", &version.to_string())).await;
+        assert_eq!(report["stored"], true, "{report}");
+    }
 }
 
 #[tokio::test]

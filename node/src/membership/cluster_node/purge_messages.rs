@@ -20,9 +20,6 @@ const POSITIONS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a member waits for a purge before it says that it lacks it. A lost frame is sent again within this time.
 const CONFIRM_WAIT: Duration = Duration::from_millis(2500);
 
-/// The pause before a member is asked once more.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
-
 impl ClusterNode {
     pub(super) async fn spread_purges(&self) -> Infallible {
         let mut tell_at = self.world.now();
@@ -75,15 +72,7 @@ impl ClusterNode {
     pub(crate) async fn confirm_purge(&self, member: &str, position: PurgePosition) -> Result<(), String> {
         let ask =
             AskRequest { to: member.into(), path: PAGE_PATH.into(), query: format!("{}&{}", position.log, position.next), hops_left: HOPS };
-        let asking = async {
-            if let Ok(reply) = self.forward_ask(None, ask.clone()).await {
-                return Ok(reply);
-            }
-            // A link ends when the certificate that it began with expires, and the next one is there a moment later.
-            sleep(ASK_AGAIN_AFTER).await;
-            self.forward_ask(None, ask).await
-        };
-        match timeout(CONFIRM_WAIT + Duration::from_millis(500), asking).await {
+        match timeout(CONFIRM_WAIT + Duration::from_millis(500), self.ask_with_retries(ask)).await {
             Ok(Ok(reply)) if reply.status == 200 && reply.body.is_empty() => Ok(()),
             // A release without this page has no cache.
             Ok(Ok(reply)) if matches!(reply.status, 400 | 404) => Ok(()),

@@ -1,0 +1,46 @@
+//! Asks a member again when the link to it has just ended.
+//!
+//! All links of a node end at once when the certificate that they began with expires, and the next ones are there a moment later.
+
+use super::ClusterNode;
+use cluster::peers::{AskReply, AskRequest, PeerCallError};
+use std::time::Duration;
+
+/// Together they outlast the first attempts of both sides to dial.
+const PAUSES: [Duration; 3] = [Duration::from_millis(150), Duration::from_millis(250), Duration::from_millis(400)];
+
+impl ClusterNode {
+    /// Only for questions that do no harm if they arrive twice.
+    pub(super) async fn ask_with_retries(&self, ask: AskRequest) -> Result<AskReply, PeerCallError> {
+        with_retries(|| self.forward_ask(None, ask.clone())).await
+    }
+}
+
+async fn with_retries<F: Future<Output = Result<AskReply, PeerCallError>>>(mut ask: impl FnMut() -> F) -> F::Output {
+    for pause in PAUSES {
+        match ask().await {
+            Err(PeerCallError::Unknown | PeerCallError::Failed(_)) => tokio::time::sleep(pause).await,
+            ended => return ended,
+        }
+    }
+    ask().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::ready;
+
+    /// Whether a member is reached whose first attempts end like this.
+    async fn is_reached_after(failures: &[PeerCallError]) -> bool {
+        let mut failures = failures.iter().cloned();
+        with_retries(|| ready(failures.next().map_or(Ok(AskReply::default()), Err))).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_link_is_waited_for_briefly_and_a_silent_member_is_not_asked_again() {
+        assert!(is_reached_after(&[PeerCallError::Failed("its certificate has expired".into()), PeerCallError::Unknown]).await);
+        assert!(!is_reached_after(&[const { PeerCallError::Unknown }; PAUSES.len() + 1]).await);
+        assert!(!is_reached_after(&[PeerCallError::TimedOut]).await);
+    }
+}

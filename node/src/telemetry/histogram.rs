@@ -1,12 +1,10 @@
 //! Histograms of durations with fixed buckets.
 //!
-//! Recording is a search among 17 bounds and two relaxed additions, without a lock or an allocation. The number of records is not stored:
+//! Recording is a search among 17 bounds and two relaxed additions, without a lock. The number of records is not stored:
 //! it is the sum of the buckets, and therefore always agrees with them.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::Duration,
-};
+use super::sums::Sums;
+use std::time::Duration;
 
 /// Upper bounds of the buckets in nanoseconds, inclusive and ascending. Another bucket counts all longer durations.
 pub type BucketBounds = [u64; 17];
@@ -60,10 +58,12 @@ pub const OVERHEAD_BOUNDS: BucketBounds = [
 #[derive(Debug)]
 pub struct Histogram {
     bounds: &'static BucketBounds,
-    buckets: [AtomicU64; 18],
-    /// In nanoseconds. It overflows after a total of 584 years, which looks like a restart of the counter.
-    sum: AtomicU64,
+    /// The buckets, and then [`SUM`].
+    sums: Sums<{ SUM + 1 }>,
 }
+
+/// Where the sum of all durations is, in nanoseconds. It overflows after a total of 584 years, which looks like a restart of the counter.
+const SUM: usize = 18;
 
 /// A histogram as it was at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,24 +77,24 @@ pub struct HistogramSnapshot {
 
 impl Histogram {
     pub fn new(bounds: &'static BucketBounds) -> Self {
-        Self { bounds, buckets: Default::default(), sum: AtomicU64::new(0) }
+        Self { bounds, sums: Sums::default() }
     }
 
     pub fn record(&self, duration: Duration) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let bucket = self.bounds.partition_point(|bound| *bound < nanos);
-        self.buckets[bucket].fetch_add(1, Relaxed);
-        self.sum.fetch_add(nanos, Relaxed);
+        self.sums.add(bucket, 1);
+        self.sums.add(SUM, nanos);
     }
 
     /// Returns the current values. A record that is made at the same time may be in the buckets and not in the sum.
     pub fn snapshot(&self) -> HistogramSnapshot {
         let mut total = 0;
         let cumulative = std::array::from_fn(|bucket| {
-            total += self.buckets[bucket].load(Relaxed);
+            total += self.sums.get(bucket);
             total
         });
-        HistogramSnapshot { bounds: self.bounds, cumulative, sum: self.sum.load(Relaxed) }
+        HistogramSnapshot { bounds: self.bounds, cumulative, sum: self.sums.get(SUM) }
     }
 }
 

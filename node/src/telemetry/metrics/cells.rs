@@ -4,14 +4,14 @@
 //! by its traits, or by its handles, which cost an indirect call.
 
 use super::MetricKind;
-use crate::telemetry::histogram::Histogram;
+use crate::telemetry::{histogram::Histogram, sums::Sums};
 use metrics::{CounterFn, GaugeFn};
 use std::{
     fmt,
     sync::{
         Arc,
         atomic::{
-            AtomicI64, AtomicU64,
+            AtomicU64,
             Ordering::{AcqRel, Acquire, Relaxed},
         },
     },
@@ -19,7 +19,7 @@ use std::{
 
 /// A value that only increases.
 #[derive(Clone, Default)]
-pub struct Counter(pub(super) Arc<AtomicU64>);
+pub struct Counter(Arc<Sums<1>>);
 
 /// A value that increases and decreases.
 #[derive(Clone, Default)]
@@ -29,7 +29,7 @@ pub struct Gauge(pub(super) Arc<GaugeValue>);
 /// without a loop.
 #[derive(Default)]
 pub(super) struct GaugeValue {
-    whole: AtomicI64,
+    whole: Sums<1>,
     /// The bits of an `f64`.
     base: AtomicU64,
 }
@@ -57,7 +57,11 @@ impl MetricCell {
     /// Returns a cell with the same value that is counted separately. A histogram is shared instead.
     pub(super) fn detached_copy(&self) -> Self {
         match self {
-            Self::Counter(counter) => Self::Counter(Counter(Arc::new(counter.get().into()))),
+            Self::Counter(counter) => {
+                let copy = Counter::default();
+                copy.add(counter.get());
+                Self::Counter(copy)
+            }
             Self::Gauge(gauge) => {
                 let copy = Gauge::default();
                 copy.set(gauge.get());
@@ -70,11 +74,11 @@ impl MetricCell {
 
 impl Counter {
     pub fn add(&self, count: u64) {
-        self.0.fetch_add(count, Relaxed);
+        self.0.add(0, count);
     }
 
     pub fn get(&self) -> u64 {
-        self.0.load(Relaxed)
+        self.0.get(0)
     }
 
     /// Sets a total that is counted elsewhere, such as in the kernel. Never decreases the value.
@@ -90,11 +94,11 @@ impl Counter {
 
 impl Gauge {
     pub fn add(&self, count: i64) {
-        self.0.whole.fetch_add(count, Relaxed);
+        self.0.whole.add(0, count.cast_unsigned());
     }
 
     pub fn sub(&self, count: i64) {
-        self.0.whole.fetch_sub(count, Relaxed);
+        self.add(-count);
     }
 
     /// Replaces the value, including what was added and subtracted before.
@@ -103,7 +107,7 @@ impl Gauge {
     }
 
     pub fn get(&self) -> f64 {
-        f64::from_bits(self.0.base.load(Relaxed)) + self.0.whole.load(Relaxed) as f64
+        f64::from_bits(self.0.base.load(Relaxed)) + self.0.whole.get(0).cast_signed() as f64
     }
 
     pub fn hold(&self) -> GaugeGuard {
@@ -123,6 +127,16 @@ impl Drop for GaugeGuard {
     }
 }
 
+impl CounterFn for Sums<1> {
+    fn increment(&self, count: u64) {
+        self.add(0, count);
+    }
+
+    fn absolute(&self, total: u64) {
+        self.raise_to(0, total);
+    }
+}
+
 impl GaugeFn for GaugeValue {
     fn increment(&self, value: f64) {
         let moved = |bits| Some((f64::from_bits(bits) + value).to_bits());
@@ -134,7 +148,7 @@ impl GaugeFn for GaugeValue {
     }
 
     fn set(&self, value: f64) {
-        self.whole.store(0, Relaxed);
+        self.whole.set(0, 0);
         self.base.store(value.to_bits(), Relaxed);
     }
 }

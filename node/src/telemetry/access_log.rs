@@ -1,8 +1,8 @@
 //! The access log: one line for each request, in JSON unless the configuration has another format.
 //!
-//! A line is encoded on the thread of its request and appended to one of a few buffers in memory, so that threads rarely use the same
-//! one. [`AccessLog::run`] writes the buffers to their target. If that is too slow, the buffers fill, and lines that do not fit are
-//! dropped and counted. Requests never wait.
+//! A line is encoded on the thread of its request and appended to that thread's buffer in memory. [`AccessLog::run`] writes the
+//! buffers to their target. If that is too slow, the buffers fill, and lines that do not fit are dropped and counted. Requests never wait
+//! for the target.
 //!
 //! Lines of one thread stay in order; lines of different threads may not.
 //!
@@ -21,13 +21,13 @@ use super::{
     metrics::Counter,
     otlp::{ExportQueue, encode_audit_line, encode_line, encode_unreadable_line},
 };
-use cluster::{Disk, World, offload};
+use cluster::{Disk, World, offload, per_worker::WORKER_SLOTS};
 use config::AccessLogTarget;
 use std::{
     cell::RefCell,
     io::{self, Write},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, TryLockError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
@@ -37,7 +37,7 @@ use tokio::sync::Notify;
 /// Longest time that a line stays in a buffer.
 pub const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Buffered bytes that are written without waiting for `FLUSH_INTERVAL`.
+/// Bytes in one buffer that are written without waiting for `FLUSH_INTERVAL`.
 const FLUSH_SIZE: usize = 64 * 1024;
 
 /// Size of one buffer, in bytes.
@@ -52,8 +52,6 @@ pub struct AccessLog {
     buffers: Box<[LineBuffer]>,
     /// Index of the buffer for the next thread.
     next: AtomicUsize,
-    /// Bytes in all buffers. Changed only while the buffer in question is locked.
-    waiting: AtomicUsize,
     /// Notified when there are lines to write.
     work_available: Notify,
     /// Notified when there are [`FLUSH_SIZE`] bytes to write.
@@ -90,9 +88,8 @@ impl AccessLog {
     /// `threads` is the number of threads that write at the same time; `dropped` counts lines.
     pub(crate) fn new(threads: usize, dropped: Counter, exported: Arc<ExportQueue>) -> Self {
         Self {
-            buffers: (0..threads.clamp(1, 8)).map(|_| LineBuffer::default()).collect(),
+            buffers: (0..threads.clamp(1, WORKER_SLOTS)).map(|_| LineBuffer::default()).collect(),
             next: AtomicUsize::new(0),
-            waiting: AtomicUsize::new(0),
             work_available: Notify::new(),
             enough: Notify::new(),
             target: Mutex::new(LogDestination::Nowhere),
@@ -185,30 +182,22 @@ impl AccessLog {
         }
     }
 
-    /// Skips a buffer that is locked, because another thread uses it at this moment. Gives up at one that is full, because the others
-    /// fill as fast. Returns whether the line was buffered.
+    /// Returns whether there was room. Others hold the lock only to add a line or to exchange the buffer.
     fn buffer_line(&self, home: usize, text: &[u8]) -> bool {
-        for offset in 0..self.buffers.len() {
-            let mut buffer = match self.buffers[(home + offset) % self.buffers.len()].0.try_lock() {
-                Ok(buffer) => buffer,
-                Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-                Err(TryLockError::WouldBlock) => continue,
-            };
-            if buffer.len() + text.len() > BUFFER_MAX {
-                return false;
-            }
-            buffer.extend_from_slice(text);
-            let before = self.waiting.fetch_add(text.len(), Relaxed);
-            drop(buffer);
-            if before == 0 {
-                self.work_available.notify_one();
-            }
-            if before < FLUSH_SIZE && before + text.len() >= FLUSH_SIZE {
-                self.enough.notify_one();
-            }
-            return true;
+        let mut buffer = lock(&self.buffers[home % self.buffers.len()].0);
+        let before = buffer.len();
+        if before + text.len() > BUFFER_MAX {
+            return false;
         }
-        false
+        buffer.extend_from_slice(text);
+        drop(buffer);
+        if before == 0 {
+            self.work_available.notify_one();
+        }
+        if before < FLUSH_SIZE && before + text.len() >= FLUSH_SIZE {
+            self.enough.notify_one();
+        }
+        true
     }
 
     /// Writes buffered lines until the future is dropped. Calls `on_error` for the first error after a success.
@@ -226,17 +215,13 @@ impl AccessLog {
                 }
                 Err(_) => {}
             }
-            // A line may have been added to a buffer that had already been emptied, without a notification.
-            if self.waiting.load(Relaxed) > 0 {
-                self.work_available.notify_one();
-            }
         }
     }
 
     /// Writes all buffered lines now. A node does so at its end, and the caller limits the time. Lines that cannot be written are dropped
     /// and counted.
     pub async fn flush(&self, world: &dyn World) -> io::Result<()> {
-        let taken: Vec<Vec<u8>> = self.buffers.iter().map(|buffer| self.take(buffer)).filter(|lines| !lines.is_empty()).collect();
+        let taken: Vec<Vec<u8>> = self.buffers.iter().map(LineBuffer::take).filter(|lines| !lines.is_empty()).collect();
         if taken.is_empty() {
             return Ok(());
         }
@@ -253,10 +238,11 @@ impl AccessLog {
         })
         .await
     }
+}
 
-    fn take(&self, buffer: &LineBuffer) -> Vec<u8> {
-        let mut lines = lock(&buffer.0);
-        self.waiting.fetch_sub(lines.len(), Relaxed);
+impl LineBuffer {
+    fn take(&self) -> Vec<u8> {
+        let mut lines = lock(&self.0);
         // The next lines will need about as much space. With exactly as much, every second buffer would be copied to grow.
         let next = Vec::with_capacity(lines.len() + lines.len() / 2);
         std::mem::replace(&mut lines, next)

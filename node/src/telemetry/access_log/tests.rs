@@ -246,11 +246,14 @@ async fn lines_for_a_full_disk_are_counted_and_reported() {
 }
 
 #[test]
-fn a_locked_buffer_is_skipped() {
-    let log = access_log(2);
-    let held = lock(&log.buffers[0].0);
-    assert!(log.buffer_line(0, b"line\n"));
-    let both = lock(&log.buffers[1].0);
-    assert!(!log.buffer_line(0, b"line\n"));
-    assert_eq!((held.len(), both.len()), (0, 5));
+fn lines_of_more_threads_than_buffers_are_all_kept_in_the_order_of_their_thread() {
+    let log = &access_log(2);
+    let lines_of = |thread: u8| (0..=u8::MAX).cycle().take(20_000).map(move |number| [thread, number]);
+    std::thread::scope(|scope| {
+        for thread in 0..8 {
+            scope.spawn(move || lines_of(thread).for_each(|line| assert!(log.buffer_line(thread.into(), &line))));
+        }
+    });
+    let kept: Vec<u8> = log.buffers.iter().flat_map(LineBuffer::take).collect();
+    assert!((0..8).all(|thread| kept.chunks(2).filter(|line| line[0] == thread).eq(lines_of(thread))));
 }

@@ -7,6 +7,7 @@ mod random;
 pub(crate) mod resolve;
 mod stream;
 pub(crate) mod workers;
+pub(crate) mod yielding;
 
 use self::stream::RealStream;
 use cluster::{

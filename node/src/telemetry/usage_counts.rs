@@ -121,7 +121,13 @@ impl UsageCounts {
 
     /// Takes what has been counted since the last call, one worker after the other.
     pub(crate) fn take(&self) -> impl Iterator<Item = PairCounts> {
-        self.workers.all().flat_map(|table| std::mem::take(&mut *lock(table)).pairs.into_values())
+        self.workers.all().flat_map(|table| {
+            // About as many will come again, and a large table that grows holds up its worker for milliseconds.
+            let room = lock(table).pairs.len();
+            let next = WorkerTable { pairs: HashMap::with_capacity_and_hasher(room, Default::default()), names: HashSet::new() };
+            let taken = std::mem::replace(&mut *lock(table), next);
+            taken.pairs.into_values()
+        })
     }
 
     #[inline(always)]

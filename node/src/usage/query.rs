@@ -119,8 +119,8 @@ impl UsageQuery {
         };
         let ranked_by = ranking(written)?;
         Ok(Self {
-            client: written.client.as_deref().map(rows::stored_name),
-            route: written.route.as_deref().map(rows::stored_name),
+            client: written.client.as_deref().map(|name| rows::stored_name(name).into()),
+            route: written.route.as_deref().map(|name| rows::stored_name(name).into()),
             by,
             resolution,
             time: (asked.start - asked.start % step).max(kept_since)..asked.end.next_multiple_of(step).max(kept_since),

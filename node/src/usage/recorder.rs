@@ -6,9 +6,12 @@ use super::{
     rows::{self, CLIENT_NUMBERS, CLIENTS, OTHERS, ROUTE_NUMBERS, ROUTES, VERSIONS},
     store::UsageStore,
 };
-use crate::telemetry::{
-    usage_counts::{CountedClient, PairCounts, UsageOutcome},
-    version_calls::{Calls, VersionName},
+use crate::{
+    telemetry::{
+        usage_counts::{CountedClient, PairCounts, UsageOutcome},
+        version_calls::{Calls, VersionName},
+    },
+    world::yielding,
 };
 use std::{
     collections::{BTreeMap, HashSet},
@@ -41,6 +44,12 @@ struct OpenFile {
     rows: Vec<u8>,
 }
 
+struct ClientKey {
+    key: Vec<u8>,
+    /// Which of [`ROOM`] it takes. Anonymous callers take none.
+    room: Option<usize>,
+}
+
 /// What was counted between two times.
 pub(super) struct Counted<P> {
     pub(super) pairs: P,
@@ -68,21 +77,23 @@ impl Recorder {
         let mut routes = BTreeMap::<String, [u64; ROUTE_NUMBERS]>::new();
         for pair in pairs {
             let (route, numbers) = (rows::stored_name(pair.route.as_ref().map_or("", |route| route.as_str())), numbers(&pair));
+            let own = client_key(&pair.client, &route);
             for resolution in [Resolution::Day, Resolution::Hour] {
-                let is_together = self.file(resolution, at, &random).add_client(&pair.client, &route, &numbers[..CLIENT_NUMBERS]);
+                let is_together = self.file(resolution, at, &random).add_client(own.as_ref(), &route, &numbers[..CLIENT_NUMBERS]);
                 self.counted_together += if is_together && resolution == Resolution::Day { numbers[0] } else { 0 };
             }
-            routes
-                .entry(route)
-                .or_insert([0; ROUTE_NUMBERS])
-                .iter_mut()
-                .zip(numbers)
-                .for_each(|(sum, more)| *sum = sum.saturating_add(more));
+            match routes.get_mut(&*route) {
+                Some(sums) => sums.iter_mut().zip(numbers).for_each(|(sum, more)| *sum = sum.saturating_add(more)),
+                None => _ = routes.insert(route.into(), numbers),
+            }
+            yielding::step();
         }
-        for (route, numbers) in routes {
+        let minute = format!("{:02}", at / MINUTE % 60);
+        for (route, numbers) in &routes {
             for resolution in Resolution::ALL {
-                let minute = if resolution == Resolution::Minute { format!("{:02}", at / MINUTE % 60) } else { String::new() };
-                rows::append(&mut self.file(resolution, at, &random).rows, &rows::key(ROUTES, &[&route, &minute]), &numbers);
+                let minute = if resolution == Resolution::Minute { &minute } else { "" };
+                rows::append(&mut self.file(resolution, at, &random).rows, &rows::key(ROUTES, &[route, minute]), numbers);
+                yielding::step();
             }
         }
         for (version, caller, calls) in calls {
@@ -120,17 +131,13 @@ impl Recorder {
 
 impl OpenFile {
     /// Returns whether the client had no room.
-    fn add_client(&mut self, client: &CountedClient, route: &str, numbers: &[u64]) -> bool {
-        let own = match client {
-            CountedClient::Anonymous => Some(rows::key(CLIENTS, &["", route])),
-            CountedClient::Named { name, has_record } => {
-                Some(rows::key(CLIENTS, &[&rows::stored_name(name), route])).filter(|key| self.has_room(usize::from(!has_record), key))
-            }
-            CountedClient::Others => None,
-        };
-        let is_together = own.is_none();
-        rows::append(&mut self.rows, &own.unwrap_or_else(|| rows::key(CLIENTS, &[OTHERS, route])), numbers);
-        is_together
+    fn add_client(&mut self, own: Option<&ClientKey>, route: &str, numbers: &[u64]) -> bool {
+        let own = own.filter(|own| own.room.is_none_or(|kind| self.has_room(kind, &own.key)));
+        match own {
+            Some(own) => rows::append(&mut self.rows, &own.key, numbers),
+            None => rows::append(&mut self.rows, &rows::key(CLIENTS, &[OTHERS, route]), numbers),
+        }
+        own.is_none()
     }
 
     fn add_calls(&mut self, (api, version): &VersionName, caller: &str, calls: Calls) {
@@ -158,6 +165,16 @@ impl OpenFile {
         store.add(&self.name, blocks::encode(&std::mem::take(&mut self.rows), version));
         store.files.entry(self.name.id).and_modify(|file| file.is_open = !is_final);
     }
+}
+
+/// `None` for the clients that a worker has counted together.
+fn client_key(client: &CountedClient, route: &str) -> Option<ClientKey> {
+    let (name, room) = match client {
+        CountedClient::Anonymous => ("", None),
+        CountedClient::Named { name, has_record } => (&**name, Some(usize::from(!has_record))),
+        CountedClient::Others => return None,
+    };
+    Some(ClientKey { key: rows::key(CLIENTS, &[&rows::stored_name(name), route]), room })
 }
 
 fn numbers(pair: &PairCounts) -> [u64; ROUTE_NUMBERS] {

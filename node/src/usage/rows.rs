@@ -3,8 +3,9 @@
 //! A key is the byte of its table and then texts with a zero between them, so that the rows of one client lie together when they are
 //! sorted.
 
-use crate::telemetry::usage_counts::LATENCY_BUCKETS;
+use crate::{telemetry::usage_counts::LATENCY_BUCKETS, world::yielding};
 use prost::encoding::encode_varint;
+use std::borrow::Cow;
 
 /// Client and route. The numbers are requests, refused ones, errors, bytes in, bytes out and cost.
 pub(super) const CLIENTS: u8 = b'c';
@@ -37,7 +38,10 @@ pub(super) fn inverted(seconds: u64) -> u64 {
 }
 
 /// A name as it is stored. It has no control characters, which separate texts and would act on terminals.
-pub(super) fn stored_name(name: &str) -> String {
+pub(super) fn stored_name(name: &str) -> Cow<'_, str> {
+    if name.len() <= NAME_MAX && name.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return name.into();
+    }
     let mut stored = String::with_capacity(name.len().min(NAME_MAX));
     for character in name.chars().map(|it| if it.is_control() { char::REPLACEMENT_CHARACTER } else { it }) {
         if stored.len() + character.len_utf8() > NAME_MAX {
@@ -45,11 +49,17 @@ pub(super) fn stored_name(name: &str) -> String {
         }
         stored.push(character);
     }
-    stored
+    stored.into()
 }
 
 pub(super) fn key(table: u8, texts: &[&str]) -> Vec<u8> {
-    [&[table], texts.join("\0").as_bytes()].concat()
+    let mut key = Vec::with_capacity(texts.iter().map(|text| 1 + text.len()).sum());
+    key.push(table);
+    for (at, text) in texts.iter().enumerate() {
+        key.extend((at > 0).then_some(0));
+        key.extend_from_slice(text.as_bytes());
+    }
+    key
 }
 
 /// The first text of a key that has lost its table, and what follows it.
@@ -59,15 +69,20 @@ pub(super) fn split(texts: &[u8]) -> (&[u8], &[u8]) {
 
 pub(super) fn append(out: &mut Vec<u8>, key: &[u8], numbers: &[u64]) {
     let numbers = &numbers[..numbers.iter().rposition(|number| *number > 0).map_or(0, |last| last + 1)];
-    encode_varint(key.len() as u64, out);
-    out.extend_from_slice(key);
+    append_encoded(out, key, &[]);
+    let start = out.len();
+    numbers.iter().for_each(|number| put_number(*number, out));
     // 25 numbers of ten bytes fit.
-    out.push(numbers.iter().map(|number| prost::encoding::encoded_len_varint(*number)).sum::<usize>() as u8);
-    numbers.iter().for_each(|number| encode_varint(*number, out));
+    out[start - 1] = (out.len() - start) as u8;
+}
+
+#[inline]
+fn put_number(number: u64, out: &mut Vec<u8>) {
+    if number < 0x80 { out.push(number as u8) } else { encode_varint(number, out) }
 }
 
 pub(super) fn append_encoded(out: &mut Vec<u8>, key: &[u8], numbers: &[u8]) {
-    encode_varint(key.len() as u64, out);
+    put_number(key.len() as u64, out);
     out.extend_from_slice(key);
     out.push(numbers.len() as u8);
     out.extend_from_slice(numbers);
@@ -113,10 +128,14 @@ pub(super) fn sum_sorted(rows: &[u8], table: impl Fn(&[u8]) -> u8, mut visit: im
     }
     let row = |offset: &u32| take_row(&mut &rows[*offset as usize..]).unwrap_or_default();
     // This sort finds the runs that are sorted already.
-    offsets.sort_by(|a, b| row(a).0.cmp(row(b).0));
+    offsets.sort_by(|a, b| {
+        yielding::step();
+        row(a).0.cmp(row(b).0)
+    });
     for same in offsets.chunk_by(|a, b| row(a).0 == row(b).0) {
         let (key, mut sums) = (row(&same[0]).0, [0; ROUTE_NUMBERS]);
         same.iter().for_each(|offset| add(table(key), &mut sums, row(offset).1));
         visit(key, &sums);
+        yielding::step();
     }
 }

@@ -8,7 +8,7 @@ use super::{
     recorder::Counted,
     store::StoredFile,
 };
-use crate::telemetry::log;
+use crate::{telemetry::log, world::yielding};
 use actors::runtime::background_task::BackgroundTask;
 use cluster::BoxFuture;
 use serde_json::{Value, json};
@@ -95,9 +95,11 @@ impl Usage {
     async fn keep_recording(self: &Arc<Self>, recorded: &Notify) -> String {
         loop {
             self.with_state(|usage, state| {
-                // First, so that members which have the version before the next one need not fetch a compacted file whole.
-                state.store.maintain((usage.environment.size)(), usage.now());
-                usage.record(state, false);
+                yielding::run(|| {
+                    // First, so that members which have the version before the next one need not fetch a compacted file whole.
+                    state.store.maintain((usage.environment.size)(), usage.now());
+                    usage.record(state, false);
+                });
                 usage.update_status(state);
             })
             .await;

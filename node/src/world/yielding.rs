@@ -1,0 +1,52 @@
+//! Lets a worker that waits for the same core go before periodic work.
+//!
+//! Linux leaves a running thread its core for some milliseconds, which requests would otherwise wait. A lower priority does not shorten that.
+
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
+
+/// On a core that is always busy each yield loses a whole turn. So work goes on without them after this time, and does not fall behind.
+const YIELDING_MAX: Duration = Duration::from_millis(250);
+
+/// The time of work between two yields.
+const TURN: Duration = Duration::from_micros(100);
+
+/// Steps between two readings of the clock.
+const STEPS: u32 = 64;
+
+#[derive(Clone, Copy)]
+struct Yields {
+    next: Instant,
+    last: Instant,
+}
+
+thread_local! {
+    static YIELDS: Cell<Option<Yields>> = const { Cell::new(None) };
+    static STEP: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Runs blocking work that calls [`step`] in its loops.
+pub(crate) fn run(work: impl FnOnce()) {
+    let now = Instant::now();
+    YIELDS.set(Some(Yields { next: now, last: now + YIELDING_MAX }));
+    work();
+    YIELDS.set(None);
+}
+
+/// Marks up to a microsecond of work. It yields only within [`run`].
+#[inline]
+pub(crate) fn step() {
+    if STEP.replace(STEP.get().wrapping_add(1)).is_multiple_of(STEPS) {
+        yield_if_due();
+    }
+}
+
+#[cold]
+fn yield_if_due() {
+    if let Some(yields) = YIELDS.get().filter(|yields| (yields.next..yields.last).contains(&Instant::now())) {
+        std::thread::yield_now();
+        YIELDS.set(Some(Yields { next: Instant::now() + TURN, ..yields }));
+    }
+}

@@ -173,7 +173,13 @@ fn start_request(
     };
     let caller = caller.clone();
     // Boxed, because tokio copies a task's future several times, and this one has some KiB.
-    tokio::spawn(Box::pin(async move { answer(&caller, &mut parts, body, interims, &mut respond, rest).await }));
+    tokio::spawn(boxed(|| async move { answer(&caller, &mut parts, body, interims, &mut respond, rest).await }));
+}
+
+/// Makes a future in its box. `Box::pin` would copy all of it there, although little of a new one is in use.
+#[inline(always)]
+fn boxed<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), make()))
 }
 
 /// Answers one stream. An error resets it and does not affect the others.
@@ -190,10 +196,16 @@ async fn answer(
         caller.timer.request_shutdown();
     }
     let response = {
+        let for_request = Some(interims.clone());
         // Boxed, because a task is copied several times when it is spawned, and a response may go on long after its head.
-        let mut serving = Box::pin(request::serve(caller, parts, body, Some(interims.clone())));
+        let mut serving = boxed(|| request::serve(caller, parts, body, for_request));
+        let mut is_registered = false;
         poll_fn(|cx| {
             let served = serving.as_mut().poll(cx);
+            // A task keeps its waker, so once is enough.
+            if !std::mem::replace(&mut is_registered, true) {
+                interims.register(cx);
+            }
             for interim in interims.take(cx) {
                 // An interim response that cannot be sent is dropped.
                 let _ = respond.send_informational(interim);
@@ -229,7 +241,7 @@ async fn answer(
             head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
         }
         let Ok(stream) = respond.send_response(Response::from_parts(head, ()), false) else { return };
-        let mut sender = BodySender::new(body, stream);
+        let mut sender = BodySender::for_response(body, stream);
         if poll_fn(|cx| sender.poll_send(cx, || caller.environment.pressure.load().is_out_of_memory())).await.is_err() {
             return;
         }

@@ -46,7 +46,11 @@ fn needs_change(bytes: &[u8]) -> bool {
     if matches!(bytes.first(), Some(b'\r' | b'\n')) {
         return true;
     }
-    bytes.iter().find(|byte| ENDS_SEARCH[usize::from(**byte)]).is_none_or(|byte| *byte != b'\n')
+    let ends_search = |byte: &u8| ENDS_SEARCH[usize::from(*byte)];
+    // One branch for eight bytes.
+    let plain =
+        bytes.as_chunks::<8>().0.iter().take_while(|chunk| !chunk.iter().fold(false, |ends, byte| ends | ends_search(byte))).count();
+    bytes[8 * plain..].iter().find(|byte| ends_search(byte)).is_none_or(|byte| *byte != b'\n')
 }
 
 /// A request line that needs escaping or arrives in pieces.

@@ -9,7 +9,10 @@ use hyper::body::Incoming;
 use std::{
     error::Error,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     task::{Context, Poll},
 };
 
@@ -82,6 +85,8 @@ impl Body for IncomingBody {
 #[derive(Default)]
 pub(crate) struct InterimResponses {
     waiting: Mutex<Vec<Response<()>>>,
+    /// Nearly no stream ever has one.
+    has_had_any: AtomicBool,
     waker: AtomicWaker,
 }
 
@@ -98,12 +103,22 @@ impl InterimResponses {
 
     fn send(&self, response: Response<()>) {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).push(response);
+        self.has_had_any.store(true, SeqCst);
         self.waker.wake();
     }
 
-    /// Returns the pending responses, and has later ones wake the task.
-    pub(crate) fn take(&self, cx: &Context<'_>) -> Vec<Response<()>> {
+    /// Has the next response wake the task. To be called before the first [`InterimResponses::take`].
+    pub(crate) fn register(&self, cx: &Context<'_>) {
         self.waker.register(cx.waker());
+    }
+
+    /// Returns the pending responses, and has later ones wake the task.
+    #[inline]
+    pub(crate) fn take(&self, cx: &Context<'_>) -> Vec<Response<()>> {
+        if !self.has_had_any.load(SeqCst) {
+            return Vec::new();
+        }
+        self.register(cx);
         std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

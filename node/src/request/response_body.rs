@@ -426,8 +426,9 @@ impl ResponseBody {
 
     /// Ends the request when this body ends.
     pub(crate) fn set_context(&mut self, mut context: Box<RequestContext>) {
+        self.source.take_if_arrived();
         context.report.has_unknown_length = !self.has_known_end();
-        if !context.is_h1() {
+        if !context.is_h1() && matches!(self.source, ResponseSource::Streamed(_)) {
             self.source = match std::mem::replace(&mut self.source, ResponseSource::Whole(None)) {
                 ResponseSource::Streamed(streamed) => {
                     let state = SharedBodyState {
@@ -511,6 +512,18 @@ impl ResponseBody {
 }
 
 impl ResponseSource {
+    /// Most bodies arrive with their head. Such a body needs no connection any more, and no watch for a caller that stalls.
+    #[inline]
+    fn take_if_arrived(&mut self) {
+        if let Self::Streamed(StreamedBody { upstream_body, .. }) = self
+            && let UpstreamBody::H1 { connection, .. } = upstream_body
+            && let Some(body) = connection.take_arrived_body()
+        {
+            upstream_body.release();
+            *self = Self::Whole(Some(body));
+        }
+    }
+
     #[cold]
     fn end_call(&mut self) -> Frame<Bytes> {
         *self = Self::Whole(None);
@@ -526,6 +539,7 @@ impl ResponseSource {
         }
     }
 
+    #[inline(never)]
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Whole(body) => body.is_none(),
@@ -562,8 +576,10 @@ impl Body for ResponseBody {
         Poll::Ready(body.record(frame))
     }
 
+    /// The codecs ask several times for each response, so the usual case takes no call.
+    #[inline]
     fn is_end_stream(&self) -> bool {
-        self.source.is_end_stream()
+        if let ResponseSource::Whole(body) = &self.source { body.is_none() } else { self.source.is_end_stream() }
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -284,6 +284,16 @@ impl UpstreamH1 {
         }
     }
 
+    /// Takes the rest of a body of declared length, if exactly that has arrived and the request is sent.
+    #[inline]
+    pub(crate) fn take_arrived_body(&mut self) -> Option<Bytes> {
+        let has_arrived = matches!(self.remaining, BodyDecoder::Length(length) if length == self.unread_bytes.len() as u64);
+        (has_arrived && self.sending.is_complete()).then(|| {
+            self.remaining = BodyDecoder::Done;
+            std::mem::take(&mut self.unread_bytes)
+        })
+    }
+
     /// Whether the response is complete.
     pub(crate) fn is_ended(&self) -> bool {
         self.remaining.is_done()

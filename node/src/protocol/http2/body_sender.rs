@@ -19,6 +19,8 @@ pub(crate) struct BodySender<B> {
     stream: SendStream<Bytes>,
     /// A piece that waits for the window, and whether it is the last.
     piece: Option<(Bytes, bool)>,
+    /// A last piece up to this size is left to the codec at once, which waits for the window itself.
+    last_piece_max: usize,
 }
 
 #[derive(Debug)]
@@ -46,7 +48,12 @@ impl From<h2::Error> for SendError {
 
 impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
     pub(crate) fn new(body: B, stream: SendStream<Bytes>) -> Self {
-        Self { body, stream, piece: None }
+        Self { body, stream, piece: None, last_piece_max: 0 }
+    }
+
+    /// For a connection that watches for stalled streams by itself.
+    pub(crate) fn for_response(body: B, stream: SendStream<Bytes>) -> Self {
+        Self { last_piece_max: SMALL_PIECE, ..Self::new(body, stream) }
     }
 
     /// Reads the next piece of the body. Returns whether there is more to send.
@@ -65,11 +72,12 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
         match frame.into_data() {
             Ok(data) => {
                 let last = self.body.is_end_stream();
+                if last && data.len() <= self.last_piece_max {
+                    self.stream.send_data(data, true)?;
+                    return Poll::Ready(Ok(false));
+                }
                 if data.is_empty() {
-                    if last {
-                        self.stream.send_data(data, true)?;
-                    }
-                    return Poll::Ready(Ok(!last));
+                    return Poll::Ready(Ok(true));
                 }
                 // Only one byte is reserved: capacity that this stream holds without using it is not available to others.
                 self.stream.reserve_capacity(1);

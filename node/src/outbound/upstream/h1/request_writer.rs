@@ -67,10 +67,15 @@ impl RequestWriter {
     }
 
     /// Sends as much as possible now. An error is kept for [`RequestWriter::take_failure`].
+    #[inline]
     pub(super) fn poll(&mut self, stream: &mut BoxStream, cx: &mut Context<'_>) {
-        if matches!(self.step, WriteStep::Complete | WriteStep::Failed(_) | WriteStep::CutShort(_)) {
-            return;
+        if !matches!(self.step, WriteStep::Complete | WriteStep::Failed(_) | WriteStep::CutShort(_)) {
+            self.send(stream, cx);
         }
+    }
+
+    #[inline(never)]
+    fn send(&mut self, stream: &mut BoxStream, cx: &mut Context<'_>) {
         if let Poll::Ready(Err(error)) = self.poll_steps(stream, cx) {
             self.step = WriteStep::Failed(Some(error));
         }

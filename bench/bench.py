@@ -278,7 +278,9 @@ def routes(arguments):
 def count(arguments):
     def work(origin):
         for scenario in arguments.scenarios:
-            print(f"{scenario.name:4} {instructions(scenario, origin, arguments.requests):9,.0f} instructions a request", flush=True)
+            for path, connections in scenario.paths:
+                counted = instructions(dataclasses.replace(scenario, paths=((path, connections),)), origin, arguments.requests)
+                print(f"{scenario.name:4} {counted:9,.0f} instructions a request{'' if path == '/' else f' for {path}'}", flush=True)
 
     with_origin(work)
 

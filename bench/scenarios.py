@@ -42,7 +42,7 @@ class Scenario:
             return "/cached"
         if self.tokens:
             return "/svc{}/2k"
-        return "/svc{}/item" if self.routes else "/"
+        return "/svc{}/item" if self.routes else self.paths[0][0]
 
     def headers(self):
         """Headers that every request carries."""

@@ -89,6 +89,7 @@ impl HeaderNameLog {
         sent.dedup();
         names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         names.dedup();
-        NamedHeaders(names.into(), (!sent.is_empty()).then(|| sent.into()))
+        // Most tables name none, and the default takes no allocation.
+        NamedHeaders(if names.is_empty() { Arc::default() } else { names.into() }, (!sent.is_empty()).then(|| sent.into()))
     }
 }

@@ -135,7 +135,7 @@ impl<'a> Search<'a> {
             let Some(common) = CommonRequests::of(&route.matcher, &other.matcher) else { continue };
             let mut earlier = self.own.overlapping(&route.matcher.host, &common.path, &mut self.comparisons);
             earlier.retain(|own| precedes(own, other));
-            if !common.are_matched_by(earlier.iter().map(|own| &own.matcher)) {
+            if !common.are_matched_by(earlier.iter().map(|own| &*own.matcher)) {
                 return Some(other);
             }
         }

@@ -146,8 +146,8 @@ pub(super) fn versions(
         let mut route = Route {
             id: RouteId::new(format!("{}@{}", base.id, version.name)),
             action: RouteAction::Forward(ForwardAction { split: vec![(service, 1)], sticky: None }),
-            request,
-            response,
+            request: Arc::new(request),
+            response: Arc::new(response),
             validate: table.validate.as_ref().map(|validate| Arc::new(validate.value.clone())).or_else(|| base.validate.clone()),
             versions: None,
             announcements: announcements(version, &vary),

@@ -95,7 +95,7 @@ fn with_settings(
     let own_limits = limit::route_limits(&settings.limit.0, &route.id, Some(&route.matcher.path), known, r)?;
     route.providers = auth::route_providers(&table, known, r)?;
     route.auth_rule = auth::rule(&table);
-    route.access = auth::access_rules(&table, &route.providers, r);
+    route.access = Arc::new(auth::access_rules(&table, &route.providers, r));
     route.cache = cache::policy(&table, &route.providers, Some(&route.request), r);
     auth::check_anonymous_limits(&own_limits, &route.providers, settings.limit.at, r);
     let written = table.limit.0.iter().zip(&route.limits).chain(settings.limit.0.iter().zip(&own_limits));

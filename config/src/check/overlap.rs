@@ -17,12 +17,13 @@ use http::Method;
 use std::{
     collections::{BTreeMap, HashMap},
     hash::{Hash, Hasher},
+    sync::Arc,
 };
 
 /// The parts of a route that are needed to compare it with others.
 pub(super) struct RouteDraft {
     pub(super) id: RouteId,
-    pub(super) matcher: RouteMatcher,
+    pub(super) matcher: Arc<RouteMatcher>,
     pub(super) at: Span,
     /// Whether the route only redirects.
     pub(super) redirects: bool,

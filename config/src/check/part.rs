@@ -135,6 +135,10 @@ impl SharedTables {
         self.auth.append(&mut root.auth.value.0);
         self.api.append(&mut root.api.value.0);
         self.queue.append(&mut root.queue.value.0);
+        // Ten thousand tables take tens of megabytes, and most are in one file.
+        if self.route.is_empty() {
+            std::mem::swap(&mut self.route, &mut root.route.value);
+        }
         self.route.append(&mut root.route.value);
         self.defaults.extend(root.defaults.take());
         self.tokens.extend(root.tokens.take());

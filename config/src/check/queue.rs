@@ -222,7 +222,7 @@ fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction, place: So
         id: RouteId::new(id),
         index: 0,
         build: Default::default(),
-        matcher,
+        matcher: Arc::new(matcher),
         action,
         files: None,
         errors: None,

@@ -3,9 +3,11 @@
 mod answers;
 pub(super) mod cost;
 mod matches;
+mod unset;
 
 pub(super) use answers::unrouted_answers;
 
+use self::unset::{UNSET, shared_if_equal};
 use super::{
     ConfigDefinitions, api, auth, bodies, cache, cors,
     header_edits::{header_edits, value_template},
@@ -112,13 +114,17 @@ fn route(
     let response = response(&table.response, path, r);
     let cache = providers.as_ref().and_then(|providers| cache::policy(table, providers, request.as_ref(), r));
     let enqueue = queue::enqueue(&id, table, providers.as_deref().unwrap_or_default(), request.as_ref(), known, r);
+    let networks = NetworkRules {
+        allow: table.allow.iter().map(|network| network.value).collect(),
+        deny: table.deny.iter().map(|network| network.value).collect(),
+    };
     let purge = cache::purged_tags(table, r);
     let matched = matched.map(|(matcher, at)| {
         let http_only = match &action {
             Some(RouteAction::Redirect(redirect)) => redirect.https_upgrade_hosts(),
             _ => None,
         };
-        (RouteMatcher { http_only_hosts: http_only, list, ..matcher }, at)
+        (Arc::new(RouteMatcher { http_only_hosts: http_only, list, ..matcher }), at)
     });
     let redirects = matches!(action, Some(RouteAction::Redirect(_)));
     let draft = matched.as_ref().map(|(matcher, at)| RouteDraft { id: id.clone(), matcher: matcher.clone(), at: *at, redirects });
@@ -142,24 +148,21 @@ fn route(
         cost,
         reported_cost,
         limit_headers: table.limit_headers.iter().map(|headers| headers.value).collect(),
-        importance: table.importance.0.clone(),
-        networks: NetworkRules {
-            allow: table.allow.iter().map(|network| network.value).collect(),
-            deny: table.deny.iter().map(|network| network.value).collect(),
-        },
+        importance: shared_if_equal(table.importance.0.clone(), &UNSET.importance),
+        networks: shared_if_equal(networks, &UNSET.networks),
         providers,
         auth_rule: auth::rule(table),
-        cors,
-        access,
-        request,
-        response,
+        cors: cors.map(Box::new),
+        access: shared_if_equal(access, &UNSET.access),
+        request: shared_if_equal(request, &UNSET.request),
+        response: shared_if_equal(response, &UNSET.response),
         compress: table.compress.value,
         cache,
         purge,
         max_body: table.max_body.0,
         is_max_body_written: table.meta.is_written("max_body"),
-        deadlines,
-        retry,
+        deadlines: deadlines.map(Box::new),
+        retry: retry.map(Box::new),
         encoded_slash: table.encoded_slash.value == KeepOrReject::Keep,
         semicolon: table.semicolon.value == KeepOrReject::Keep,
         double_slash: table.double_slash.value == DoubleSlashRule::Keep,
@@ -171,7 +174,7 @@ fn route(
     });
     if let Some(base) = &mut route {
         match api {
-            Some((name, Some(definition))) => base.versions = api::versions(base, table, &definition, &name, known, r),
+            Some((name, Some(definition))) => base.versions = api::versions(base, table, &definition, &name, known, r).map(Box::new),
             _ => base.operations = operations::operations(base, table, table.openapi.as_ref(), known, r),
         }
         if base.inner_routes().next().is_some() {
@@ -242,7 +245,7 @@ fn action(
         return Some(RouteAction::Forward(ForwardAction { split, sticky }));
     }
     if let Some(table) = &table.redirect {
-        return redirect(table, path, r).map(RouteAction::Redirect);
+        return redirect(table, path, r).map(Box::new).map(RouteAction::Redirect);
     }
     if table.files.is_some() {
         let content_type = http::HeaderValue::from_static("text/plain");

@@ -104,7 +104,7 @@ fn place(checked: &mut CheckedRoute, index: usize, takes_head: bool) -> Option<A
     let (route, written) = (checked.route.as_mut()?, &checked.draft.as_ref()?.matcher.methods);
     if takes_head != (route.matcher.methods.len() > written.len()) {
         let route = Arc::make_mut(route);
-        route.matcher.methods = written.iter().cloned().chain(takes_head.then_some(Method::HEAD)).collect();
+        Arc::make_mut(&mut route.matcher).methods = written.iter().cloned().chain(takes_head.then_some(Method::HEAD)).collect();
         route.build = RouteBuild::default();
     }
     if route.index != index {

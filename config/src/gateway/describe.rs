@@ -127,7 +127,7 @@ pub(crate) struct UndescribedKeys<'r> {
     pub(crate) request: &'r RequestRewrite,
     pub(crate) response: &'r ResponseRewrite,
     /// The description does not say whether `first_byte` is written.
-    pub(crate) deadlines: &'r Option<Deadlines>,
+    pub(crate) deadlines: &'r Option<Box<Deadlines>>,
     pub(crate) is_max_body_written: bool,
 }
 
@@ -162,10 +162,10 @@ impl Route {
             reported_cost,
             limit_headers,
             importance,
-            networks: NetworkRules { allow, deny },
+            networks,
             providers,
             auth_rule,
-            access: AccessRules { scopes, roles, claims },
+            access,
             cors,
             request,
             response,
@@ -189,9 +189,10 @@ impl Route {
             announcements: _,
             named_headers: _,
         } = self;
-        let RequestRewrite { headers: request_headers, path, query_set, query_templates, query_remove, body: request_body } = request;
+        let (NetworkRules { allow, deny }, AccessRules { scopes, roles, claims }) = (&**networks, &**access);
+        let RequestRewrite { headers: request_headers, path, query_set, query_templates, query_remove, body: request_body } = &**request;
         let ResponseRewrite { headers: response_headers, always, body: response_body, max_body: response_max, rewrites_links, cookies } =
-            response;
+            &**response;
         let mut route = matcher.describe();
         route["id"] = json!(id);
         route["place"] = json!(place);
@@ -208,7 +209,8 @@ impl Route {
                     route["sticky"] = json!(sticky);
                 }
             }
-            RouteAction::Redirect(RedirectAction { status, scheme, host, port, path, keep_query }) => {
+            RouteAction::Redirect(redirect) => {
+                let RedirectAction { status, scheme, host, port, path, keep_query } = &**redirect;
                 route["redirect"] = json!({
                     "status": status,
                     "scheme": scheme,
@@ -223,7 +225,7 @@ impl Route {
                 route["respond"] = json!({ "status": status, "content_type": header_text(content_type), "body": body });
             }
         }
-        if let Some(RouteVersions { api, sources, routes }) = versions {
+        if let Some(RouteVersions { api, sources, routes }) = versions.as_deref() {
             route["api"] = json!(api.name);
             route["version_from"] = json!(sources);
             route["version_default"] = json!(api.default.map(|index| &api.versions[index].name));
@@ -266,7 +268,7 @@ impl Route {
         route["request"]["query"] = json!({ "set": set.collect::<Map<_, _>>(), "remove": query_remove });
         route["response"] = edits(response_headers);
         // Left out like `roles`.
-        if *importance != RouteImportance::default() {
+        if **importance != RouteImportance::default() {
             route["importance"] = json!(importance);
         }
         for (side, steps) in [("request", request_body), ("response", response_body)].into_iter().filter(|(_, steps)| !steps.is_empty()) {

@@ -21,6 +21,8 @@ use std::{net::Ipv6Addr, sync::Arc, time::Duration};
 
 /// A route with its match, action and policies. One that is written with several matches becomes one `Route` for each. These follow each
 /// other and have the same id, and so the same metrics and inline limits.
+///
+/// Large settings that few routes have are behind pointers, because there may be ten thousand routes.
 #[derive(Clone, Debug)]
 pub struct Route {
     pub id: RouteId,
@@ -28,14 +30,14 @@ pub struct Route {
     pub index: usize,
     /// For [`is_copy_of`](Self::is_copy_of).
     pub build: RouteBuild,
-    pub matcher: RouteMatcher,
+    pub matcher: Arc<RouteMatcher>,
     /// For a route that has only `files`, it is a response with 404, which the node never sends.
     pub action: RouteAction,
     /// A file that is found there answers in place of the action.
     pub files: Option<Arc<FileFolder>>,
     pub errors: Option<Arc<ErrorPages>>,
     /// With versions, requests follow the route of their version in place of this one.
-    pub versions: Option<RouteVersions>,
+    pub versions: Option<Box<RouteVersions>>,
     /// With an OpenAPI document, requests follow the route of their operation in place of this one.
     pub operations: Option<RouteOperations>,
     pub operation: Option<RouteOperation>,
@@ -52,18 +54,18 @@ pub struct Route {
     pub reported_cost: Option<Arc<ReportedCost>>,
     /// Headers that tell callers their limits.
     pub limit_headers: Vec<LimitHeaderFormat>,
-    pub importance: RouteImportance,
-    pub networks: NetworkRules,
+    pub importance: Arc<RouteImportance>,
+    pub networks: Arc<NetworkRules>,
     /// Empty if the route needs no authentication.
     pub providers: Vec<Arc<AuthProvider>>,
     /// How many of them must accept the caller.
     pub auth_rule: AuthRule,
     /// What the caller's identity needs.
-    pub access: AccessRules,
+    pub access: Arc<AccessRules>,
     /// Web pages that may call the route. If `None`, the endpoints answer preflight requests.
-    pub cors: Option<CorsPolicy>,
-    pub request: RequestRewrite,
-    pub response: ResponseRewrite,
+    pub cors: Option<Box<CorsPolicy>>,
+    pub request: Arc<RequestRewrite>,
+    pub response: Arc<ResponseRewrite>,
     /// Whether responses are compressed for callers that accept it.
     pub compress: bool,
     /// `None` if no response is stored.
@@ -75,8 +77,8 @@ pub struct Route {
     /// Whether the route or `[defaults]` has `max_body`. If not, it does not count for client streams of gRPC.
     pub is_max_body_written: bool,
     /// `None` means those of the service.
-    pub deadlines: Option<Deadlines>,
-    pub retry: Option<RetryPolicy>,
+    pub deadlines: Option<Box<Deadlines>>,
+    pub retry: Option<Box<RetryPolicy>>,
     /// Whether `%2F` and `%5C` in a path are passed on; otherwise the request is refused.
     pub encoded_slash: bool,
     /// Whether `;` in a path is passed on; otherwise the request is refused.
@@ -101,6 +103,12 @@ impl Route {
     /// `index`, in the places of what they refer to, and in the endpoints of their services.
     pub fn is_copy_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.build.0, &other.build.0)
+    }
+
+    /// Its own, or else those of the service.
+    #[inline]
+    pub fn deadlines_at(&self, service: &ServiceConfig) -> Deadlines {
+        *self.deadlines.as_deref().unwrap_or(&service.deadlines)
     }
 
     /// Whether the route answers nothing but files.
@@ -236,7 +244,7 @@ impl ValueMatch {
 #[derive(Clone, Debug)]
 pub enum RouteAction {
     Forward(ForwardAction),
-    Redirect(RedirectAction),
+    Redirect(Box<RedirectAction>),
     Respond(DirectResponse),
 }
 
@@ -413,5 +421,15 @@ impl CorsPolicy {
                 below.is_some_and(|below| !below.is_empty() && !below.starts_with('.'))
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_and_its_reference_counts_fit_a_block_of_512_bytes() {
+        assert!(size_of::<Route>() + 2 * size_of::<usize>() <= 512, "{} bytes: put a rare setting behind a pointer", size_of::<Route>());
     }
 }

@@ -63,7 +63,7 @@ deadlines = { total = "none", connect = "2s" }
     assert_eq!(grpc.protocol, EndpointProtocol::H2);
     assert_eq!(grpc.endpoints[0].authority(), "[::1]:50051");
     assert_eq!((grpc.endpoints[0].weight, grpc.endpoints[1].weight), (3, 1));
-    let deadlines = gateway.routes.get("grpc").and_then(|route| route.deadlines).expect("the route has deadlines of its own");
+    let deadlines = gateway.routes.get("grpc").and_then(|route| route.deadlines.as_deref()).expect("the route has deadlines of its own");
     assert_eq!(
         (deadlines.total, format_duration(deadlines.connect), format_duration(deadlines.first_byte)),
         (None, "2s".to_string(), "30s".to_string())

@@ -180,7 +180,7 @@ mod tests {
         let loaded = load_text(Path::new("shoal.toml"), &text, &OsSource::new([]));
         let problems = loaded.problems.iter().map(ToString::to_string).collect::<String>();
         let gateway = loaded.gateway.unwrap_or_else(|| panic!("{problems}"));
-        gateway.routes.iter().next().and_then(|route| route.versions.clone()).expect("versions")
+        *gateway.routes.iter().next().and_then(|route| route.versions.clone()).expect("versions")
     }
 
     /// The name of the version, or what is wrong.

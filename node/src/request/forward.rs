@@ -112,8 +112,7 @@ pub(crate) async fn forward(
 ) -> Result<Response<ResponseBody>, Rejection> {
     let Destination { route: live, service, affinity, .. } = *to;
     let h1_timer = context.caller.filter(|caller| caller.version != Version::HTTP_2).map(|caller| &*caller.connection.timer);
-    let mut deadlines =
-        AttemptDeadlines::new(live.route.deadlines.unwrap_or(service.service.deadlines), context.started, h1_timer, context.world);
+    let mut deadlines = AttemptDeadlines::new(live.route.deadlines_at(&service.service), context.started, h1_timer, context.world);
     let is_call = is_call(service, request, h1_timer.is_some());
     if is_call && let Some(timeout) = grpc_timeout::read(&request.headers) {
         deadlines.set_grpc_timeout(timeout, context.started, service.methods.is_some());
@@ -134,7 +133,7 @@ pub(crate) async fn forward(
     }
 
     let mut sample = LoadSample::begin(to, context);
-    let policy = live.route.retry.as_ref().unwrap_or(&service.service.retry);
+    let policy = live.route.retry.as_deref().unwrap_or(&service.service.retry);
     let mut retries = Retries { policy, service, tried: TriedEndpoints::default() };
     // Whether a closed connection to this endpoint was replaced already, and whether the next attempt has to open a new one.
     let (mut has_replaced, mut needs_new) = (false, false);

@@ -245,7 +245,7 @@ impl CallRequest<'_> {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         // Counted from the beginning of the request, as `forward` reads it.
-        let total = self.live.route.deadlines.unwrap_or(self.service.service.deadlines).total;
+        let total = self.live.route.deadlines_at(&self.service.service).total;
         if let Some(time) = total.into_iter().chain(timeout).min().filter(|_| timeout.is_some() || !headers.contains_key(TIMEOUT)) {
             headers.insert(TIMEOUT, timeout_value(time));
         }

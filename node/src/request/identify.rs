@@ -129,7 +129,7 @@ struct Inquiry<'a> {
 
 impl<'a> Inquiry<'a> {
     fn of_route(live: &'a LiveRoute, parts: &'a Parts, checked: &'a CheckedRequest<'a>) -> Self {
-        let request = ShownRequest { parts, checked, cors: live.route.cors.as_ref() };
+        let request = ShownRequest { parts, checked, cors: live.route.cors.as_deref() };
         Self { providers: &live.providers, access: &live.route.access, route: Some(live), request }
     }
 }

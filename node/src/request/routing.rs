@@ -34,7 +34,7 @@ pub(super) fn find_route<'a>(
     // A preflight is sent with `OPTIONS` and names the method that it asks about.
     if let Some(method) = cors::preflight_method(parts) {
         let candidate = hooks.find_route(snapshot.routing_table(), &RoutingRequest { method: &method, ..routing });
-        if let Some((route, cors)) = candidate.and_then(|route| Some((route, route.cors.as_ref()?))) {
+        if let Some((route, cors)) = candidate.and_then(|route| Some((route, route.cors.as_deref()?))) {
             let live = snapshot.live_route(route);
             hooks.route_found(live, &parts.headers);
             hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest { route: Some(route), checked, parts, arrival });

@@ -49,7 +49,7 @@ fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> Sa
         // The caller cannot be found from the headers again.
         connection = ConnectionFacts { peer: checked.origin.client_ip, proxied: None, tls: checked.origin.scheme == Scheme::Https };
     }
-    let cors = route.and_then(|route| route.cors.as_ref());
+    let cors = route.and_then(|route| route.cors.as_deref());
     let mut sampled = SampledRequest {
         at: context.started(),
         weight,
@@ -126,7 +126,8 @@ fn kept_target(uri: &Uri, gateway: &GatewayConfig) -> Box<str> {
 
 /// Lets a route that matches by a secret be judged for as long as its conditions stay the same.
 fn hidden_matches(sampled: &SampledRequest, table: &RoutingTable, request: &RoutingRequest<'_>) -> Vec<HiddenMatch> {
-    if sampled.headers.iter().all(|(_, value)| value.is_some()) && !sampled.target.contains(HIDDEN_PARAMETER) {
+    let hides_parameter = !request.query.is_empty() && sampled.target.contains(HIDDEN_PARAMETER);
+    if !hides_parameter && sampled.headers.iter().all(|(_, value)| value.is_some()) {
         return Vec::new();
     }
     let mut found = HiddenMatches { sampled, matches: Vec::new() };

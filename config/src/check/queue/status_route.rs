@@ -40,7 +40,7 @@ fn status_route(of: &Route) -> Option<Route> {
         headers: Vec::new(),
         query: Vec::new(),
         path_regex: None,
-        ..of.matcher.clone()
+        ..RouteMatcher::clone(&of.matcher)
     };
     // The node replaces it by the page.
     let answer = DirectResponse { status: 200, body: "".into(), content_type: HeaderValue::from_static("application/json") };

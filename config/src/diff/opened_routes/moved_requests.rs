@@ -45,7 +45,7 @@ pub(super) fn moved_requests<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig)
             let Some(common) = is_exposed.then(|| CommonRequests::of(&was.matcher, &is.matcher)).flatten() else { continue };
             let better_before = before.overlapping(host, &common.path, &mut steps).into_iter().filter(|it| precedes(it, was));
             let better_now = after().overlapping(host, &common.path, &mut steps).into_iter().filter(|it| precedes(it, is));
-            if !common.are_matched_by(better_before.chain(better_now).map(|it| &it.matcher)) {
+            if !common.are_matched_by(better_before.chain(better_now).map(|it| &*it.matcher)) {
                 moves.push((was, is));
             }
             if steps > COMPARISONS_MAX {

@@ -194,8 +194,8 @@ impl Comparison<'_> {
 
     /// `cors` decides from which pages a credential in a cookie counts, and the recorded answers are for the route that served.
     fn cookie(&self, route: &Route) -> Option<OpenQuestion> {
-        let old = self.before.steps.route.as_ref().and_then(|route| route.cors.as_ref());
-        let is_open = old.map(|cors| &cors.origins) != route.cors.as_ref().map(|cors| &cors.origins)
+        let old = self.before.steps.route.as_ref().and_then(|route| route.cors.as_deref());
+        let is_open = old.map(|cors| &cors.origins) != route.cors.as_deref().map(|cors| &cors.origins)
             && route.providers.iter().any(|provider| provider.cookie.is_some())
             && [header::ORIGIN, header::COOKIE].iter().all(|name| self.request.headers.contains(name));
         is_open.then(|| OpenQuestion(format!("`cors` of route `{}` changes from which pages a cookie counts", route.id), &[401]))

@@ -20,21 +20,21 @@ pub(crate) struct LiveRoute {
     pub(crate) route: Arc<Route>,
     pub(crate) action: LiveAction,
     /// The route as it is for each version of its API, in their order.
-    pub(crate) versions: Vec<Arc<LiveRoute>>,
+    pub(crate) versions: Box<[Arc<LiveRoute>]>,
     /// The route as it is for each operation of its OpenAPI document, in the order of `route.operations`.
-    pub(crate) operations: Vec<Arc<LiveRoute>>,
+    pub(crate) operations: Box<[Arc<LiveRoute>]>,
     /// The API and its version, if the route is for one.
     pub(crate) version: Option<(Arc<str>, Arc<str>)>,
     /// In the order in which they are asked. Empty for a public route.
     pub(crate) providers: Vec<Arc<LiveProvider>>,
     /// The headers in which other routes expect API keys.
-    pub(crate) other_key_headers: Vec<http::HeaderName>,
+    pub(crate) other_key_headers: Box<[http::HeaderName]>,
     /// The query parameters in which other routes expect API keys.
-    pub(crate) other_key_parameters: Vec<Arc<str>>,
+    pub(crate) other_key_parameters: Box<[Arc<str>]>,
     /// The cookies with credentials, which endpoints do not get. Browsers send them to every route of a host.
-    pub(crate) credential_cookies: Vec<Arc<str>>,
+    pub(crate) credential_cookies: Box<[Arc<str>]>,
     /// Headers that only an external service may set.
-    pub(crate) service_headers: Vec<http::HeaderName>,
+    pub(crate) service_headers: Box<[http::HeaderName]>,
     pub(crate) limits: Vec<LiveLimit>,
     /// The limits on requests at once, which `limits` does not have.
     pub(crate) concurrent_limits: Vec<LiveLimit>,
@@ -70,7 +70,7 @@ pub(crate) struct LiveCost {
 #[derive(Clone)]
 pub(crate) enum LiveAction {
     Forward(LiveForward),
-    Redirect(RedirectAction),
+    Redirect(Box<RedirectAction>),
     Respond(DirectResponse),
 }
 
@@ -105,7 +105,7 @@ pub(super) struct RouteSetup<'a> {
 impl RouteSetup<'_> {
     /// Matches of one route that differ only in host or method record into the same series, and so share their totals.
     fn metrics(&self, route: &Route) -> RouteMetrics {
-        let new = || RouteMetrics::new(self.shared.metrics, route.id.as_str(), path_template(route));
+        let new = || RouteMetrics::new(self.shared.metrics, route.id.clone(), path_template(route));
         match route.matcher.list {
             None => new(),
             Some(_) => self.metrics_of_lists.borrow_mut().entry((route.id.clone(), path_template(route))).or_insert_with(new).shared(),
@@ -235,8 +235,8 @@ impl LiveRoute {
         Self {
             route: route.clone(),
             action,
-            versions: Vec::new(),
-            operations: Vec::new(),
+            versions: Box::default(),
+            operations: Box::default(),
             version: None,
             providers: own,
             other_key_headers: providers
@@ -291,7 +291,7 @@ fn path_template(route: &Route) -> Arc<str> {
         return operation.path().into();
     }
     let written = &route.matcher.match_text;
-    written.find('/').map_or_else(|| written.clone(), |slash| written[slash..].into())
+    written.find('/').filter(|slash| *slash > 0).map_or_else(|| written.clone(), |slash| written[slash..].into())
 }
 
 /// The value of `RateLimit-Policy`: `"name";q=BURST;w=SECONDS`, with the seconds that an empty bucket takes to fill.

@@ -55,12 +55,11 @@ impl<'a> ResponseTimer<'a> {
         }
     }
 
-    fn poll_late(&mut self, cx: &mut Context<'_>, world: &dyn World) -> bool {
+    fn poll_late(&mut self, cx: &mut Context<'_>) -> bool {
         match self {
             Self::Connection(timer) => timer.is_response_late(),
             Self::Own { due, sleep } => {
-                let rest = due.saturating_duration_since(world.now());
-                has_fired(sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep(rest))).as_mut(), cx)
+                has_fired(sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until((*due).into()))).as_mut(), cx)
             }
         }
     }
@@ -146,7 +145,7 @@ impl<'a> AttemptDeadlines<'a> {
             if let Poll::Ready(head) = poll_head(cx) {
                 return Poll::Ready(head.map_err(AttemptFailure::Exchange));
             }
-            while timer.poll_late(cx, &**self.world) {
+            while timer.poll_late(cx) {
                 let now = self.world.now();
                 let caller_waited_for = upload.filter(|upload| upload.is_waiting_for_caller());
                 if self.is_over(now) {
@@ -212,7 +211,7 @@ mod tests {
         let gateway = config::load_text(Path::new("test.toml"), &text, &OsSource::new([])).gateway.expect("it is valid");
         let world: Arc<dyn World> = Arc::new(RealWorld::new());
         let route = gateway.routes.iter().next().expect("a route");
-        let (written, now) = (route.deadlines.unwrap_or(gateway.services[0].deadlines), world.now());
+        let (written, now) = (route.deadlines_at(&gateway.services[0]), world.now());
         let mut deadlines = AttemptDeadlines::new(written, now, None, &world);
         deadlines.set_grpc_timeout(Duration::from_secs(timeout), now, true);
         assert_eq!(deadlines.due(now) - now, Duration::from_secs(expected), "{text}");

@@ -242,7 +242,11 @@ async fn answer(
         }
         let Ok(stream) = respond.send_response(Response::from_parts(head, ()), false) else { return };
         let mut sender = BodySender::for_response(body, stream);
-        if poll_fn(|cx| sender.poll_send(cx, || caller.environment.pressure.load().is_out_of_memory())).await.is_err() {
+        let is_sent = poll_fn(|cx| match sender.poll_send(cx, || caller.environment.pressure.load().is_out_of_memory()) {
+            Poll::Pending if sender.reset_if_waiting(|body| body.end_if_late(cx)) => Poll::Ready(false),
+            sent => sent.map(|sent| sent.is_ok()),
+        });
+        if !is_sent.await {
             return;
         }
     }

@@ -1,5 +1,8 @@
 //! The body of a response on its way to the caller. When it ends, so does the request.
 
+mod shared;
+
+use self::shared::SharedBody;
 use crate::{
     outbound::{
         request_body::UploadStatus,
@@ -7,14 +10,8 @@ use crate::{
     },
     protocol::http2::ReceivedBody,
     request::{
-        RequestContext,
-        cache::RelayedBody,
-        compression::Compressor,
-        connection_timer::{StalledResponse, has_fired},
-        cost::SharedMeter,
-        files::FileBody,
-        forward::{CallBody, InFlightGuard},
-        grpc_call::TranslatedBody,
+        RequestContext, cache::RelayedBody, compression::Compressor, connection_timer::has_fired, cost::SharedMeter, files::FileBody,
+        forward::CallBody, grpc_call::TranslatedBody,
     },
 };
 use bytes::Bytes;
@@ -24,9 +21,9 @@ use std::{
     fmt,
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     task::{Context, Poll, ready},
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::time::Sleep;
 
@@ -45,17 +42,6 @@ enum ResponseSource {
     Streamed(StreamedBody),
     /// To a caller of HTTP/2, which may stop reading one response and go on with others.
     Shared(Arc<SharedBody>),
-}
-
-/// A streamed body that the connection's driver can end if the caller does not read it.
-struct SharedBody(Mutex<SharedBodyState>);
-
-struct SharedBodyState {
-    streamed: StreamedBody,
-    /// Whether a frame may be ready that was not polled for, and when the driver first found it so.
-    is_unread: bool,
-    unread_since: Option<Instant>,
-    in_flight: Option<InFlightGuard>,
 }
 
 /// A body that the endpoint is still sending.
@@ -320,44 +306,6 @@ impl StreamedBody {
     }
 }
 
-impl SharedBody {
-    fn lock(&self) -> MutexGuard<'_, SharedBodyState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn poll_frame(&self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
-        let mut state = self.lock();
-        let polled = state.streamed.poll_frame(cx);
-        state.is_unread = matches!(polled, Poll::Ready(Some(Ok(_))));
-        state.unread_since = None;
-        polled
-    }
-}
-
-impl StalledResponse for SharedBody {
-    fn release_if_stalled(&self, now: Instant, stall_max: Duration) -> bool {
-        let mut state = self.lock();
-        let is_blocking = |state: &SharedBodyState| {
-            state.streamed.failed.is_some() && state.unread_since.is_some_and(|since| now.saturating_duration_since(since) >= stall_max)
-        };
-        if !state.is_unread || state.streamed.upstream_body.is_end_stream() {
-            return is_blocking(&state);
-        }
-        let since = *state.unread_since.get_or_insert(now);
-        let is_late = state.streamed.deadline.as_ref().is_some_and(|deadline| deadline.deadline().into_std() <= now);
-        if is_late || now.saturating_duration_since(since) >= stall_max {
-            state.streamed.upstream_body = UpstreamBody::Ended;
-            state.streamed.failed = Some(Box::new(if is_late { ResponseError::Deadline } else { ResponseError::CallerStalled }));
-            state.in_flight = None;
-            // The rest of the upload has no receiver.
-            if let Some(upload) = &state.streamed.upload {
-                upload.forbid_pauses();
-            }
-        }
-        is_blocking(&state)
-    }
-}
-
 impl ResponseBody {
     pub(crate) fn whole(body: Bytes) -> Self {
         Self { source: ResponseSource::Whole((!body.is_empty()).then_some(body)), context: None, is_held: false }
@@ -431,13 +379,7 @@ impl ResponseBody {
         if !context.is_h1() && matches!(self.source, ResponseSource::Streamed(_)) {
             self.source = match std::mem::replace(&mut self.source, ResponseSource::Whole(None)) {
                 ResponseSource::Streamed(streamed) => {
-                    let state = SharedBodyState {
-                        streamed,
-                        is_unread: true,
-                        unread_since: None,
-                        in_flight: Some(context.attempts.take_in_flight()),
-                    };
-                    let shared = Arc::new(SharedBody(Mutex::new(state)));
+                    let shared = SharedBody::new(streamed, context.attempts.take_in_flight());
                     let watched: Weak<SharedBody> = Arc::downgrade(&shared);
                     context.connection.timer.watch_response(watched);
                     ResponseSource::Shared(shared)
@@ -450,6 +392,17 @@ impl ResponseBody {
             self.finish(None);
         }
         self.hold();
+    }
+
+    /// For a body that is not polled while a piece of it waits for the caller's window. Returns whether its deadline has ended the request,
+    /// and otherwise has that wake the task.
+    pub(crate) fn end_if_late(&mut self, cx: &mut Context<'_>) -> bool {
+        let is_late = self.context.is_some() && matches!(&self.source, ResponseSource::Shared(shared) if shared.is_late(cx));
+        if is_late {
+            self.release();
+            self.finish(Some(&ResponseError::Deadline));
+        }
+        is_late
     }
 
     /// Whether the length was declared, at least that of the original.

@@ -227,6 +227,18 @@ async fn an_unread_response_releases_its_endpoint_though_others_move() {
 }
 
 #[tokio::test]
+async fn a_deadline_resets_a_stream_that_waits_for_its_window_and_leaves_the_connection() {
+    let origin = endless().await;
+    let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { total = \"2s\" }")).await;
+    let mut caller = Framed::connect_with(gateway.main(), &[(INITIAL_WINDOW_SIZE, 0)]).await;
+    caller.send(&Frame::request(1, "GET", "/", false)).await.expect("the gateway reads");
+    let reset = async { while caller.next().await.expect("the connection stays").kind != h2::RST_STREAM {} };
+    shoal_tests::wait::within("the stream to be reset", reset).await;
+    until("the endpoint to be let go", || origin.open() == 0).await;
+    assert_eq!(gateway.connections(), 1);
+}
+
+#[tokio::test]
 async fn a_small_unread_response_ends_its_connection_though_others_move() {
     let routes = "[[route]]\nmatch = \"/text\"\nrespond = { status = 200, body = \"yes\" }\n\
                   [[route]]\nmatch = \"/nothing\"\nrespond = { status = 204 }\n";

@@ -56,6 +56,15 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
         Self { last_piece_max: SMALL_PIECE, ..Self::new(body, stream) }
     }
 
+    /// Resets the stream if a piece waits for the window and `is_over` says so of the body. Returns whether it has.
+    pub(crate) fn reset_if_waiting(&mut self, is_over: impl FnOnce(&mut B) -> bool) -> bool {
+        let resets = self.piece.is_some() && is_over(&mut self.body);
+        if resets {
+            self.stream.send_reset(Reason::INTERNAL_ERROR);
+        }
+        resets
+    }
+
     /// Reads the next piece of the body. Returns whether there is more to send.
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, SendError>> {
         let frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {

@@ -103,7 +103,8 @@ async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_r
 #[tokio::test]
 async fn changes_go_on_while_links_end_with_their_certificates() {
     let cluster = Cluster::called("shop", Duration::from_secs(15), 1);
-    let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
+    let seats = [cluster.founder("a", "eu"), cluster.enrolled("b", "eu"), cluster.founder("c", "us")];
+    let nodes = start(&seats.map(|seat| seat.with(&own_file("trial = [\"node 1s\"]"))), &RegionLink::new()).await;
     let expires = Duration::from_secs_f64(nodes[2].metric("shoal_cluster_cert_not_after_timestamp_seconds").await);
     for version in (0..100).take_while(|_| UNIX_EPOCH.elapsed().expect("a date after 1970") < expires + Duration::from_secs(2)) {
         let report = applied(&nodes[0], "shop", &saying("shop", &version.to_string())).await;

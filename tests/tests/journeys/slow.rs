@@ -234,7 +234,8 @@ async fn a_deadline_resets_a_stream_that_waits_for_its_window_and_leaves_the_con
     caller.send(&Frame::request(1, "GET", "/", false)).await.expect("the gateway reads");
     let reset = async { while caller.next().await.expect("the connection stays").kind != h2::RST_STREAM {} };
     shoal_tests::wait::within("the stream to be reset", reset).await;
-    until("the endpoint to be let go", || origin.open() == 0).await;
+    // The pool may have opened a spare one by now.
+    until("the endpoint's connection to be closed", || origin.open() < origin.connections()).await;
     assert_eq!(gateway.connections(), 1);
 }
 

@@ -1,8 +1,8 @@
 //! The body of a response on its way to the caller. When it ends, so does the request.
 
-mod shared;
+mod watched_body;
 
-use self::shared::SharedBody;
+use self::watched_body::SharedBody;
 use crate::{
     outbound::{
         request_body::UploadStatus,

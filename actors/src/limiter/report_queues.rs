@@ -29,9 +29,10 @@ pub(super) struct ReportRequest {
     pub(super) quota: bool,
 }
 
+#[derive(Default)]
 struct ShardReportQueue {
-    sender: SyncSender<ReportRequest>,
-    receiver: Mutex<Receiver<ReportRequest>>,
+    /// Made for the first key: those of all shards take 2 MB, and many nodes never report one.
+    channel: OnceLock<Channel>,
     /// Whether a key waits, and whether one of them is urgent.
     has_keys: AtomicBool,
     is_urgent: AtomicBool,
@@ -39,14 +40,21 @@ struct ShardReportQueue {
     actor: OnceLock<Arc<ActorSlot>>,
 }
 
+struct Channel {
+    sender: SyncSender<ReportRequest>,
+    receiver: Mutex<Receiver<ReportRequest>>,
+}
+
+impl Channel {
+    fn new() -> Self {
+        let (sender, receiver) = sync_channel(QUEUE_MAX);
+        Self { sender, receiver: Mutex::new(receiver) }
+    }
+}
+
 impl ReportQueues {
     pub(super) fn new() -> Self {
-        let queue = |_| {
-            let (sender, receiver) = sync_channel(QUEUE_MAX);
-            let (has_keys, is_urgent) = (AtomicBool::new(false), AtomicBool::new(false));
-            ShardReportQueue { sender, receiver: Mutex::new(receiver), has_keys, is_urgent, actor: OnceLock::new() }
-        };
-        Self { shards: (0..SHARDS).map(queue).collect(), full: AtomicU64::new(0) }
+        Self { shards: (0..SHARDS).map(|_| ShardReportQueue::default()).collect(), full: AtomicU64::new(0) }
     }
 
     /// Sets the actor to wake when a key is queued.
@@ -69,7 +77,7 @@ impl ReportQueues {
     /// Returns false if the queue is full.
     pub(super) fn push(&self, request: ReportRequest, is_urgent: bool) -> bool {
         let queue = &self.shards[request.key.upper_bits(SHARD_BITS)];
-        if queue.sender.try_send(request).is_err() {
+        if queue.channel.get_or_init(Channel::new).sender.try_send(request).is_err() {
             return false;
         }
         let is_new = !queue.has_keys.swap(true, Relaxed) | (is_urgent && !queue.is_urgent.swap(true, Relaxed));
@@ -81,10 +89,11 @@ impl ReportQueues {
 
     pub(super) fn drain(&self, shard: usize) -> Vec<ReportRequest> {
         let queue = &self.shards[shard];
+        let Some(channel) = queue.channel.get() else { return Vec::new() };
         // Clear the flags before reading the queue, so that a key that is added meanwhile wakes the actor again.
         queue.has_keys.store(false, Relaxed);
         queue.is_urgent.store(false, Relaxed);
-        let receiver = queue.receiver.lock().unwrap_or_else(PoisonError::into_inner);
+        let receiver = channel.receiver.lock().unwrap_or_else(PoisonError::into_inner);
         receiver.try_iter().take(QUEUE_MAX).collect()
     }
 

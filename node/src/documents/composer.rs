@@ -11,7 +11,7 @@ use std::{
 };
 
 /// How long a configuration that was assembled for a change is used again. Its secrets may change meanwhile.
-const ASSEMBLED_FRESH: Duration = Duration::from_secs(5);
+pub(super) const ASSEMBLED_FRESH: Duration = Duration::from_secs(5);
 
 /// Changes overlap: one is stored while the next is judged, and a member on trial serves both together.
 const ASSEMBLED_KEPT: usize = 3;
@@ -204,6 +204,13 @@ impl Composer {
     /// Frees the memory of drafts, and has secrets read again.
     pub(super) fn forget_assembled(&self) {
         let _earlier = std::mem::take(&mut *lock(&self.assembled));
+    }
+
+    /// Frees the configurations that are too old to be used again.
+    pub(super) fn forget_stale(&self, now: Instant) {
+        // Freed without the lock.
+        let _stale: Vec<_> =
+            lock(&self.assembled).extract_if(.., |(_, at, _)| now.saturating_duration_since(*at) >= ASSEMBLED_FRESH).collect();
     }
 
     fn documents(&self, contents: &Contents) -> Result<Vec<config::Document>, Unusable> {

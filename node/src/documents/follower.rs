@@ -1,6 +1,6 @@
 //! The task that follows the changes of the cluster: fetches the blobs that records name, has the result served, and stores it.
 
-use super::{ConfigurationHost, Documents};
+use super::{ConfigurationHost, Documents, composer::ASSEMBLED_FRESH};
 use actors::runtime::background_task::BackgroundTask;
 use cluster::{
     BoxFuture, WorkQueue,
@@ -30,7 +30,10 @@ pub(crate) struct Follower(pub(crate) Arc<Documents>);
 impl BackgroundTask for Follower {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         // Side by side, so that a peer or a disk that hangs does not keep a trial from ending.
-        Box::pin(async move { tokio::join!(self.0.follow_records(), self.0.keep_serving(), self.0.keep_stored(), self.0.keep_tidy()).0 })
+        Box::pin(async move {
+            let it = &self.0;
+            tokio::join!(it.follow_records(), it.keep_serving(), it.keep_stored(), it.keep_tidy(), it.free_after_changes()).0
+        })
     }
 
     fn inspect(&self, _now: Instant) -> Value {
@@ -130,6 +133,15 @@ impl Documents {
             self.log("not_stored", &*self.name, format!("{error}; changes of other nodes are served, and this node takes none"));
         }
         stored
+    }
+
+    /// Each configuration that was assembled for a change has a routing table of its own.
+    async fn free_after_changes(&self) {
+        let mut attempts = self.serving.attempts.subscribe();
+        while attempts.changed().await.is_ok() {
+            sleep(ASSEMBLED_FRESH).await;
+            self.composer.forget_stale(self.world.now());
+        }
     }
 
     async fn keep_tidy(self: &Arc<Self>) {

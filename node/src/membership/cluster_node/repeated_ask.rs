@@ -3,11 +3,15 @@
 //! All links of a node end at once when the certificate that they began with expires, and the next ones are there a moment later.
 
 use super::ClusterNode;
-use cluster::peers::{AskReply, AskRequest, PeerCallError};
+use cluster::{
+    backoff::Backoff,
+    peers::{AskReply, AskRequest, PeerCallError},
+};
 use std::time::Duration;
 
 /// Together they outlast the first attempts of both sides to dial.
-const PAUSES: [Duration; 3] = [Duration::from_millis(150), Duration::from_millis(250), Duration::from_millis(400)];
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(150), Duration::from_millis(350));
+const RETRIES: usize = 3;
 
 impl ClusterNode {
     /// Only for questions that do no harm if they arrive twice.
@@ -17,10 +21,11 @@ impl ClusterNode {
 }
 
 async fn with_retries<F: Future<Output = Result<AskReply, PeerCallError>>>(mut ask: impl FnMut() -> F) -> F::Output {
-    for pause in PAUSES {
+    let mut pauses = PAUSES;
+    for _ in 0..RETRIES {
         match ask().await {
-            Err(PeerCallError::Unknown | PeerCallError::Failed(_)) => tokio::time::sleep(pause).await,
-            ended => return ended,
+            ended @ (Ok(_) | Err(PeerCallError::TimedOut)) => return ended,
+            Err(_) => tokio::time::sleep(pauses.next_delay()).await,
         }
     }
     ask().await
@@ -40,7 +45,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lost_link_is_waited_for_briefly_and_a_silent_member_is_not_asked_again() {
         assert!(is_reached_after(&[PeerCallError::Failed("its certificate has expired".into()), PeerCallError::Unknown]).await);
-        assert!(!is_reached_after(&[const { PeerCallError::Unknown }; PAUSES.len() + 1]).await);
+        assert!(is_reached_after(&[PeerCallError::Refused(Default::default())]).await);
+        assert!(!is_reached_after(&[const { PeerCallError::Unknown }; RETRIES + 1]).await);
         assert!(!is_reached_after(&[PeerCallError::TimedOut]).await);
     }
 }

@@ -1,6 +1,6 @@
 //! Lets a worker that waits for the same core go before periodic work.
 //!
-//! Linux leaves a running thread its core for some milliseconds, which requests would otherwise wait. A lower priority does not shorten that.
+//! Linux leaves a running thread its core for some milliseconds, which requests would otherwise wait.
 
 use std::{
     cell::Cell,

@@ -260,6 +260,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>, environment: HashMap<
             return if error.use_stderr() { Exit::Usage } else { Exit::Ok };
         }
     };
+    // It has the help of all commands, which a node would keep for as long as it runs.
+    drop(command);
     let context = CliContext::new(environment, program);
     let (mut out, mut err) = (io::stdout(), io::stderr());
     let mut terminal = Terminal { out: &mut out, err: &mut err };

@@ -10,7 +10,13 @@ use std::sync::Arc;
 
 /// The header names that a part of the configuration has, each once.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct NamedHeaders(Arc<[HeaderName]>, Option<Arc<[SentValue]>>);
+pub struct NamedHeaders(Option<Arc<NameLists>>);
+
+#[derive(PartialEq, Eq, Debug)]
+struct NameLists {
+    headers: Vec<HeaderName>,
+    sent: Option<Arc<[SentValue]>>,
+}
 
 enum Named {
     Header(HeaderName),
@@ -19,13 +25,13 @@ enum Named {
 
 impl NamedHeaders {
     pub(crate) fn contains(&self, name: &HeaderName) -> bool {
-        self.0.contains(name)
+        self.0.as_ref().is_some_and(|lists| lists.headers.contains(name))
     }
 
     /// What placeholders read of a request, each once. `None` if they read nothing.
     #[inline]
     pub fn sent_values(&self) -> Option<&Arc<[SentValue]>> {
-        self.1.as_ref()
+        self.0.as_ref()?.sent.as_ref()
     }
 }
 
@@ -69,8 +75,9 @@ impl HeaderNameLog {
 
     /// Counts the names of another part for the current one.
     pub(crate) fn include(&mut self, names: &NamedHeaders) {
-        self.0.extend(names.0.iter().cloned().map(Named::Header));
-        self.0.extend(names.1.iter().flat_map(|sent| sent.iter()).cloned().map(Named::Sent));
+        let Some(lists) = &names.0 else { return };
+        self.0.extend(lists.headers.iter().cloned().map(Named::Header));
+        self.0.extend(lists.sent.iter().flat_map(|sent| sent.iter()).cloned().map(Named::Sent));
     }
 
     pub(crate) fn mark(&self) -> HeaderNameMark {
@@ -89,7 +96,8 @@ impl HeaderNameLog {
         sent.dedup();
         names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         names.dedup();
-        // Most tables name none, and the default takes no allocation.
-        NamedHeaders(if names.is_empty() { Arc::default() } else { names.into() }, (!sent.is_empty()).then(|| sent.into()))
+        let sent = (!sent.is_empty()).then(|| sent.into());
+        // Most tables name none.
+        NamedHeaders((!names.is_empty() || sent.is_some()).then(|| Arc::new(NameLists { headers: names, sent })))
     }
 }

@@ -105,7 +105,7 @@ fn lost_requests(before: &Route, now: &Route) -> Option<String> {
 pub(crate) fn is_same(a: &RouteMatcher, b: &RouteMatcher) -> bool {
     (&a.host, &a.path, &a.methods, &a.listeners, a.priority) == (&b.host, &b.path, &b.methods, &b.listeners, b.priority)
         && (&a.http_only_hosts, a.ignores_case) == (&b.http_only_hosts, b.ignores_case)
-        && a.path_regex.as_ref().map(regex::Regex::as_str) == b.path_regex.as_ref().map(regex::Regex::as_str)
+        && a.path_regex.as_deref().map(regex::Regex::as_str) == b.path_regex.as_deref().map(regex::Regex::as_str)
         && common_requests::are_same(&a.headers, &b.headers)
         && common_requests::are_same(&a.query, &b.query)
 }

@@ -150,7 +150,7 @@ pub(super) fn versions(
             response: Arc::new(response),
             validate: table.validate.as_ref().map(|validate| Arc::new(validate.value.clone())).or_else(|| base.validate.clone()),
             versions: None,
-            announcements: announcements(version, &vary),
+            announcements: announcements(version, &vary).into(),
             named_headers: r.header_names.since(begun),
             ..base.clone()
         };

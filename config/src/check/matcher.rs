@@ -52,7 +52,7 @@ pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut
         path: written.parsed.path.clone(),
         headers,
         query: table.query.0.iter().map(|(name, wanted)| (Arc::clone(&name.value), wanted.0.clone())).collect(),
-        path_regex: table.path_regex.as_ref().map(|pattern| pattern.value.0.clone()),
+        path_regex: table.path_regex.as_ref().map(|pattern| Box::new(pattern.value.0.clone())),
         priority: table.priority.map(|priority| priority.get()),
         listeners,
         http_only_hosts: None,

@@ -32,7 +32,7 @@ pub(super) fn operations(
     own: Option<&Spanned<OpenApiChoice>>,
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
-) -> Option<RouteOperations> {
+) -> Option<Box<RouteOperations>> {
     let RouteAction::Forward(forward) = &route.action else { return None };
     let at = own.map(|own| own.at).or(table.r#match.as_ref().map(|written| written.at)).unwrap_or(table.meta.at);
     let (first, _) = forward.split.first()?;
@@ -57,7 +57,7 @@ pub(super) fn operations(
         let settings = table.operations.0.iter().find(|(key, _)| operation.is_named(key)).map(|(_, settings)| &settings.value);
         let plain = Route {
             id: RouteId::new(format!("{}:{}", route.id, operation.name)),
-            operation: Some(RouteOperation { document: Arc::clone(&document), index, has_settings: settings.is_some() }),
+            operation: Some(Box::new(RouteOperation { document: Arc::clone(&document), index, has_settings: settings.is_some() })),
             ..route.clone()
         };
         match settings {
@@ -67,7 +67,7 @@ pub(super) fn operations(
     });
     // All are checked, also after an error.
     let routes = routes.collect::<Vec<_>>().into_iter().collect::<Option<_>>()?;
-    Some(RouteOperations { document, routes })
+    Some(Box::new(RouteOperations { document, routes }))
 }
 
 fn with_settings(
@@ -93,7 +93,7 @@ fn with_settings(
     table.scopes = settings.scopes.clone().unwrap_or(table.scopes);
     table.roles = settings.roles.clone().unwrap_or(table.roles);
     let own_limits = limit::route_limits(&settings.limit.0, &route.id, Some(&route.matcher.path), known, r)?;
-    route.providers = auth::route_providers(&table, known, r)?;
+    route.providers = auth::route_providers(&table, known, r)?.into();
     route.auth_rule = auth::rule(&table);
     route.access = Arc::new(auth::access_rules(&table, &route.providers, r));
     route.cache = cache::policy(&table, &route.providers, Some(&route.request), r);
@@ -109,8 +109,9 @@ fn with_settings(
 
 /// Reports keys of `operations` that name no operation of the route, or one that another key has named.
 pub(super) fn check_names(routes: &[&Route], table: &RouteTable, r: &mut ConfigReader<'_>) {
-    let operations =
-        || routes.iter().flat_map(|route| route.inner_routes()).filter_map(|route| route.operation.as_ref()).map(RouteOperation::described);
+    let operations = || {
+        routes.iter().flat_map(|route| route.inner_routes()).filter_map(|route| route.operation.as_deref()).map(RouteOperation::described)
+    };
     for (index, (key, _)) in table.operations.0.iter().enumerate() {
         if let Some(operation) = operations().find(|operation| operation.is_named(key)) {
             if let Some((earlier, _)) = table.operations.0[..index].iter().find(|(earlier, _)| operation.is_named(earlier)) {

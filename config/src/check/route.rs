@@ -124,7 +124,7 @@ fn route(
             Some(RouteAction::Redirect(redirect)) => redirect.https_upgrade_hosts(),
             _ => None,
         };
-        (Arc::new(RouteMatcher { http_only_hosts: http_only, list, ..matcher }), at)
+        (Arc::new(RouteMatcher { http_only_hosts: http_only.map(Box::new), list: list.map(Box::new), ..matcher }), at)
     });
     let redirects = matches!(action, Some(RouteAction::Redirect(_)));
     let draft = matched.as_ref().map(|(matcher, at)| RouteDraft { id: id.clone(), matcher: matcher.clone(), at: *at, redirects });
@@ -143,14 +143,14 @@ fn route(
         operations: None,
         operation: None,
         validate: table.validate.as_ref().map(|validate| Arc::new(validate.value.clone())),
-        announcements: Vec::new(),
+        announcements: Box::default(),
         limits,
         cost,
         reported_cost,
         limit_headers: table.limit_headers.iter().map(|headers| headers.value).collect(),
         importance: shared_if_equal(table.importance.0.clone(), &UNSET.importance),
         networks: shared_if_equal(networks, &UNSET.networks),
-        providers,
+        providers: providers.into(),
         auth_rule: auth::rule(table),
         cors: cors.map(Box::new),
         access: shared_if_equal(access, &UNSET.access),
@@ -158,7 +158,7 @@ fn route(
         response: shared_if_equal(response, &UNSET.response),
         compress: table.compress.value,
         cache,
-        purge,
+        purge: purge.into(),
         max_body: table.max_body.0,
         is_max_body_written: table.meta.is_written("max_body"),
         deadlines: deadlines.map(Box::new),
@@ -240,7 +240,7 @@ fn action(
         return Some(RouteAction::Forward(ForwardAction { split: vec![(queue::service(&enqueue.queue, known, r)?, 1)], sticky: None }));
     }
     if let Some(split) = &table.split {
-        let sticky = table.sticky.as_ref().map(|sticky| sticky.value.clone());
+        let sticky = table.sticky.as_ref().map(|sticky| Arc::new(sticky.value.clone()));
         let split = self::split(split, table.meta.has_valid(&["split"]), path, known, r)?;
         return Some(RouteAction::Forward(ForwardAction { split, sticky }));
     }
@@ -249,9 +249,9 @@ fn action(
     }
     if table.files.is_some() {
         let content_type = http::HeaderValue::from_static("text/plain");
-        return Some(RouteAction::Respond(DirectResponse { status: 404, body: "".into(), content_type }));
+        return Some(RouteAction::Respond(Arc::new(DirectResponse { status: 404, body: "".into(), content_type })));
     }
-    table.respond.as_ref().and_then(|table| respond(table, r)).map(RouteAction::Respond)
+    table.respond.as_ref().and_then(|table| respond(table, r)).map(Arc::new).map(RouteAction::Respond)
 }
 
 /// Warns of a service that hashes a capture which the route does not have: all requests would go to one endpoint.

@@ -221,7 +221,8 @@ impl Route {
                 });
             }
             RouteAction::Respond(_) if files.is_some() => {}
-            RouteAction::Respond(DirectResponse { status, body, content_type }) => {
+            RouteAction::Respond(response) => {
+                let DirectResponse { status, body, content_type } = &**response;
                 route["respond"] = json!({ "status": status, "content_type": header_text(content_type), "body": body });
             }
         }
@@ -367,7 +368,7 @@ impl RouteMatcher {
             "path": path.to_string(),
             "headers": headers.collect::<Map<_, _>>(),
             "query": query.collect::<Map<_, _>>(),
-            "path_regex": path_regex.as_ref().map(regex::Regex::as_str),
+            "path_regex": path_regex.as_deref().map(regex::Regex::as_str),
             "priority": priority,
             "listen": listeners,
         });

@@ -39,13 +39,13 @@ pub struct Route {
     /// With versions, requests follow the route of their version in place of this one.
     pub versions: Option<Box<RouteVersions>>,
     /// With an OpenAPI document, requests follow the route of their operation in place of this one.
-    pub operations: Option<RouteOperations>,
-    pub operation: Option<RouteOperation>,
+    pub operations: Option<Box<RouteOperations>>,
+    pub operation: Option<Box<RouteOperation>>,
     pub validate: Option<Arc<BodyValidation>>,
     /// With it, a request is stored in place of being forwarded.
     pub enqueue: Option<Arc<Enqueue>>,
     /// Headers that every response has, also errors: what callers should know about their version. `Link` and `Vary` are added to others.
-    pub announcements: Vec<(HeaderName, HeaderValue)>,
+    pub announcements: Box<[(HeaderName, HeaderValue)]>,
     /// A request must pass all of them. They are checked in this order.
     pub limits: Vec<Arc<Limit>>,
     /// Tokens that a request takes from each limit. At least 1.
@@ -53,11 +53,11 @@ pub struct Route {
     /// The cost that responses report, which its limits count in place of `cost`.
     pub reported_cost: Option<Arc<ReportedCost>>,
     /// Headers that tell callers their limits.
-    pub limit_headers: Vec<LimitHeaderFormat>,
+    pub limit_headers: Box<[LimitHeaderFormat]>,
     pub importance: Arc<RouteImportance>,
     pub networks: Arc<NetworkRules>,
     /// Empty if the route needs no authentication.
-    pub providers: Vec<Arc<AuthProvider>>,
+    pub providers: Box<[Arc<AuthProvider>]>,
     /// How many of them must accept the caller.
     pub auth_rule: AuthRule,
     /// What the caller's identity needs.
@@ -71,7 +71,7 @@ pub struct Route {
     /// `None` if no response is stored.
     pub cache: Option<Arc<CachePolicy>>,
     /// The tags that a successful write purges.
-    pub purge: Vec<ValueTemplate>,
+    pub purge: Box<[ValueTemplate]>,
     /// `None` is unlimited.
     pub max_body: Option<ByteSize>,
     /// Whether the route or `[defaults]` has `max_body`. If not, it does not count for client streams of gRPC.
@@ -156,7 +156,7 @@ pub struct RouteMatcher {
     /// As written in `match`.
     pub match_text: Arc<str>,
     /// `None` if the route has only this match.
-    pub list: Option<MatchList>,
+    pub list: Option<Box<MatchList>>,
     /// Empty means any.
     pub methods: Vec<Method>,
     pub host: HostPattern,
@@ -166,7 +166,7 @@ pub struct RouteMatcher {
     pub headers: Vec<(HeaderName, ValueMatch)>,
     pub query: Vec<(Arc<str>, ValueMatch)>,
     /// Must match the whole normalised path.
-    pub path_regex: Option<regex::Regex>,
+    pub path_regex: Option<Box<regex::Regex>>,
     /// The higher number wins between equally specific routes. `None` counts as 0, but two routes without a priority are reported as
     /// ambiguous.
     pub priority: Option<i32>,
@@ -174,7 +174,7 @@ pub struct RouteMatcher {
     pub listeners: Vec<ListenerName>,
     /// Hosts for which the route takes only http requests. Set for redirects that change only the scheme: they would redirect https
     /// requests to themselves.
-    pub http_only_hosts: Option<HostPattern>,
+    pub http_only_hosts: Option<Box<HostPattern>>,
 }
 
 /// All matches of a route, as written, and which of them is meant.
@@ -245,7 +245,7 @@ impl ValueMatch {
 pub enum RouteAction {
     Forward(ForwardAction),
     Redirect(Box<RedirectAction>),
-    Respond(DirectResponse),
+    Respond(Arc<DirectResponse>),
 }
 
 /// One or more services with weights that are not all zero.
@@ -253,7 +253,7 @@ pub enum RouteAction {
 pub struct ForwardAction {
     pub split: Vec<(Arc<ServiceConfig>, u32)>,
     /// Key by which callers stay on one service of the split. `None` chooses randomly for each request.
-    pub sticky: Option<KeyPart>,
+    pub sticky: Option<Arc<KeyPart>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -428,8 +428,11 @@ impl CorsPolicy {
 mod tests {
     use super::*;
 
+    /// mimalloc may take the next size for what fills a block exactly.
     #[test]
-    fn a_route_and_its_reference_counts_fit_a_block_of_512_bytes() {
-        assert!(size_of::<Route>() + 2 * size_of::<usize>() <= 512, "{} bytes: put a rare setting behind a pointer", size_of::<Route>());
+    fn a_route_and_its_matcher_fit_small_blocks_with_their_reference_counts() {
+        for (size, block) in [(size_of::<Route>(), 384), (size_of::<RouteMatcher>(), 256)] {
+            assert!(size + 2 * size_of::<usize>() < block, "{size} bytes: put a rare setting behind a pointer");
+        }
     }
 }

@@ -60,7 +60,7 @@ pub(super) fn is_capture_name(name: &str) -> bool {
 /// Parses a segment that matches the rest of a path: `**`, which has an empty name, or `{name=**}`. Returns `None` for other segments.
 fn parse_catch_all(segment: &str) -> Option<Result<Arc<str>, PatternError>> {
     if segment == "**" {
-        return Some(Ok("".into()));
+        return Some(Ok(Arc::default()));
     }
     let name = segment.strip_prefix('{')?.strip_suffix("=**}")?;
     Some(capture_name(name, 1))

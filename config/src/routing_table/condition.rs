@@ -14,7 +14,7 @@ pub(super) fn first_mismatch(matcher: &RouteMatcher, request: &RoutingRequest<'_
         HostPattern::Exact(host) => **host == *request.host,
         HostPattern::Any | HostPattern::Wildcard(_) => true,
     };
-    if request.https && matcher.http_only_hosts.as_ref().is_some_and(circular) {
+    if request.https && matcher.http_only_hosts.as_deref().is_some_and(circular) {
         return Some(RouteMismatch::Https);
     }
     if !matcher.methods.is_empty() && !matcher.methods.contains(request.method) {

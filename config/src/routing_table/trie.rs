@@ -66,7 +66,10 @@ impl Trie {
                 routes.shrink_to_fit();
             }
         }
-        self.nodes.shrink_to_fit();
+        // The allocator ignores `shrink_to_fit` while more than half of a block is used.
+        let mut exact = Vec::with_capacity(self.nodes.len());
+        exact.append(&mut self.nodes);
+        self.nodes = exact;
     }
 
     pub(super) fn walk<'a>(&'a self, path: &str, visit: &mut impl FnMut(&'a Arc<Route>) -> ControlFlow<()>) -> ControlFlow<()> {

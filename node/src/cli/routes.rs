@@ -89,7 +89,7 @@ fn json(snapshot: &Snapshot) -> Value {
 }
 
 fn operations(route: &Route) -> impl Iterator<Item = (&RouteId, &RouteOperation)> {
-    route.inner_routes().filter_map(|inner| Some((&inner.id, inner.operation.as_ref()?)))
+    route.inner_routes().filter_map(|inner| Some((&inner.id, inner.operation.as_deref()?)))
 }
 
 fn target(route: &Route) -> String {

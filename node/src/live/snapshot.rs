@@ -5,6 +5,7 @@
 //!
 //! Parts that the configuration has taken over from the previous one are taken over from the previous snapshot, unless their files have changed.
 
+mod credential_places;
 mod files_read;
 mod live_bodies;
 mod live_cache;
@@ -144,10 +145,10 @@ impl Snapshot {
         let setup = RouteSetup {
             services: &services,
             providers: route_providers(&providers),
-            listeners: &gateway.listeners,
             node: shared.world.random_u64(),
             shared,
             metrics_of_lists: &Default::default(),
+            places: &Default::default(),
         };
         // Each route knows of all providers, whose credentials it removes.
         let previous = previous.filter(|it| it.route_providers().iter().map(Arc::as_ptr).eq(setup.providers.iter().map(Arc::as_ptr)));

@@ -57,7 +57,7 @@ pub(super) fn choose_service<'a>(
     Some(match &to.split[..] {
         [only] => only,
         _ => to.choose_service(
-            checked.key_inputs(&parts.headers, &live.route, caller.identity()).split_number(to.sticky.as_ref(), || hooks.random_u64()),
+            checked.key_inputs(&parts.headers, &live.route, caller.identity()).split_number(to.sticky.as_deref(), || hooks.random_u64()),
         ),
     })
 }

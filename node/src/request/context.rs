@@ -200,7 +200,7 @@ fn added_headers<'a>(report: &'a RequestReport, connection: &'a ConnectionContex
         host: report.authority.as_ref(),
         caller: (!checked.is_origin_written).then_some((connection.address_text.as_bytes(), scheme)),
         request_id: &report.request_id,
-        loop_mark: report.route.as_ref().and_then(|live| live.loop_marks.of(&connection.settings.listener.name)),
+        loop_mark: report.route.as_ref().map(|live| live.loop_marks.of(&connection.settings.listener.name)),
     }
 }
 

@@ -170,7 +170,7 @@ fn kept_headers(all: &HeaderMap, enqueue: &Enqueue, admitted: &AdmittedRequest<'
     let is_named = |name: &HeaderName| {
         KEPT.contains(&name.as_str())
             || is_identity_header(name.as_str())
-            || [&enqueue.headers[..], &live.service_headers, &added_names()].iter().any(|names| names.contains(name))
+            || [&enqueue.headers[..], &live.places.service_headers, &added_names()].iter().any(|names| names.contains(name))
             || edits.set.iter().chain(&edits.add).any(|(set, _)| set == name)
     };
     let is_credential = |name: &HeaderName| {

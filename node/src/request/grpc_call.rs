@@ -189,7 +189,7 @@ impl CallRequest<'_> {
 
     /// The parameters in which callers name the version of the route's API.
     fn version_parameters(&self) -> Vec<Arc<str>> {
-        let Some((name, _)) = &self.live.version else { return Vec::new() };
+        let Some((name, _)) = self.live.version.as_deref() else { return Vec::new() };
         let sources = self.context.snapshot.gateway.apis.iter().filter(|api| api.name == *name).flat_map(|api| &api.sources);
         sources.filter_map(|source| if let VersionSource::Query(name) = source { Some(name.clone()) } else { None }).collect()
     }

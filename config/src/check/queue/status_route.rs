@@ -54,6 +54,6 @@ fn status_route(of: &Route) -> Option<Route> {
         errors: of.errors.clone(),
         cors: of.cors.clone(),
         named_headers: of.named_headers.clone(),
-        ..plain_route(format!("{}:status", of.id), matcher, RouteAction::Respond(answer), place)
+        ..plain_route(format!("{}:status", of.id), matcher, RouteAction::Respond(Arc::new(answer)), place)
     })
 }

@@ -1,6 +1,6 @@
 //! A route of a snapshot, with its services, limits, providers and metrics at hand.
 
-use super::{LiveBodies, LiveCache, LiveProvider, LiveService, ServicesByName, SharedState};
+use super::{LiveBodies, LiveCache, LiveProvider, LiveService, ServicesByName, SharedState, credential_places::CredentialPlaces};
 use crate::{
     live::{auth::LiveAuthMethod, loop_marks::LoopMarks},
     outbound::added_headers::added_names,
@@ -8,11 +8,13 @@ use crate::{
     telemetry::metrics::{RouteCostMetrics, RouteMetrics},
 };
 use actors::{limiter::LimitPolicy, overload::RouteLoad};
-use config::{
-    AuthMethod, AuthRule, DirectResponse, KeyPart, LimitMode, ListenerConfig, RedirectAction, ReportedCost, Route, RouteAction, RouteId,
-};
+use config::{AuthMethod, AuthRule, DirectResponse, KeyPart, LimitMode, RedirectAction, ReportedCost, Route, RouteAction, RouteId};
 use http::HeaderValue;
-use std::{cell::RefCell, collections::HashMap, sync::Arc};
+use std::{
+    cell::RefCell,
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 /// A route with everything that its requests need.
 #[derive(Clone)]
@@ -24,22 +26,15 @@ pub(crate) struct LiveRoute {
     /// The route as it is for each operation of its OpenAPI document, in the order of `route.operations`.
     pub(crate) operations: Box<[Arc<LiveRoute>]>,
     /// The API and its version, if the route is for one.
-    pub(crate) version: Option<(Arc<str>, Arc<str>)>,
+    pub(crate) version: Option<Arc<(Arc<str>, Arc<str>)>>,
     /// In the order in which they are asked. Empty for a public route.
     pub(crate) providers: Vec<Arc<LiveProvider>>,
-    /// The headers in which other routes expect API keys.
-    pub(crate) other_key_headers: Box<[http::HeaderName]>,
-    /// The query parameters in which other routes expect API keys.
-    pub(crate) other_key_parameters: Box<[Arc<str>]>,
-    /// The cookies with credentials, which endpoints do not get. Browsers send them to every route of a host.
-    pub(crate) credential_cookies: Box<[Arc<str>]>,
-    /// Headers that only an external service may set.
-    pub(crate) service_headers: Box<[http::HeaderName]>,
+    pub(crate) places: Arc<CredentialPlaces>,
     pub(crate) limits: Vec<LiveLimit>,
     /// The limits on requests at once, which `limits` does not have.
     pub(crate) concurrent_limits: Vec<LiveLimit>,
     /// The value of `RateLimit-Policy`. `None` if no limit is enforced.
-    pub(crate) limit_policies: Option<HeaderValue>,
+    pub(crate) limit_policies: Option<Box<HeaderValue>>,
     pub(crate) cache: Option<Arc<LiveCache>>,
     pub(crate) bodies: Option<Arc<LiveBodies>>,
     pub(crate) cost: Option<Arc<LiveCost>>,
@@ -71,13 +66,13 @@ pub(crate) struct LiveCost {
 pub(crate) enum LiveAction {
     Forward(LiveForward),
     Redirect(Box<RedirectAction>),
-    Respond(DirectResponse),
+    Respond(Arc<DirectResponse>),
 }
 
 #[derive(Clone)]
 pub(crate) struct LiveForward {
     pub(crate) split: Vec<RouteService>,
-    pub(crate) sticky: Option<KeyPart>,
+    pub(crate) sticky: Option<Arc<KeyPart>>,
 }
 
 /// One of the services of a route.
@@ -94,15 +89,23 @@ pub(crate) struct RouteService {
 pub(super) struct RouteSetup<'a> {
     pub(super) services: &'a ServicesByName,
     pub(super) providers: &'a [Arc<LiveProvider>],
-    pub(super) listeners: &'a [Arc<ListenerConfig>],
     /// A number that is unique to this node.
     pub(super) node: u64,
     pub(super) shared: &'a SharedState<'a>,
     /// For routes with several matches, by id and path.
     pub(super) metrics_of_lists: &'a RefCell<HashMap<(RouteId, Arc<str>), RouteMetrics>>,
+    /// Each once, because most routes have the same.
+    pub(super) places: &'a RefCell<HashSet<Arc<CredentialPlaces>>>,
 }
 
 impl RouteSetup<'_> {
+    fn places(&self, route: &Route) -> Arc<CredentialPlaces> {
+        let (new, mut known) = (CredentialPlaces::of(route, self.providers), self.places.borrow_mut());
+        let places = known.get(&new).cloned().unwrap_or_else(|| Arc::new(new));
+        known.insert(places.clone());
+        places
+    }
+
     /// Matches of one route that differ only in host or method record into the same series, and so share their totals.
     fn metrics(&self, route: &Route) -> RouteMetrics {
         let new = || RouteMetrics::new(self.shared.metrics, route.id.clone(), path_template(route));
@@ -174,7 +177,7 @@ impl LiveRoute {
         let mut live = with_operations(Self::alone(route, setup));
         if let Some(versions) = &route.versions {
             let routes = versions.routes.iter().zip(&versions.api.versions).map(|(route, version)| {
-                Arc::new(with_operations(live.inner(route, Some((versions.api.name.clone(), version.name.clone())), setup)))
+                Arc::new(with_operations(live.inner(route, Some(Arc::new((versions.api.name.clone(), version.name.clone()))), setup)))
             });
             live.versions = routes.collect();
         }
@@ -182,7 +185,7 @@ impl LiveRoute {
     }
 
     /// The route of a version or an operation, which shares the limits of this one.
-    fn inner(&self, route: &Arc<Route>, version: Option<(Arc<str>, Arc<str>)>, setup: &RouteSetup<'_>) -> Self {
+    fn inner(&self, route: &Arc<Route>, version: Option<Arc<(Arc<str>, Arc<str>)>>, setup: &RouteSetup<'_>) -> Self {
         let mut inner = Self { version, ..Self::alone(route, setup) };
         for own in inner.limits.iter_mut().chain(&mut inner.concurrent_limits) {
             if let Some(shared) = self.all_limits().find(|shared| shared.limit.name == own.limit.name) {
@@ -194,7 +197,7 @@ impl LiveRoute {
 
     /// Without versions, operations and cache.
     fn alone(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
-        let RouteSetup { services, providers, listeners, node, shared, metrics_of_lists: _ } = *setup;
+        let RouteSetup { services, providers, node, shared, .. } = *setup;
         let action = match &route.action {
             RouteAction::Redirect(redirect) => LiveAction::Redirect(redirect.clone()),
             RouteAction::Respond(respond) => LiveAction::Respond(respond.clone()),
@@ -218,7 +221,7 @@ impl LiveRoute {
                 quoted_name: quoted_string(limit.name.as_str()),
             })
             .partition(|live| live.limit.concurrent.is_some());
-        let limit_policies = limit_policies(limits.iter());
+        let limit_policies = limit_policies(limits.iter()).map(Box::new);
         let cost = route.reported_cost.clone().map(|settings| {
             let counts = |live: &LiveLimit| settings.limits.contains(&live.limit.name);
             limits.iter().filter(|live| counts(live)).for_each(|live| live.policy.carry_debt());
@@ -226,7 +229,6 @@ impl LiveRoute {
             Arc::new(LiveCost { settings, is_counted_by, metrics })
         });
         let named = |live: &&Arc<LiveProvider>| route.providers.iter().any(|provider| provider.name == live.provider.name);
-        let enforces = |live: &&Arc<LiveProvider>| live.provider.mode == LimitMode::Enforce;
         let mut own: Vec<_> = providers.iter().filter(named).cloned().collect();
         if route.auth_rule == AuthRule::All {
             let written_at = |live: &LiveProvider| route.providers.iter().position(|provider| provider.name == live.provider.name);
@@ -239,30 +241,7 @@ impl LiveRoute {
             operations: Box::default(),
             version: None,
             providers: own,
-            other_key_headers: providers
-                .iter()
-                .filter(|it| !named(it) && enforces(it) && it.provider.method.is_api_key())
-                .map(|it| it.provider.header.clone())
-                .collect(),
-            other_key_parameters: providers
-                .iter()
-                .filter(|it| !named(it) && enforces(it))
-                .filter_map(|it| it.provider.query.clone())
-                .collect(),
-            credential_cookies: providers
-                .iter()
-                .filter(|it| enforces(it) && (named(it) || !it.provider.forwards_token()))
-                .filter_map(|it| it.provider.cookie.clone())
-                .collect(),
-            service_headers: route
-                .providers
-                .iter()
-                .filter_map(|provider| match &provider.method {
-                    AuthMethod::External(policy) => Some(policy.endpoint_headers.iter().cloned()),
-                    _ => None,
-                })
-                .flatten()
-                .collect(),
+            places: setup.places(route),
             limits,
             concurrent_limits,
             limit_policies,
@@ -270,7 +249,7 @@ impl LiveRoute {
             bodies: LiveBodies::prepare(route, shared.metrics).map(Arc::new),
             cost,
             metrics: setup.metrics(route),
-            loop_marks: LoopMarks::new(node, route, listeners),
+            loop_marks: LoopMarks::new(node, &route.id),
             adapts_responses: route.response.rewrites_links == Some(true) || route.response.cookies.is_some() || route.errors.is_some(),
             names_added_header: names_added_header(route),
         }
@@ -319,5 +298,19 @@ impl LiveForward {
                 &split[index.min(split.len() - 1)]
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_with_its_reference_counts_fits_a_block_of_320_bytes() {
+        assert!(
+            size_of::<LiveRoute>() + 2 * size_of::<usize>() < 320,
+            "{} bytes: put a rare part behind a pointer",
+            size_of::<LiveRoute>()
+        );
     }
 }

@@ -146,14 +146,20 @@ impl IncomingRequest<'_> {
         let mut providers = live.providers.iter().map(|live| &live.provider);
         match parameter.place {
             ParameterPlace::Path => false,
-            ParameterPlace::Cookie => live.credential_cookies.iter().any(|own| **own == *name),
+            ParameterPlace::Cookie => live.places.credential_cookies.iter().any(|own| **own == *name),
             ParameterPlace::Query => {
                 let set = request.query_set.iter().map(|(name, _)| name).chain(request.query_templates.iter().map(|(name, _)| name));
-                let credentials = providers.filter_map(|provider| provider.query.as_ref()).chain(&live.other_key_parameters);
+                let credentials = providers.filter_map(|provider| provider.query.as_ref()).chain(&live.places.other_key_parameters);
                 set.chain(&request.query_remove).chain(credentials).any(|own| **own == *name)
             }
             ParameterPlace::Header => {
-                let added = request.headers.add.iter().map(|(name, _)| name).chain(&live.other_key_headers).chain(&live.service_headers);
+                let added = request
+                    .headers
+                    .add
+                    .iter()
+                    .map(|(name, _)| name)
+                    .chain(&live.places.other_key_headers)
+                    .chain(&live.places.service_headers);
                 request.headers.removes_original(name)
                     || providers.any(|provider| provider.header == name)
                     || added.chain(added_names().iter()).any(|own| own == name)

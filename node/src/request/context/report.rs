@@ -168,7 +168,7 @@ impl RequestReport {
             environment.telemetry.stats.node.count_rejection(code);
         }
         connection.listener.metrics.active_requests.sub(1);
-        if let Some(version) = self.route.as_ref().and_then(|live| live.version.as_ref()) {
+        if let Some(version) = self.route.as_ref().and_then(|live| live.version.as_deref()) {
             let caller = self.identity.as_ref().map_or_else(|| self.client_ip.to_string().into(), |identity| identity.client.name.clone());
             environment.telemetry.version_calls.record(version, caller, self.wall_time);
         }

@@ -112,7 +112,9 @@ impl<'a> ShownRequest<'a> {
     /// The token or key of a provider that has accepted it and passes it on, if it would not reach the endpoint by staying where it is.
     pub(super) fn moved_token(&self, provider: &LiveProvider, live: &LiveRoute) -> Option<HeaderEdit> {
         let AuthProvider { header, query, cookie, .. } = &*provider.provider;
-        if !provider.provider.forwards_credential() || (query.is_none() && cookie.is_none() && !live.service_headers.contains(header)) {
+        if !provider.provider.forwards_credential()
+            || (query.is_none() && cookie.is_none() && !live.places.service_headers.contains(header))
+        {
             return None;
         }
         let token = if provider.provider.forwards_key { self.api_key(provider) } else { self.token(provider) }.ok()?;
@@ -120,7 +122,7 @@ impl<'a> ShownRequest<'a> {
         let scheme: &[u8] = if *header == header::AUTHORIZATION { b"Bearer " } else { b"" };
         let value = sent.or_else(|| HeaderValue::from_bytes(&[scheme, &token].concat()).ok())?;
         // What an external service puts there takes precedence.
-        Some(if live.service_headers.contains(header) { HeaderEdit::AddIfAbsent } else { HeaderEdit::Set }(header.clone(), value))
+        Some(if live.places.service_headers.contains(header) { HeaderEdit::AddIfAbsent } else { HeaderEdit::Set }(header.clone(), value))
     }
 }
 
@@ -149,7 +151,7 @@ fn is_own_origin(origin: &str, scheme: Scheme, host: &str) -> bool {
 
 /// Replaces the caller's headers that only an external service may set, and makes the changes that the providers ask for.
 pub(super) fn apply_edits(parts: &mut Parts, checked: &CheckedRequest<'_>, live: &LiveRoute, edits: Vec<HeaderEdit>) {
-    head_checks::remove_service_headers(&mut parts.headers, &checked.head, &live.service_headers);
+    head_checks::remove_service_headers(&mut parts.headers, &checked.head, &live.places.service_headers);
     if !edits.is_empty() {
         edit_headers(&mut parts.headers, edits);
     }
@@ -170,15 +172,15 @@ pub(crate) fn remove_credentials(headers: &mut HeaderMap, live: &LiveRoute, acce
         let name = &provider.header;
         let mut accepting = live.providers.iter().filter(|live| accepted_by == Some(live.index) || needs_all);
         // What an external service has put there is for the endpoint.
-        if accepting.any(|live| passes_on(&live.provider, name)) || live.service_headers.contains(name) {
+        if accepting.any(|live| passes_on(&live.provider, name)) || live.places.service_headers.contains(name) {
             continue;
         }
         if *name != header::AUTHORIZATION || headers.get_all(name).iter().any(|value| is_for(provider, value.as_bytes())) {
             provider.headers().for_each(|name| _ = headers.remove(name));
         }
     }
-    if !live.credential_cookies.is_empty() {
-        remove_cookies(headers, &live.credential_cookies);
+    if !live.places.credential_cookies.is_empty() {
+        remove_cookies(headers, &live.places.credential_cookies);
     }
     // An API key for another route must not reach this endpoint. Other values of that header may be the endpoint's own.
     let is_key = |value: &HeaderValue| api_keys::contains_api_key(value.as_bytes()) || keys.contains_imported_key(value.as_bytes());
@@ -186,7 +188,7 @@ pub(crate) fn remove_credentials(headers: &mut HeaderMap, live: &LiveRoute, acce
         let mut accepting = live.providers.iter().filter(|live| accepted_by == Some(live.index) || needs_all);
         accepting.any(|live| live.provider.forwards_key && live.provider.header == name)
     };
-    for name in &live.other_key_headers {
+    for name in &live.places.other_key_headers {
         if headers.get_all(name).iter().any(is_key) && !forwards_key_in(name) {
             headers.remove(name);
         }
@@ -212,7 +214,8 @@ pub(crate) fn query_without_credentials(query: &str, live: &LiveRoute, is_key: i
         .filter_map(|provider| provider.provider.query.as_ref())
         .filter(|name| request_target::query_values(query, name).next().is_some());
     // Other values of such a parameter may be the endpoint's own.
-    let others = live.other_key_parameters.iter().filter(|name| request_target::query_values(query, name).any(|value| is_key(&value)));
+    let others =
+        live.places.other_key_parameters.iter().filter(|name| request_target::query_values(query, name).any(|value| is_key(&value)));
     let names: Vec<Arc<str>> = own.chain(others).cloned().collect();
     (!names.is_empty()).then(|| request_target::edit_query(query, &names, &[]))
 }

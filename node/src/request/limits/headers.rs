@@ -89,7 +89,7 @@ impl LimitResult<'_> {
                 checked.dedup();
                 limit_policies(checked.iter().map(|index| &self.live.limits[*index]))?
             }
-            _ => self.live.limit_policies.clone()?,
+            _ => self.live.limit_policies.as_deref()?.clone(),
         };
         let (left, seconds) = (&mut [0; 20], &mut [0; 20]);
         let (left, seconds) = (decimal(verdict.remaining(), left), decimal(seconds_rounded_up(wait), seconds));

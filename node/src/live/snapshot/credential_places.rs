@@ -1,0 +1,51 @@
+//! Where requests of a route may have credentials and identities that its endpoints must not get from callers.
+
+use super::LiveProvider;
+use config::{AuthMethod, LimitMode, Route};
+use std::sync::Arc;
+
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct CredentialPlaces {
+    /// The headers in which other routes expect API keys.
+    pub(crate) other_key_headers: Box<[http::HeaderName]>,
+    /// The query parameters in which other routes expect API keys.
+    pub(crate) other_key_parameters: Box<[Arc<str>]>,
+    /// The cookies with credentials, which endpoints do not get. Browsers send them to every route of a host.
+    pub(crate) credential_cookies: Box<[Arc<str>]>,
+    /// Headers that only an external service may set.
+    pub(crate) service_headers: Box<[http::HeaderName]>,
+}
+
+impl CredentialPlaces {
+    /// `providers` are those of all routes.
+    pub(super) fn of(route: &Route, providers: &[Arc<LiveProvider>]) -> Self {
+        let named = |live: &LiveProvider| route.providers.iter().any(|provider| provider.name == live.provider.name);
+        let enforces = |live: &LiveProvider| live.provider.mode == LimitMode::Enforce;
+        Self {
+            other_key_headers: providers
+                .iter()
+                .filter(|it| !named(it) && enforces(it) && it.provider.method.is_api_key())
+                .map(|it| it.provider.header.clone())
+                .collect(),
+            other_key_parameters: providers
+                .iter()
+                .filter(|it| !named(it) && enforces(it))
+                .filter_map(|it| it.provider.query.clone())
+                .collect(),
+            credential_cookies: providers
+                .iter()
+                .filter(|it| enforces(it) && (named(it) || !it.provider.forwards_token()))
+                .filter_map(|it| it.provider.cookie.clone())
+                .collect(),
+            service_headers: route
+                .providers
+                .iter()
+                .filter_map(|provider| match &provider.method {
+                    AuthMethod::External(policy) => Some(policy.endpoint_headers.iter().cloned()),
+                    _ => None,
+                })
+                .flatten()
+                .collect(),
+        }
+    }
+}

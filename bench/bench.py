@@ -8,7 +8,7 @@
   bench.py instructions [SCENARIO...]
                                   instructions a request of shoal; callgrind's profiles stay in $BENCH_HOME/run
   bench.py traces                 the same for s1 without traces, with 1 % and with all
-  bench.py report                 tables out of the three files, on standard output
+  bench.py report                 tables out of the three files, on standard output; of each scenario, its last run
 """
 
 import argparse
@@ -154,6 +154,7 @@ def under_load(scenario, peer, port, metrics):
 
 
 def run(arguments):
+    arguments.begun = time.time()
     for number in range(1, arguments.rounds + 1):
         for scenario in arguments.scenarios:
             # Whoever comes second may find a warmer machine, so the order turns round.
@@ -192,7 +193,8 @@ def measure(arguments, number, scenario, order, origin):
                         facts |= {"others_us": round(1e6 * used / max(1, facts["done"]), 2), "others_idle_share": round(others_idle, 4)}
                     # Work that a proxy puts off until after its turn counts. What it would do anyway counts only for its own turns.
                     idle = idle_shares[pids[peer]] * (watch.seconds - facts["seconds"])
-                    record_measurement({**facts, "idle_share": round(idle_shares[pids[peer]], 4)}, watch.used[pids[peer]] - idle, pids[peer])
+                    facts |= {"run": arguments.begun, "idle_share": round(idle_shares[pids[peer]], 4)}
+                    record_measurement(facts, watch.used[pids[peer]] - idle, pids[peer])
 
         if scenario.tokens:
             # Whoever remembers tokens has seen each of them before the clock starts.

@@ -33,7 +33,14 @@ def usable(record):
     return not disturbed and record["errors"] == 0 and record["not_2xx"] == 0
 
 
+def of_last_runs(records: list[dict]) -> list[dict]:
+    """The last run of each scenario. An earlier one may be of another build, and its rounds have the same numbers."""
+    last = {record["scenario"]: record.get("run") for record in records}
+    return [record for record in records if record.get("run") == last[record["scenario"]]]
+
+
 def rounds(records, scenarios):
+    records = of_last_runs(records)
     kept = [record for record in records if usable(record)]
     yield f"{len(kept)} of {len(records)} measurements used; the others had errors, or in a closed loop more than {FOREIGN_MAX:.0%} of the proxy's core taken by others."
     for scenario in scenarios.values():

@@ -228,7 +228,8 @@ def beside(_: node.Promises, bench: Bench) -> None:
     with started(bench.folder, bench.origin, None) as proxy:
         # On one core, the threads for large bodies could only take turns with the worker.
         for thread in os.listdir(f"/proc/{proxy.pid}/task"):
-            os.sched_setaffinity(int(thread), os.sched_getaffinity(0))
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread), os.sched_getaffinity(0))
         seconds = 2 * bench.rounds * bench.seconds
         print(f"        {RATE} changed requests of 1 KiB a second, alone: p99 {p99(proxy, seconds):.2f} ms")
         for route, what in (("plain", "streamed"), ("remove", "changed")):

@@ -69,12 +69,12 @@ def tree(pid):
 
 
 def cpu_seconds(pid):
-    """Time on a core of every thread of the process tree, from the scheduler's own nanoseconds."""
+    """Time on a core of every thread of the process tree, also of threads that have ended, from the scheduler's own nanoseconds."""
     nanoseconds = 0
     for member in tree(pid):
         with contextlib.suppress(OSError):
-            for task in os.listdir(f"/proc/{member}/task"):
-                nanoseconds += int(pathlib.Path(f"/proc/{member}/task/{task}/schedstat").read_text().split()[0])
+            # The id that clock_getcpuclockid(3) gives on Linux.
+            nanoseconds += time.clock_gettime_ns(~member << 3 | 2)
     return nanoseconds / 1e9
 
 

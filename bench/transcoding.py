@@ -8,6 +8,9 @@ The service is an etcd, and the calls read one key and ten keys. Each proxy has 
 other. `bench/setup.sh` installs Envoy and protoc, `.ci/run peers` etcd and its definitions.
 """
 
+# The helper that it imports has no annotations.
+# mypy: allow-untyped-calls
+
 import base64
 import contextlib
 import json
@@ -22,6 +25,8 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from socket import create_connection, create_server
+
+import machine
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parent.parent / "target"))
 HOME = Path(os.environ.get("BENCH_HOME", Path.home() / ".cache/shoal-bench"))
@@ -165,7 +170,7 @@ def load(*arguments: str) -> int:
 
 
 def nanoseconds(pid: int) -> int:
-    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+    return round(1e9 * float(machine.cpu_seconds(pid)))
 
 
 def processor_time(folder: Path, origin: int, rounds: int) -> None:

@@ -152,7 +152,7 @@ pub(super) fn check_certificate_listeners(routes: &[Arc<Route>], known: &ConfigD
     }
     for definition in &known.providers.all {
         let Some(provider) = definition.value.as_ref().filter(|it| matches!(it.method, AuthMethod::Certificate(_))) else { continue };
-        let accepts = |route: &Arc<Route>| route.providers.iter().any(|own| own.name == provider.name);
+        let accepts = |route: &Arc<Route>| route.has_provider(&provider.name);
         // Only the first route is reported, because the same change corrects the others.
         let found = routes.iter().filter(|route| accepts(route) || route.inner_routes().any(accepts)).find_map(|route| {
             let named = &route.matcher.listeners;

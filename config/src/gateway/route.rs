@@ -11,7 +11,7 @@ pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, Model
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize, CachePolicy, Deadlines, Enqueue, HeaderEditValue,
-    KeyPart, Limit, LimitMode, ListenerName, NamedHeaders, PathGroups, RetryPolicy, RouteId, RouteImportance, RouteOperation,
+    KeyPart, Limit, LimitMode, ListenerName, NamedHeaders, PathGroups, ProviderName, RetryPolicy, RouteId, RouteImportance, RouteOperation,
     RouteOperations, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
 };
 use http::{HeaderName, HeaderValue, Method};
@@ -119,6 +119,11 @@ impl Route {
     /// Whether a caller without any credential is refused.
     pub fn requires_credentials(&self) -> bool {
         self.auth_rule != AuthRule::Optional && self.providers.iter().any(|provider| provider.mode == LimitMode::Enforce)
+    }
+
+    /// Whether this provider is one of the route's.
+    pub fn has_provider(&self, name: &ProviderName) -> bool {
+        self.providers.iter().any(|provider| provider.name == *name)
     }
 
     /// Whether the route requires credentials, or allows only some networks.

@@ -19,7 +19,7 @@ pub(crate) struct CredentialPlaces {
 impl CredentialPlaces {
     /// `providers` are those of all routes.
     pub(super) fn of(route: &Route, providers: &[Arc<LiveProvider>]) -> Self {
-        let named = |live: &LiveProvider| route.providers.iter().any(|provider| provider.name == live.provider.name);
+        let named = |live: &LiveProvider| route.has_provider(&live.provider.name);
         let enforces = |live: &LiveProvider| live.provider.mode == LimitMode::Enforce;
         Self {
             other_key_headers: providers

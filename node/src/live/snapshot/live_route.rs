@@ -228,8 +228,7 @@ impl LiveRoute {
             let (is_counted_by, metrics) = (limits.iter().map(counts).collect(), RouteCostMetrics::new(shared.metrics, route.id.as_str()));
             Arc::new(LiveCost { settings, is_counted_by, metrics })
         });
-        let named = |live: &&Arc<LiveProvider>| route.providers.iter().any(|provider| provider.name == live.provider.name);
-        let mut own: Vec<_> = providers.iter().filter(named).cloned().collect();
+        let mut own: Vec<_> = providers.iter().filter(|live| route.has_provider(&live.provider.name)).cloned().collect();
         if route.auth_rule == AuthRule::All {
             let written_at = |live: &LiveProvider| route.providers.iter().position(|provider| provider.name == live.provider.name);
             own.sort_by_key(|live| (matches!(live.method, LiveAuthMethod::External(_)), written_at(live)));

@@ -55,7 +55,7 @@ struct Blob {
     used: Instant,
     /// Whether it is on the disk, or waits to be written.
     is_kept: bool,
-    /// Decoded once, so that an unchanged document is known by its address.
+    /// Kept while it is in use, so that an unchanged document is known by its address. No bound counts this copy.
     content: Option<Arc<DocumentContent>>,
 }
 
@@ -222,7 +222,8 @@ impl Library {
                 None => missing.push(id),
             }
         }
-        for (id, blob) in std::mem::take(&mut state.blobs) {
+        for (id, mut blob) in std::mem::take(&mut state.blobs) {
+            blob.content.take_if(|content| Arc::strong_count(content) == 1);
             if kept.contains(&id) || now.saturating_duration_since(blob.used) < UNUSED_KEPT {
                 state.blobs.insert(id, blob);
                 continue;

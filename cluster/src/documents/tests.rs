@@ -175,6 +175,21 @@ fn the_history_and_the_disk_are_bounded_and_a_new_node_gets_the_history() {
     assert_eq!((new.library.history("a"), new.library.tidy(new.now)), (author.library.history("a"), Vec::new()));
 }
 
+#[test]
+fn only_documents_in_use_stay_decoded() {
+    let [node] = nodes();
+    let [earlier, served] = [("+x", 1), ("+y", 2)].map(|(text, clock)| {
+        node.apply("a", text, clock);
+        node.merged().list.contents()["a"]
+    });
+    let content = |id| node.library.content(id).expect("it is kept");
+    let (unused, in_use) = (Arc::downgrade(&content(earlier)), content(served));
+    node.library.tidy(node.now);
+    assert_eq!(unused.strong_count(), 0);
+    assert!(Arc::ptr_eq(&in_use, &content(served)));
+    assert_eq!(&*content(earlier).files["a.toml"], b"+x");
+}
+
 proptest! {
     #[test]
     fn nodes_with_the_same_records_serve_the_same_whole_configuration_and_no_change_vanishes(

@@ -224,3 +224,25 @@ fn assembled(loaded: LoadResult) -> Result<Assembled, Unusable> {
         None => Err(Unusable::Problems(loaded.problems)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::RealWorld;
+    use cluster::{World as _, store::DocumentStore};
+
+    #[test]
+    fn an_assembled_configuration_is_freed_once_it_is_too_old_to_be_used_again() {
+        let world = RealWorld::new();
+        let now = world.now();
+        let composer = Composer::new(Library::open(DocumentStore::new(world.disk(), None), now), Box::new(|_| None));
+        let text = "[listen.main]\nbind = '127.0.0.1:8080'\n[[route]]\nmatch = '/'\nrespond = { body = '' }\n";
+        let configurations = [now, now + Duration::from_secs(1)].map(|at| {
+            let loaded = assembled(config::load_text("a.toml".as_ref(), text, &config::OsSource::default())).expect("a good file");
+            lock(&composer.assembled).insert(0, (Contents::new(), at, loaded.clone()));
+            Arc::downgrade(&loaded.gateway)
+        });
+        composer.forget_stale(now + ASSEMBLED_FRESH);
+        assert_eq!(configurations.map(|it| it.strong_count()), [0, 1]);
+    }
+}

@@ -13,6 +13,14 @@ use tokio::{
 /// There is one thread for all other tasks for so many workers.
 const WORKERS_FOR_BACKGROUND: usize = 4;
 
+/// How long a thread for blocking work waits for more. The allocator keeps partly used pages for each thread until it ends.
+/// With tokio's 10 s, periodic work goes to each idle thread in turn, and so keeps those of the largest burst alive.
+const BLOCKING_IDLE_MAX: Duration = Duration::from_millis(50);
+
+fn background_runtime(builder: &mut Builder) -> io::Result<Runtime> {
+    builder.thread_keep_alive(BLOCKING_IDLE_MAX).enable_all().build()
+}
+
 pub(super) struct Threads {
     background: Background,
     workers: Vec<RuntimeThread>,
@@ -35,8 +43,7 @@ struct RuntimeThread {
 
 impl RuntimeThread {
     /// Returns once `prepare` has run on the thread.
-    fn start(name: &str, prepare: fn()) -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+    fn start(name: &str, runtime: Runtime, prepare: fn()) -> io::Result<Self> {
         let handle = runtime.handle().clone();
         let ((stop, stopped), (is_running, ended)) = (oneshot::channel(), mpsc::channel());
         thread::Builder::new().name(name.into()).spawn(move || {
@@ -61,14 +68,17 @@ impl Threads {
     /// `None` starts a worker for each core.
     pub(super) fn start(workers: Option<usize>) -> io::Result<Self> {
         let count = workers.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get));
+        let one = |name| RuntimeThread::start(name, background_runtime(&mut Builder::new_current_thread())?, || ()).map(Background::One);
         if count == 1 {
-            return Ok(Self { background: Background::One(RuntimeThread::start("worker", || ())?), workers: Vec::new() });
+            return Ok(Self { background: one("worker")?, workers: Vec::new() });
         }
-        let workers = (0..count).map(|_| RuntimeThread::start("worker", become_worker)).collect::<io::Result<_>>()?;
+        // These keep their threads for blocking work for tokio's time: a request would wait for a new one to start.
+        let worker = |_| RuntimeThread::start("worker", Builder::new_current_thread().enable_all().build()?, become_worker);
+        let workers = (0..count).map(worker).collect::<io::Result<_>>()?;
         let background = match count.div_ceil(WORKERS_FOR_BACKGROUND) {
-            1 => Background::One(RuntimeThread::start("background", || ())?),
+            1 => one("background")?,
             threads => {
-                Background::Several(Builder::new_multi_thread().thread_name("background").worker_threads(threads).enable_all().build()?)
+                Background::Several(background_runtime(Builder::new_multi_thread().thread_name("background").worker_threads(threads))?)
             }
         };
         Ok(Self { background, workers })
@@ -76,7 +86,7 @@ impl Threads {
 
     /// Threads that share their tasks, one for each core, and no workers.
     pub(super) fn shared() -> io::Result<Self> {
-        Ok(Self { background: Background::Several(Builder::new_multi_thread().enable_all().build()?), workers: Vec::new() })
+        Ok(Self { background: Background::Several(background_runtime(&mut Builder::new_multi_thread())?), workers: Vec::new() })
     }
 
     pub(super) fn workers(&self) -> WorkerSet {
@@ -106,7 +116,10 @@ mod tests {
     use super::*;
     use crate::world::RealWorld;
     use cluster::World as _;
-    use std::future::{pending, poll_fn};
+    use std::{
+        cell::RefCell,
+        future::{pending, poll_fn},
+    };
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     const PATIENCE: Duration = Duration::from_secs(60);
@@ -128,6 +141,21 @@ mod tests {
             });
             threads.stop(PATIENCE);
             assert_eq!(told.recv(), Err(mpsc::RecvError), "the tasks were dropped");
+        }
+    }
+
+    #[test]
+    fn periodic_work_keeps_no_thread_for_blocking_work_alive() {
+        thread_local!(static UNTIL_THE_END: RefCell<Vec<mpsc::Sender<()>>> = RefCell::default());
+        for count in [1, 2, 5] {
+            let threads = Threads::start(Some(count)).expect("threads");
+            let has_ended = (0..PATIENCE.as_secs()).any(|_| {
+                let (is_running, ended) = mpsc::channel();
+                threads.block_on(RealWorld::new().offload(Box::new(|| UNTIL_THE_END.with_borrow_mut(|held| held.push(is_running)))));
+                ended.recv_timeout(Duration::from_secs(1)) == Err(mpsc::RecvTimeoutError::Disconnected)
+            });
+            assert!(has_ended, "with {count} workers");
+            threads.stop(PATIENCE);
         }
     }
 

@@ -3,13 +3,17 @@
 #![expect(clippy::disallowed_methods, reason = "this is the one place that uses the operating system")]
 
 pub(crate) mod address_guard;
+mod blocking;
 mod random;
 pub(crate) mod resolve;
 mod stream;
 pub(crate) mod workers;
 pub(crate) mod yielding;
 
-use self::stream::RealStream;
+use self::{
+    blocking::{BlockingJob, BlockingThreads},
+    stream::RealStream,
+};
 use cluster::{
     BoxFuture, BoxStream, Disk, DiskFile, FileStamp, Listener, WorkQueue, World,
     dns::{DnsQuery, DnsResponse},
@@ -21,18 +25,14 @@ use std::{
         fd::AsRawFd,
         unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     },
-    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    panic::resume_unwind,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     task::{Context, Poll},
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
-use tokio::{
-    net::{TcpListener, TcpStream},
-    runtime::Handle,
-    sync::{mpsc, oneshot},
-};
+use tokio::net::{TcpListener, TcpStream};
 
 /// How many connections the kernel keeps until they are accepted.
 const BACKLOG: i32 = 4096;
@@ -46,18 +46,15 @@ const KEEPALIVE: socket2::TcpKeepalive =
 #[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(60);
 
-type BlockingJob = Box<dyn FnOnce() + Send>;
-
 pub struct RealWorld {
     disk: Arc<RealDisk>,
-    /// One thread for each [`WorkQueue`]. `None` if the system could not start it.
-    serial_threads: [OnceLock<Option<mpsc::Sender<BlockingJob>>>; 4],
+    blocking: BlockingThreads,
 }
 
 impl RealWorld {
     #[expect(clippy::new_without_default, reason = "a process makes one world, explicitly")]
     pub fn new() -> Self {
-        Self { disk: Arc::default(), serial_threads: Default::default() }
+        Self { disk: Arc::default(), blocking: BlockingThreads::default() }
     }
 
     pub(crate) fn with_remote_files(remote: Arc<dyn RemoteFiles>) -> Self {
@@ -134,38 +131,11 @@ impl World for RealWorld {
     }
 
     fn offload(&self, work: BlockingJob) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            match tokio::task::spawn_blocking(work).await {
-                Ok(()) => {}
-                Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
-                // The runtime is ending and has dropped the work. It drops the waiting task next.
-                Err(_) => std::future::pending().await,
-            }
-        })
+        Box::pin(self.blocking.run(work))
     }
 
     fn offload_in_order(&self, kind: WorkQueue, work: BlockingJob) -> BoxFuture<'_, ()> {
-        let thread = match kind {
-            WorkQueue::Records => &self.serial_threads[0],
-            WorkQueue::RecordStore => &self.serial_threads[1],
-            WorkQueue::Documents => &self.serial_threads[2],
-            WorkQueue::Usage => &self.serial_threads[3],
-        };
-        Box::pin(async move {
-            let Some(thread) = thread.get_or_init(start_serial_thread) else { return self.offload(work).await };
-            let (tell, ended) = oneshot::channel();
-            let runtime = Handle::current();
-            let work = move || {
-                let _entered = runtime.enter();
-                // Fails if the caller was cancelled.
-                let _ = tell.send(catch_unwind(AssertUnwindSafe(work)));
-            };
-            if thread.send(Box::new(work)).await.is_ok()
-                && let Ok(Err(panic)) = ended.await
-            {
-                resume_unwind(panic);
-            }
-        })
+        Box::pin(self.blocking.run_in_order(kind, work))
     }
 
     fn repeat_on_thread(&self, mut look: Box<dyn FnMut() -> Option<Duration> + Send>) {
@@ -194,17 +164,6 @@ async fn connect_tcp(address: SocketAddr) -> io::Result<TcpStream> {
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
     Ok(stream)
-}
-
-/// The thread ends with the sender.
-fn start_serial_thread() -> Option<mpsc::Sender<BlockingJob>> {
-    let (send, mut works) = mpsc::channel::<BlockingJob>(1);
-    let work = move || {
-        while let Some(work) = works.blocking_recv() {
-            work();
-        }
-    };
-    thread::Builder::new().name("in-turn".into()).spawn(work).ok().map(|_| send)
 }
 
 /// Drops segments with SYN and without ACK: the flags are byte 13 of a TCP header (RFC 9293, section 3.1).

@@ -1,0 +1,125 @@
+//! The threads that do blocking work: tokio's pool, one for each [`WorkQueue`], and a spare one for when the system starts no more.
+
+use cluster::WorkQueue;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, oneshot},
+};
+
+/// How long the pool is not asked after it has got no thread. Each such try prints a panic, and leaves an entry in the pool's queue.
+const POOL_PAUSE: Duration = Duration::from_secs(60);
+
+pub(super) type BlockingJob = Box<dyn FnOnce() + Send>;
+
+#[derive(Default)]
+pub(super) struct BlockingThreads {
+    /// `None` if the system could not start the thread.
+    of_queues: [OnceLock<Option<SerialThread>>; 4],
+    /// Started with the first work, because it is too late when it is needed.
+    spare: OnceLock<Option<SerialThread>>,
+    pool_paused_until: Mutex<Option<Instant>>,
+}
+
+/// The thread ends when this is dropped.
+struct SerialThread(mpsc::Sender<BlockingJob>);
+
+impl BlockingThreads {
+    pub(super) async fn run(&self, work: BlockingJob) {
+        let spare = self.spare.get_or_init(|| SerialThread::start("spare"));
+        let paused_until = || self.pool_paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(spare) = spare.as_ref().filter(|_| paused_until().is_some_and(|until| Instant::now() < until)) {
+            return spare.run(work).await;
+        }
+        // tokio panics if its pool has no thread and gets none. It keeps the job all the same, and runs it once it has one.
+        let work = Arc::new(Mutex::new(Some(work)));
+        match catch_unwind(AssertUnwindSafe(|| tokio::task::spawn_blocking(unless_taken(work.clone())))) {
+            Ok(task) => match task.await {
+                Ok(()) => {}
+                Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+                // The runtime is ending and has dropped the work. It drops the waiting task next.
+                Err(_) => std::future::pending().await,
+            },
+            Err(panic) => {
+                let Some(spare) = spare else { resume_unwind(panic) };
+                *paused_until() = Some(Instant::now() + POOL_PAUSE);
+                spare.run(Box::new(unless_taken(work))).await;
+            }
+        }
+    }
+
+    pub(super) async fn run_in_order(&self, queue: WorkQueue, work: BlockingJob) {
+        let thread = match queue {
+            WorkQueue::Records => &self.of_queues[0],
+            WorkQueue::RecordStore => &self.of_queues[1],
+            WorkQueue::Documents => &self.of_queues[2],
+            WorkQueue::Usage => &self.of_queues[3],
+        };
+        match thread.get_or_init(|| SerialThread::start("in-turn")) {
+            Some(thread) => thread.run(work).await,
+            None => self.run(work).await,
+        }
+    }
+}
+
+impl SerialThread {
+    fn start(name: &str) -> Option<Self> {
+        let (send, mut works) = mpsc::channel::<BlockingJob>(1);
+        let work = move || {
+            while let Some(work) = works.blocking_recv() {
+                work();
+            }
+        };
+        thread::Builder::new().name(name.into()).spawn(work).ok().map(|_| Self(send))
+    }
+
+    async fn run(&self, work: BlockingJob) {
+        let (tell, ended) = oneshot::channel();
+        let runtime = Handle::current();
+        let work = move || {
+            let _entered = runtime.enter();
+            // Fails if the caller was cancelled.
+            let _ = tell.send(catch_unwind(AssertUnwindSafe(work)));
+        };
+        if self.0.send(Box::new(work)).await.is_ok()
+            && let Ok(Err(panic)) = ended.await
+        {
+            resume_unwind(panic);
+        }
+    }
+}
+
+/// Of two such jobs the first does the work. The lock is held meanwhile, so that the second does not end before it.
+fn unless_taken(work: Arc<Mutex<Option<BlockingJob>>>) -> impl FnOnce() + Send {
+    move || {
+        let mut left = work.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(work) = left.take() {
+            work();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::world::RealWorld;
+    use cluster::offload;
+    use std::thread;
+    use tokio::runtime::Builder;
+
+    #[test]
+    fn blocking_work_is_done_while_the_system_starts_no_thread() {
+        // No system has room for such a stack.
+        let runtime = Builder::new_current_thread().thread_stack_size(1 << 60).build().expect("a runtime");
+        let world = RealWorld::new();
+        // The first is refused by the pool, and the second does not ask it.
+        for _ in 0..2 {
+            let done_by = runtime.block_on(offload(&world, || thread::current().name().map(String::from)));
+            assert_eq!(done_by.as_deref(), Some("spare"));
+        }
+    }
+}

@@ -101,7 +101,7 @@ impl Rollout {
         }
         node.telemetry.metrics.set_series_max(gateway.telemetry.max_series);
         node.telemetry.access_log.send_to(&gateway.telemetry.access_log.to);
-        node.telemetry.access_log.set_exported(self.snapshot.otlp.sends_logs());
+        node.telemetry.access_log.set_exported(self.snapshot.reporting.otlp.sends_logs());
         node.outbound.upstreams.name_servers.set(&gateway.node.dns);
         node.outbound.upstreams.name_servers.guard.follow(&gateway);
         node.outbound.configure_redis(&gateway);

@@ -1,6 +1,6 @@
 //! The revision that a node serves, behind one atomic pointer.
 
-use super::snapshot::Snapshot;
+use super::snapshot::{ReportSettings, Snapshot};
 use arc_swap::{ArcSwap, Guard};
 use cluster::per_worker::PerWorker;
 use std::{
@@ -17,13 +17,52 @@ pub(crate) struct CurrentSnapshot {
 
 /// A snapshot behind a reference count that only one worker writes, on a cache line of its own.
 #[repr(align(64))]
-pub(crate) struct WorkerSnapshot(Arc<Snapshot>);
+pub(crate) struct WorkerSnapshot {
+    whole: Arc<Snapshot>,
+    reporting: Arc<WorkerReportSettings>,
+}
 
-impl Deref for WorkerSnapshot {
+/// As [`WorkerSnapshot`].
+#[repr(align(64))]
+pub(crate) struct WorkerReportSettings(Arc<ReportSettings>);
+
+/// What a request keeps of its snapshot.
+#[derive(Clone)]
+pub(crate) enum RequestSnapshot {
+    Whole(Arc<WorkerSnapshot>),
+    ForReport(Arc<WorkerReportSettings>),
+}
+
+impl RequestSnapshot {
+    /// For a request whose steps are all done. Its response may go on for days, and would keep all routes of its revision in memory.
+    pub(crate) fn keep_only_for_report(&mut self) {
+        if let Self::Whole(snapshot) = self {
+            *self = Self::ForReport(snapshot.reporting.clone());
+        }
+    }
+
+    #[inline]
+    pub(crate) fn report_settings(&self) -> &ReportSettings {
+        match self {
+            Self::Whole(snapshot) => &snapshot.reporting.0,
+            Self::ForReport(settings) => &settings.0,
+        }
+    }
+}
+
+impl Deref for RequestSnapshot {
     type Target = Arc<Snapshot>;
 
+    #[inline]
     fn deref(&self) -> &Self::Target {
-        &self.0
+        let Self::Whole(snapshot) = self else { unreachable!("no step sees a request after its response's body has taken it") };
+        &snapshot.whole
+    }
+}
+
+impl WorkerSnapshot {
+    fn new(whole: Arc<Snapshot>) -> Self {
+        Self { reporting: Arc::new(WorkerReportSettings(whole.reporting.clone())), whole }
     }
 }
 
@@ -43,9 +82,9 @@ impl CurrentSnapshot {
 
     /// For the whole of a request.
     #[inline]
-    pub(crate) fn load_for_request(&self) -> Arc<WorkerSnapshot> {
+    pub(crate) fn load_for_request(&self) -> RequestSnapshot {
         let mut own = self.for_requests.own().lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(own.get_or_insert_with(|| Arc::new(WorkerSnapshot(self.load_full()))))
+        RequestSnapshot::Whole(Arc::clone(own.get_or_insert_with(|| Arc::new(WorkerSnapshot::new(self.load_full())))))
     }
 
     /// Makes another revision serve, and returns the previous one.

@@ -100,7 +100,7 @@ impl OtlpExporter {
         let (world, begun) = (&*self.outbound.world, self.outbound.world.now());
         for attempt in 1.. {
             // The next attempt is for the collector that the configuration names by then.
-            let Some(collector) = self.snapshot.load().otlp.collector(self.queue.signal).cloned() else {
+            let Some(collector) = self.snapshot.load().reporting.otlp.collector(self.queue.signal).cloned() else {
                 return self.queue.dropped.add(batch.count);
             };
             let (why, after) = match transfer(&self.outbound, &collector, batch).await {

@@ -33,7 +33,7 @@ use crate::{
 };
 use actors::{credentials::api_keys::ApiKeyRegistry, limiter::Limiter};
 use cluster::World;
-use config::{GatewayConfig, QueueWithRoute, Route, RoutingTable, ServiceName};
+use config::{GatewayConfig, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable, ServiceName};
 use fnv::FnvHasher;
 use std::{
     collections::{HashMap, HashSet},
@@ -53,14 +53,20 @@ pub(crate) struct Snapshot {
     pub(crate) queues: Vec<Arc<LiveQueue>>,
     pub(crate) envoy: EnvoyLimits,
     pub(crate) files: Arc<LiveFiles>,
-    pub(crate) log: access_log::AccessLogPolicy,
-    pub(crate) otlp: OtlpSettings,
+    pub(crate) reporting: Arc<ReportSettings>,
     /// Whether a route matches by a header that shoal adds, which then has to be there before the route is known.
     pub(crate) routes_by_added_header: bool,
     /// Whether a route has `cache` or `purge`.
     pub(crate) uses_cache: bool,
     /// Whether a route checks or changes bodies.
     pub(crate) uses_bodies: bool,
+}
+
+/// How requests are logged and traced. A streamed response keeps only this of its snapshot, so it must not lead to other routes.
+pub(crate) struct ReportSettings {
+    pub(crate) log: access_log::AccessLogPolicy,
+    pub(crate) otlp: OtlpSettings,
+    pub(crate) requests: RecentRequestsConfig,
 }
 
 type ServicesByName = HashMap<ServiceName, Arc<LiveService>>;
@@ -170,6 +176,7 @@ impl Snapshot {
         Ok(Self {
             envoy: EnvoyLimits::prepare(&gateway, shared.limiter),
             files,
+            reporting: Arc::new(ReportSettings { log, otlp, requests: gateway.telemetry.requests }),
             routes_by_added_header,
             uses_cache,
             uses_bodies,
@@ -179,8 +186,6 @@ impl Snapshot {
             services: in_order,
             services_by_name: services,
             providers,
-            log,
-            otlp,
         })
     }
 

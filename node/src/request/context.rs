@@ -8,7 +8,7 @@ mod tracing;
 pub(crate) use report::{RemainingLimit, RequestReport};
 
 use crate::{
-    live::{auth::HeaderEdit, current_snapshot::WorkerSnapshot},
+    live::{auth::HeaderEdit, current_snapshot::RequestSnapshot},
     outbound::added_headers::AddedHeaders,
     protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{
@@ -36,7 +36,7 @@ use std::{
 pub(crate) struct RequestContext {
     pub(crate) connection: Arc<ConnectionContext>,
     /// One snapshot serves the whole request, so that a reload never changes the rules half-way.
-    pub(crate) snapshot: Arc<WorkerSnapshot>,
+    pub(crate) snapshot: RequestSnapshot,
     pub(crate) report: RequestReport,
     pub(crate) attempts: Attempts,
     /// `None` unless the request was admitted to a route whose responses report their cost.
@@ -188,8 +188,8 @@ impl Drop for RequestContext {
         let failure = attempts.broken_off.flatten().filter(|failure| !connection.excuses(*failure));
         // Does nothing if the attempt has ended already.
         attempts.end(now, status.is_server_error() || attempts.broken_off.is_some(), failure);
-        report
-            .submit(&EndedRequest { connection, snapshot, attempts, now, duration: now.saturating_duration_since(report.started) }, status);
+        let (settings, duration) = (snapshot.report_settings(), now.saturating_duration_since(report.started));
+        report.submit(&EndedRequest { connection, settings, attempts, now, duration }, status);
         connection.timer.request_ended(now);
     }
 }

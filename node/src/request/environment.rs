@@ -74,9 +74,9 @@ impl RequestEnvironment {
     /// Counts a request that was refused before it could be read, and logs it unless there were many like it.
     pub(crate) fn log_unread(&self, client_ip: IpAddr, cause: UnreadableCause, request_id: Option<&str>) {
         let snapshot = self.snapshot.load();
-        if snapshot.log.wants_errors() && self.telemetry.stats.unread_requests.count(client_ip, cause, self.world.now()) {
+        if snapshot.reporting.log.wants_errors() && self.telemetry.stats.unread_requests.count(client_ip, cause, self.world.now()) {
             let line = UnreadableLine { wall: self.world.wall_time(), request_id, client_ip: Some(client_ip), cause, count: 1 };
-            self.telemetry.access_log.write_unreadable(&snapshot.log, &line);
+            self.telemetry.access_log.write_unreadable(&snapshot.reporting.log, &line);
         }
     }
 
@@ -85,7 +85,7 @@ impl RequestEnvironment {
         let snapshot = self.snapshot.load();
         for (client_ip, cause, count) in self.telemetry.stats.unread_requests.take(self.world.now(), all) {
             self.telemetry.access_log.write_unreadable(
-                &snapshot.log,
+                &snapshot.reporting.log,
                 &UnreadableLine { wall: self.world.wall_time(), request_id: None, client_ip, cause, count },
             );
         }

@@ -387,6 +387,9 @@ impl ResponseBody {
                 source => source,
             };
         }
+        if !matches!(self.source, ResponseSource::Whole(_)) {
+            context.snapshot.keep_only_for_report();
+        }
         self.context = Some(context);
         if self.is_end_stream() {
             self.finish(None);

@@ -1,7 +1,7 @@
 //! A reload affects only what has changed.
 
 use super::websocket;
-use shoal_tests::{Caller, Gateway, Origin, gateway::whole, get, in_front_of, wait::until};
+use shoal_tests::{Caller, Gateway, Origin, gateway::whole, get, h2, in_front_of, wait::until};
 use std::{
     path::Path,
     sync::{
@@ -72,6 +72,35 @@ async fn a_request_in_flight_ends_under_the_rules_it_began_with() {
     let answer = caller.answer().await;
     assert_eq!((answer.status, answer.fields.get("x-rules")), (200, Some("old")));
     assert_eq!(caller.get("/page").await.text(), "new");
+}
+
+#[tokio::test]
+async fn responses_that_go_on_keep_no_replaced_configuration_in_memory() {
+    for keys in ["", "cache = true"] {
+        let origin = Origin::start(|exchange| {
+            Box::pin(async move {
+                exchange.say("HTTP/1.1 200 OK\r\ncache-control: max-age=60\r\ntransfer-encoding: chunked\r\n\r\n").await?;
+                exchange.chunk("first").await?;
+                exchange.silence().await
+            })
+        })
+        .await;
+        let text = |body: &str| in_front_of(&origin.url(), keys) + &answering(body);
+        let gateway = Gateway::start(&text("one")).await;
+        gateway.reload(&text("two")).await.expect("a good text");
+        let replaced = Arc::downgrade(&gateway.running().gateway());
+
+        let mut caller = Caller::connect(gateway.main()).await;
+        caller.send(shoal_tests::request("GET /h1", &[], "")).await;
+        caller.begin().await;
+        let mut of_h2 = h2::Framed::connect(gateway.main()).await;
+        of_h2.send(&h2::Frame::request(1, "GET", "/h2", false)).await.expect("an open connection");
+        of_h2.next_of(h2::DATA).await;
+
+        gateway.reload(&text("three")).await.expect("a good text");
+        until("the replaced configuration is freed", || replaced.strong_count() == 0).await;
+        assert_eq!(origin.open(), 2, "{keys}");
+    }
 }
 
 #[tokio::test]

@@ -48,7 +48,6 @@ const STREAM_AWAITED_FOR: Duration = Duration::from_secs(5);
 
 pub(super) struct Fetch {
     pub(super) environment: Arc<RequestEnvironment>,
-    pub(super) snapshot: Arc<Snapshot>,
     pub(super) live: Arc<LiveRoute>,
     pub(super) to: RouteService,
     pub(super) affinity: Option<u64>,
@@ -113,11 +112,12 @@ struct WaitingCaller {
 }
 
 impl Fetch {
-    pub(super) async fn run(mut self, mut reply: oneshot::Sender<FetchReply>) {
+    /// The snapshot is freed with the head of the response, whose body may never end.
+    pub(super) async fn run(mut self, snapshot: Arc<Snapshot>, mut reply: oneshot::Sender<FetchReply>) {
         let (began, mut attempts) = (self.now(), Attempts::default());
         let answer = tokio::select! {
             biased;
-            answer = self.ask_endpoint(&mut attempts) => answer,
+            answer = self.ask_endpoint(snapshot, &mut attempts) => answer,
             // No other request waits for it, and its response is not likely to be stored.
             () = reply.closed(), if self.lead.is_none() => return attempts.end(self.now(), false, None),
         };
@@ -147,7 +147,7 @@ impl Fetch {
         }
     }
 
-    async fn ask_endpoint(&self, attempts: &mut Attempts) -> Result<Response<ResponseBody>, Rejection> {
+    async fn ask_endpoint(&self, snapshot: Arc<Snapshot>, attempts: &mut Attempts) -> Result<Response<ResponseBody>, Rejection> {
         let mut headers = self.headers.clone();
         if !self.keeps_conditions {
             Conditions::remove_from(&mut headers);
@@ -161,7 +161,7 @@ impl Fetch {
         let mut request =
             UpstreamRequest { method: Method::GET, is_idempotent: true, path, query, headers, identity: None, body, upgrade: None };
         let to = Destination { route: &self.live, service: &self.to.service, load: &self.to.load, affinity: self.affinity };
-        let call_context = CallContext { snapshot: &self.snapshot, upload: None, request_id: &self.request_id };
+        let call_context = CallContext { snapshot: &snapshot, upload: None, request_id: &self.request_id };
         let call = grpc_call::begin_request(&to, &mut request, call_context, &mut Extensions::new()).await?;
         let (world, trace, interims) = (&self.environment.world, self.trace.as_ref(), self.interims.as_ref());
         let mut context = ForwardContext { world, started: self.started, added: None, trace, caller: None, interims, attempts };

@@ -174,7 +174,7 @@ impl<'a> Miss<'a> {
         let mut fetch = self.new_fetch(&found, keeps_conditions);
         (fetch.lead, fetch.lease, fetch.started, fetch.interims) = (lead, lease, self.context.started(), self.context.interims.clone());
         let (reply, replied) = oneshot::channel();
-        tokio::spawn(fetch.run(reply));
+        tokio::spawn(fetch.run(Arc::clone(&self.context.snapshot), reply));
         let FetchReply { fetched, mut attempts } = replied.await.map_err(|_| Rejection::BadGateway)?;
         attempts.places = std::mem::take(&mut self.context.attempts.places);
         self.context.attempts = attempts;
@@ -213,6 +213,7 @@ impl<'a> Miss<'a> {
         }
         let (mut fetch, question) = (self.new_fetch(found, false), self.question(found.key, newer_than, self.fetch_time()));
         fetch.lead = Some(lead);
+        let snapshot = Arc::clone(&self.context.snapshot);
         tokio::spawn(async move {
             match fetch.environment.ask_region(question).await {
                 TierAnswer::Found(item) => return fetch.environment.cache.insert_shared(item, question.key.key),
@@ -220,7 +221,7 @@ impl<'a> Miss<'a> {
                 TierAnswer::Nothing | TierAnswer::Failed | TierAnswer::Unstorable => {}
             }
             fetch.started = fetch.environment.world.now();
-            fetch.run(oneshot::channel().0).await;
+            fetch.run(snapshot, oneshot::channel().0).await;
         });
     }
 
@@ -229,7 +230,6 @@ impl<'a> Miss<'a> {
         let stale = found.usable.as_ref();
         Fetch {
             environment: self.environment.clone(),
-            snapshot: Arc::clone(&self.context.snapshot),
             live: self.context.report.route.clone().expect("the request has a route"),
             to: target.to.clone(),
             affinity: target.affinity,

@@ -3,7 +3,7 @@
 use crate::{
     bodies::cost::Charge,
     cache::outcome::CacheOutcome,
-    live::snapshot::{LiveRoute, Snapshot},
+    live::snapshot::{LiveRoute, ReportSettings, Snapshot},
     protocol::caller_address::Scheme,
     request::{connection::ConnectionContext, context::tracing::RequestTracing, forward::Attempts, rejection::Rejection},
     telemetry::{
@@ -85,7 +85,7 @@ pub(crate) struct RemainingLimit {
 #[derive(Clone, Copy)]
 pub(super) struct EndedRequest<'a> {
     pub(super) connection: &'a ConnectionContext,
-    pub(super) snapshot: &'a Snapshot,
+    pub(super) settings: &'a ReportSettings,
     pub(super) attempts: &'a Attempts,
     pub(super) now: Instant,
     pub(super) duration: Duration,
@@ -103,7 +103,7 @@ impl RequestReport {
         let chance = [high, low];
         let request_id = RequestId::of(headers, trusted, wall, chance);
         let trace = Trace::of(headers, span, chance);
-        let logged = snapshot.log.select_headers(headers);
+        let logged = snapshot.reporting.log.select_headers(headers);
         Self {
             started,
             wall_time: wall,
@@ -202,10 +202,9 @@ impl RequestReport {
         if self.is_unread_request {
             return;
         }
-        let EndedRequest { connection, snapshot, attempts, duration, .. } = *ended;
+        let EndedRequest { connection, settings, attempts, duration, .. } = *ended;
         let environment = &connection.environment;
-        let (policy, chance) = (&snapshot.log, self.trace.chance());
-        let settings = &snapshot.gateway.telemetry.requests;
+        let (policy, chance) = (&settings.log, self.trace.chance());
         let outcome = RequestOutcome {
             status: status.as_u16(),
             has_error: self.error_code.is_some() || self.body_problem.is_some(),
@@ -213,7 +212,7 @@ impl RequestReport {
             is_retried: attempts.retries > 0,
             waited: if self.status.is_some() { self.time_to_head } else { duration },
         };
-        let kind = RequestKind::of(&outcome, settings, chance);
+        let kind = RequestKind::of(&outcome, &settings.requests, chance);
         let is_logged = policy.wants(status, outcome.has_error, chance);
         if !is_logged && kind.is_none() {
             return;
@@ -264,7 +263,7 @@ impl RequestReport {
         if let Some(kind) = kind {
             let route = self.route.as_ref().map(|live| &live.route.place);
             let record = RequestRecord { kind: kind.name(), waited: outcome.waited, route, remaining: self.remaining_limit() };
-            environment.telemetry.recent_requests.add(kind, &policy.encode_record(&line, &record), settings);
+            environment.telemetry.recent_requests.add(kind, &policy.encode_record(&line, &record), &settings.requests);
         }
     }
 

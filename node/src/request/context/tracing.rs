@@ -38,7 +38,7 @@ pub(super) struct RequestTracing {
 impl RequestTracing {
     /// `None` if no traces are sent. `logged` are the headers that are kept for the access log.
     pub(super) fn begin(snapshot: &Snapshot, headers: &HeaderMap, logged: &HeaderMap, trace: &Trace, is_trusted: bool) -> Option<Self> {
-        let settings = snapshot.otlp.traces.as_ref()?;
+        let settings = snapshot.reporting.otlp.traces.as_ref()?;
         let asked = if trace.has_headers { caller_decision(headers) } else { None };
         let is_sampled = is_sampled(asked, is_trusted || settings.trust_callers, settings.sample, trace.chance());
         Some(Self {
@@ -94,8 +94,8 @@ impl RequestReport {
 
     /// Leaves the spans of a request that has ended with the exporter.
     pub(super) fn export_spans(&self, ended: &EndedRequest<'_>) {
-        let EndedRequest { connection, snapshot, attempts, now, duration } = *ended;
-        let (Some(tracing), Some(settings)) = (&self.tracing, &snapshot.otlp.traces) else { return };
+        let EndedRequest { connection, settings, attempts, now, duration } = *ended;
+        let (Some(tracing), Some(settings)) = (&self.tracing, &settings.otlp.traces) else { return };
         let grpc_status = if tracing.is_grpc { tracing.grpc_status } else { attempts.last.as_ref().and_then(|last| last.grpc_status()) };
         if self.is_unread_request || !(tracing.is_sampled || self.is_notable(ended, grpc_status)) {
             return;
@@ -176,12 +176,12 @@ impl RequestReport {
 
     /// Whether the request has failed or was slow.
     fn is_notable(&self, ended: &EndedRequest<'_>, grpc_status: Option<GrpcStatus>) -> bool {
-        let EndedRequest { snapshot, attempts, duration, .. } = *ended;
+        let EndedRequest { settings, attempts, duration, .. } = *ended;
         let waited = if self.status.is_some() { self.time_to_head } else { duration };
         attempts.broken_off.is_some()
             || self.status.is_some_and(|status| status.as_u16() >= 500)
             // Callers can ask for methods that do not exist, as for paths.
             || grpc_status.is_some_and(|status| status.is_server_error() && status != GrpcStatus::UNIMPLEMENTED)
-            || waited >= snapshot.gateway.telemetry.requests.slow
+            || waited >= settings.requests.slow
     }
 }

@@ -188,7 +188,9 @@ async fn an_endpoint_that_refuses_is_left_even_if_it_is_one_of_many() {
     for _ in 0..3 {
         names.push(unused_address().await.to_string());
     }
-    let gateway = Gateway::start(&service(&names, "balance = \"round_robin\"\nretry = { max = 3, budget_min = 100 }")).await;
+    // Ejections outlast the test, also on a busy machine.
+    let keys = "balance = \"round_robin\"\nretry = { max = 3, budget_min = 100 }\noutlier = { base_ejection_time = \"300s\" }";
+    let gateway = Gateway::start(&service(&names, keys)).await;
     for _ in 0..40 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
     }

@@ -143,9 +143,9 @@ const TABLE: &[(&str, &str)] = &[
     ),
     (
         NO_SIMULATOR,
-        "The simulator is a separate program, shoal-sim, which has to be in the same folder as shoal. `cargo install --git ADDRESS \
-         shoal shoal-simulations` installs both programs, where ADDRESS is the repository of shoal. Container images contain only \
-         shoal.",
+        "The simulator is a separate program, shoal-sim, which has to be in the same folder as shoal. Packages and archives have it, and \
+         container images do not. `cargo install --locked --git ADDRESS shoal-simulations` builds it, where ADDRESS is the repository \
+         of shoal.",
     ),
     (
         BACKUP,

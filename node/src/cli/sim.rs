@@ -25,6 +25,6 @@ pub(super) fn sim(args: &Args, context: &CliContext) -> Result<Exit, CliError> {
         io::ErrorKind::NotFound => format!("there is no simulator: {} does not exist", simulator.display()),
         _ => format!("{} cannot be started: {error}", simulator.display()),
     };
-    let help = "`cargo install --git ADDRESS shoal shoal-simulations` installs both programs; ADDRESS is the repository of shoal";
+    let help = "`cargo install --locked --git ADDRESS shoal-simulations` installs it; ADDRESS is the repository of shoal";
     Err(CliError { exit: Exit::Failed, code: error::NO_SIMULATOR, message, help: Some(help.into()) })
 }

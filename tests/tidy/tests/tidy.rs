@@ -5,6 +5,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "reading the tree is what this test is for")]
 
+#[path = "tidy/builds.rs"]
+mod builds;
 #[path = "tidy/layers.rs"]
 mod layers;
 
@@ -56,6 +58,7 @@ const CRATES: &[Row] = &[
     Row { folder: "node", ours: &["config", "cluster", "actors", "proto"], never: &["chitchat", "turmoil", "libc"] },
     Row { folder: "simulations", ours: &["config", "cluster", "actors", "proto", "node"], never: &["socket2", "chitchat"] },
     Row { folder: "tests", ours: &["config", "cluster", "node", "proto"], never: &["ractor", "chitchat", "turmoil", "libc"] },
+    Row { folder: "tests/tidy", ours: &[], never: &[] },
 ];
 
 /// The crates whose files must not wait, and the names of files in them that may.
@@ -458,7 +461,7 @@ fn none(found: Vec<String>, rule: &str) {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests lie in a folder of the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is tests/tidy of the workspace")
 }
 
 fn read(path: &str) -> String {

@@ -5,7 +5,7 @@ use crate::{
     gateway::TOKEN,
     h1::Head,
     peers::{Peer, beside_build, missing, printed},
-    wait::within,
+    wait::{look_for, within},
 };
 use std::{
     fs::{File, OpenOptions, read_to_string},
@@ -17,22 +17,24 @@ use std::{
 };
 use tokio::process::Command;
 
-/// Interval between two looks at whether a node is ready.
-const LOOK: Duration = Duration::from_millis(20);
-
 /// A `shoal` that can be run.
 #[derive(Clone, Debug)]
 pub struct Release(PathBuf);
 
 impl Release {
-    /// What `cargo build` has built. `None` if it has not.
+    /// What `cargo test --workspace` has built. `None` if it has not.
     pub fn current() -> Option<Self> {
-        Self::at("debug/shoal", "shoal, which `cargo build` builds")
+        Self::at("debug/shoal", "shoal, which `cargo test --workspace` builds")
     }
 
-    /// What `.ci/run previous_release` has built from the history. `None` if it has not.
+    /// The release before this one, which `.ci/run released` has built from the history. `None` if it has not.
     pub fn previous() -> Option<Self> {
-        Self::at("previous/shoal", "the previous release, which `bash .ci/run previous_release` builds")
+        Self::at("released/d26372c1/shoal", "the previous release, which `bash .ci/run released` builds")
+    }
+
+    /// The last release without documents, likewise.
+    pub fn before_documents() -> Option<Self> {
+        Self::at("released/63ca578/shoal", "an earlier release, which `bash .ci/run released` builds")
     }
 
     fn at(path: &str, what: &str) -> Option<Self> {
@@ -119,12 +121,8 @@ impl ProcessNode {
     }
 
     pub async fn until_ready(&self) {
-        let ready = tokio::time::timeout(Duration::from_secs(60), async {
-            while !is_ready(self.main()).await {
-                tokio::time::sleep(LOOK).await;
-            }
-        });
-        assert!(ready.await.is_ok(), "{} is not ready:\n{}", self.name, self.logged());
+        let ready = look_for(Duration::from_secs(60), async || is_ready(self.main()).await.then_some(()));
+        assert!(ready.await.is_some(), "{} is not ready:\n{}", self.name, self.logged());
     }
 
     /// What all of its runs have written to standard error.

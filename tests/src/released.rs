@@ -2,16 +2,16 @@
 
 use crate::{
     Gateway,
-    gateway::read,
+    gateway::{TOKEN, read},
     peers::{printed, shoal},
     processes::is_ready,
-    wait::within,
+    wait::eventually,
 };
 use cluster::{
     BoxFuture, BoxStream, Disk, Listener, WorkQueue, World,
     dns::{DnsQuery, DnsResponse},
 };
-use node::world::RealWorld;
+use node::{StartOptions, world::RealWorld};
 use std::{
     fs, io,
     net::SocketAddr,
@@ -22,21 +22,37 @@ use std::{
 };
 use tempfile::TempDir;
 
+/// The port of the service in the documents of format 3.
+pub const BILLING_PORT: u16 = 25744;
+
 /// The stored data of one format, and a folder for a node that uses it.
 pub struct ReleasedData {
     source: PathBuf,
     folder: TempDir,
+    /// Addresses that the node knows, and the servers of the test that answer there.
+    stand_ins: Vec<(SocketAddr, SocketAddr)>,
 }
 
 impl ReleasedData {
     pub fn of_format(format: u32) -> Self {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/format-{format}"));
-        Self { source, folder: tempfile::tempdir().expect("a folder") }
+        Self { source, folder: tempfile::tempdir().expect("a folder"), stand_ins: Vec::new() }
+    }
+
+    /// Lets the node reach `server` when it calls this port of loopback.
+    pub fn with_stand_in(mut self, port: u16, server: SocketAddr) -> Self {
+        self.stand_ins.push((([127, 0, 0, 1], port).into(), server));
+        self
+    }
+
+    /// The text of one of its files.
+    pub fn text(&self, file: &str) -> String {
+        fs::read_to_string(self.source.join(file)).expect("it is there")
     }
 
     /// A key, token or password by its name in `credentials.txt`.
     pub fn credential(&self, name: &str) -> String {
-        let text = fs::read_to_string(self.source.join("credentials.txt")).expect("it is there");
+        let text = self.text("credentials.txt");
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap_or_else(|| panic!("no {name}")).to_string()
     }
 
@@ -45,7 +61,7 @@ impl ReleasedData {
     }
 
     fn configuration(&self) -> String {
-        let routes = fs::read_to_string(self.source.join("routes.toml")).expect("it is there");
+        let routes = self.text("routes.toml");
         format!(
             "[node]\nname = \"eu-1\"\nregion = \"eu\"\nstate_dir = {:?}\n[cluster]\nname = \"released\"\nbind = \"127.0.0.1:0\"\n\
              [listen.main]\nbind = \"127.0.0.1:0\"\nserve = [\"health\", \"auth\"]\n\
@@ -56,11 +72,7 @@ impl ReleasedData {
 
     /// Starts a node from the state directory, with the clock at this time in seconds since 1970, so that nothing has ended since.
     pub async fn start_at(&self, seconds: u64) -> Gateway {
-        fs::create_dir(self.state_dir()).expect("a folder");
-        for file in fs::read_dir(self.source.join("state")).expect("it is there").map(|file| file.expect("it can be listed")) {
-            let copy = self.state_dir().join(file.file_name());
-            fs::copy(file.path(), &copy).and_then(|_| fs::set_permissions(&copy, fs::Permissions::from_mode(0o600))).expect("a copy");
-        }
+        copy_folder(&self.source.join("state"), &self.state_dir()).expect("a copy");
         self.start(UNIX_EPOCH + Duration::from_secs(seconds)).await
     }
 
@@ -70,32 +82,44 @@ impl ReleasedData {
         fs::write(&file, self.configuration()).expect("a file");
         let [backup, passphrase, file] =
             [self.source.join("backup"), self.source.join("passphrase"), file].map(|it| it.display().to_string());
-        printed(
-            &shoal(&["restore", &backup, "-c", &file, "--passphrase-file", &passphrase], &[("TOKEN", crate::gateway::TOKEN)], "").await?,
-        );
+        printed(&shoal(&["restore", &backup, "-c", &file, "--passphrase-file", &passphrase], &[("TOKEN", TOKEN)], "").await?);
         Some(self.start(SystemTime::now()).await)
     }
 
     async fn start(&self, wall: SystemTime) -> Gateway {
-        let world = LonelyWorld { real: RealWorld::new(), begun: Instant::now(), wall };
+        let world = LonelyWorld { real: RealWorld::new(), begun: Instant::now(), wall, stand_ins: self.stand_ins.clone() };
         let gateway = read(&self.configuration()).unwrap_or_else(|problems| panic!("{problems}"));
-        let node = Gateway::of(node::start(Arc::new(world), gateway).await.unwrap_or_else(|error| panic!("{error}")));
+        let variables = [("TOKEN", TOKEN.to_string()), ("BILLING", format!("http://127.0.0.1:{BILLING_PORT}"))];
+        let environment = Arc::new(variables.map(|(name, value)| (name.to_string(), value)).into());
+        let started = node::start_with_options(Arc::new(world), gateway, StartOptions { environment, ..StartOptions::default() }).await;
+        let node = Gateway::of(started.unwrap_or_else(|error| panic!("{error}")));
         // It waits some seconds for the peers that it remembers.
-        within("the node to be ready", async {
-            while !is_ready(node.main()).await {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        })
-        .await;
+        eventually("the node to be ready", async || is_ready(node.main()).await).await;
         node
     }
 }
 
-/// A world with a clock of its own, in which nothing can be connected to: other programs may have the ports of the former peers.
+fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let copy = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_folder(&entry.path(), &copy)?;
+        } else {
+            fs::copy(entry.path(), &copy)?;
+            fs::set_permissions(&copy, fs::Permissions::from_mode(0o600))?;
+        }
+    }
+    Ok(())
+}
+
+/// A world with a clock of its own, in which only stand-ins can be connected to: other programs may have the ports of the former peers.
 struct LonelyWorld {
     real: RealWorld,
     begun: Instant,
     wall: SystemTime,
+    stand_ins: Vec<(SocketAddr, SocketAddr)>,
 }
 
 impl World for LonelyWorld {
@@ -115,8 +139,11 @@ impl World for LonelyWorld {
         self.real.listen(address)
     }
 
-    fn connect(&self, _: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        Box::pin(std::future::ready(Err(io::ErrorKind::ConnectionRefused.into())))
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
+        match self.stand_ins.iter().find(|(known, _)| *known == address) {
+            Some((_, server)) => self.real.connect(*server),
+            None => Box::pin(std::future::ready(Err(io::ErrorKind::ConnectionRefused.into()))),
+        }
     }
 
     fn lookup<'a>(&'a self, servers: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {

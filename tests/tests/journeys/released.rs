@@ -1,5 +1,7 @@
 //! What a released version has stored opens whole: as a state directory, and as a backup.
 
+mod format_3;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use shoal_tests::{Answer, Gateway, ask, released::ReleasedData, request};
 use std::net::SocketAddr;
@@ -38,7 +40,7 @@ async fn left(node: &Gateway, path: &str, field: &str) -> usize {
     admitted
 }
 
-/// The records that both formats have, and that never end.
+/// The records that formats 1 and 2 have, and that never end.
 async fn check_format_1(data: &ReleasedData, node: &Gateway) {
     check_keys(data, node, &[("SUCCESSOR", "GET /orders/1", 200), ("GLOBEX", "GET /reports/1", 200), ("GLOBEX", "DELETE /reports/1", 403)])
         .await;
@@ -92,7 +94,7 @@ async fn a_state_directory_of_format_2_opens_whole() {
 }
 
 #[tokio::test]
-async fn backups_of_both_formats_are_restored() {
+async fn backups_of_formats_1_and_2_are_restored() {
     let (first, second) = (ReleasedData::of_format(1), ReleasedData::of_format(2));
     let (Some(one), Some(two)) = tokio::join!(first.start_restored(), second.start_restored()) else { return };
     check_format_1(&first, &one).await;

@@ -6,7 +6,7 @@ use super::saying;
 use shoal_tests::{
     get,
     processes::{ProcessNode, Release, is_ready},
-    wait::within,
+    wait::eventually,
 };
 use std::{fs, path::Path};
 
@@ -19,7 +19,7 @@ async fn says(node: &ProcessNode, release: &Release, command: &str, code: i32, p
 }
 
 async fn until_says(node: &ProcessNode, body: &str) {
-    within(body, async { while !is_ready(node.main()).await || get(node.main(), "/a").await.text() != body {} }).await;
+    eventually(body, async || is_ready(node.main()).await && get(node.main(), "/a").await.text() == body).await;
 }
 
 /// A cluster of one node that serves the route `/a` from its file.
@@ -102,13 +102,35 @@ async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_
 }
 
 #[tokio::test]
-async fn a_member_of_the_previous_release_stops_a_change_unless_it_is_skipped_and_follows_after_its_upgrade() {
+async fn members_of_this_release_and_of_the_previous_one_try_and_serve_each_others_changes() {
     let (Some(previous), Some(shoal)) = (Release::previous(), Release::current()) else { return };
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut nodes = [(141, "a"), (142, "b")].map(|(number, name)| ProcessNode::new(folder.path(), number, name, FROM_CLUSTER));
+    nodes[0].run(&previous, &["cluster", "init"]).await;
+    nodes[0].launch(&previous, None);
+    eventually("the admin API", async || nodes[0].ask(&previous, &["members"]).await.0 == 0).await;
+    let token = nodes[0].run(&previous, &["cluster", "token"]).await;
+    nodes[1].launch(&shoal, Some(&token));
+    for node in &nodes {
+        eventually("both members", async || node.ask(&shoal, &["members", "-o", "json"]).await.1.matches("\"alive\"").count() == 2).await;
+    }
+    for (at, release, body) in [(0, &previous, "old"), (1, &shoal, "new")] {
+        fs::write(folder.path().join("a.toml"), saying("a", body)).expect("a file");
+        says(&nodes[at], release, "apply a.toml", 0, &["served by"]).await;
+        until_says(&nodes[1 - at], body).await;
+    }
+    says(&nodes[0], &previous, "rollback a", 0, &[]).await;
+    until_says(&nodes[1], "old").await;
+}
+
+#[tokio::test]
+async fn a_member_of_a_release_without_documents_stops_a_change_unless_it_is_skipped_and_follows_after_its_upgrade() {
+    let (Some(previous), Some(shoal)) = (Release::before_documents(), Release::current()) else { return };
     let folder = tempfile::tempdir().expect("a folder");
     let node = founder(&shoal, folder.path(), 121).await;
     let mut older = ProcessNode::new(folder.path(), 122, "b", &saying("a", "file"));
     older.start(&previous, Some(&node.run(&shoal, &["cluster", "token"]).await)).await;
-    within("the member", async { while node.order("GET /v1/config/conflicts", "").await.json()["older"][0] != "b" {} }).await;
+    eventually("the member", async || node.order("GET /v1/config/conflicts", "").await.json()["older"][0] == "b").await;
     fs::write(folder.path().join("a.toml"), saying("a", "cluster")).expect("a file");
     says(&node, &shoal, "apply a.toml", 1, &["E9059", "b: its release has no documents", "--skip"]).await;
     says(&node, &shoal, "apply a.toml --skip b", 0, &["not by b"]).await;
@@ -141,7 +163,7 @@ async fn a_secret_that_is_gone_is_named_with_its_document_and_not_blamed_on_anot
 
     node.stop().await;
     node.launch(&shoal, None);
-    within("the admin API", async { while node.ask(&shoal, &["members"]).await.0 != 0 {} }).await;
+    eventually("the admin API", async || node.ask(&shoal, &["members"]).await.0 == 0).await;
     says(&node, &shoal, "members", 0, &["a serves no route, because it has no configuration", "document[orders]", "orders-key"]).await;
     says(&node, &shoal, "config remove orders --now", 0, &[]).await;
     says(&node, &shoal, "apply a.toml --now", 0, &["served by a"]).await;

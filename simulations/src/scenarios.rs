@@ -17,6 +17,8 @@ mod queue;
 mod quotas;
 mod smoke;
 mod spike;
+#[cfg(test)]
+mod timing;
 mod trial;
 mod upstreams;
 mod usage;

@@ -1,8 +1,9 @@
 //! Brokers for AMQP 1.0 on loopback, a real RabbitMQ and a stand-in for Azure Service Bus, and clients that are not ours.
 
 use crate::{
+    heavy::take_turn,
     peers::{beside_build, missing, printed, run},
-    wait::within,
+    wait::{eventually_some, within},
 };
 use serde_json::Value;
 use std::{io::ErrorKind, path::PathBuf, process::Stdio};
@@ -50,6 +51,7 @@ impl RabbitMq {
     /// `None` if it is not installed.
     pub async fn start() -> Option<Self> {
         let (prefix, _, folder) = (installed("rabbitmq")?, installed("amqp")?, tempfile::tempdir().expect("a folder"));
+        take_turn().await;
         let port = three_free_ports().await;
         let mut command = Command::new(format!("{PEERS}/rabbitmq.sh"));
         command.arg(prefix).arg(folder.path()).arg(port.to_string()).stdin(Stdio::null()).stdout(Stdio::piped());
@@ -108,14 +110,10 @@ impl ServiceBus {
 
     /// Waits until one of its counts has reached this number, and returns them all.
     pub async fn until_count(&mut self, name: &str, least: u64) -> Value {
-        within(name, async {
-            loop {
-                self.process.stdin.as_mut().expect("it is piped").write_all(b"stats\n").await.expect("it runs");
-                let counts: Value = serde_json::from_str(&self.lines.next_line().await.ok().flatten().expect("a line")).expect("JSON");
-                if counts[name].as_u64() >= Some(least) {
-                    return counts;
-                }
-            }
+        eventually_some(name, async || {
+            self.process.stdin.as_mut().expect("it is piped").write_all(b"stats\n").await.expect("it runs");
+            let counts: Value = serde_json::from_str(&self.lines.next_line().await.ok().flatten().expect("a line")).expect("JSON");
+            (counts[name].as_u64() >= Some(least)).then_some(counts)
         })
         .await
     }

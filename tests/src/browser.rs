@@ -1,6 +1,7 @@
 //! A browser that uses the page of a node. `None` means that Chromium or its driver is not installed.
 
 use crate::{
+    heavy::take_turn,
     peers::{Peer, beside_build, missing, newest, printed, shoal_program},
     wait::within,
 };
@@ -47,6 +48,7 @@ async fn run_page(script: &str, arguments: &[&str]) -> Option<String> {
     if let Err(error) = std::fs::metadata(&packages) {
         return missing("npm's playwright-core", &error);
     }
+    take_turn().await;
     let mut command = Command::new(newest("node"));
     command.arg(script).args(arguments).env("NODE_PATH", packages).stdin(Stdio::null()).kill_on_drop(true);
     match timeout(PATIENCE, command.output()).await.expect("the browser is done in time") {
@@ -57,6 +59,7 @@ async fn run_page(script: &str, arguments: &[&str]) -> Option<String> {
 
 /// Starts `shoal demo`, and returns the link that it prints first, and the URL of its first node. The folder takes the files that a killed demo leaves.
 pub async fn start_demo() -> Option<((Peer, tempfile::TempDir), String, String)> {
+    take_turn().await;
     let mut command = Command::new(shoal_program()?);
     let folder = tempfile::tempdir().expect("a folder");
     command.env("TMPDIR", folder.path());

@@ -4,8 +4,8 @@
 
 use crate::{
     caller::{Answer, ask},
-    gateway,
-    wait::{PATIENCE, within},
+    gateway, ports,
+    wait::{PATIENCE, eventually, eventually_some, look_for, within},
 };
 use cluster::{
     World,
@@ -34,7 +34,7 @@ use tokio::runtime::{Builder, Runtime};
 /// How long certificates are valid, unless a test is about that.
 const LIFE: Duration = Duration::from_secs(60 * 60);
 
-/// Interval between two polls of a node.
+/// Interval between two attempts to open a store that a node is writing.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// The certificate authorities, the keyring and the state folders of a cluster.
@@ -315,64 +315,41 @@ impl Node {
     pub async fn until_sees(&self, expected: &[(&str, &str)]) {
         let expected: BTreeMap<String, String> = expected.iter().map(|(name, seen)| (name.to_string(), seen.to_string())).collect();
         let mut seen = BTreeMap::new();
-        let looked = tokio::time::timeout(PATIENCE, async {
-            loop {
-                seen = self.sees().await;
-                if seen == expected {
-                    return;
-                }
-                tokio::time::sleep(LOOK).await;
-            }
+        let found = look_for(PATIENCE, async || {
+            seen = self.sees().await;
+            (seen == expected).then_some(())
         });
-        if looked.await.is_err() {
-            panic!("{} sees {seen:?}, not {expected:?}", self.name);
-        }
+        assert!(found.await.is_some(), "{} sees {seen:?}, not {expected:?}", self.name);
     }
 
     /// Waits until the value of a series satisfies `will_do`.
     pub async fn until_metric(&self, series: &str, will_do: impl Fn(f64) -> bool) -> f64 {
-        within(&format!("{series} of {}", self.name), async {
-            loop {
-                let value = self.metric(series).await;
-                if will_do(value) {
-                    return value;
-                }
-                tokio::time::sleep(LOOK).await;
-            }
+        eventually_some(&format!("{series} of {}", self.name), async || {
+            let value = self.metric(series).await;
+            will_do(value).then_some(value)
         })
         .await
     }
 
     /// Waits until it is ready.
     pub async fn until_ready(&self) {
-        within(&format!("{} is ready", self.name), async {
-            while self.get("/readyz").await.status != 200 {
-                tokio::time::sleep(LOOK).await;
-            }
-        })
-        .await;
+        eventually(&format!("{} is ready", self.name), async || self.get("/readyz").await.status == 200).await;
     }
 
     /// Waits until a page of the admin API satisfies `will_do`.
     pub async fn until_page(&self, path: &str, will_do: impl Fn(&Value) -> bool) -> Value {
         let mut page = Value::Null;
-        let looked = tokio::time::timeout(PATIENCE, async {
-            loop {
-                page = self.get(path).await.json();
-                if will_do(&page) {
-                    return;
-                }
-                tokio::time::sleep(LOOK).await;
-            }
+        let found = look_for(PATIENCE, async || {
+            page = self.get(path).await.json();
+            will_do(&page).then_some(())
         });
-        match looked.await {
-            Ok(()) => page,
-            Err(_) => panic!("{path} of {} says to the end: {page:#}", self.name),
-        }
+        assert!(found.await.is_some(), "{path} of {} says to the end: {page:#}", self.name);
+        page
     }
 
     /// Waits until it is told to leave, and drains, as the process does.
     pub async fn drained(mut self, wait: Duration, bound: Duration) {
+        let addresses = self.addresses();
         let (running, runtime) = (self.running.take().expect("it runs"), self.runtime.take().expect("it runs"));
         let running = Arc::into_inner(running).expect("no other reference is left");
         let left = runtime.spawn(async move {
@@ -380,13 +357,19 @@ impl Node {
             running.drain(wait, bound).await
         });
         within("the end of a node", left).await.expect("a drain does not panic");
-        end(runtime).await;
+        end(runtime, addresses).await;
     }
 
     /// Ends it like a killed process. When this returns, another node can open its state folder.
     pub async fn kill(mut self) {
+        let addresses = self.addresses();
         drop(self.running.take());
-        end(self.runtime.take().expect("it runs")).await;
+        end(self.runtime.take().expect("it runs"), addresses).await;
+    }
+
+    /// Where callers and other nodes reach it.
+    fn addresses(&self) -> Vec<SocketAddr> {
+        self.running().addresses().into_iter().map(|(_, address)| address).chain([self.peers()]).collect()
     }
 
     /// Freezes the node until the returned guard is dropped.
@@ -409,9 +392,14 @@ impl Drop for Node {
     }
 }
 
-async fn end(runtime: Runtime) {
+/// The other nodes go on calling the `addresses` of a node that has ended, so no other test may get them.
+async fn end(runtime: Runtime, addresses: Vec<SocketAddr>) {
     let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE)).await;
     ended.expect("a runtime ends");
+    for address in addresses {
+        // This fails only if another test has been given the port in this very moment.
+        let _ = ports::keep(address);
+    }
 }
 
 /// Waits until each node sees all nodes.

@@ -1,9 +1,9 @@
 //! An etcd on loopback, a service of gRPC whose `.proto` file has paths for callers of HTTP.
 
 use crate::{
-    origin::unused_address,
     peers::{Peer, missing, newest, start},
-    wait::within,
+    ports::unused_address,
+    wait::eventually,
 };
 use std::{io::ErrorKind, net::SocketAddr, path::Path};
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ impl Etcd {
             return missing("golang-etcd-server-dev", &ErrorKind::NotFound.into());
         }
         let folder = tempfile::tempdir().expect("a folder");
-        let (address, peers) = (unused_address().await, unused_address().await);
+        let (address, peers) = (unused_address(), unused_address());
         let arguments = [
             &format!("--data-dir={}", folder.path().display()),
             &format!("--listen-client-urls=http://{address}"),
@@ -37,7 +37,7 @@ impl Etcd {
             "--unsafe-no-fsync",
         ];
         let process = start(&newest("etcd"), &arguments).await?;
-        within("an etcd that answers", async { while TcpStream::connect(address).await.is_err() {} }).await;
+        eventually("an etcd that answers", async || TcpStream::connect(address).await.is_ok()).await;
         Some(Self { address, _process: process, _folder: folder })
     }
 

@@ -177,7 +177,7 @@ impl H2Origin {
     }
 
     async fn bound(tls: Option<TlsAcceptor>, streams: u32) -> Self {
-        let listener = crate::origin::listen();
+        let listener = crate::ports::listen();
         let address = listener.local_addr().expect("a bound listener has an address");
         let heads = Arc::new(Mutex::new(Vec::new()));
         let trailers = Arc::new(Mutex::new(Vec::new()));

@@ -4,9 +4,10 @@
 use crate::{
     caller::{Answer, request},
     certificates::{Authority, Files},
-    origin::unused_address,
+    heavy::take_turn,
     peers::{Peer, missing, newest, start},
-    wait::within,
+    ports::unused_address,
+    wait::{look_for, within},
 };
 use cluster::{
     BoxFuture, BoxStream, Disk, Listener, WorkQueue, World,
@@ -44,9 +45,10 @@ pub struct KubernetesCluster {
 impl KubernetesCluster {
     /// Starts one. `None` if its programs are not installed.
     pub async fn start() -> Option<Self> {
+        take_turn().await;
         let authority = Authority::new();
         let certificate = authority.issue("kubernetes", &["127.0.0.1", "localhost"]);
-        let (address, etcd, peers) = (unused_address().await, unused_address().await, unused_address().await);
+        let (address, etcd, peers) = (unused_address(), unused_address(), unused_address());
         let arguments = [
             &format!("--data-dir={}", authority.folder().join("etcd").display()),
             &format!("--listen-client-urls=http://{etcd}"),
@@ -85,17 +87,12 @@ impl KubernetesCluster {
             "--shutdown-delay-duration=0s",
         ];
         self.api = Some(start(&newest("kube-apiserver"), &arguments).await?);
-        let ready = async {
-            loop {
-                // A server that begins on a busy machine may take a connection and forget it.
-                let answer = tokio::time::timeout(Duration::from_secs(3), self.try_send("GET", "/readyz", "")).await;
-                if answer.ok().flatten().is_some_and(|answer| answer.status == 200) {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, ready).await.expect("the API server becomes ready");
+        let ready = look_for(PATIENCE, async || {
+            // A server that begins on a busy machine may take a connection and forget it.
+            let answer = tokio::time::timeout(Duration::from_secs(3), self.try_send("GET", "/readyz", "")).await;
+            answer.ok().flatten().filter(|answer| answer.status == 200)
+        });
+        ready.await.expect("the API server becomes ready");
         Some(())
     }
 
@@ -110,7 +107,7 @@ impl KubernetesCluster {
             &format!("--kubeconfig={}", self.kubeconfig().display()),
             "--leader-elect=false",
             "--bind-address=127.0.0.1",
-            &format!("--secure-port={}", unused_address().await.port()),
+            &format!("--secure-port={}", unused_address().port()),
             &format!("--cert-dir={}", self.authority.folder().join("controllers").display()),
             &format!("--service-account-private-key-file={}", self.certificate.key.display()),
             &format!("--root-ca-file={}", self.ca().display()),

@@ -4,9 +4,9 @@
 use crate::{
     certificates::Authority,
     issuer::Issuer,
-    origin::unused_address,
     peers::{Peer, newest, start},
-    wait::within,
+    ports::unused_address,
+    wait::eventually,
 };
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
@@ -20,7 +20,7 @@ pub struct Oauth2Proxy {
 impl Oauth2Proxy {
     /// Starts one that sends people to this issuer. `None` if it is not installed.
     pub async fn start(authority: &Authority, issuer: &Issuer<'_>) -> Option<Self> {
-        let address = unused_address().await;
+        let address = unused_address();
         let arguments = [
             &format!("--http-address={address}"),
             "--reverse-proxy",
@@ -40,7 +40,7 @@ impl Oauth2Proxy {
             "--cookie-secure=false",
         ];
         let process = start(&newest("oauth2-proxy"), &arguments).await?;
-        within("oauth2-proxy to listen", async { while TcpStream::connect(address).await.is_err() {} }).await;
+        eventually("oauth2-proxy to listen", async || TcpStream::connect(address).await.is_ok()).await;
         Some(Self { address, _process: process })
     }
 }

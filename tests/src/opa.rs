@@ -1,9 +1,9 @@
 //! Open Policy Agent, as a server with one policy.
 
 use crate::{
-    origin::unused_address,
     peers::{Peer, newest, start},
-    wait::within,
+    ports::unused_address,
+    wait::eventually,
 };
 use std::net::SocketAddr;
 use tempfile::TempDir;
@@ -19,13 +19,13 @@ pub struct Opa {
 impl Opa {
     /// `None` if it is not installed.
     pub async fn start(policy: &str) -> Option<Self> {
-        let (address, folder) = (unused_address().await, tempfile::tempdir().expect("a folder"));
+        let (address, folder) = (unused_address(), tempfile::tempdir().expect("a folder"));
         let file = folder.path().join("policy.rego");
         std::fs::write(&file, policy).expect("a file");
         // Without the third option it asks the internet for its newest version.
         let arguments = ["run", "--server", "--skip-version-check", &format!("--addr={address}"), &file.display().to_string()];
         let process = start(&newest("opa"), &arguments).await?;
-        within("OPA to listen", async { while TcpStream::connect(address).await.is_err() {} }).await;
+        eventually("OPA to listen", async || TcpStream::connect(address).await.is_ok()).await;
         Some(Self { address, _process: process, _folder: folder })
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::{
     h1::{Decoder, Fields, Framing, Head, Io, Wire, request_faults},
+    ports::{keep, listen, listen_at},
     wait::until_some,
 };
 use std::{
@@ -17,10 +18,7 @@ use std::{
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
 };
-use tokio::{
-    net::{TcpListener, TcpSocket},
-    task::JoinHandle,
-};
+use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_rustls::TlsAcceptor;
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -101,14 +99,7 @@ impl Origin {
 
     /// Answers 200 at an address that can be bound again afterwards.
     pub async fn at(address: SocketAddr) -> Self {
-        let free = || {
-            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.ok()?;
-            // Old connections do not prevent binding with the same option.
-            socket.set_reuseaddr(true).ok()?;
-            socket.bind(address).ok()?;
-            socket.listen(4096).ok()
-        };
-        let listener = until_some("the address to be free", free).await;
+        let listener = until_some("the address to be free", || listen_at(address).ok()).await;
         Self::listening(
             listener,
             None,
@@ -134,7 +125,7 @@ impl Origin {
             let port = first.local_addr().expect("a bound listener has an address").port();
             let mut listeners = vec![first];
             // Another process may use the port at one of the addresses.
-            listeners.extend((2..=COUNT as u8).map_while(|host| bind(([127, 0, 0, host], port).into()).ok()));
+            listeners.extend((2..=COUNT as u8).map_while(|host| keep(([127, 0, 0, host], port).into()).and_then(listen_at).ok()));
             if let Ok(listeners) = <[TcpListener; COUNT]>::try_from(listeners) {
                 return listeners.map(|listener| Self::listening(listener, None, script.clone()));
             }
@@ -226,17 +217,6 @@ impl Log {
     fn fault(&self, what: impl Into<String>) {
         self.faults().push(what.into());
     }
-}
-
-/// A free port of loopback with a long backlog: a short one silently loses connections.
-pub fn listen() -> TcpListener {
-    bind(([127, 0, 0, 1], 0).into()).expect("loopback has a free port")
-}
-
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = TcpSocket::new_v4()?;
-    socket.bind(address)?;
-    socket.listen(4096)
 }
 
 async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, script: Arc<Script>, log: Arc<Log>) {
@@ -383,10 +363,4 @@ impl Exchange {
     pub fn hang_up(&mut self) {
         self.keep = false;
     }
-}
-
-/// An address at which nothing listens.
-pub async fn unused_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
-    listener.local_addr().expect("a bound listener has an address")
 }

@@ -3,9 +3,9 @@
 use crate::{
     certificates::{Authority, tls},
     dns::{NameServer, Says},
-    origin::unused_address,
     peers::{Peer, missing},
-    wait::within,
+    ports::unused_address,
+    wait::{eventually, look_for},
 };
 use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
@@ -33,7 +33,7 @@ impl Pebble {
     pub async fn start(names: &[&str], http_port: u16, wants_external_account: bool) -> Option<Self> {
         let (own, server) = (Authority::new(), NameServer::start().await);
         names.iter().for_each(|name| server.set(name, Says::addresses(1, &["127.0.0.1"])));
-        let (files, address, management) = (own.issue("pebble", &["127.0.0.1"]), unused_address().await, unused_address().await);
+        let (files, address, management) = (own.issue("pebble", &["127.0.0.1"]), unused_address(), unused_address());
         let settings = json!({ "pebble": {
             "listenAddress": address.to_string(),
             "managementListenAddress": management.to_string(),
@@ -54,12 +54,7 @@ impl Pebble {
             Err(error) => return missing("pebble", &error),
         };
         for address in [address, management] {
-            let listens = async {
-                while TcpStream::connect(address).await.is_err() {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-            };
-            within("a pebble that listens", listens).await;
+            eventually("a pebble that listens", async || TcpStream::connect(address).await.is_ok()).await;
         }
         let root = own.call(management, "127.0.0.1").await.get("/roots/0").await;
         let mut roots = RootCertStore::empty();
@@ -88,17 +83,8 @@ impl Pebble {
 
     /// Waits until a listener shows a valid certificate other than `before`.
     pub async fn until_shown(&self, address: SocketAddr, name: &str, before: Option<&[u8]>) -> Vec<u8> {
-        let looking = async {
-            loop {
-                match self.shown(address, name).await {
-                    Some(shown) if Some(&shown[..]) != before => return shown,
-                    _ => tokio::time::sleep(Duration::from_millis(50)).await,
-                }
-            }
-        };
+        let renewed = async || self.shown(address, name).await.filter(|shown| Some(&shown[..]) != before);
         // A member whose turn it is not begins up to twenty seconds later, and an attempt that fails by chance is repeated after five.
-        tokio::time::timeout(Duration::from_secs(60), looking)
-            .await
-            .unwrap_or_else(|_| panic!("no new certificate for {name} at {address}"))
+        look_for(Duration::from_secs(60), renewed).await.unwrap_or_else(|| panic!("no new certificate for {name} at {address}"))
     }
 }

@@ -3,7 +3,7 @@
 //! Without the program that it needs, a test passes and is listed as skipped; with `SHOAL_REQUIRE_PEERS=1` it fails.
 //! `.ci/run peers` installs all of them.
 
-use crate::wait::within;
+use crate::{heavy::take_turn, wait::within};
 use std::{
     io,
     path::PathBuf,
@@ -30,7 +30,7 @@ pub(crate) async fn run_with(environment: &[(&str, PathBuf)], program: &str, arg
     }
 }
 
-/// Runs `shoal` to its end, with this on its standard input. `None` where `cargo build` has not built it.
+/// Runs `shoal` to its end, with this on its standard input. `None` where `cargo test --workspace` has not built it.
 pub async fn shoal(arguments: &[&str], environment: &[(&str, &str)], input: &str) -> Option<Output> {
     let program = shoal_program()?;
     let mut command = Command::new(&program);
@@ -44,7 +44,7 @@ pub async fn shoal(arguments: &[&str], environment: &[(&str, &str)], input: &str
     Some(within("shoal", child.wait_with_output()).await.expect("its output can be read"))
 }
 
-/// The file of `shoal`. `None` where `cargo build` has not built it.
+/// The file of `shoal`. `None` where `cargo test --workspace` has not built it.
 pub fn shoal_program() -> Option<PathBuf> {
     let program = beside_build("debug/shoal");
     if program.exists() { Some(program) } else { missing(&program.display().to_string(), &io::ErrorKind::NotFound.into()) }
@@ -113,6 +113,7 @@ pub async fn serve(program: &str, arguments: &[&str]) -> Option<(Peer, u16)> {
 
 /// Starts Envoy with this configuration, and without the socket and shared memory of hot restarts. `None` if it is not installed.
 pub async fn envoy(yaml: &str) -> Option<Peer> {
+    take_turn().await;
     let program = beside_build("envoy/bin/envoy").display().to_string();
     start(&program, &["--disable-hot-restart", "--concurrency", "1", "--config-yaml", yaml]).await
 }

@@ -129,6 +129,9 @@ pub(super) enum NodeOperator {
     Documents(DocumentOperator),
     Cache(CacheOperator),
     Usage(UsageOperator),
+    /// Operators use the admin API from other hosts.
+    #[cfg(test)]
+    Remote,
 }
 
 impl From<ClusterOperator> for NodeOperator {
@@ -205,6 +208,11 @@ impl NodeHost {
                 NodeOperator::Documents(operator) => operator.work(&running, admin, &self.stop).await,
                 NodeOperator::Usage(operator) => operator.work(admin, running.admin_token().reveal(), &self.stop).await,
                 NodeOperator::Cache(operator) => operator.work(admin, running.admin_token().reveal(), &self.stop).await,
+                #[cfg(test)]
+                NodeOperator::Remote => {
+                    self.stop.notified().await;
+                    Ok(())
+                }
             }
         };
         tokio::select! {

@@ -6,10 +6,10 @@ use shoal_tests::{
     certificates::Authority,
     cluster::{Cluster, Node, together},
     gateway::{TOKEN, read},
-    origin::unused_address,
     pebble::{EXTERNAL_KEY, Pebble},
     peers::{printed, shoal},
-    wait::within,
+    ports::unused_address,
+    wait::eventually_some,
 };
 use std::{
     net::SocketAddr,
@@ -50,16 +50,11 @@ async fn admin(gateway: &Gateway, line: &str) -> shoal_tests::Answer {
 
 /// Waits until the certificate at this position of the list has an error.
 async fn until_failed(gateway: &Gateway, position: usize) -> Value {
-    let looking = async {
-        loop {
-            let item = admin(gateway, "GET /v1/certificates").await.json()["items"][position].take();
-            if item["acme"]["last_error"].is_string() {
-                return item;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    within("an order that fails", looking).await
+    eventually_some("an order that fails", async || {
+        let item = admin(gateway, "GET /v1/certificates").await.json()["items"][position].take();
+        item["acme"]["last_error"].is_string().then_some(item)
+    })
+    .await
 }
 
 #[tokio::test]
@@ -103,7 +98,7 @@ async fn three_nodes_place_one_order_whose_challenge_others_answer_and_all_show_
 
 #[tokio::test]
 async fn a_node_alone_moves_from_a_file_to_acme_and_a_name_that_fails_holds_up_no_other() {
-    let (http, folder, own) = (unused_address().await, tempfile::tempdir().expect("a folder"), Authority::new());
+    let (http, folder, own) = (unused_address(), tempfile::tempdir().expect("a folder"), Authority::new());
     let Some(pebble) = Pebble::start(&[API], http.port(), true).await else { return };
     let (old, key) = (own.issue("old", &[API, "a-gone.shop.test"]), folder.path().join("external"));
     std::fs::write(&key, EXTERNAL_KEY).expect("a file");

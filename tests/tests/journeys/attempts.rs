@@ -2,7 +2,7 @@
 
 use super::telemetry::Logging;
 use serde_json::Value;
-use shoal_tests::{Caller, Gateway, Origin, get, in_front_of, request};
+use shoal_tests::{Caller, Gateway, Origin, get, in_front_of, ports::unused_address, request};
 
 /// `endpoint outcome status` of each attempt of a line, and that each says how long it took.
 fn attempts(line: &Value) -> Vec<String> {
@@ -15,12 +15,6 @@ fn attempts(line: &Value) -> Vec<String> {
     all.iter().map(told).collect()
 }
 
-/// An address of loopback at which nothing listens.
-fn free_address() -> String {
-    let held = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
-    held.local_addr().expect("a bound listener has an address").to_string()
-}
-
 fn two(first: &str, second: &str, keys: &str) -> String {
     in_front_of("http://a.test", "").replace(
         "endpoints = [\"http://a.test\"]",
@@ -30,7 +24,7 @@ fn two(first: &str, second: &str, keys: &str) -> String {
 
 #[tokio::test]
 async fn a_request_that_was_tried_again_names_the_endpoint_that_failed() {
-    let (down, origin) = (free_address(), Origin::ok().await);
+    let (down, origin) = (unused_address().to_string(), Origin::ok().await);
     let up = origin.address.to_string();
     let logging = Logging::start("", &two(&down, &up, "")).await;
     for _ in 0..2 {
@@ -66,7 +60,7 @@ async fn a_request_that_went_well_at_once_has_no_attempts_in_its_line() {
 
 #[tokio::test]
 async fn a_request_that_failed_says_how_its_only_attempt_ended() {
-    let down = free_address();
+    let down = unused_address().to_string();
     let silent = Origin::start(|exchange| Box::pin(exchange.silence())).await;
     let broken = Origin::start(|exchange| {
         Box::pin(async move {

@@ -6,7 +6,7 @@ mod purges;
 mod region;
 
 use serde_json::{Value, json};
-use shoal_tests::{Answer, Caller, Gateway, Origin, ask, http2::H2Caller, in_front_of, machine::Machine, peers, request, wait::within};
+use shoal_tests::{Answer, Caller, Gateway, Origin, ask, http2::H2Caller, in_front_of, machine::Machine, peers, request, wait::eventually};
 use std::{
     net::SocketAddr,
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
@@ -156,7 +156,7 @@ async fn a_range_of_an_unknown_response_goes_to_the_endpoint_and_a_small_whole_i
         assert_eq!(body(gateway.main(), path, &["range: bytes=0-1"]).await, "ab");
     }
     let from_cache = async || body(gateway.main(), "/small", &["range: bytes=2-", "cache-control: only-if-cached"]).await;
-    within("the whole", async { while from_cache().await != "cd" {} }).await;
+    eventually("the whole", async || from_cache().await == "cd").await;
     assert_eq!(origin.count(), 3);
 }
 

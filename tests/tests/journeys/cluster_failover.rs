@@ -5,7 +5,7 @@ use serde_json::Value;
 use shoal_tests::{
     Caller, Origin,
     cluster::{Cluster, Node, Seat, together},
-    origin::unused_address,
+    ports::unused_address,
 };
 use std::net::SocketAddr;
 
@@ -50,7 +50,7 @@ async fn asked(node: &Node, origins: [&Origin; 2]) -> [bool; 2] {
 
 #[tokio::test]
 async fn another_region_is_chosen_by_what_regions_say_and_never_against_what_was_met() {
-    let (own, doubtful, flaky) = (unused_address().await, unused_address().await, unused_address().await);
+    let (own, doubtful, flaky) = (unused_address(), unused_address(), unused_address());
     let (us, ap) = (Origin::ok().await, Origin::at(flaky).await);
     let cluster = Cluster::new();
     // The region `eu` has its own endpoint down. The one of `us` answers `eu`, and does not answer the nodes of `us`.

@@ -5,7 +5,7 @@ use shoal_tests::{
     Origin,
     cluster::{Cluster, Node, Seat, together},
     get, in_front_of,
-    wait::within,
+    wait::eventually,
 };
 use std::time::Instant;
 
@@ -96,7 +96,7 @@ async fn while_the_owner_does_not_answer_a_strict_limit_with_deny_admits_no_requ
     let other = nodes.iter().find(|node| node.main() != frozen.main()).expect("there are three");
     get(other.main(), "/").await.refuses(429, "E4290");
     assert_eq!(origin.count(), 1);
-    within("another owner", async { while get(other.main(), "/").await.status != 200 {} }).await;
+    eventually("another owner", async || get(other.main(), "/").await.status == 200).await;
     drop(thaw);
 }
 
@@ -113,7 +113,7 @@ async fn a_node_that_is_started_again_brings_no_second_limit() {
     // It sees no other node yet, and knows from its disk that there are some.
     let early = get(c.main(), "/").await.status;
     c.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "alive")]).await;
-    within("a refusal", async { while get(c.main(), "/").await.status != 429 {} }).await;
+    eventually("a refusal", async || get(c.main(), "/").await.status == 429).await;
     assert!(origin.count() <= 3 + 3, "{} requests, the first of which was answered {early}", origin.count());
     for node in [&a, &b] {
         get(node.main(), "/").await.refuses(429, "E4290");

@@ -5,6 +5,7 @@ use shoal_tests::{
     Caller, Origin,
     cluster::{Cluster, Node, Seat, all_see_all, together},
     get, in_front_of,
+    wait::{eventually, until},
 };
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -57,9 +58,8 @@ async fn a_node_whose_certificate_has_expired_is_refused_on_both_sides() {
     let cluster = Cluster::new();
     let (member, brief) = (cluster.enrolled("a", "eu").start().await, cluster.lasting(life).enrolled("b", "eu").start().await);
     let ends = brief.metric(ENDS).await;
-    while SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs_f64() <= ends + 1.0 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until("the end of the certificate", || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs_f64() > ends + 1.0)
+        .await;
     brief.post("/v1/members/join", json!({ "address": member.peers().to_string() })).await;
     refused(&member, "untrusted", "here").await;
     refused(&brief, "untrusted", "there").await;
@@ -196,9 +196,11 @@ async fn certificates_are_renewed_and_no_request_minds() {
         let ends = node.metric(ENDS).await;
         let renewals = node.metric(RENEWALS).await;
         let mut caller = Caller::connect(node.main()).await;
-        while node.metric(RENEWALS).await <= renewals {
+        eventually("a renewal", async || {
             assert_eq!(caller.get("/").await.status, 200);
-        }
+            node.metric(RENEWALS).await > renewals
+        })
+        .await;
         assert!(node.metric(ENDS).await > ends);
     }
     let nodes: Vec<&Node> = nodes.iter().collect();

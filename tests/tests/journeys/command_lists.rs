@@ -1,7 +1,7 @@
 //! The lists that commands print: they are complete, or say what they leave out.
 
 use serde_json::Value;
-use shoal_tests::{Caller, Gateway, ask, get, listener, peers, wait::within};
+use shoal_tests::{Caller, Gateway, ask, get, listener, peers, wait::eventually};
 
 const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
 
@@ -26,16 +26,16 @@ async fn a_list_that_is_cut_says_so() {
         get(gateway.main(), path).await;
     }
     for kind in ["requests", "events"] {
-        let listed = within(kind, async {
-            loop {
-                let (all, notes) = command(&gateway, &[kind, "-o", "json"]).await?;
-                assert!(!notes.contains("older"), "{notes}");
-                if serde_json::from_str::<Vec<Value>>(&all).expect("a list").len() >= 2 {
-                    return command(&gateway, &[kind, "-n", "1"]).await;
-                }
-            }
-        });
-        let Some((_, notes)) = listed.await else { return };
+        if peers::shoal_program().is_none() {
+            return;
+        }
+        eventually(kind, async || {
+            let (all, notes) = command(&gateway, &[kind, "-o", "json"]).await.expect("it is built");
+            assert!(!notes.contains("older"), "{notes}");
+            serde_json::from_str::<Vec<Value>>(&all).expect("a list").len() >= 2
+        })
+        .await;
+        let (_, notes) = command(&gateway, &[kind, "-n", "1"]).await.expect("it is built");
         assert!(notes.contains(&format!("there are older {kind} than these 1; -n shows up to 500")), "{notes}");
     }
 }

@@ -8,7 +8,7 @@ use shoal_tests::{
     get,
     http2::{self, H2Caller},
     in_front_of, request,
-    wait::within,
+    wait::eventually,
 };
 use std::net::SocketAddr;
 
@@ -48,7 +48,7 @@ async fn streaming(address: SocketAddr, fields: &[&str]) -> Caller {
 }
 
 async fn until_admitted(address: SocketAddr) {
-    within("a free place", async { while get(address, "/").await.status != 200 {} }).await;
+    eventually("a free place", async || get(address, "/").await.status == 200).await;
 }
 
 #[tokio::test]

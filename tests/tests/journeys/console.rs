@@ -6,7 +6,7 @@ use shoal_tests::{
     browser::{browse, open_pages, start_demo, work_by_keyboard},
     get, request,
     tokens::{Issuer, SigningKey},
-    wait::{until, within},
+    wait::{eventually_some, until},
 };
 use tempfile::TempDir;
 
@@ -246,12 +246,6 @@ async fn lists_are_searched_in_any_letter_case_and_a_revision_has_its_difference
     admin(&gateway, "GET /v1/overview", json!({})).await;
     assert_eq!(get(gateway.main(), "/news").await.status, 200);
     let counted = async || admin(&gateway, "GET /v1/overview", json!({})).await["traffic"]["items"].take();
-    let rows = within("the request is counted", async {
-        loop {
-            if let rows @ Value::Object(_) = counted().await[0].take() {
-                return rows;
-            }
-        }
-    });
+    let rows = eventually_some("the request is counted", async || Some(counted().await[0].take()).filter(Value::is_object));
     assert_eq!(rows.await["responses"], json!([0, 1, 0, 0, 0]));
 }

@@ -6,10 +6,10 @@ use shoal_tests::{
     cluster::{Cluster, together},
     gateway::read,
     get, in_front_of,
-    origin::unused_address,
     peers::start,
+    ports::unused_address,
     request,
-    wait::within,
+    wait::{eventually, eventually_some},
 };
 use std::net::SocketAddr;
 
@@ -47,7 +47,7 @@ fn left(answer: &Answer) -> &str {
 
 async fn until_metric(gateway: &Gateway, line: &str) {
     let question = format!("GET /metrics HTTP/1.1\r\nhost: {}\r\n\r\n", gateway.admin());
-    within(line, async { while !ask(gateway.admin(), &question).await.text().lines().any(|found| found == line) {} }).await;
+    eventually(line, async || ask(gateway.admin(), &question).await.text().lines().any(|found| found == line)).await;
 }
 
 #[tokio::test]
@@ -135,7 +135,7 @@ async fn all_nodes_refuse_a_caller_that_has_used_up_a_rate_or_a_quota_at_one() {
 
 #[tokio::test]
 async fn a_redis_keeps_the_debt_for_all_nodes() {
-    let (origin, store) = (mirror().await, unused_address().await);
+    let (origin, store) = (mirror().await, unused_address());
     let port = store.port().to_string();
     let Some(_redis) = start("redis-server", &["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"]).await else {
         return;
@@ -147,14 +147,8 @@ async fn a_redis_keeps_the_debt_for_all_nodes() {
         until_metric(node, "shoal_ratelimit_store_answers 1").await;
     }
     assert_eq!(send(nodes[0].main(), &["say: x-cost: 4000"]).await.status, 200);
-    let refusal = async {
-        loop {
-            if let Some(wait) = get(nodes[1].main(), "/").await.fields.get("retry-after") {
-                break wait.parse::<u64>().expect("a number");
-            }
-        }
-    };
-    assert_eq!(within("a refusal", refusal).await / 86_400, 3);
+    let wait = eventually_some("a refusal", async || get(nodes[1].main(), "/").await.fields.get("retry-after")?.parse::<u64>().ok());
+    assert_eq!(wait.await / 86_400, 3);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use shoal_tests::{
     cluster::{Cluster, Node, all_see_all},
     regions::RegionLink,
     request,
-    wait::within,
+    wait::eventually,
 };
 use std::net::IpAddr;
 
@@ -63,8 +63,7 @@ async fn answer(nodes: &[&Node], token: &str, status: u16) {
 /// Waits until these nodes answer so.
 async fn until_answer(nodes: &[&Node], token: &str, status: u16) {
     for node in nodes {
-        let answered = async { while show(node, token).await != status {} };
-        within(&format!("{status} at {}", node.name), answered).await;
+        eventually(&format!("{status} at {}", node.name), async || show(node, token).await == status).await;
     }
 }
 

@@ -115,65 +115,6 @@ async fn an_answer_that_stands_still_is_ended() {
 }
 
 #[tokio::test]
-async fn an_answer_that_moves_may_take_longer() {
-    let origin = Origin::start(|exchange| {
-        Box::pin(async move {
-            exchange.say("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await?;
-            for _ in 0..8 {
-                tokio::time::sleep(Duration::from_millis(80)).await;
-                exchange.chunk("x").await?;
-            }
-            exchange.chunk("").await
-        })
-    })
-    .await;
-    let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { idle = \"300ms\", first_byte = \"300ms\" }")).await;
-    assert_eq!(get(gateway.main(), "/").await.text(), "xxxxxxxx");
-}
-
-#[tokio::test]
-async fn an_endpoint_is_not_late_while_the_upload_moves() {
-    let origin = Origin::echo().await;
-    let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { first_byte = \"300ms\" }")).await;
-    let mut caller = Caller::connect(gateway.main()).await;
-    caller.send(request("POST /", &["content-length: 8"], "")).await;
-    for _ in 0..8 {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        caller.send("x").await;
-    }
-    assert_eq!(caller.answer().await.text(), "xxxxxxxx");
-}
-
-#[tokio::test]
-async fn an_endpoint_has_its_time_from_when_a_slow_caller_has_ended() {
-    let origin = Origin::start(|exchange| {
-        Box::pin(async move {
-            exchange.body().await?;
-            tokio::time::sleep(Duration::from_millis(600)).await;
-            exchange.answer("200 OK", "", "late").await
-        })
-    })
-    .await;
-    let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { first_byte = \"1s\" }")).await;
-    for (sent, pause) in [("1\r\nx\r\n", 2_700), ("", 800)] {
-        let mut caller = Caller::connect(gateway.main()).await;
-        caller.send(request("POST /", &["transfer-encoding: chunked"], sent)).await;
-        tokio::time::sleep(Duration::from_millis(pause)).await;
-        caller.send("0\r\n\r\n").await;
-        assert_eq!(caller.answer().await.text(), "late", "{sent:?}");
-    }
-}
-
-#[tokio::test]
-async fn an_endpoint_that_has_been_sent_a_body_has_no_more_time_than_others() {
-    let origin = silent().await;
-    let gateway = Gateway::start(&in_front_of(&origin.url(), "deadlines = { first_byte = \"3s\" }")).await;
-    let began = Instant::now();
-    ask(gateway.main(), request("POST /", &["content-length: 5"], "hello")).await.refuses(504, "E5040");
-    assert!(began.elapsed() < Duration::from_millis(5_500), "{:?}", began.elapsed());
-}
-
-#[tokio::test]
 async fn a_route_overrides_what_its_service_says_key_by_key() {
     let origin = silent().await;
     let text = format!(

@@ -5,7 +5,7 @@ use shoal_tests::{
     Gateway, NameServer, Origin, ask,
     dns::{Data, Says},
     get,
-    wait::{until, within},
+    wait::{eventually, eventually_some, until, within},
 };
 use std::{
     sync::{
@@ -46,14 +46,9 @@ async fn seen(gateway: &Gateway) -> Value {
 
 /// Waits until the service is as it should be.
 async fn shows(gateway: &Gateway, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-    within(what, async {
-        loop {
-            let service = seen(gateway).await;
-            if wanted(&service) {
-                return service;
-            }
-            tokio::task::yield_now().await;
-        }
+    eventually_some(what, async || {
+        let service = seen(gateway).await;
+        wanted(&service).then_some(service)
     })
     .await
 }
@@ -75,10 +70,9 @@ async fn has(gateway: &Gateway, ips: &[&str]) -> Value {
 /// Waits until each of these has been asked by a request.
 async fn asks_all(gateway: &Gateway, origins: &[&Origin]) {
     let before: Vec<usize> = origins.iter().map(|origin| origin.count()).collect();
-    within("a request at each of them", async {
-        while origins.iter().zip(&before).any(|(origin, before)| origin.count() == *before) {
-            assert_eq!(get(gateway.main(), "/").await.status, 200);
-        }
+    eventually("a request at each of them", async || {
+        assert_eq!(get(gateway.main(), "/").await.status, 200);
+        !origins.iter().zip(&before).any(|(origin, before)| origin.count() == *before)
     })
     .await;
 }
@@ -219,14 +213,10 @@ async fn killing_the_services_actor_takes_no_address_away() {
     let actor = "GET /v1/actors/root%2Fservices%2Fup%2Fservice";
     for life in 1..4 {
         call(&gateway, "POST /v1/drills", "{\"actor\":\"root/services/up/service\",\"do\":\"kill\"}").await;
-        within("another life", async {
-            loop {
-                assert_eq!(get(gateway.main(), "/").await.status, 200);
-                let shown = call(&gateway, actor, "").await;
-                if shown["restarts"] == life && shown["inside"]["names"][0]["state"] == "stale" {
-                    return;
-                }
-            }
+        eventually("another life", async || {
+            assert_eq!(get(gateway.main(), "/").await.status, 200);
+            let shown = call(&gateway, actor, "").await;
+            shown["restarts"] == life && shown["inside"]["names"][0]["state"] == "stale"
         })
         .await;
         assert_eq!(hosts(&seen(&gateway).await), found(&["127.0.0.1", "127.0.0.2"]));

@@ -8,9 +8,9 @@ use shoal_tests::{
     Answer, Caller, Origin,
     cluster::{Cluster, Node, Seat, all_see_all},
     get,
-    origin::unused_address,
+    ports::unused_address,
     regions::RegionLink,
-    wait::within,
+    wait::{eventually, until},
 };
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -57,7 +57,7 @@ fn forwarding(endpoint: &str) -> String {
 }
 
 async fn until_says(node: &Node, path: &str, body: &str) {
-    within(&format!("{body} at {}", node.name), async { while get(node.main(), path).await.text() != body {} }).await;
+    eventually(&format!("{body} at {}", node.name), async || get(node.main(), path).await.text() == body).await;
 }
 
 /// Sends requests to each node for as long as `work` takes. Returns the number of answers other than 200 of each.
@@ -117,7 +117,7 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
     let (cluster, good, bad) = (Cluster::new(), Origin::ok().await, Origin::saying("500 Internal Server Error", "no").await);
     let nodes = three(&cluster, "trial = [\"node 10s\"]").await;
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
-    let dead = forwarding(&format!("http://127.0.0.9:{}", unused_address().await.port()));
+    let dead = forwarding(&format!("http://127.0.0.9:{}", unused_address().port()));
     let (refused, failed) = under_load(&nodes, "/shop/a", put(&nodes[0], "shop", &dead)).await;
     refused.refuses(409, "E9058");
     assert!(failed == [0; 3] && refused.text().contains("accepts no connection"), "{failed:?} {}", refused.text());
@@ -176,12 +176,7 @@ async fn a_change_that_replaces_a_hanging_endpoint_passes_while_its_requests_tim
     let nodes = [cluster.three()[0].clone().with(&own_file("trial = [\"node 2s\"]")).start().await];
     applied(&nodes[0], "shop?now", &forwarding_within(&hanging.url(), "2s")).await;
     let mended = async {
-        within("requests that hang", async {
-            while hanging.count() < 40 {
-                tokio::task::yield_now().await;
-            }
-        })
-        .await;
+        until("requests that hang", || hanging.count() >= 40).await;
         applied(&nodes[0], "shop", &forwarding(&good.url())).await
     };
     assert_eq!(under_open_load(&nodes, "/shop/a", mended).await["trial"][0]["judged"], true);

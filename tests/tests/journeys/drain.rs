@@ -13,11 +13,12 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::{sync::Notify, task::JoinHandle};
 
-const LONG: Duration = Duration::from_secs(10);
+/// Longer than a test waits, so a drain that has ended has not been ended by this bound.
+const LONG: Duration = Duration::from_secs(120);
 
 /// An endpoint that answers when it is told to.
 async fn held(go: Arc<Notify>) -> Origin {
@@ -74,9 +75,7 @@ async fn idle_connections_end_and_do_not_hold_the_node() {
     assert_eq!(h2.get("/").await.status, 200);
     let mut fresh = Caller::connect(gateway.main()).await;
     until("all three", || gateway.connections() == 3).await;
-    let began = Instant::now();
     assert_eq!(within("the node", leave(&gateway, Duration::ZERO, LONG)).await.expect("it leaves"), 0);
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     assert_eq!(h1.end().await, b"");
     fresh.end().await;
     h2.end().await;
@@ -175,9 +174,7 @@ async fn a_listener_that_is_closed_just_after_it_was_announced_ends_all_the_same
         let gateway = Arc::new(Gateway::start(&in_front_of(&origin.url(), "")).await);
         let mut idle = Caller::connect(gateway.main()).await;
         assert_eq!(idle.get("/").await.status, 200);
-        let began = Instant::now();
         assert_eq!(within("the node", leave(&gateway, Duration::ZERO, LONG)).await.expect("it leaves"), 0);
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     }
 }
 

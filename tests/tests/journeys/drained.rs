@@ -4,9 +4,9 @@ use super::websocket;
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Caller, Gateway, Origin, ask, get,
-    origin::unused_address,
+    ports::unused_address,
     request,
-    wait::{until, within},
+    wait::{eventually, until},
     websocket::hello,
 };
 use std::sync::{
@@ -88,7 +88,7 @@ async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that(
     }
 
     assert_eq!(order(&gateway, drained, "undrain", "{}").await.json()["draining"], false);
-    within("its share of the requests", async { while reaching(&gateway, drained).await < 10 {} }).await;
+    eventually("its share of the requests", async || reaching(&gateway, drained).await >= 10).await;
     assert_eq!(shown(&gateway, drained).await["verdict"], "healthy");
 }
 
@@ -139,10 +139,10 @@ async fn what_it_carries_ends_as_it_would() {
     }
     websocket::echo(&mut socket, "and still").await;
     // What carries nothing is closed, so that what is open is what is left.
-    within("nothing but the socket", async { while shown(&gateway, echoing).await["connections"] != 1 {} }).await;
+    eventually("nothing but the socket", async || shown(&gateway, echoing).await["connections"] == 1).await;
     websocket::echo(&mut socket, "at last").await;
     drop(socket);
-    within("the last of it", async { while shown(&gateway, echoing).await["connections"] != 0 {} }).await;
+    eventually("the last of it", async || shown(&gateway, echoing).await["connections"] == 0).await;
 }
 
 #[tokio::test]
@@ -198,7 +198,7 @@ async fn an_endpoint_that_has_left_comes_back_as_a_newcomer() {
 
 #[tokio::test]
 async fn endpoints_are_exchanged_one_after_the_other_and_no_post_fails() {
-    let addresses = [unused_address().await, unused_address().await, unused_address().await];
+    let addresses = [unused_address(), unused_address(), unused_address()];
     let mut origins = [Origin::at(addresses[0]).await, Origin::at(addresses[1]).await, Origin::at(addresses[2]).await];
     let keys = "retry = { max = 0 }\nslow_start = { window = \"0s\" }\npool = { warm = 2 }";
     let gateway = Gateway::start(&service(&urls(&origins), keys)).await;
@@ -217,15 +217,10 @@ async fn endpoints_are_exchanged_one_after_the_other_and_no_post_fails() {
         });
     }
     for at in 0..3 {
-        within("some requests there", async {
-            let before = origins[at].count();
-            while origins[at].count() < before + 20 {
-                tokio::task::yield_now().await;
-            }
-        })
-        .await;
+        let before = origins[at].count();
+        until("some requests there", || origins[at].count() >= before + 20).await;
         assert_eq!(order(&gateway, &origins[at], "drain", "{}").await.status, 200);
-        within("the end of what it carries", async { while shown(&gateway, &origins[at]).await["active_requests"] != 0 {} }).await;
+        eventually("the end of what it carries", async || shown(&gateway, &origins[at]).await["active_requests"] == 0).await;
         drop(std::mem::replace(&mut origins[at], Origin::ok().await));
         origins[at] = Origin::at(addresses[at]).await;
         assert_eq!(order(&gateway, &origins[at], "undrain", "{}").await.status, 200);

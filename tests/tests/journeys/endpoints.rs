@@ -4,9 +4,9 @@ use shoal_tests::{
     Caller, Gateway, Origin, ask, get,
     http2::{self, H2Caller},
     in_front_of, listener,
-    origin::unused_address,
+    ports::unused_address,
     request,
-    wait::{until, within},
+    wait::{eventually, until, within},
 };
 use std::sync::{
     Arc,
@@ -19,7 +19,7 @@ use tokio::{
 
 #[tokio::test]
 async fn an_endpoint_that_does_not_listen_is_502() {
-    let gateway = Gateway::start(&in_front_of(&format!("http://{}", unused_address().await), "")).await;
+    let gateway = Gateway::start(&in_front_of(&format!("http://{}", unused_address()), "")).await;
     get(gateway.main(), "/").await.refuses(502, "E5020");
     ask(gateway.main(), request("POST /", &["content-length: 5"], "hello")).await.refuses(502, "E5020");
 }
@@ -305,11 +305,9 @@ async fn a_connection_to_an_endpoint_is_replaced_when_it_is_too_old() {
     );
     let gateway = Gateway::start(&text).await;
     let mut caller = Caller::connect(gateway.main()).await;
-    within("another connection", async {
-        while origin.connections() < 2 {
-            assert_eq!(caller.get("/").await.status, 200);
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
+    eventually("another connection", async || {
+        assert_eq!(caller.get("/").await.status, 200);
+        origin.connections() >= 2
     })
     .await;
 }

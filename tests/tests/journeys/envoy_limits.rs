@@ -15,7 +15,7 @@ use shoal_tests::{
     listener,
     manual::recipe,
     peers, request,
-    wait::within,
+    wait::eventually,
 };
 
 fn limit(name: &str, keys: &str, envoy: &str) -> String {
@@ -173,7 +173,7 @@ async fn nodes_count_a_quota_together_and_operators_see_no_value_that_may_be_a_c
     let (sent, status) = ("tenant=acme,token=s3cret,x_api_key=s3cret2", "/ratelimit/status?limit=daily&key=acme&key=s3cret&key=s3cret2");
     check(&mut at_first, &[(sent, "1"), (sent, "0"), (sent, "over")]).await;
     let seen = second.until_page(status, |page| page["cluster"]["admitted"] == 2).await;
-    within("the other node to refuse", async { while left(&mut at_second, vec![descriptor(sent)]).await != "over" {} }).await;
+    eventually("the other node to refuse", async || left(&mut at_second, vec![descriptor(sent)]).await == "over").await;
 
     let top = first.get("/v1/limits/daily/keys").await;
     assert_eq!((&top.json()["items"][0]["key"], &seen["shown_as"][0]), (&seen["shown_as"], &json!("acme")));

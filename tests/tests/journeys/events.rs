@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Origin,
     cluster::{Cluster, Node, together},
-    origin::unused_address,
     peers,
+    ports::unused_address,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -28,7 +28,7 @@ async fn until_told(node: &Node, event: &str, nodes: usize) -> Value {
 
 #[tokio::test]
 async fn any_node_tells_what_happened_in_the_cluster_in_order() {
-    let address = unused_address().await;
+    let address = unused_address();
     let origin = Origin::at(address).await;
     let rest = format!(
         "[service.shop]\nendpoints = [\"http://{address}\"]\nhealth = {{ path = \"/\", interval = \"200ms\", timeout = \"200ms\" }}\n\

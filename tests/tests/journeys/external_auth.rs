@@ -4,9 +4,10 @@ use shoal_tests::{
     Answer, Caller, Exchange, Gateway, Origin, ask,
     certificates::Authority,
     get, in_front_of,
-    origin::{BoxFuture, unused_address},
+    origin::BoxFuture,
     peers::{Peer, grpc_python, serve},
-    wait::{until, within},
+    ports::unused_address,
+    wait::{eventually, until},
 };
 use std::io;
 
@@ -262,7 +263,7 @@ async fn a_service_that_closes_its_connections_is_asked_again() {
 
 #[tokio::test]
 async fn without_the_service_nobody_passes_until_it_is_back() {
-    let address = unused_address().await;
+    let address = unused_address();
     let (gateway, origin) = guarded(&format!("http://{address}"), "", "").await;
     let refused = get_with(&gateway, "").await;
     refused.refuses(503, "E5037");
@@ -296,8 +297,7 @@ async fn a_slow_service_holds_up_no_request_for_longer_than_it_may() {
     let (gateway, _origin) = guarded(&sso.url(), "timeout = \"20ms\"", "").await;
     get_with(&gateway, "cookie: slow=1\r\n").await.refuses(503, "E5037");
     // A busy machine may need several attempts within so short a time.
-    let passed = async { while get_with(&gateway, "").await.status != 200 {} };
-    within("a request that passes", passed).await;
+    eventually("a request that passes", async || get_with(&gateway, "").await.status == 200).await;
     until("the silent connection to be closed", || sso.open() <= 1).await;
 }
 
@@ -401,6 +401,5 @@ async fn a_server_of_envoys_protocol_refuses() {
 async fn a_slow_server_of_envoys_protocol_holds_up_no_request_for_longer_than_it_may() {
     let Some((_server, gateway, _origin)) = guarded_by_envoy("timeout = \"100ms\"").await else { return };
     get_with(&gateway, "x-case: slow\r\n").await.refuses(503, "E5037");
-    let passed = async { while get_with(&gateway, "").await.status != 200 {} };
-    within("a request that passes", passed).await;
+    eventually("a request that passes", async || get_with(&gateway, "").await.status == 200).await;
 }

@@ -12,10 +12,10 @@ use shoal_tests::{
     gateway::whole,
     get,
     http2::{H2Caller, full, request as h2_request},
-    origin::unused_address,
     peers::{Peer, grpc_python, printed, serve, shoal, shoal_program},
+    ports::unused_address,
     request,
-    wait::within,
+    wait::{eventually, eventually_some, until, within},
 };
 use std::{net::SocketAddr, process::Stdio};
 use tokio::{
@@ -112,7 +112,7 @@ async fn orders(more: &str) -> Option<(Peer, String)> {
 
 /// Waits until the service has described its methods.
 async fn described(gateway: &Gateway) {
-    within("the methods", async { while get(gateway.main(), "/v1/orders/7").await.status == 503 {} }).await;
+    eventually("the methods", async || get(gateway.main(), "/v1/orders/7").await.status != 503).await;
 }
 
 #[tokio::test]
@@ -152,22 +152,10 @@ async fn what_a_service_has_said_serves_a_start_without_it() {
     let text = format!("[node]\nstate_dir = {:?}\n{text}", folder.path());
     let gateway = Gateway::start(&text).await;
     described(&gateway).await;
-    within("the file", async {
-        while !folder.path().join("grpc-orders.binpb").exists() {
-            tokio::task::yield_now().await
-        }
-    })
-    .await;
+    until("the file", || folder.path().join("grpc-orders.binpb").exists()).await;
     drop(gateway);
     server.end().await;
-    let gateway = within("the node's files to be free", async {
-        loop {
-            if let Ok(gateway) = Gateway::try_start(&text).await {
-                return gateway;
-            }
-        }
-    })
-    .await;
+    let gateway = eventually_some("the node's files to be free", async || Gateway::try_start(&text).await.ok()).await;
     // The methods are known, and no endpoint is there to be called.
     get(gateway.main(), "/v1/order/7").await.refuses(404, "E4042");
     get(gateway.main(), "/v1/orders/7").await.refuses(502, "E5020");
@@ -262,7 +250,7 @@ async fn a_reload_brings_new_methods() {
         std::fs::write(&proto, text).expect("a file");
     };
     write("/v1/order");
-    let service = format!("[service.up]\nendpoints = [\"http://{}\"]\ngrpc = {{ proto = {proto:?} }}\n", unused_address().await);
+    let service = format!("[service.up]\nendpoints = [\"http://{}\"]\ngrpc = {{ proto = {proto:?} }}\n", unused_address());
     let text = format!("{service}[[route]]\nmatch = \"/**\"\nservice = \"up\"\n");
     let gateway = Gateway::start(&text).await;
     // Known methods are called, and no endpoint is there to answer.
@@ -288,7 +276,7 @@ async fn a_path_that_cannot_be_mapped_is_a_warning_of_check_and_a_line_of_the_lo
     std::fs::write(&proto, text).expect("a file");
     // What a node has kept of another service is of no use either.
     std::fs::write(folder.path().join("grpc-other.binpb"), b"\x0a\x0b\x0a\x01a\x62\x06proto4").expect("a file");
-    let away = format!("endpoints = [\"http://{}\"]", unused_address().await);
+    let away = format!("endpoints = [\"http://{}\"]", unused_address());
     let text = format!(
         "[node]\nstate_dir = {:?}\nworkers = 1\n[service.up]\n{away}\ngrpc = {{ proto = \"orders.proto\" }}\n[service.other]\n{away}\n\
          grpc = {{ reflection = true }}\n[[route]]\nmatch = \"/**\"\nservice = \"up\"\n[[route]]\nmatch = \"/other\"\nservice = \"other\"\n",

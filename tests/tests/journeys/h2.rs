@@ -173,7 +173,7 @@ async fn connections_of_http_2_to_an_endpoint_are_shared() {
 
 #[tokio::test]
 async fn a_refused_grpc_call_has_a_status_of_grpc() {
-    let unused = shoal_tests::origin::unused_address().await;
+    let unused = shoal_tests::ports::unused_address();
     let text = in_front_of(&format!("h2c://{unused}"), "").replace("/**", "/shop.Cart/**");
     let gateway = Gateway::start(&text).await;
     let mut caller = H2Caller::connect(gateway.main()).await;

@@ -10,7 +10,7 @@ use shoal_tests::{
     h2::{self, Frame, Framed, block},
     http2::{self, H2Caller},
     in_front_of,
-    origin::listen,
+    ports::listen,
     request,
     wait::within,
 };

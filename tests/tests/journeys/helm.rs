@@ -7,7 +7,7 @@ use shoal_tests::{
     kubernetes::KubernetesCluster,
     peers::{printed, shoal_program},
     request,
-    wait::within,
+    wait::until,
 };
 use std::{
     collections::{BTreeMap, HashMap},
@@ -206,13 +206,8 @@ impl Callers {
 
     /// Waits for so many more answers.
     async fn go_on(&self, more: u64) {
-        let until = self.answered.load(Relaxed) + more;
-        within("answers", async {
-            while self.answered.load(Relaxed) < until {
-                sleep(LOOK).await;
-            }
-        })
-        .await;
+        let wanted = self.answered.load(Relaxed) + more;
+        until("answers", || self.answered.load(Relaxed) >= wanted).await;
     }
 
     async fn end(self) -> Vec<String> {

@@ -8,7 +8,7 @@ use shoal_tests::{
     key_vault::KeyVault,
     peers::{printed, run, shoal},
     processes::{ProcessNode, Release},
-    wait::{until, within},
+    wait::{eventually, until},
 };
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -18,7 +18,7 @@ fn showing(vault: &KeyVault, name: &str) -> String {
 }
 
 async fn until_shows(node: &ProcessNode, name: &str, value: &str) {
-    within(value, async { while get(node.main(), &format!("/{name}")).await.fields.get("x-secret") != Some(value) {} }).await;
+    eventually(value, async || get(node.main(), &format!("/{name}")).await.fields.get("x-secret") == Some(value)).await;
 }
 
 async fn started(release: &Release, folder: &Path, number: u8, rest: &str) -> ProcessNode {
@@ -60,7 +60,7 @@ async fn a_rotated_secret_is_used_without_a_reload_and_a_node_starts_while_the_v
     assert_eq!(vault.metadata_service.count(), tokens, "a token serves for as long as it lasts");
 
     vault.set("db.disabled", "");
-    within("the metric", async { while metric(&node, "shoal_key_vault_failing").await.as_deref() != Some("1") {} }).await;
+    eventually("the metric", async || metric(&node, "shoal_key_vault_failing").await.as_deref() == Some("1")).await;
     until("the vault's reason", || node.logged().contains("keeps its last value: the vault answers with status 403: SecretDisabled")).await;
     until_shows(&node, "db", "second-value").await;
 

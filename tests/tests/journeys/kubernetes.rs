@@ -6,7 +6,7 @@ use shoal_tests::{
     cluster::{Cluster, together},
     gateway, get, in_front_of,
     kubernetes::{KubernetesCluster, pod_network},
-    wait::{until, within},
+    wait::{eventually, eventually_some, until, within},
 };
 use std::{
     net::SocketAddr,
@@ -87,14 +87,9 @@ async fn state(gateway: &Gateway) -> Value {
 }
 
 async fn becomes(gateway: &Gateway, wanted: &str) -> Value {
-    within(wanted, async {
-        loop {
-            let state = state(gateway).await;
-            if state["state"] == wanted {
-                return state;
-            }
-            tokio::task::yield_now().await;
-        }
+    eventually_some(wanted, async || {
+        let state = state(gateway).await;
+        (state["state"] == wanted).then_some(state)
     })
     .await
 }
@@ -102,12 +97,7 @@ async fn becomes(gateway: &Gateway, wanted: &str) -> Value {
 /// Waits until a request reaches the origin.
 async fn takes_part(origin: &Origin) {
     let before = origin.count();
-    within("a request at the pod", async {
-        while origin.count() == before {
-            tokio::task::yield_now().await
-        }
-    })
-    .await;
+    until("a request at the pod", || origin.count() != before).await;
 }
 
 /// Waits until 50 requests in a row reach other origins.
@@ -178,7 +168,7 @@ async fn no_request_fails_while_pods_come_and_go_and_the_api_server_is_away() {
     }
     cluster.send("PUT", &path, &orders(&[])).await;
     assert_eq!(becomes(&gateway, "empty").await["why"], "no pod of the Service is ready");
-    within("503", async { while get(address, "/").await.status != 503 {} }).await;
+    eventually("503", async || get(address, "/").await.status == 503).await;
     get(address, "/").await.refuses(503, "E5034");
 }
 
@@ -191,7 +181,7 @@ async fn a_service_that_is_missing_or_forbidden_has_no_endpoints_and_says_why() 
     assert_eq!(becomes(&gateway, "empty").await["why"], "there is no such Service");
     create_service(&cluster, "users").await;
     cluster.send("POST", SLICES, &slice("users", "users-1", origin.address.port(), &[1])).await;
-    within("the new Service", async { while get(gateway.main(), "/").await.status != 200 {} }).await;
+    eventually("the new Service", async || get(gateway.main(), "/").await.status == 200).await;
 
     let stranger = start(&cluster, &cluster.token_file("shop", "stranger").await, "orders").await;
     get(stranger.main(), "/").await.refuses(503, "E5034");
@@ -227,7 +217,7 @@ async fn a_service_whose_port_changes_is_followed_with_or_without_the_right_to_w
     let reload = async |port: u16| {
         reader.reload(&text(&cluster, &token, "orders").replace("shop:80", &format!("shop:{port}"))).await.expect("it is sound")
     };
-    let serves = async |gateway: &Gateway| within("200", async { while get(gateway.main(), "/").await.status != 200 {} }).await;
+    let serves = async |gateway: &Gateway| eventually("200", async || get(gateway.main(), "/").await.status == 200).await;
     serves(&watcher).await;
 
     // The Service changes before the file.
@@ -280,10 +270,9 @@ async fn pods_are_listed_again_after_the_api_server_was_away() {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
         until("the watch", || api.requests().iter().any(|request| request.target.contains("resourceVersion=1000"))).await;
         pod.send_replace(new.address.port());
-        within("a request at the new pod", async {
-            while new.count() == 0 {
-                assert_eq!(get(gateway.main(), "/").await.status, 200);
-            }
+        eventually("a request at the new pod", async || {
+            assert_eq!(get(gateway.main(), "/").await.status, 200);
+            new.count() != 0
         })
         .await;
     }

@@ -1,6 +1,6 @@
 //! Rate limits on one node, and what refused callers are told.
 
-use shoal_tests::{Answer, Caller, Gateway, Origin, ask, get, http2, http2::H2Caller, in_front_of, request};
+use shoal_tests::{Answer, Caller, Gateway, Origin, ask, get, http2, http2::H2Caller, in_front_of, request, wait::eventually};
 
 async fn limited(keys: &str) -> (Gateway, Origin) {
     let origin = Origin::ok().await;
@@ -66,7 +66,7 @@ async fn what_was_used_up_comes_back() {
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(caller.get("/").await.status, 200);
     assert_eq!(caller.get("/").await.status, 429);
-    shoal_tests::wait::within("a token", async { while caller.get("/").await.status != 200 {} }).await;
+    eventually("a token", async || caller.get("/").await.status == 200).await;
 }
 
 #[tokio::test]

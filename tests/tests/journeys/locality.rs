@@ -4,8 +4,8 @@
 use serde_json::Value;
 use shoal_tests::{
     Caller, Gateway, Origin, ask, get,
-    origin::unused_address,
-    wait::{PATIENCE, within},
+    ports::unused_address,
+    wait::{PATIENCE, look_for, until},
 };
 use std::{
     sync::{
@@ -78,14 +78,12 @@ fn shares(service: &Value) -> String {
 }
 
 async fn until_shares(gateway: &Gateway, expected: &str) {
-    let began = Instant::now();
-    loop {
-        let service = shown(gateway).await;
-        if shares(&service) == expected {
-            return;
-        }
-        assert!(began.elapsed() < PATIENCE, "never {expected}: {service}");
-    }
+    let mut service = Value::Null;
+    let found = look_for(PATIENCE, async || {
+        service = shown(gateway).await;
+        (shares(&service) == expected).then_some(())
+    });
+    assert!(found.await.is_some(), "never {expected}: {service}");
 }
 
 /// How many of thirty requests each of them gets, all of which are answered.
@@ -178,7 +176,7 @@ async fn when_too_many_are_not_well_health_is_ignored_until_they_are() {
 #[tokio::test]
 async fn a_near_endpoint_that_is_gone_costs_no_request_before_the_first_probe() {
     let far = Probed::new().await;
-    let near = format!("{{ url = \"http://{}\", zone = \"a\" }}", unused_address().await);
+    let near = format!("{{ url = \"http://{}\", zone = \"a\" }}", unused_address());
     let gateway = Gateway::start(&service(&[near, far.at("region = \"east\"")], "")).await;
     for _ in 0..30 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
@@ -207,19 +205,9 @@ async fn connections_are_warm_where_requests_may_go_and_nowhere_else() {
     let places = [asked.at("priority = 0"), fallback.at("priority = 1"), weightless.at("weight = 0"), withdrawn.at("drain = true")];
     let gateway = Gateway::start(&service(&places, "pool = { warm = 2, idle = \"1s\" }")).await;
     let open = || endpoints.each_ref().map(|endpoint| endpoint.origin.open());
-    within("warm connections", async {
-        while open() != [2, 2, 0, 0] {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    until("warm connections", || open() == [2, 2, 0, 0]).await;
     // What is idle for too long is closed, and replaced.
-    within("other connections", async {
-        while asked.origin.connections() < 6 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    until("other connections", || asked.origin.connections() >= 6).await;
     assert_eq!(open()[2..], [0, 0]);
     drop(gateway);
 }

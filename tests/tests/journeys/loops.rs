@@ -1,11 +1,11 @@
 //! Requests that come back to the gateway are refused instead of looping.
 
-use shoal_tests::{Gateway, Origin, ask, get, in_front_of, origin::unused_address, request};
+use shoal_tests::{Gateway, Origin, ask, get, in_front_of, ports::unused_address, request};
 
 #[tokio::test]
 async fn a_request_that_comes_back_to_its_route_is_refused() {
     for more in ["", "request = { path = \"/deeper/x\" }", "retry = { max = 3 }"] {
-        let here = unused_address().await;
+        let here = unused_address();
         let text = format!("[listen.main]\nbind = \"{here}\"\n{}", in_front_of(&format!("http://{here}"), more));
         let _gateway = Gateway::start(&text).await;
         let answer = get(here, "/a").await;
@@ -17,7 +17,7 @@ async fn a_request_that_comes_back_to_its_route_is_refused() {
 
 #[tokio::test]
 async fn a_request_may_pass_the_node_again_by_another_route_or_listener() {
-    let (here, side) = (unused_address().await, unused_address().await);
+    let (here, side) = (unused_address(), unused_address());
     let origin = Origin::ok().await;
     let service = |name: &str, url: &str| format!("[service.{name}]\nendpoints = [\"{url}\"]\n");
     let text = format!("[listen.main]\nbind = \"{here}\"\n[listen.side]\nbind = \"{side}\"\n")

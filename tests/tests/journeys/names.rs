@@ -1,6 +1,6 @@
 //! Endpoints with DNS names: which servers are asked, and that wrong or missing answers do not fail requests.
 
-use shoal_tests::{Gateway, NameServer, Origin, ask, dns::Says, get, in_front_of, origin::unused_address, request};
+use shoal_tests::{Gateway, NameServer, Origin, ask, dns::Says, get, in_front_of, ports::unused_address, request};
 
 const NAME: &str = "orders.test";
 
@@ -69,7 +69,7 @@ async fn a_server_that_is_down_leaves_it_to_the_next() {
     let origin = Origin::ok().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(30, &["127.0.0.1"]));
-    let servers = format!("[node]\ndns = [\"{}\", \"{}\"]\n\n", unused_address().await, names.address);
+    let servers = format!("[node]\ndns = [\"{}\", \"{}\"]\n\n", unused_address(), names.address);
     let gateway = Gateway::start(&named(&servers, &origin)).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
 }

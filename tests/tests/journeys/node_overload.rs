@@ -10,7 +10,7 @@ use shoal_tests::{
     http2::{self, H2Caller},
     machine::Machine,
     request,
-    wait::{until, within},
+    wait::{eventually, eventually_some, until},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::Notify;
@@ -56,14 +56,10 @@ async fn metric(gateway: &Gateway, series: &str) -> f64 {
 
 /// Repeats `step` until the node has this event.
 async fn event(gateway: &Gateway, what: &str, step: impl Fn()) -> Value {
-    within(what, async {
-        loop {
-            step();
-            let page = admin(gateway, "/v1/events?kind=node").await.json();
-            if let Some(event) = page["items"].as_array().expect("a list").iter().find(|event| event["what"] == what) {
-                return event.clone();
-            }
-        }
+    eventually_some(what, async || {
+        step();
+        let page = admin(gateway, "/v1/events?kind=node").await.json();
+        page["items"].as_array().expect("a list").iter().find(|event| event["what"] == what).cloned()
     })
     .await
 }
@@ -250,11 +246,6 @@ async fn workers_that_are_behind_refuse_only_while_the_file_says_so() {
     let (machine, gateway) = Machine::start(&file("", "")).await;
     gateway.reload(&file("overload = true", "")).await.expect("it is valid");
     // For the node, every wait takes a tenth of a second longer than it should.
-    let until_served = async |expected: &[&str]| {
-        while served(&gateway).await != expected {
-            tokio::task::yield_now().await;
-        }
-    };
     let delaying = async {
         loop {
             machine.skip(Duration::from_millis(100));
@@ -264,9 +255,9 @@ async fn workers_that_are_behind_refuse_only_while_the_file_says_so() {
     let checking = async {
         let began = event(&gateway, "overloaded", || ()).await;
         assert!(began["text"].as_str().is_some_and(|text| text.contains("its workers are")), "{began}");
-        within("refusals", until_served(&["critical"])).await;
+        eventually("refusals", async || served(&gateway).await == ["critical"]).await;
         gateway.reload(&file("overload = false", "")).await.expect("it is valid");
-        within("no refusals", until_served(&IMPORTANCES)).await;
+        eventually("no refusals", async || served(&gateway).await == IMPORTANCES).await;
     };
     tokio::select! {
         () = checking => {}

@@ -8,7 +8,7 @@ use shoal_tests::{
     cluster::{Cluster, Node, together},
     http2::{self, H2Caller},
     peers,
-    wait::within,
+    wait::{eventually, eventually_some},
 };
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, task::JoinSet};
@@ -83,13 +83,10 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
     assert_eq!((&shown["mode"], &shown["overloaded"]), (&json!("enforce"), &json!(true)), "{shown:#}");
 
     let mut served = 0;
-    let refused = within("a refusal", async {
-        loop {
-            match checkout(&b, "Background").await {
-                answer if answer.status == 200 => served += 1,
-                answer => break answer,
-            }
-        }
+    let refused = eventually_some("a refusal", async || {
+        let answer = checkout(&b, "Background").await;
+        served += usize::from(answer.status == 200);
+        (answer.status != 200).then_some(answer)
     })
     .await;
     refused.refuses(503, "E5039");
@@ -102,15 +99,15 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
     b.until_metric(r#"shoal_overload_refusals_total{service="shop",importance="background",mode="enforce"}"#, |count| count == 1.0).await;
 
     let explained = ["explain", "GET", "http://shop.example/browse", "-H", "X-Importance: background"];
-    within("an explained refusal", async {
-        while command(&b, &explained).await.is_some_and(|told| !told.contains("service shop is overloaded")) {}
+    eventually("an explained refusal", async || {
+        command(&b, &explained).await.is_none_or(|told| told.contains("service shop is overloaded"))
     })
     .await;
 
     let mut connection = H2Caller::connect(b.main()).await;
     let call = || http2::request(Method::POST, "/browse").header("content-type", "application/grpc").header("x-importance", "low");
-    within("a refused call", async {
-        while connection.send(call().body(http2::nothing()).expect("a request")).await.header("grpc-status") != Some("14") {}
+    eventually("a refused call", async || {
+        connection.send(call().body(http2::nothing()).expect("a request")).await.header("grpc-status") == Some("14")
     })
     .await;
 
@@ -131,7 +128,7 @@ async fn without_the_line_operators_are_told_which_one_would_help() {
     let node = seat.start().await;
     // All that follows is the work of the actor after a restart. A drill is refused until it runs.
     let kill = json!({ "actor": "overload", "do": "kill" });
-    within("the drill", async { while node.post("/v1/drills", kill.clone()).await.status != 202 {} }).await;
+    eventually("the drill", async || node.post("/v1/drills", kill.clone()).await.status == 202).await;
     // Calm times: one caller, for seven seconds.
     let calm = crowd(node.main(), 1);
     node.until_metric(r#"shoal_service_responses_total{service="shop",class="2xx"}"#, |count| count >= 140.0).await;
@@ -168,5 +165,5 @@ async fn an_overloaded_service_refuses_fetches_and_neither_hits_nor_what_may_be_
         assert_eq!((fresh.status, stale.status), (200, 200));
         expired.status == 503 && stale.fields.get("cache-status").is_some_and(|status| status.ends_with("detail=stale"))
     };
-    within("a refusal", async { while !is_refused().await {} }).await;
+    eventually("a refusal", is_refused).await;
 }

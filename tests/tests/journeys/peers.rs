@@ -5,8 +5,8 @@ use shoal_tests::{
     certificates::Authority,
     gateway::whole,
     in_front_of,
-    origin::unused_address,
     peers::{printed, run, start},
+    ports::unused_address,
     request,
     wait::until,
 };
@@ -126,7 +126,7 @@ const EACH: usize = 64;
 /// nginx ends an HTTP/2 connection after `keepalive_requests`, by a GOAWAY that leaves the streams before it alone.
 #[tokio::test]
 async fn no_request_fails_where_nginx_ends_its_http_2_connections_all_the_time() {
-    let (folder, address) = (tempfile::tempdir().expect("a folder"), unused_address().await);
+    let (folder, address) = (tempfile::tempdir().expect("a folder"), unused_address());
     let path = folder.path().display();
     let temporary: String =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].iter().map(|kind| format!("{kind}_temp_path {path}/{kind};\n")).collect();

@@ -4,8 +4,8 @@ use shoal_tests::{
     Caller, Gateway, Origin, ask,
     certificates::Authority,
     in_front_of, listener,
-    origin::{listen, unused_address},
     peers::start,
+    ports::{listen, unused_address},
     request,
     wait::{until, within},
 };
@@ -57,7 +57,7 @@ async fn a_probe_names_no_caller() {
 
 #[tokio::test]
 async fn nginx_learns_the_address_and_port_of_each_caller() {
-    let (folder, address) = (tempfile::tempdir().expect("a folder"), unused_address().await);
+    let (folder, address) = (tempfile::tempdir().expect("a folder"), unused_address());
     let (path, file) = (folder.path().display().to_string(), folder.path().join("nginx.conf"));
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {path}/{kind};")).concat();
     let server = format!("server {{ listen {address} proxy_protocol; return 200 \"$proxy_protocol_addr $proxy_protocol_port\"; }}");

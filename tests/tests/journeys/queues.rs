@@ -9,7 +9,7 @@ use shoal_tests::{
     cluster::{Cluster, together},
     gateway, request,
     tokens::{Issuer, SigningKey},
-    wait::{until, within},
+    wait::{eventually_some, until},
 };
 use std::{
     net::SocketAddr,
@@ -52,14 +52,9 @@ async fn admin(gateway: &Gateway, line: &str, body: Value) -> Answer {
 
 /// Returns the report of the queue.
 async fn until_counts(gateway: &Gateway, waiting: u64, dead: u64) -> Value {
-    within("the queue has these counts", async {
-        loop {
-            let report = admin(gateway, "GET /v1/cluster/queues", json!({})).await.json()["items"][0].take();
-            if report["waiting"] == waiting && report["dead"] == dead && report["state"] != "unavailable" {
-                return report;
-            }
-            tokio::task::yield_now().await;
-        }
+    eventually_some("the queue has these counts", async || {
+        let report = admin(gateway, "GET /v1/cluster/queues", json!({})).await.json()["items"][0].take();
+        (report["waiting"] == waiting && report["dead"] == dead && report["state"] != "unavailable").then_some(report)
     })
     .await
 }

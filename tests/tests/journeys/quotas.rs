@@ -7,7 +7,7 @@ use shoal_tests::{
     Gateway, Origin,
     cluster::{Cluster, Node, Seat, together},
     get, in_front_of,
-    wait::within,
+    wait::eventually,
 };
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ async fn a_quota_is_one_for_all_nodes_until_an_operator_gives_a_key_a_new_start(
         }
     }
     for node in &nodes {
-        within("word that nothing is left", async { while get(node.main(), "/").await.status != 429 {} }).await;
+        eventually("word that nothing is left", async || get(node.main(), "/").await.status == 429).await;
     }
     assert_eq!(origin.count(), 4);
 

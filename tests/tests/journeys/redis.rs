@@ -6,14 +6,14 @@ use shoal_tests::{
     certificates::Authority,
     gateway::read,
     get, in_front_of,
-    origin::unused_address,
     peers::{Peer, start},
-    wait::within,
+    ports::unused_address,
+    wait::{eventually, within},
 };
 use std::{
     net::SocketAddr,
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -29,7 +29,7 @@ async fn redis_with(address: SocketAddr, more: &[&str]) -> Option<Peer> {
     let port = address.port().to_string();
     let arguments = ["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no", "--daemonize", "no"];
     let peer = start("redis-server", &[&arguments, more].concat()).await?;
-    within("a Redis that answers", async { while tokio::net::TcpStream::connect(address).await.is_err() {} }).await;
+    eventually("a Redis that answers", async || tokio::net::TcpStream::connect(address).await.is_ok()).await;
     Some(peer)
 }
 
@@ -49,12 +49,12 @@ async fn until_store(gateway: &Gateway, answers: bool) {
     let line = format!("shoal_ratelimit_store_answers {}", u8::from(answers));
     let question = format!("GET /metrics HTTP/1.1\r\nhost: {}\r\n\r\n", gateway.admin());
     let says = async || ask(gateway.admin(), question.clone()).await.text().lines().any(|found| found == line);
-    within(&line, async { while !says().await {} }).await;
+    eventually(&line, async || says().await).await;
 }
 
 #[tokio::test]
 async fn nodes_without_a_cluster_share_a_limit_to_the_token() {
-    let (origin, store) = (Origin::ok().await, unused_address().await);
+    let (origin, store) = (Origin::ok().await, unused_address());
     let Some(_redis) = redis(store).await else { return };
     let limit = "rate = \"5/h\"\nburst = 5";
     let nodes = [counted(&origin, store, limit, "1s").await, counted(&origin, store, limit, "1s").await];
@@ -83,11 +83,11 @@ async fn tell(store: SocketAddr, command: &str) -> String {
 
 #[tokio::test]
 async fn a_redis_cluster_counts_wherever_it_is_asked_and_another_server_takes_the_place_of_one_that_is_gone() {
-    let (origin, gone, folder) = (Origin::ok().await, unused_address().await, tempfile::tempdir().expect("a folder"));
-    let stores = [unused_address().await, unused_address().await];
+    let (origin, gone, folder) = (Origin::ok().await, unused_address(), tempfile::tempdir().expect("a folder"));
+    let stores = [unused_address(), unused_address()];
     let mut peers = Vec::new();
     for store in stores {
-        let (file, bus) = (folder.path().join(format!("{}.conf", store.port())), unused_address().await.port().to_string());
+        let (file, bus) = (folder.path().join(format!("{}.conf", store.port())), unused_address().port().to_string());
         let file = file.to_str().expect("it is text");
         let arguments = ["--cluster-enabled", "yes", "--cluster-config-file", file, "--cluster-port", &bus];
         let Some(peer) = redis_with(store, &arguments).await else { return };
@@ -96,7 +96,7 @@ async fn a_redis_cluster_counts_wherever_it_is_asked_and_another_server_takes_th
     // The second one has all keys, and the first knows that.
     assert!(tell(stores[1], "CLUSTER ADDSLOTSRANGE 0 16383").await.starts_with("+OK"));
     assert!(tell(stores[0], &format!("CLUSTER MEET 127.0.0.1 {} {}", stores[1].port(), peers[1].1)).await.starts_with("+OK"));
-    within("a cluster", async { while !tell(stores[0], "GET x").await.starts_with("-MOVED") {} }).await;
+    eventually("a cluster", async || tell(stores[0], "GET x").await.starts_with("-MOVED")).await;
 
     let text = counting(&origin, stores[0], "rate = \"5/h\"\nburst = 5", "1s");
     let several = text.replace(&format!("address = \"{}\"", stores[0]), &format!("address = [\"{gone}\", \"{}\"]", stores[0]));
@@ -112,7 +112,7 @@ async fn a_redis_cluster_counts_wherever_it_is_asked_and_another_server_takes_th
 
 #[tokio::test]
 async fn a_redis_that_asks_for_a_certificate_counts_for_nodes_that_have_one() {
-    let (origin, store, authority) = (Origin::ok().await, unused_address().await, Authority::new());
+    let (origin, store, authority) = (Origin::ok().await, unused_address(), Authority::new());
     let (server, client) = (authority.issue("redis", &["127.0.0.1"]), authority.issue("gateway", &["gateway"]));
     let [ca, cert, key] = [authority.file(), server.cert, server.key].map(|file| file.to_str().expect("it is text").to_string());
     let port = store.port().to_string();
@@ -136,7 +136,7 @@ async fn a_redis_that_asks_for_a_certificate_counts_for_nodes_that_have_one() {
 
 #[tokio::test]
 async fn a_store_that_comes_with_a_reload_is_shared_as_well() {
-    let (origin, store) = (Origin::ok().await, unused_address().await);
+    let (origin, store) = (Origin::ok().await, unused_address());
     let Some(_redis) = redis(store).await else { return };
     let text = counting(&origin, store, "rate = \"5/h\"\nburst = 5", "1s");
     let late = Gateway::start(&format!("{}{ADMIN}", in_front_of(&origin.url(), ""))).await;
@@ -161,7 +161,7 @@ async fn a_store_that_comes_with_a_reload_is_shared_as_well() {
 
 #[tokio::test]
 async fn a_node_goes_on_from_what_the_store_said_last_when_it_falls_silent() {
-    let (origin, store) = (Origin::ok().await, unused_address().await);
+    let (origin, store) = (Origin::ok().await, unused_address());
     let Some(server) = redis(store).await else { return };
     let limit = "rate = \"1/h\"\nburst = 2";
     let nodes = [counted(&origin, store, limit, "1s").await, counted(&origin, store, limit, "1s").await];
@@ -181,7 +181,7 @@ async fn a_node_goes_on_from_what_the_store_said_last_when_it_falls_silent() {
 
 #[tokio::test]
 async fn a_request_refused_by_the_node_takes_nothing_from_the_store() {
-    let (origin, store) = (Origin::ok().await, unused_address().await);
+    let (origin, store) = (Origin::ok().await, unused_address());
     let Some(_redis) = redis(store).await else { return };
     let limits = "[limit.whole]\nrate = \"1/h\"\nburst = 90\nkey = \"host\"\nbackend = \"redis\"\n";
     let text = format!("{}\n{limits}{ADMIN}", in_front_of(&origin.url(), "limit = [\"whole\", \"1/h burst 2 per client_ip\"]"));
@@ -200,7 +200,7 @@ async fn a_request_refused_by_the_node_takes_nothing_from_the_store() {
 
 #[tokio::test]
 async fn a_node_without_its_store_refuses_what_is_too_much() {
-    let (origin, store) = (Origin::ok().await, unused_address().await);
+    let (origin, store) = (Origin::ok().await, unused_address());
     let gateway = counted(&origin, store, "rate = \"1/h\"\nburst = 2", "1s").await;
     for expected in [200, 200, 429, 429, 429, 429] {
         assert_eq!(get(gateway.main(), "/").await.status, expected);
@@ -209,7 +209,7 @@ async fn a_node_without_its_store_refuses_what_is_too_much() {
 
 #[tokio::test]
 async fn a_request_refused_by_the_store_takes_nothing_from_the_node() {
-    let (origin, store) = (Origin::ok().await, unused_address().await);
+    let (origin, store) = (Origin::ok().await, unused_address());
     let Some(_redis) = redis(store).await else { return };
     let limit = "[limit.few]\nrate = \"1/h\"\nbackend = \"redis\"\n[limit.all]\nrate = \"3/h\"\nburst = 3\n";
     let text =
@@ -227,21 +227,23 @@ async fn a_request_refused_by_the_store_takes_nothing_from_the_node() {
 
 #[tokio::test]
 async fn a_store_that_dies_hangs_or_babbles_costs_no_request_and_a_moment_at_most() {
-    let (origin, store) = (Origin::ok().await, unused_address().await);
+    let (origin, store) = (Origin::ok().await, unused_address());
     let Some(redis_server) = redis(store).await else { return };
     let gateway = counted(&origin, store, "rate = \"1000/s\"\nburst = 1000", "5ms").await;
     until_store(&gateway, true).await;
 
+    tell(store, "CONFIG RESETSTAT").await;
     redis_server.signal("STOP").await;
-    let began = Instant::now();
     for _ in 0..100 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
     }
-    // Five requests wait for the missing answer, and then none.
-    assert!(began.elapsed() < Duration::from_secs(2), "a hundred requests took {:?}", began.elapsed());
     until_store(&gateway, false).await;
     redis_server.signal("CONT").await;
     until_store(&gateway, true).await;
+    // Five requests wait for the missing answer, and then none. The node's probes run the script, too.
+    let counts = tell(store, "INFO commandstats").await;
+    let asked = counts.lines().find_map(|line| line.strip_prefix("cmdstat_evalsha:calls=")?.split(',').next()?.parse::<u32>().ok());
+    assert!(asked.is_some_and(|asked| asked < 20), "{counts}");
 
     redis_server.end().await;
     until_store(&gateway, false).await;
@@ -269,8 +271,8 @@ async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_fo
     let (origin, authority) = (Origin::ok().await, Authority::new());
     let text = |file: &std::path::Path| file.to_str().expect("it is text").to_string();
     let (ca, files) = (text(&authority.file()), authority.issue("redis", &["localhost"]));
-    let (store, port) = (unused_address().await, unused_address().await.port().to_string());
-    let (state, bus) = (text(&authority.folder().join("nodes.conf")), unused_address().await.port().to_string());
+    let (store, port) = (unused_address(), unused_address().port().to_string());
+    let (state, bus) = (text(&authority.folder().join("nodes.conf")), unused_address().port().to_string());
     let (cert, key) = (text(&files.cert), text(&files.key));
     // The plain port is for this test.
     let tls =
@@ -278,7 +280,7 @@ async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_fo
     let cluster = ["--cluster-enabled", "yes", "--cluster-config-file", &state, "--cluster-port", &bus];
     let Some(_shard) = redis_with(store, &[&tls[..], &cluster].concat()).await else { return };
     assert!(tell(store, "CLUSTER ADDSLOTSRANGE 0 16383").await.starts_with("+OK"));
-    within("a cluster", async { while !tell(store, "CLUSTER INFO").await.contains("cluster_state:ok") {} }).await;
+    eventually("a cluster", async || tell(store, "CLUSTER INFO").await.contains("cluster_state:ok")).await;
 
     // The node in `address` has no keys. It counts its connections.
     let (entry, acceptor) = (TcpListener::bind("127.0.0.1:0").await.expect("a port"), authority.acceptor(&files, &[]));
@@ -328,7 +330,7 @@ async fn metadata_service() -> (Origin, String) {
 
 #[tokio::test]
 async fn a_node_signs_in_as_the_object_id_of_its_token_and_again_with_each_new_one() {
-    let (origin, store, (_tokens, credentials)) = (Origin::ok().await, unused_address().await, metadata_service().await);
+    let (origin, store, (_tokens, credentials)) = (Origin::ok().await, unused_address(), metadata_service().await);
     let Some(_redis) = redis(store).await else { return };
     // The default user is for this test, and cannot count. The second token is refused.
     let user = format!("ACL SETUSER 1-2 on >{} >{} ~{{shoal}}:* +@all", entra_token(1), entra_token(3));
@@ -343,26 +345,24 @@ async fn a_node_signs_in_as_the_object_id_of_its_token_and_again_with_each_new_o
     };
     let first = connection().await;
     let has_sent = async |part: &str| {
-        while !tell(store, "INFO commandstats").await.lines().any(|line| line.starts_with("cmdstat_auth:") && line.contains(part)) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        tell(store, "INFO commandstats").await.lines().any(|line| line.starts_with("cmdstat_auth:") && line.contains(part))
     };
-    within("the second token", has_sent("failed_calls=1")).await;
+    eventually("the second token", async || has_sent("failed_calls=1").await).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
     assert!(tell(store, "KEYS {shoal}:few:*").await.starts_with("*1"), "a refused token leaves the connection in use");
-    within("the third token", has_sent(":calls=3,")).await;
+    eventually("the third token", async || has_sent(":calls=3,").await).await;
     has_sent("failed_calls=1").await;
     assert_eq!(connection().await, first);
 }
 
 #[tokio::test]
 async fn a_node_whose_token_is_refused_counts_by_itself_until_its_user_has_access() {
-    let (origin, store, (_tokens, credentials)) = (Origin::ok().await, unused_address().await, metadata_service().await);
+    let (origin, store, (_tokens, credentials)) = (Origin::ok().await, unused_address(), metadata_service().await);
     let Some(_redis) = redis(store).await else { return };
     let text =
         counting(&origin, store, "rate = \"5/h\"\nburst = 5", "1s").replace("[redis]", &format!("{credentials}\nuser = \"gateway\""));
     let gateway = Gateway::start(&text).await;
-    within("a refusal", async { while !tell(store, "ACL LOG").await.contains("gateway") {} }).await;
+    eventually("a refusal", async || tell(store, "ACL LOG").await.contains("gateway")).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
     until_store(&gateway, false).await;
     let passwords = [1, 2, 3].map(|number| format!(">{}", entra_token(number))).join(" ");

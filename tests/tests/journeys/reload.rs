@@ -1,7 +1,12 @@
 //! A reload affects only what has changed.
 
 use super::websocket;
-use shoal_tests::{Caller, Gateway, Origin, gateway::whole, get, h2, in_front_of, wait::until};
+use shoal_tests::{
+    Caller, Gateway, Origin,
+    gateway::whole,
+    get, h2, in_front_of,
+    wait::{eventually, until},
+};
 use std::{
     path::Path,
     sync::{
@@ -141,7 +146,7 @@ async fn a_new_listener_answers_and_a_removed_one_leaves() {
     gateway.reload(&(main.to_string() + &answering("three"))).await.expect("a good text");
     assert_eq!(caller.end().await, b"", "an idle connection of the removed one ends");
     // Its port is free again once whatever was in the backlog is served.
-    shoal_tests::wait::within("the port to be closed", async { while Caller::try_connect(beside).await.is_some() {} }).await;
+    eventually("the port to be closed", async || Caller::try_connect(beside).await.is_none()).await;
     assert_eq!(get(gateway.main(), "/page").await.text(), "three");
 }
 
@@ -173,7 +178,7 @@ async fn a_request_on_a_removed_listener_is_answered() {
 
 #[tokio::test]
 async fn a_listener_may_get_another_name() {
-    let free = shoal_tests::origin::unused_address().await;
+    let free = shoal_tests::ports::unused_address();
     let text = |name: &str, body: &str| format!("[listen.{name}]\nbind = \"{free}\"\n{}", answering(body));
     let gateway = Gateway::start(&text("main", "one")).await;
     assert_eq!(get(free, "/page").await.text(), "one");
@@ -194,7 +199,7 @@ async fn an_address_in_use_leaves_everything_as_it_was() {
 
 #[tokio::test]
 async fn a_node_that_is_in_its_own_way_says_so() {
-    let free = shoal_tests::origin::unused_address().await;
+    let free = shoal_tests::ports::unused_address();
     let text = |address: &str| format!("[listen.main]\nbind = \"{address}\"\ntls = \"none\"\n{}", answering("one"));
     let gateway = Gateway::start(&text(&free.to_string())).await;
     let error = gateway.reload(&text(&format!("0.0.0.0:{}", free.port()))).await.expect_err("the address includes the one before");
@@ -382,8 +387,7 @@ async fn a_renewed_certificate_is_noticed_by_itself() {
     std::fs::copy(&renewed.cert, &files.cert).expect("a copy");
     std::fs::copy(&renewed.key, &files.key).expect("a copy");
     let address = watched.gateway.main();
-    shoal_tests::wait::within("the new certificate", async { while successor.try_call(address, "shop.test", None).await.is_err() {} })
-        .await;
+    eventually("the new certificate", async || successor.try_call(address, "shop.test", None).await.is_ok()).await;
 }
 
 #[tokio::test]

@@ -4,9 +4,8 @@ use serde_json::json;
 use shoal_tests::{
     Origin,
     cluster::{Cluster, Node, together},
-    get,
-    origin::unused_address,
-    peers,
+    get, peers,
+    ports::unused_address,
 };
 
 /// Runs `shoal requests` at a node. `None` if `shoal` was not built.
@@ -21,7 +20,7 @@ async fn requests(node: &Node, arguments: &[&str]) -> Option<(bool, String)> {
 
 #[tokio::test]
 async fn the_id_in_an_error_leads_to_the_whole_story_at_any_of_five_nodes() {
-    let (good, mut bad) = (Origin::ok().await, unused_address().await);
+    let (good, mut bad) = (Origin::ok().await, unused_address());
     // On 127.0.0.1, one of the five nodes may get the port that was free.
     bad.set_ip([127, 0, 0, 9].into());
     let rest = format!(

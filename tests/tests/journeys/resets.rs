@@ -5,7 +5,7 @@ use shoal_tests::{
     Origin,
     cluster::{Cluster, Node, Seat, together},
     get, in_front_of,
-    wait::within,
+    wait::{eventually, until},
 };
 use std::{
     sync::{
@@ -32,7 +32,7 @@ async fn reset(node: &Node) {
 
 async fn until_refused(nodes: &[Node]) {
     for node in nodes {
-        within("a refusal", async { while get(node.main(), "/").await.status != 429 {} }).await;
+        eventually("a refusal", async || get(node.main(), "/").await.status == 429).await;
     }
 }
 
@@ -102,14 +102,9 @@ async fn a_caller_that_goes_on_asking_is_admitted_again_by_all_nodes_after_each_
             }
             let before = caller.admitted();
             reset(&nodes[round % 3]).await;
-            within(&format!("{limit}: what the reset gives"), async {
-                loop {
-                    let more: Vec<usize> = caller.admitted().iter().zip(before).map(|(now, before)| now - before).collect();
-                    if more.iter().all(|more| *more > 0) && more.iter().sum::<usize>() >= 55 {
-                        return;
-                    }
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
+            until(&format!("{limit}: what the reset gives"), || {
+                let more: Vec<usize> = caller.admitted().iter().zip(before).map(|(now, before)| now - before).collect();
+                more.iter().all(|more| *more > 0) && more.iter().sum::<usize>() >= 55
             })
             .await;
         }

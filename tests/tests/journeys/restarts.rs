@@ -11,7 +11,7 @@ use shoal_tests::{
     cluster::{Cluster, Node, Seat, all_see_all, together},
     get,
     processes::{ProcessNode, Release},
-    wait::{until, within},
+    wait::{eventually, until, within},
 };
 use std::{
     path::Path,
@@ -40,12 +40,7 @@ async fn processes(release: &Release, folder: &Path, first: u8, names: &[&'stati
 }
 
 async fn until_page(node: &ProcessNode, path: &str, will_do: impl Fn(&Value) -> bool) {
-    within(&format!("{path} of {}", node.name), async {
-        while !will_do(&node.order(&format!("GET {path}"), "").await.json()) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    eventually(&format!("{path} of {}", node.name), async || will_do(&node.order(&format!("GET {path}"), "").await.json())).await;
 }
 
 /// How many of so many requests are served, sent to one node after the other.
@@ -104,13 +99,8 @@ async fn a_node_says_that_it_was_paused_and_that_its_last_run_ended_uncleanly() 
 
 /// Waits until the store of a running node has so many peers that satisfy `will_do`.
 async fn until_stored(seat: &Seat, count: usize, will_do: impl Fn(&KnownPeer) -> bool) {
-    within("stored peers", async {
-        let open = || NodeStore::open_shared(RealWorld::new().disk(), Some(seat.state_dir()));
-        while !open().is_ok_and(|store| store.peers().iter().filter(|peer| will_do(peer)).count() == count) {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    })
-    .await;
+    let open = || NodeStore::open_shared(RealWorld::new().disk(), Some(seat.state_dir()));
+    until("stored peers", || open().is_ok_and(|store| store.peers().iter().filter(|peer| will_do(peer)).count() == count)).await;
 }
 
 /// Starts `a` and `b` in one region and `c` in another, and waits until each has stored the others.

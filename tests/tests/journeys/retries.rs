@@ -1,10 +1,6 @@
 //! A request is retried only where that cannot do anything twice.
 
-use shoal_tests::{
-    Caller, Exchange, Gateway, Origin, ask, get,
-    origin::{BoxFuture, unused_address},
-    request,
-};
+use shoal_tests::{Caller, Exchange, Gateway, Origin, ask, get, origin::BoxFuture, ports::unused_address, request};
 use std::io;
 
 /// Closes the connection after reading the request, without a response.
@@ -26,7 +22,7 @@ fn two(first: &str, second: &str, keys: &str) -> String {
 
 #[tokio::test]
 async fn an_endpoint_that_refuses_connections_is_passed_over() {
-    let (unused, origin) = (unused_address().await, Origin::echo().await);
+    let (unused, origin) = (unused_address(), Origin::echo().await);
     let gateway = Gateway::start(&two(&format!("http://{unused}"), &origin.url(), "")).await;
     for _ in 0..6 {
         // Nothing was sent to the other one, so that any method may go on.
@@ -166,7 +162,7 @@ async fn retries_stay_within_their_budget() {
 
 #[tokio::test]
 async fn a_route_may_turn_retries_off() {
-    let (unused, origin) = (unused_address().await, Origin::ok().await);
+    let (unused, origin) = (unused_address(), Origin::ok().await);
     let text = two(&format!("http://{unused}"), &origin.url(), "") + "retry = { max = 0 }\n";
     let gateway = Gateway::start(&text).await;
     let mut statuses = vec![get(gateway.main(), "/").await.status, get(gateway.main(), "/").await.status];

@@ -45,7 +45,7 @@ async fn a_certificate_that_has_expired_is_not_shown() {
 #[tokio::test]
 async fn nothing_is_bound_by_a_node_that_does_not_start() {
     let taken = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let free = shoal_tests::origin::unused_address().await;
+    let free = shoal_tests::ports::unused_address();
     let text = format!("[listen.a]\nbind = \"{free}\"\n[listen.b]\nbind = \"{}\"\n", taken.local_addr().expect("an address"));
     refused(&text).await;
     assert!(tokio::net::TcpListener::bind(free).await.is_ok(), "the first address is free again");

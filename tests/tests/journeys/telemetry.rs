@@ -4,7 +4,7 @@ use shoal_tests::{
     Caller, Gateway, Origin, ask, get,
     h2::{self, Frame, Framed},
     in_front_of, listener, request,
-    wait::until_some,
+    wait::{eventually, eventually_some, until_some},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -347,14 +347,9 @@ async fn what_was_ended_or_refused_is_counted_by_its_reason() {
     flood.end().await;
 
     // A connection that a caller sees end lingers a little, in case the caller is still sending.
-    let after = shoal_tests::wait::within("five ends", async {
-        loop {
-            let after = numbers(&gateway).await;
-            if counted(&after) - counted(&before) >= 5.0 {
-                return after;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    let after = eventually_some("five ends", async || {
+        let after = numbers(&gateway).await;
+        (counted(&after) - counted(&before) >= 5.0).then_some(after)
     })
     .await;
     let reasons: Vec<&String> = after.keys().filter(|series| series.starts_with("shoal_connections_ended_total")).collect();
@@ -387,8 +382,8 @@ async fn a_log_that_cannot_be_written_stops_no_request() {
     for _ in 0..50 {
         assert_eq!(caller.get("/").await.status, 200);
     }
-    shoal_tests::wait::within("what was dropped to be counted", async {
-        while sum(&numbers(&gateway).await, "shoal_telemetry_dropped_total", &["access_log"]) < 50.0 {}
+    eventually("what was dropped to be counted", async || {
+        sum(&numbers(&gateway).await, "shoal_telemetry_dropped_total", &["access_log"]) >= 50.0
     })
     .await;
 }

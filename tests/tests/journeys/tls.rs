@@ -11,7 +11,7 @@ use shoal_tests::{
     get,
     http2::{self, H2Caller, H2Origin},
     in_front_of, listener,
-    origin::unused_address,
+    ports::unused_address,
     request,
     wait::until,
 };
@@ -243,7 +243,7 @@ async fn operators_see_why_an_endpoint_is_not_connected() {
         (misnamed.address, Authority::new().file(), "signed by another authority than the one of that name"),
         (expired.address, authority.file(), "expired on 2020-01-01"),
         (itself.address, authority.file(), "accepted only if `tls.ca` names that very certificate"),
-        (unused_address().await, authority.file(), "connection refused"),
+        (unused_address(), authority.file(), "connection refused"),
     ] {
         let text = format!(
             "[service.up]\nendpoints = [\"https://{address}\"]\ntls = {{ ca = {ca:?} }}\n\

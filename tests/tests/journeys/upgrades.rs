@@ -5,7 +5,7 @@ use shoal_tests::{
     Answer, Caller, Origin, ask,
     processes::{ProcessNode, Release, is_ready},
     request,
-    wait::within,
+    wait::{eventually, until},
 };
 use std::{
     net::SocketAddr,
@@ -112,20 +112,16 @@ async fn make(node: &ProcessNode, client: &str) -> (String, String) {
 
 async fn until_answered(nodes: &[ProcessNode], key: &str, status: u16) {
     for node in nodes {
-        within(&format!("{status} of {}", node.name), async { while call(node.main(), "/free", key).await.status != status {} }).await;
+        eventually(&format!("{status} of {}", node.name), async || call(node.main(), "/free", key).await.status == status).await;
     }
 }
 
 /// Waits until all nodes know what was used of the quota.
 async fn until_counted(nodes: &[ProcessNode], used: u64) {
     for node in nodes {
-        within(&format!("a quota of which {used} are used, on {}", node.name), async {
-            loop {
-                let page = node.order("GET /ratelimit/status?limit=monthly&key=acme", "").await.json();
-                if page["cluster"]["admitted"] == used && page["remaining"] == QUOTA - used {
-                    return;
-                }
-            }
+        eventually(&format!("a quota of which {used} are used, on {}", node.name), async || {
+            let page = node.order("GET /ratelimit/status?limit=monthly&key=acme", "").await.json();
+            page["cluster"]["admitted"] == used && page["remaining"] == QUOTA - used
         })
         .await;
     }
@@ -161,13 +157,8 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
     let looking = tokio::spawn(balancer.clone().look());
     let insisting = tokio::spawn(balancer.clone().insist(key.clone()));
     let sending: Vec<_> = (0..3).map(|_| tokio::spawn(balancer.clone().send(key.clone()))).collect();
-    within("a limit that is used up", async {
-        // Twice by each node. A request that comes while the nodes compare what they have counted may be refused early.
-        while balancer.refused_in_a_row.load(Relaxed) < 6 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    // Twice by each node. A request that comes while the nodes compare what they have counted may be refused early.
+    until("a limit that is used up", || balancer.refused_in_a_row.load(Relaxed) >= 6).await;
     let first = balancer.admitted.load(Relaxed);
     assert!((LIMIT * 8 / 10..=LIMIT * 12 / 10).contains(&first), "a limit of {LIMIT} has admitted {first}");
 

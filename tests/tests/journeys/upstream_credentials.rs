@@ -6,8 +6,9 @@ use shoal_tests::{
     certificates::Authority,
     gateway::{TOKEN, read, read_with},
     get, listener,
-    origin::{BoxFuture, unused_address},
-    wait::{until, within},
+    origin::BoxFuture,
+    ports::unused_address,
+    wait::{eventually, until},
 };
 use std::{
     collections::{BTreeSet, HashMap},
@@ -99,11 +100,10 @@ async fn a_token_is_renewed_without_a_refused_request() {
     .await;
     let gateway = Gateway::start(&with_credentials(&origin, &oauth(&tokens))).await;
     let mut seen = BTreeSet::new();
-    within("a second token", async {
-        while seen.len() < 2 {
-            assert_eq!(get(gateway.main(), "/").await.status, 200);
-            seen.extend(origin.requests().last().map(|request| authorization(request).to_string()));
-        }
+    eventually("a second token", async || {
+        assert_eq!(get(gateway.main(), "/").await.status, 200);
+        seen.extend(origin.requests().last().map(|request| authorization(request).to_string()));
+        seen.len() >= 2
     })
     .await;
     assert_eq!(tokens.count(), 2, "one fetch for each token");
@@ -235,10 +235,9 @@ async fn an_endpoint_that_refuses_the_token_has_it_renewed_once() {
     let gateway = Gateway::start(&with_credentials(&origin, &oauth(&tokens))).await;
     assert_eq!(get(gateway.main(), "/").await.status, 401);
     until("a second token", || tokens.count() == 2).await;
-    within("a request with it", async {
-        while origin.requests().last().is_none_or(|request| authorization(request) != "Bearer token-2") {
-            assert_eq!(get(gateway.main(), "/").await.status, 401);
-        }
+    eventually("a request with it", async || {
+        assert_eq!(get(gateway.main(), "/").await.status, 401);
+        !origin.requests().last().is_none_or(|request| authorization(request) != "Bearer token-2")
     })
     .await;
     assert_eq!(get(gateway.main(), "/").await.status, 401);
@@ -261,7 +260,7 @@ async fn a_reload_keeps_the_token_unless_its_settings_change() {
 
 /// Accepts one tunnel after the other, all to `server`, and records where they were to lead.
 async fn proxy(server: &Origin) -> (String, Arc<Mutex<Vec<String>>>) {
-    let listening = shoal_tests::origin::listen();
+    let listening = shoal_tests::ports::listen();
     let url = format!("http://me:secret@{}", listening.local_addr().expect("a bound listener has an address"));
     let (asked, server) = (Arc::new(Mutex::new(Vec::new())), server.address);
     let record = asked.clone();
@@ -289,7 +288,7 @@ async fn a_token_endpoint_is_reached_through_the_proxy_and_endpoints_are_not() {
     let (url, asked) = proxy(&tokens).await;
     let credentials = format!("{}, ca = {:?}", oauth(&tokens).replace(&tokens.url(), "https://login.test"), authority.file());
     let gateway = read(&with_credentials(&origin, &credentials)).expect("a good text");
-    let environment = [("HTTPS_PROXY".to_string(), url), ("HTTP_PROXY".to_string(), format!("http://{}", unused_address().await))];
+    let environment = [("HTTPS_PROXY".to_string(), url), ("HTTP_PROXY".to_string(), format!("http://{}", unused_address()))];
     let options = StartOptions { proxy: ProxySettings::from_environment(&environment.into()), ..StartOptions::default() };
     let gateway = Gateway::of(start_with_options(Arc::new(RealWorld::new()), gateway, options).await.expect("it starts"));
     assert_eq!(get(gateway.main(), "/").await.status, 200);

@@ -2,7 +2,7 @@
 
 use shoal_tests::{
     Caller, Gateway, Origin, ask, in_front_of, listener, request,
-    wait::{until, within},
+    wait::{eventually, until, within},
     websocket::{ACCEPT, KEY, hello, receive, send, welcome},
 };
 
@@ -150,13 +150,12 @@ async fn a_websocket_is_one_of_the_requests_that_its_service_may_have() {
     echo(&mut caller, "here").await;
     ask(gateway.main(), hello("/")).await.refuses(503, "E5031");
     drop(caller);
-    let again = async { while ask(gateway.main(), hello("/")).await.status == 503 {} };
-    within("its place to be free again", again).await;
+    eventually("its place to be free again", async || ask(gateway.main(), hello("/")).await.status != 503).await;
 }
 
 #[tokio::test]
 async fn an_unreachable_websocket_is_a_bad_gateway() {
-    let unused = shoal_tests::origin::unused_address().await;
+    let unused = shoal_tests::ports::unused_address();
     let gateway = Gateway::start(&in_front_of(&format!("http://{unused}"), "")).await;
     ask(gateway.main(), hello("/")).await.refuses(502, "E5020");
 }
@@ -175,5 +174,5 @@ async fn usage_has_the_bytes_of_a_websocket() {
         ["requests", "bytes_in", "bytes_out"].map(|name| row[name].as_u64().unwrap_or_default())
     };
     // With the heads of the frames, and the caller's mask.
-    within("the bytes", async { while counted().await != [1, 16, 12] {} }).await;
+    eventually("the bytes", async || counted().await == [1, 16, 12]).await;
 }

@@ -6,7 +6,7 @@ use shoal_tests::{
     Caller, Gateway, Origin, in_front_of,
     machine::Machine,
     request,
-    wait::{until, within},
+    wait::{eventually, until},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
@@ -81,7 +81,7 @@ async fn a_stale_response_is_served_while_one_fetch_replaces_it() {
         assert_eq!((stale.text(), status(&stale)), ("1".into(), "shoal; hit; detail=stale".into()));
     }
     permits.add_permits(9);
-    within("the new one", async { while body(gateway.main(), "/", &[]).await != "2" {} }).await;
+    eventually("the new one", async || body(gateway.main(), "/", &[]).await == "2").await;
     assert_eq!(origin.count(), 2);
 }
 

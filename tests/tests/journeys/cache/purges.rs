@@ -8,7 +8,7 @@ use super::{
 use serde_json::json;
 use shoal_tests::{
     Gateway, Origin, in_front_of,
-    wait::{until, within},
+    wait::{eventually, until},
 };
 
 fn shop(origin: &Origin) -> String {
@@ -163,7 +163,7 @@ async fn a_purge_or_a_change_frees_the_memory_of_what_it_affects() {
             Some(changed) => gateway.reload(&text.replace(news, changed)).await.expect("it is valid"),
             None => assert_eq!(order(&gateway, "POST /v1/cache/purge", json!({ "routes": ["news"] })).await.status, 200),
         }
-        within("the memory of the news", async { while used().await != for_the_product {} }).await;
+        eventually("the memory of the news", async || used().await == for_the_product).await;
         assert_eq!(status(&send(gateway.main(), "GET /products/1", &fields).await), "shoal; hit");
     }
 }

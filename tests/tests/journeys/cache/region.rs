@@ -10,10 +10,10 @@ use shoal_tests::{
     Origin,
     cluster::{Cluster, Node, all_see_all, together},
     in_front_of, listener,
-    origin::unused_address,
     peers::{printed, run, start},
+    ports::unused_address,
     regions::RegionLink,
-    wait::{until, within},
+    wait::{eventually, until},
 };
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -88,7 +88,7 @@ async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_pu
     let second = at_c().await;
     assert_ne!(first, second);
     send(a.main(), "PUT /", &[]).await;
-    within("the purge of a write", async { while at_c().await == second {} }).await;
+    eventually("the purge of a write", async || at_c().await != second).await;
 
     link.cut();
     let old = at_c().await;
@@ -97,12 +97,12 @@ async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_pu
     b.kill().await;
     assert_eq!(at_c().await, old);
     link.heal();
-    within("the purge, from another node than its own", async { while at_c().await == old {} }).await;
+    eventually("the purge, from another node than its own", async || at_c().await != old).await;
 }
 
 #[tokio::test]
 async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fails_no_request() {
-    let (cluster, origin, store) = (Cluster::new(), counter().await, unused_address().await);
+    let (cluster, origin, store) = (Cluster::new(), counter().await, unused_address());
     let port = store.port().to_string();
     let Some(redis) = start("redis-server", &["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"]).await else {
         return;

@@ -2,7 +2,7 @@
 
 use super::notes::{Notes, PROTO, envelope, send};
 use serde_json::{Value, json};
-use shoal_tests::{Answer, Caller, Gateway, browser::call_by_connect, get, origin::unused_address, request};
+use shoal_tests::{Answer, Caller, Gateway, browser::call_by_connect, get, ports::unused_address, request};
 
 const VERSION: &str = "connect-protocol-version: 1";
 const JSON: &str = "content-type: application/json";
@@ -155,7 +155,7 @@ async fn binary_calls_need_no_definitions_and_a_wrong_type_is_refused() {
 
 #[tokio::test]
 async fn what_shoal_itself_refuses_has_the_form_of_connect_on_every_route() {
-    let away = format!("endpoints = [\"http://{}\"]", unused_address().await);
+    let away = format!("endpoints = [\"http://{}\"]", unused_address());
     let gateway = Gateway::start(&format!(
         "[service.plain]\n{away}\n[service.grpc]\n{away}\ngrpc = {{ {PROTO} }}\n[auth.keys]\ntype = \"api_key\"\n\
          [[route]]\nmatch = \"/notes.Notes/**\"\nservice = \"grpc\"\nauth = \"none\"\n\

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use shoal_tests::{
     Gateway, ask,
     http2::{self, H2Caller},
-    origin::listen,
+    ports::listen,
     request,
 };
 use std::{

@@ -3,8 +3,9 @@
 use super::*;
 use shoal_tests::{
     brokers::{RabbitMq, ServiceBus, client},
-    origin::unused_address,
     peers::{self, Peer, printed},
+    ports::unused_address,
+    wait::{eventually_some, until},
 };
 
 const DELIVER: &str = "deliver = { service = 'up', backoff = '1ms', attempts = 2, path = '/foreign' }";
@@ -26,16 +27,10 @@ async fn start_with(text: &str, variables: &[(&str, &str)]) -> Gateway {
 
 /// Sends it again while the broker is away.
 async fn until_accepted(gateway: &Gateway, target: &str, fields: &[&str], body: &str) -> Answer {
-    within("a 202", async {
-        loop {
-            let answer = post(gateway, target, fields, body).await;
-            if answer.status != 503 {
-                assert_eq!(answer.status, 202, "{}", answer.text());
-                return answer;
-            }
-        }
-    })
-    .await
+    let answer =
+        eventually_some("a 202", async || Some(post(gateway, target, fields, body).await).filter(|answer| answer.status != 503)).await;
+    assert_eq!(answer.status, 202, "{}", answer.text());
+    answer
 }
 
 /// Three messages of one group: one that is tried again, one that is refused, and one that is taken at once.
@@ -127,7 +122,7 @@ async fn redis(address: SocketAddr, folder: &TempDir) -> Option<Peer> {
 
 #[tokio::test]
 async fn a_redis_that_is_away_costs_503_and_one_that_is_killed_keeps_what_was_confirmed() {
-    let (origin, address, folder) = (scripted().await, unused_address().await, tempfile::tempdir().expect("a folder"));
+    let (origin, address, folder) = (scripted().await, unused_address(), tempfile::tempdir().expect("a folder"));
     let text =
         with_queues(&origin, &[("q", format!("type = 'redis'\nlength = 3\n{DELIVER}"))]) + &format!("[redis]\naddress = '{address}'");
     let gateway = Gateway::start(&text).await;
@@ -155,7 +150,7 @@ async fn a_redis_that_is_away_costs_503_and_one_that_is_killed_keeps_what_was_co
 
 #[tokio::test]
 async fn a_status_page_follows_a_message_through_a_broker() {
-    let (origin, address, folder) = (scripted().await, unused_address().await, tempfile::tempdir().expect("a folder"));
+    let (origin, address, folder) = (scripted().await, unused_address(), tempfile::tempdir().expect("a folder"));
     let Some(_server) = redis(address, &folder).await else { return };
     let more = format!("service = 'up'\ncors.origins = '*'\n[redis]\naddress = '{address}'");
     let gateway = Gateway::start(&(with_queues(&origin, &[("q", format!("type = 'redis'\n{DELIVER}"))]) + &more)).await;
@@ -166,8 +161,7 @@ async fn a_status_page_follows_a_message_through_a_broker() {
 
 #[tokio::test]
 async fn a_caller_is_delivered_from_a_broker_only_if_shoal_has_stored_its_request() {
-    let (origin, key, address, folder) =
-        (scripted().await, SigningKey::new("k"), unused_address().await, tempfile::tempdir().expect("a folder"));
+    let (origin, key, address, folder) = (scripted().await, SigningKey::new("k"), unused_address(), tempfile::tempdir().expect("a folder"));
     let (Some(_server), issuer) = (redis(address, &folder).await, Issuer::start(&[&key]).await) else { return };
     let provider = format!("[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'\n[redis]\naddress = '{address}'", issuer.url());
     let gateway =

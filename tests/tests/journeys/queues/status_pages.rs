@@ -1,19 +1,16 @@
 //! With `Prefer: respond-async`, a caller gets 202 and a page that says what has become of its request.
 
 use super::*;
+use shoal_tests::wait::eventually_some;
 
 const PREFER: &str = "prefer: wait=1, respond-async";
 
 pub(super) async fn until_state(node: SocketAddr, accepted: &Answer, fields: &[&str], state: &str) -> Value {
     let line = format!("GET {}", accepted.fields.get("location").expect("a page"));
-    within(state, async {
-        loop {
-            let page = ask(node, request(&line, fields, "")).await;
-            assert_eq!((page.status, page.fields.get("cache-control")), (200, Some("no-store")), "{}", page.text());
-            if page.json()["state"] == state {
-                return page.json();
-            }
-        }
+    eventually_some(state, async || {
+        let page = ask(node, request(&line, fields, "")).await;
+        assert_eq!((page.status, page.fields.get("cache-control")), (200, Some("no-store")), "{}", page.text());
+        (page.json()["state"] == state).then(|| page.json())
     })
     .await
 }

@@ -1,0 +1,63 @@
+//! Ports of loopback that a test keeps until it ends, also while nothing listens on them.
+//!
+//! The system would give a free port to the next server of another test, which would then get the calls that are meant to be refused.
+//! A socket that is bound and does not listen prevents that. Servers can still bind its port by number, because they set `SO_REUSEADDR`, too.
+
+use std::{cell::RefCell, io, net::SocketAddr, sync::Once};
+use tokio::net::{TcpListener, TcpSocket};
+
+thread_local! {
+    /// Each test has a thread of its own.
+    static KEPT: RefCell<Vec<TcpSocket>> = const { RefCell::new(Vec::new()) };
+}
+
+/// An address at which nothing listens, unless the test starts something there.
+pub fn unused_address() -> SocketAddr {
+    keep(([127, 0, 0, 1], 0).into()).expect("loopback has a free port")
+}
+
+/// A listener on a port that stays with the test after it is closed.
+pub fn listen() -> TcpListener {
+    listen_at(unused_address()).expect("the port is kept for this test")
+}
+
+/// Listens with a long backlog: a short one silently loses connections.
+pub(crate) fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
+    bound(address)?.listen(4096)
+}
+
+/// Keeps an address at which nothing listens, and returns it with its port.
+pub(crate) fn keep(address: SocketAddr) -> io::Result<SocketAddr> {
+    let socket = bound(address)?;
+    let address = socket.local_addr()?;
+    KEPT.with_borrow_mut(|kept| kept.push(socket));
+    Ok(address)
+}
+
+fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
+    // The tests that run side by side share one process, and need more files together than the usual 1,024.
+    static RAISED: Once = Once::new();
+    RAISED.call_once(|| _ = rlimit::increase_nofile_limit(u64::MAX));
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpStream;
+
+    #[tokio::test]
+    async fn a_kept_port_refuses_calls_and_goes_to_no_server_that_asks_for_any_port() {
+        let kept: Vec<SocketAddr> = (0..200).map(|_| unused_address()).collect();
+        for _ in 0..2_000 {
+            let other = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            assert!(!kept.contains(&other.local_addr().expect("it is bound")));
+        }
+        assert_eq!(TcpStream::connect(kept[0]).await.err().map(|error| error.kind()), Some(io::ErrorKind::ConnectionRefused));
+        let _server = TcpListener::bind(kept[0]).await.expect("its own test can listen there");
+        TcpStream::connect(kept[0]).await.expect("it listens");
+    }
+}

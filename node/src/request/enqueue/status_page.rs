@@ -65,6 +65,8 @@ pub(super) async fn respond(
 
 async fn find_state(order: QueueOrder, taker: &str, is_in_broker: bool, context: &RequestContext) -> Result<RequestState, QueueRefusal> {
     let environment = &context.connection.environment;
+    // Just after a start, nothing else may have named the queue yet.
+    environment.queues.get_or_add(&order.queue.as_str().into());
     let mut pages = vec![environment.queues.carry_out(order.clone()).await];
     let is_taker = |name: &str| node_hash(name) == taker;
     let mut is_taker_away = is_taker(&context.snapshot.gateway.node.name) && pages[0]["error"].is_string();

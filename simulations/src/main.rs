@@ -68,6 +68,8 @@ enum SimCommand {
     Cache(OneSeedArgs),
     /// Run ten nodes of a region with 1,000 misses at once, and kill or freeze one of them during a fetch
     Stampede(OneSeedArgs),
+    /// Run one to three nodes whose routes have random features, with callers of all kinds and what operators do
+    Mixed(OneSeedArgs),
     /// Run many members with gossip only, and measure convergence and traffic
     Membership(MembershipArgs),
     /// Run one or ten nodes in front of a service that is asked for three times its capacity, with and without faults
@@ -289,6 +291,10 @@ fn main() -> ExitCode {
         SimCommand::Cache(one) => {
             let without = one.without.clone();
             run_and_print(&one, move |seed| scenarios::cache(seed, &without))
+        }
+        SimCommand::Mixed(one) => {
+            let without = one.without.clone();
+            run_and_print(&one, move |seed| scenarios::mixed(seed, &without))
         }
         SimCommand::Stampede(one) => run_and_print(&one, scenarios::stampede),
         SimCommand::Trial(trial) => run_trial(trial),

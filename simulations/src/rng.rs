@@ -46,6 +46,10 @@ impl SeededRng {
         (self.draw() % n as u64) as usize
     }
 
+    pub(crate) fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
+        &all[self.below(all.len())]
+    }
+
     /// A number from 0 to 1, without 1.
     pub(crate) fn fraction(&mut self) -> f64 {
         (self.draw() >> 11) as f64 / (1_u64 << 53) as f64

@@ -12,6 +12,7 @@ mod limits;
 #[cfg(test)]
 mod links;
 mod membership;
+mod mixed;
 mod overload;
 mod queue;
 mod quotas;
@@ -31,6 +32,7 @@ use crate::{
     trace::Trace,
 };
 pub(crate) use membership::{ClusterSize, DEFAULT_SIZE};
+pub(crate) use mixed::Coverage;
 use std::{collections::BTreeMap, fmt, panic, time::Duration};
 pub(crate) use trial::{SCENES, Scene, TrialOptions, TrialReport};
 
@@ -60,6 +62,8 @@ pub(crate) enum Scenario {
     Acme,
     /// Five nodes that count a known load, through a cut, restarts, new pods and a kill.
     Usage,
+    /// One to three nodes with random features, callers and operators.
+    Mixed,
     /// 24 members in three regions with gossip only.
     Membership,
     /// One or ten nodes in front of a service that is asked for three times its capacity, with and without faults.
@@ -87,6 +91,7 @@ impl Scenario {
             Self::Queue,
             Self::Acme,
             Self::Usage,
+            Self::Mixed,
             Self::Membership,
             Self::Overload,
             Self::Limits,
@@ -109,6 +114,7 @@ impl Scenario {
             Self::Queue => "queue",
             Self::Acme => "acme",
             Self::Usage => "usage",
+            Self::Mixed => "mixed",
             Self::Membership => "membership",
             Self::Overload => "overload",
             Self::Limits => "limits",
@@ -157,6 +163,7 @@ impl Scenario {
                 | Self::Queue
                 | Self::Acme
                 | Self::Usage
+                | Self::Mixed
                 | Self::Membership
                 | Self::Overload
                 | Self::Limits
@@ -258,6 +265,11 @@ pub(crate) fn acme(seed: u64) -> RunResult {
 /// Runs a known load whose usage is reported. Only the invariants of this scenario apply.
 pub(crate) fn usage(seed: u64) -> RunResult {
     run_without_panics(|trace, history| usage::run(seed, trace, history))
+}
+
+/// Runs random features together. Only the invariants of this scenario apply.
+pub(crate) fn mixed(seed: u64, without: &[usize]) -> RunResult {
+    run_without_panics(|trace, history| mixed::run(seed, without, trace, history))
 }
 
 /// Like [`run_alone`], and a panic of a node breaks an invariant.

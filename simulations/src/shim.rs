@@ -9,7 +9,13 @@
 #![expect(unsafe_code, reason = "symbols of the C library can only be replaced in unsafe code")]
 
 use crate::rng::SeededRng;
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::Cell,
+    fs::File,
+    io::{Read as _, Seek as _},
+    os::fd::{AsRawFd as _, FromRawFd as _},
+    time::Duration,
+};
 use tokio::runtime::Handle;
 
 /// The start of every simulation, 2026-01-01T00:00:00Z. Certificates and tokens have to be valid then.
@@ -62,6 +68,27 @@ pub(crate) fn elapsed() -> Duration {
 /// The simulated wall-clock time since the Unix epoch.
 pub(crate) fn wall() -> Duration {
     EPOCH + elapsed()
+}
+
+/// Runs `work`, and returns what this process has written to standard error meanwhile, which is where nodes log.
+pub(crate) fn with_standard_error_kept<T>(work: impl FnOnce() -> T) -> (T, String) {
+    // SAFETY: these calls take no pointers but that of the temporary file, which is checked, and whose descriptor only `kept` closes.
+    let (mut kept, original) = unsafe {
+        let file = libc::tmpfile();
+        assert!(!file.is_null(), "a temporary file can be made");
+        let (kept, original) = (File::from_raw_fd(libc::fileno(file)), libc::dup(libc::STDERR_FILENO));
+        libc::dup2(kept.as_raw_fd(), libc::STDERR_FILENO);
+        (kept, original)
+    };
+    let done = work();
+    // SAFETY: `original` is the descriptor that was made above.
+    unsafe {
+        libc::dup2(original, libc::STDERR_FILENO);
+        libc::close(original);
+    }
+    let mut text = String::new();
+    kept.rewind().and_then(|()| kept.read_to_string(&mut text)).expect("nodes log text");
+    (done, text)
 }
 
 struct VirtualTime {

@@ -2,7 +2,11 @@
 //!
 //! Separate processes are needed because statics of the standard library and of dependencies would carry state from one seed to the next.
 
-use crate::{SimError, scenarios::Scenario, trace::PLANNED};
+use crate::{
+    SimError,
+    scenarios::{Coverage, Scenario},
+    trace::{PLAN, PLANNED},
+};
 use std::{
     collections::{BTreeMap, HashMap},
     io::{self, Write},
@@ -44,12 +48,13 @@ pub(crate) fn sweep(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result
 fn run_seeds(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result<BTreeMap<u64, String>, SimError> {
     let begun = Instant::now();
     let (next, found) = (Mutex::new(seeds.0.clone()), Mutex::new(Vec::new()));
+    let coverage = matches!(scenario, Scenario::Mixed).then(Mutex::<Coverage>::default);
     let workers = thread::available_parallelism().map_or(1, NonZero::get);
     let work = || -> Result<(), SimError> {
         loop {
             let seed = lock(&next).next();
             let Some(seed) = seed else { return Ok(()) };
-            let result = run_seed(scenario, seed, once)?;
+            let result = run_seed(scenario, seed, once, coverage.as_ref())?;
             let mut found = lock(&found);
             writeln!(io::stdout(), "[{}/{}] {result}", found.len() + 1, seeds.count())?;
             found.push(result);
@@ -63,8 +68,13 @@ fn run_seeds(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result<BTreeM
     found.sort_by_key(|result| result.seed);
     let hours = found.iter().map(SeedResult::simulated).sum::<f64>() / 3_600.0;
     writeln!(io::stdout(), "{} seeds of {scenario}, {hours:.2} h simulated in {:.0} s", seeds.count(), begun.elapsed().as_secs_f64())?;
+    let (covered, is_covered) = coverage.map_or((String::new(), true), |coverage| lock(&coverage).report());
+    write!(io::stdout(), "{covered}")?;
     let replays: Vec<String> =
         found.iter().filter(|result| !result.passed()).map(|result| format!("  {}", replay(scenario, result.seed))).collect();
+    if replays.is_empty() && !is_covered {
+        return Err(SimError::Broken("the seeds have not covered all combinations, or a known failure is gone and still listed".into()));
+    }
     if replays.is_empty() {
         return Ok(found.iter().map(|result| (result.seed, result.hash().to_owned())).collect());
     }
@@ -84,7 +94,11 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
     let Some(first) = smallest.lines().find(|line| line.starts_with("invariant ")).map(str::to_owned) else {
         return Err(SimError::Broken(format!("seed {seed} of {scenario} breaks nothing, so there is nothing to make smaller")));
     };
-    let same: String = first.split_inclusive(' ').take(2).collect();
+    // The promises of `mixed` can be broken in several ways, each of which has its symptom before the evidence.
+    let same: String = match first.split_once(": at ").filter(|_| matches!(scenario, Scenario::Mixed)) {
+        Some((with_symptom, _)) => format!("{with_symptom}:"),
+        None => first.split_inclusive(' ').take(2).collect(),
+    };
     let planned = smallest.lines().find_map(|line| line.split_once(PLANNED)?.1.parse().ok()).unwrap_or(0);
     let (mut out, mut without) = (io::stdout().lock(), Vec::new());
     writeln!(out, "{first}")?;
@@ -100,8 +114,13 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
     }
     let numbers: Vec<String> = without.iter().map(usize::to_string).collect();
     writeln!(out, "\nwhat is left of the plan:")?;
-    for line in smallest.lines().filter(|line| line.contains(" network ")) {
-        writeln!(out, "{line}")?;
+    let described = format!(" {PLAN:<8} ");
+    for line in smallest.lines() {
+        match line.split_once(&described) {
+            Some((_, text)) => writeln!(out, "{text}")?,
+            None if line.contains(" network ") || line.starts_with(&same) => writeln!(out, "{line}")?,
+            None => {}
+        }
     }
     let rest = if numbers.is_empty() { String::new() } else { format!(" --without {}", numbers.join(",")) };
     writeln!(out, "\n{}{rest}", replay(scenario, seed))?;
@@ -185,7 +204,7 @@ pub(crate) fn run_with_mistake(scenario: &'static str, seed: u64, mistake: &str)
     Ok(line.map(|line| BrokenRun { scenario, seed, line }))
 }
 
-fn run_seed(scenario: Scenario, seed: u64, once: bool) -> Result<SeedResult, SimError> {
+fn run_seed(scenario: Scenario, seed: u64, once: bool, coverage: Option<&Mutex<Coverage>>) -> Result<SeedResult, SimError> {
     // The two runs use different directories at the same time: neither the directory nor the load may matter.
     let (one, other) = thread::scope(|scope| {
         let elsewhere = || command(scenario, seed, &[])?.current_dir(std::env::temp_dir()).output();
@@ -195,6 +214,9 @@ fn run_seed(scenario: Scenario, seed: u64, once: bool) -> Result<SeedResult, Sim
         Ok::<_, io::Error>((one, other))
     })?;
     let text = String::from_utf8_lossy(&one.stdout);
+    if let Some(coverage) = coverage {
+        lock(coverage).add(&text);
+    }
     let mut broken: Vec<String> = text.lines().filter(|line| line.starts_with("invariant ")).map(str::to_owned).collect();
     if !one.status.success() && broken.is_empty() {
         broken.push(format!("{}: {}", one.status, String::from_utf8_lossy(&one.stderr).trim()));

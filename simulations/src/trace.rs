@@ -15,6 +15,9 @@ use std::{
 /// Text before the number of faults.
 pub(crate) const PLANNED: &str = "faults in the plan: ";
 
+/// The host of the lines that describe what is left of a plan. `shrink` prints them.
+pub(crate) const PLAN: &str = "plan";
+
 #[derive(Clone, Default)]
 pub(crate) struct Trace {
     text: Arc<Mutex<String>>,

@@ -15,8 +15,8 @@ use cluster::{
     dns::{DnsNotFound, DnsQuery, DnsRecord, DnsRecordType, DnsResponse},
 };
 use config::ConfigSource;
-pub(crate) use disk::DiskFault;
-use disk::{DiskFiles, MemoryDisk};
+use disk::MemoryDisk;
+pub(crate) use disk::{DiskFault, DiskFiles};
 use std::{
     collections::BTreeMap,
     fmt::Display,

@@ -130,7 +130,6 @@ pub(super) enum NodeOperator {
     Cache(CacheOperator),
     Usage(UsageOperator),
     /// Operators use the admin API from other hosts.
-    #[cfg(test)]
     Remote,
 }
 
@@ -201,14 +200,14 @@ impl NodeHost {
         let running = start_with_options(Arc::new(self.world.clone()), gateway, given).await?;
         self.up.store(true, Relaxed);
         let admin = running.admin_address().ok_or("this gateway has an admin listener")?;
-        let (_ask, asked) = mpsc::channel(1);
+        let (ask, asked) = mpsc::channel(1);
+        running.set_reload_sender(ask);
         let work = async {
             match &self.operator {
                 NodeOperator::Members(operator) => operator.work(restarts, admin, running.admin_token().reveal(), &self.stop).await,
                 NodeOperator::Documents(operator) => operator.work(&running, admin, &self.stop).await,
                 NodeOperator::Usage(operator) => operator.work(admin, running.admin_token().reveal(), &self.stop).await,
                 NodeOperator::Cache(operator) => operator.work(admin, running.admin_token().reveal(), &self.stop).await,
-                #[cfg(test)]
                 NodeOperator::Remote => {
                     self.stop.notified().await;
                     Ok(())

@@ -188,6 +188,12 @@ fn lock(files: &Mutex<DiskFiles>) -> MutexGuard<'_, DiskFiles> {
 }
 
 impl DiskFiles {
+    /// Only the files in this folder and below it.
+    pub(crate) fn below(mut self, folder: &Path) -> Self {
+        self.by_path.retain(|path, _| path.starts_with(folder));
+        self
+    }
+
     fn get(&self, path: &Path) -> io::Result<&StoredFile> {
         self.by_path.get(path).ok_or_else(|| not_found(path))
     }
@@ -247,6 +253,17 @@ impl Disk for MemoryDisk {
         drop(files);
         let (host, trace, files, faults) = (self.host, self.trace.clone(), Arc::clone(&self.files), Arc::clone(&self.faults));
         Ok(Box::new(MemoryFile { host, trace, files, faults, path: path.to_owned(), identity, is_ours: AtomicBool::new(true) }))
+    }
+
+    fn open_to_serve(&self, path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
+        if self.files().by_path.keys().any(|other| other != path && other.starts_with(path)) {
+            return Err(io::ErrorKind::IsADirectory.into());
+        }
+        let stamp = self.stamp(path)?;
+        let (host, trace, files, faults) = (self.host, self.trace.clone(), Arc::clone(&self.files), Arc::clone(&self.faults));
+        let file =
+            MemoryFile { host, trace, files, faults, path: path.to_owned(), identity: stamp.identity, is_ours: AtomicBool::new(false) };
+        Ok((Box::new(file), stamp))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -1,0 +1,161 @@
+//! Sends calls to the nodes, as browsers and programs behind a load balancer do, and records their answers.
+
+use super::{
+    NODES,
+    calls::{Answer, Call, Place, Who},
+    features::Names,
+    ledger::SharedLedger,
+    texts::secret,
+};
+use crate::{
+    rng::SeededRng,
+    scenarios::cluster::NODE_PORT,
+    shim::{self, EPOCH},
+};
+use bytes::Bytes;
+use flate2::read::GzDecoder;
+use http_body_util::{BodyExt as _, Full};
+use hyper::{
+    Request, Response,
+    body::Incoming,
+    client::conn::{http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use jsonwebtoken::{EncodingKey, Header};
+use serde_json::{Value, json};
+use std::{error::Error, io::Read as _, time::Duration};
+use tokio::{
+    task::{JoinSet, spawn_local},
+    time::{sleep, timeout},
+};
+use turmoil::net::TcpStream;
+
+pub(super) const HOST: &str = "shop.test";
+
+/// How long a caller waits, and how long one does that leaves.
+const PATIENCE: Duration = Duration::from_secs(10);
+const LEAVES_AFTER: Duration = Duration::from_millis(150);
+
+/// Sends calls to the nodes that are ready, for as long as the ledger says.
+pub(super) async fn keep_calling(ledger: SharedLedger, mut rng: SeededRng, from: Place, habits: Names) -> turmoil::Result {
+    loop {
+        sleep(if from == Place::Office { rng.millis(10..=90) } else { rng.millis(50..=350) }).await;
+        let call = {
+            let ledger = ledger.lock();
+            let ready = ledger.ready_nodes();
+            if !ledger.are_callers_active || ready.is_empty() {
+                continue;
+            }
+            let node = *rng.pick(&ready);
+            let repeatable = ledger.calls.iter().rev().take(20).find(|call| call.idempotency_key.is_some() && call.from == from);
+            match repeatable.filter(|_| rng.one_in(15)) {
+                Some(earlier) => Call { ended: None, answer: None, ..Call { node, ..earlier.clone() } },
+                None => {
+                    let team = rng.below(2);
+                    Call::draw(&mut rng, node, &ledger.current[team], from, &habits)
+                }
+            }
+        };
+        spawn_local(send(ledger.clone(), call));
+    }
+}
+
+/// Sends a call from the host that runs this, and returns it with its answer.
+pub(super) async fn send(ledger: SharedLedger, call: Call) -> Call {
+    let (number, call, headers) = {
+        let mut ledger = ledger.lock();
+        let number = ledger.begin_call(call);
+        let call = ledger.calls[number].clone();
+        let headers = headers(&call, call.key.map(|key| &*ledger.keys[key].value));
+        (number, call, headers)
+    };
+    let patience = if call.habits.contains("leaving") { LEAVES_AFTER } else { PATIENCE };
+    let answer = match timeout(patience, exchange(&call, headers)).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err("the caller leaves".to_owned()),
+    };
+    let mut ledger = ledger.lock();
+    match &answer {
+        Ok(answer) => ledger.trace.line("caller", format_args!("{call} got {} of e{:?}", answer.status, answer.made)),
+        Err(why) => ledger.trace.line("caller", format_args!("{call} got nothing: {why}")),
+    }
+    ledger.end_call(number, answer.ok(), shim::elapsed());
+    ledger.calls[number].clone()
+}
+
+/// The value of `Authorization` for a caller with a token.
+pub(super) fn bearer(call: &Call) -> Option<String> {
+    let mut claims = json!({ "iss": "https://login.test", "aud": "api", "sub": call.subject()?, "exp": EPOCH.as_secs() + 86_400 });
+    if call.who == Who::Jorg {
+        claims["name"] = if call.habits.contains("accents") { "Jörg" } else { "Joerg" }.into();
+    } else {
+        for (name, value) in [("name", "Ann"), ("scope", "admin"), ("roles", "admin"), ("department", "sales")] {
+            claims[name] = value.into();
+        }
+    }
+    let key = EncodingKey::from_secret(secret(if call.who == Who::Forger { "guessed" } else { "signing" }).as_bytes())
+        .expect("it is long enough");
+    Some(format!("Bearer {}", jsonwebtoken::encode(&Header::default(), &claims, &key).expect("any claims can be signed")))
+}
+
+pub(super) fn headers(call: &Call, api_key: Option<&str>) -> Vec<(&'static str, String)> {
+    let flag = |is_set: bool, value: &str| is_set.then(|| value.to_owned());
+    let all = [
+        ("x-case", Some(call.case.to_string())),
+        ("authorization", bearer(call)),
+        ("x-api-key", api_key.map(String::from)),
+        ("x-beta", flag(call.is_beta, "1")),
+        ("x-shopper", flag(call.is_shopper, "shopper")),
+        ("origin", flag(call.case.is_multiple_of(5), "https://app.test")),
+        ("prefer", flag(call.prefers_async, "respond-async")),
+        ("content-type", flag(call.is_write(), "application/json")),
+        ("accept-encoding", flag(call.habits.contains("gzip"), "gzip")),
+        ("idempotency-key", call.idempotency_key.map(|key| format!("k{key}"))),
+        ("range", call.range.map(String::from)),
+        ("if-none-match", call.held.as_ref().map(|(etag, _)| etag.clone())),
+    ];
+    all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+/// One request on a connection of its own, which is closed if this is dropped.
+async fn exchange(call: &Call, headers: Vec<(&'static str, String)>) -> Result<Answer, Box<dyn Error>> {
+    let mut request = Request::builder().method(&call.method);
+    for (name, value) in headers {
+        request = request.header(name, value);
+    }
+    let body = Full::new(Bytes::from(call.body().unwrap_or_default()));
+    let stream = TokioIo::new(TcpStream::connect((NODES[call.node], NODE_PORT)).await?);
+    let mut connection = JoinSet::new();
+    let response = if call.habits.contains("h2") {
+        let (mut sender, driver) = http2::handshake(TokioExecutor::new(), stream).await?;
+        connection.spawn(driver);
+        sender.send_request(request.uri(format!("http://{HOST}{}", call.target())).body(body)?).await?
+    } else {
+        let (mut sender, driver) = http1::handshake(stream).await?;
+        connection.spawn(driver);
+        sender.send_request(request.uri(call.target()).header("host", HOST).body(body)?).await?
+    };
+    read(call, response).await
+}
+
+async fn read(call: &Call, response: Response<Incoming>) -> Result<Answer, Box<dyn Error>> {
+    let (head, body) = response.into_parts();
+    let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).map(String::from);
+    let mut bytes = body.collect().await?.to_bytes().to_vec();
+    if header("content-encoding").is_some() && !bytes.is_empty() {
+        let packed = std::mem::take(&mut bytes);
+        GzDecoder::new(&packed[..]).read_to_end(&mut bytes)?;
+    }
+    let body = match &call.held {
+        Some((_, held)) if head.status == 304 => held.clone(),
+        _ => serde_json::from_slice(&bytes).unwrap_or(Value::Null),
+    };
+    Ok(Answer {
+        status: head.status.as_u16(),
+        made: header("x-made").and_then(|made| made.parse().ok()),
+        message_id: header("x-shoal-message-id"),
+        etag: header("etag"),
+        body,
+        text: format!("{:?} {}", head.headers, String::from_utf8_lossy(&bytes)),
+    })
+}

@@ -1,0 +1,213 @@
+//! What callers ask for, and how a call is drawn.
+
+use super::{
+    features::Names,
+    routes::{Document, SLOTS, TEAMS},
+};
+use crate::rng::SeededRng;
+use hyper::Method;
+use serde_json::{Value, json};
+use std::{fmt, time::Duration};
+
+/// What the callers of a run may do beside plain reads and writes.
+pub(super) const HABITS: [&str; 8] = ["accents", "conditions", "gzip", "h2", "keys", "leaving", "odd-paths", "ranges"];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Who {
+    Nobody,
+    /// An API key with the scope `admin`.
+    Acme,
+    /// An API key without scopes, which operators revoke.
+    Globex,
+    /// A token with the scope and the role `admin`, from the department `sales`.
+    Ann,
+    /// A token without any of these.
+    Jorg,
+    /// Ann's token with another signature.
+    Forger,
+}
+
+/// The hosts of callers. Routes with `allow` or `deny` admit only the office.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Place {
+    Office,
+    Street,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    /// The number of the call, or of the one that it repeats. It is in a header, and in the body of a write.
+    pub(super) case: usize,
+    pub(super) node: usize,
+    pub(super) team: usize,
+    pub(super) from: Place,
+    pub(super) who: Who,
+    /// The number of its API key.
+    pub(super) key: Option<usize>,
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub(super) query: String,
+    pub(super) is_beta: bool,
+    /// Whether it counts against quotas.
+    pub(super) is_shopper: bool,
+    pub(super) prefers_async: bool,
+    /// Whether its body fits the schema.
+    pub(super) is_valid: bool,
+    pub(super) idempotency_key: Option<u64>,
+    pub(super) range: Option<&'static str>,
+    /// The copy that the browser has, with its `ETag`.
+    pub(super) held: Option<(String, Value)>,
+    /// The habits that this call shows.
+    pub(super) habits: Names,
+    pub(super) sent: Duration,
+    pub(super) ended: Option<Duration>,
+    pub(super) answer: Option<Answer>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Answer {
+    pub(super) status: u16,
+    /// The arrival at an endpoint for which it was made.
+    pub(super) made: Option<usize>,
+    pub(super) message_id: Option<String>,
+    pub(super) etag: Option<String>,
+    /// What the caller has now: the body if it is JSON, or the copy that a 304 has confirmed.
+    pub(super) body: Value,
+    /// Head and body.
+    pub(super) text: String,
+}
+
+impl Call {
+    /// A plain read from the office, without credentials.
+    pub(super) fn new(node: usize, team: usize, path: &str) -> Self {
+        Self {
+            case: usize::MAX,
+            node,
+            team,
+            from: Place::Office,
+            who: Who::Nobody,
+            key: None,
+            method: Method::GET,
+            path: format!("/{}{path}", TEAMS[team]),
+            query: String::new(),
+            is_beta: false,
+            is_shopper: false,
+            prefers_async: false,
+            is_valid: true,
+            idempotency_key: None,
+            range: None,
+            held: None,
+            habits: Names::new(),
+            sent: Duration::ZERO,
+            ended: None,
+            answer: None,
+        }
+    }
+
+    /// Asks which version of the team's document the node serves.
+    pub(super) fn for_stamp(node: usize, team: usize) -> Self {
+        Self::new(node, team, "/stamp")
+    }
+
+    /// A read that the route of this slot takes and admits, whatever its features.
+    pub(super) fn aimed(node: usize, team: usize, slot: usize) -> Self {
+        let path = ["/reports/1", "/items/12", "/items/1"][slot];
+        Self { who: Who::Ann, is_beta: true, query: "v=2".into(), ..Self::new(node, team, path) }
+    }
+
+    /// Half of the calls are aimed at a route, so that also the most demanding one is served.
+    pub(super) fn draw(rng: &mut SeededRng, node: usize, document: &Document, from: Place, habits: &Names) -> Self {
+        if rng.one_in(10) {
+            return Self { from, ..Self::for_stamp(node, document.team) };
+        }
+        let mut call = Self { from, ..Self::aimed(node, document.team, rng.below(SLOTS.len())) };
+        if rng.one_in(2) {
+            call.who = *rng.pick(&[Who::Nobody, Who::Nobody, Who::Acme, Who::Globex, Who::Ann, Who::Jorg, Who::Jorg, Who::Forger]);
+            call.is_beta = !rng.one_in(3);
+            call.query = (*rng.pick(&["", "", "v=2", "v=2", "2", "v=2&city=Bonn"])).into();
+            call.is_shopper = rng.one_in(4);
+            call.is_valid = !rng.one_in(8);
+        }
+        if rng.one_in(12) {
+            call.path = format!("/{}/{}", TEAMS[call.team], rng.pick(&["page-1".to_owned(), format!("key-{}", document.secret)]));
+        } else if rng.one_in(6) {
+            call.method = rng.pick(&[Method::PUT, Method::POST]).clone();
+        }
+        call.prefers_async = call.is_write() && rng.one_in(2);
+        for habit in habits {
+            if rng.one_in(3) {
+                call.show(habit, rng);
+            }
+        }
+        call
+    }
+
+    fn show(&mut self, habit: &'static str, rng: &mut SeededRng) {
+        match habit {
+            "accents" if self.who != Who::Jorg => self.query = "v=2&city=K%C3%B6ln".into(),
+            "keys" => self.idempotency_key = Some(rng.between(0..=40)),
+            "odd-paths" if !self.is_write() => {
+                self.path = format!(
+                    "/{}{}",
+                    TEAMS[self.team],
+                    rng.pick(&["/ITEMS/1", "//items/1", "/items/1;2", "/items/1%2F2", "/items/1%252F2"])
+                );
+            }
+            "ranges" if !self.is_write() => self.range = Some(*rng.pick(&["0-9", "10-19"])),
+            "odd-paths" | "ranges" => return,
+            "conditions" if self.is_write() => return,
+            _ => {}
+        }
+        self.habits.insert(habit);
+    }
+
+    pub(super) fn is_for_stamp(&self) -> bool {
+        self.path.ends_with("/stamp")
+    }
+
+    pub(super) fn is_write(&self) -> bool {
+        self.method != Method::GET
+    }
+
+    /// The path without double slashes.
+    pub(super) fn resource(&self) -> String {
+        self.path.replace("//", "/")
+    }
+
+    pub(super) fn target(&self) -> String {
+        if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query) }
+    }
+
+    pub(super) fn body(&self) -> Option<String> {
+        let qty = if self.is_valid { json!(1) } else { json!("one") };
+        self.is_write().then(|| json!({ "case": self.case, "qty": qty, "price": 0 }).to_string())
+    }
+
+    /// The subject of its token.
+    pub(super) fn subject(&self) -> Option<&'static str> {
+        match self.who {
+            Who::Ann | Who::Forger => Some("ann"),
+            Who::Jorg => Some("jorg"),
+            Who::Nobody | Who::Acme | Who::Globex => None,
+        }
+    }
+
+    pub(super) fn status(&self) -> Option<u16> {
+        self.answer.as_ref().map(|answer| answer.status)
+    }
+
+    pub(super) fn is_served(&self) -> bool {
+        self.status().is_some_and(|status| status < 400)
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let node = super::NODES[self.node];
+        write!(f, "c{} ({} {} at {node} by {:?} from {:?}", self.case, self.method, self.target(), self.who, self.from)?;
+        for habit in &self.habits {
+            write!(f, ", {habit}")?;
+        }
+        f.write_str(")")
+    }
+}

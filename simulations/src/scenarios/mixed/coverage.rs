@@ -1,0 +1,103 @@
+//! Counts which features have served requests together, and which have met which actions of operators.
+//!
+//! Each run writes that into its trace, and a sweep adds up the lines of all its runs.
+
+use super::{
+    features::{FEATURES, Names, with_feature},
+    known::KNOWN_FAILURES,
+    ledger::{Ledger, SpanKind},
+    plan::{ACTIONS, ROUND, VIEW},
+    routes::SLOTS,
+    texts,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
+
+/// The host of these lines in a trace.
+const COUNTED: &str = "counted";
+
+/// Writes the features of each route that has served a request, and those that have served one during each action.
+pub(super) fn write(ledger: &Ledger, known: &BTreeSet<&str>) {
+    let (mut routes, mut met) = (BTreeSet::<&Names>::new(), BTreeMap::<&str, Names>::new());
+    for call in ledger.calls.iter().filter(|call| call.is_served()) {
+        let possible: BTreeSet<Option<&Names>> = ledger.routes_for(call).into_iter().map(|route| Some(&route?.features)).collect();
+        let (Some(Some(features)), 1) = (possible.first(), possible.len()) else { continue };
+        routes.insert(features);
+        for span in ledger.spans.iter().filter(|span| (span.from..=span.until).contains(&call.sent)) {
+            if let SpanKind::Action(action) = span.kind {
+                met.entry(action).or_default().extend(*features);
+            }
+        }
+    }
+    let words = |names: &Names| names.iter().copied().collect::<Vec<_>>().join(" ");
+    for features in routes {
+        ledger.trace.line(COUNTED, format_args!("together: {}", words(features)));
+    }
+    for (action, features) in &met {
+        ledger.trace.line(COUNTED, format_args!("{action}: {}", words(features)));
+    }
+    for what in known {
+        ledger.trace.line(COUNTED, format_args!("known: {what}"));
+    }
+}
+
+/// What the runs of a sweep have covered.
+#[derive(Default)]
+pub(crate) struct Coverage {
+    /// Two features, or an action and a feature.
+    pairs: BTreeSet<(String, String)>,
+    /// How many runs have met each known failure.
+    known: BTreeMap<String, u64>,
+    runs: u64,
+}
+
+impl Coverage {
+    pub(crate) fn add(&mut self, trace: &str) {
+        self.runs += 1;
+        let marker = format!(" {COUNTED}  ");
+        for (kind, rest) in trace.lines().filter_map(|line| line.split_once(&marker)?.1.split_once(": ")) {
+            if kind == "known" {
+                *self.known.entry(rest.to_owned()).or_default() += 1;
+                continue;
+            }
+            let firsts = if kind == "together" { rest } else { kind };
+            self.pairs.extend(firsts.split(' ').flat_map(|one| rest.split(' ').map(move |other| (one.to_owned(), other.to_owned()))));
+        }
+    }
+
+    /// A report, and whether the sweep has covered what it has to: a whole round has to cover everything.
+    pub(crate) fn report(&self) -> (String, bool) {
+        let names = || FEATURES.iter().map(|feature| feature.name);
+        let pairs = names().enumerate().flat_map(|(at, one)| names().skip(at + 1).map(move |other| (one, other)));
+        let pairs: Vec<(&str, &str)> = pairs.filter(|(one, other)| can_stand_together(one, other)).collect();
+        let meetings: Vec<(&str, &str)> =
+            ACTIONS.into_iter().chain([VIEW]).flat_map(|action| names().map(move |name| (action, name))).collect();
+        let (mut text, mut is_whole) = (String::new(), true);
+        for (what, all) in
+            [("pairs of features have served requests on one route", pairs), ("pairs of action and feature have met", meetings)]
+        {
+            let missing: Vec<String> = (all.iter().filter(|(one, other)| !self.pairs.contains(&(one.to_string(), other.to_string()))))
+                .map(|(one, other)| format!("{one} + {other}"))
+                .collect();
+            let _ = writeln!(text, "{} of {} {what}", all.len() - missing.len(), all.len());
+            if self.runs >= ROUND && !missing.is_empty() {
+                let _ = writeln!(text, "  missing: {}", missing.join(", "));
+                is_whole = false;
+            }
+        }
+        for what in KNOWN_FAILURES.iter().map(|known| known.what).collect::<BTreeSet<_>>() {
+            let runs = self.known.get(what).copied().unwrap_or_default();
+            let _ = writeln!(text, "known failure, in {runs} of {} runs: {what}", self.runs);
+            is_whole &= runs > 0 || self.runs < ROUND;
+        }
+        (text, is_whole)
+    }
+}
+
+fn can_stand_together(one: &'static str, other: &'static str) -> bool {
+    let features = with_feature(&with_feature(&Names::new(), one), other);
+    let reversed = with_feature(&with_feature(&Names::new(), other), one);
+    (0..SLOTS.len()).any(|slot| texts::check(slot, &features).is_ok() || texts::check(slot, &reversed).is_ok())
+}

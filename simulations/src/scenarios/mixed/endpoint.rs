@@ -1,0 +1,159 @@
+//! The endpoints of both teams: a store with a version for each path, which writes into each answer what it was asked and by whom.
+//! The same host has sites that a mistaken change may point at, and a collector of traces.
+
+use super::{
+    ledger::{Arrival, SharedLedger},
+    routes::{Site, TEAMS},
+};
+use crate::{rng::SeededRng, shim, trace::content_hash};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper::{
+    HeaderMap, Method, Request, Response,
+    body::Incoming,
+    server::conn::{http1, http2},
+    service::service_fn,
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use serde_json::json;
+use std::{io, net::Ipv4Addr, time::Duration};
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    time::sleep,
+};
+use turmoil::net::{TcpListener, TcpStream};
+
+/// The first host of a simulation has this address.
+pub(super) const STORE: Ipv4Addr = Ipv4Addr::new(192, 168, 0, 1);
+pub(super) const COLLECTOR_PORT: u16 = 4318;
+
+const SITES: [Site; 3] = [Site::Right, Site::Wrong, Site::Failing];
+
+/// One request in so many takes this long, which is longer than a caller waits that leaves.
+const SLOW_ONE_IN: u64 = 10;
+const SLOW: Duration = Duration::from_millis(300);
+
+pub(super) fn port(team: usize, site: Site) -> u16 {
+    9000 + 10 * site as u16 + team as u16
+}
+
+/// How the endpoint names a caller whose credential no route has checked.
+pub(super) fn name_of_credential(credential: &str) -> String {
+    format!("{:08x}", content_hash(credential.as_bytes()) >> 32)
+}
+
+#[derive(Clone)]
+struct Endpoint {
+    seed: u64,
+    /// `None` for the collector.
+    of: Option<(usize, Site)>,
+    ledger: SharedLedger,
+}
+
+pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
+    let sites = (0..TEAMS.len()).flat_map(|team| SITES.map(|site| Some((team, site))));
+    for of in sites.chain([None]) {
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, of.map_or(COLLECTOR_PORT, |(team, site)| port(team, site)))).await?;
+        let endpoint = Endpoint { seed, of, ledger: ledger.clone() };
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(endpoint.clone().speak(stream));
+            }
+        });
+    }
+    std::future::pending().await
+}
+
+impl Endpoint {
+    /// Takes HTTP/1.1 and HTTP/2, each with or without a PROXY header.
+    async fn speak(self, stream: TcpStream) -> io::Result<()> {
+        let mut stream = BufReader::new(stream);
+        if stream.fill_buf().await?.starts_with(b"PROXY ") {
+            stream.read_line(&mut String::new()).await?;
+        }
+        let is_h2 = stream.fill_buf().await?.starts_with(b"PRI ");
+        // A task of its own, so that a write is carried out also if the gateway stops waiting.
+        let service = service_fn(move |request| {
+            let answering = tokio::spawn(self.clone().answer(request));
+            async move { answering.await? }
+        });
+        let served = match is_h2 {
+            true => http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await,
+            false => http1::Builder::new().serve_connection(TokioIo::new(stream), service).await,
+        };
+        served.map_err(io::Error::other)
+    }
+
+    async fn answer(self, request: Request<Incoming>) -> io::Result<Response<Full<Bytes>>> {
+        let (head, body) = request.into_parts();
+        let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
+        let Some((team, site)) = self.of else {
+            self.ledger.lock().look_for_secrets("a trace or a log record for the collector", &String::from_utf8_lossy(&body));
+            return Ok(Response::default());
+        };
+        if head.uri.path() == "/healthz" {
+            return Ok(Response::default());
+        }
+        let status = match site {
+            Site::Right if self.ledger.lock().is_away[team] => 503,
+            Site::Right => 200,
+            Site::Wrong => 404,
+            Site::Failing => 500,
+        };
+        let arrival = Arrival {
+            at: shim::elapsed(),
+            team,
+            site,
+            status,
+            target: head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            body: serde_json::from_slice(&body).unwrap_or_default(),
+            headers: head.headers,
+        };
+        let path = head.uri.path().trim_start_matches("/base").replace("//", "/");
+        let (number, mut version) = {
+            let mut ledger = self.ledger.lock();
+            let number = ledger.arrivals.len();
+            ledger.trace.line("store", format_args!("e{number}: {} {path} at the {site:?} site of {}", head.method, TEAMS[team]));
+            ledger.arrivals.push(arrival.clone());
+            (number, ledger.version(&path))
+        };
+        let response = Response::builder().header("x-made", number).header("content-type", "application/json");
+        if status != 200 {
+            return response.status(status).body(Full::from("{}")).map_err(io::Error::other);
+        }
+        // A read has the version of its beginning, and a write takes effect at its end, which leaves the most time for a purge to be missed.
+        if SeededRng::of(self.seed, &format!("arrival {number}")).one_in(SLOW_ONE_IN) {
+            sleep(SLOW).await;
+        }
+        if head.method != Method::GET {
+            version = self.ledger.lock().change(&path, Some(number));
+        }
+        let query: Vec<&str> = head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.starts_with("api_key=")).collect();
+        respond(response, &arrival.headers, &path, &query.join("&"), version).map_err(io::Error::other)
+    }
+}
+
+/// As PostgREST does, it answers a `Range` of rows with 200. One of the items says for how long it is fresh.
+fn respond(
+    mut response: hyper::http::response::Builder,
+    headers: &HeaderMap,
+    path: &str,
+    query: &str,
+    version: usize,
+) -> hyper::http::Result<Response<Full<Bytes>>> {
+    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let unchecked = || header("authorization").or(header("x-api-key")).map(name_of_credential);
+    let by = header("x-shoal-key").map(String::from).or_else(unchecked);
+    let (range, padding) = (header("range"), ".".repeat(1_200));
+    let body = json!({ "path": path, "query": query, "range": range, "by": by, "version": version, "internal": 1, "padding": padding });
+    let body = body.to_string();
+    let etag = format!("\"{:016x}\"", content_hash(body.as_bytes()));
+    response = response.header("etag", &etag).header("x-units", 1);
+    if path.ends_with("/items/1") {
+        response = response.header("cache-control", "max-age=3600");
+    }
+    if let Some(range) = range {
+        response = response.header("content-range", format!("{range}/*"));
+    }
+    if header("if-none-match") == Some(&etag) { response.status(304).body(Full::default()) } else { response.body(Full::from(body)) }
+}

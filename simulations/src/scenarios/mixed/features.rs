@@ -1,0 +1,198 @@
+//! The features that a route can be given, each as the keys that it adds to the route, to its service and to its queue.
+//!
+//! A new top-level key of these three tables belongs into [`FEATURES`] or, with a reason, into `NOT_DRAWN`.
+
+use std::collections::BTreeSet;
+
+/// Names of features, of habits of callers and of actions of operators.
+pub(super) type Names = BTreeSet<&'static str>;
+
+/// In the texts, `$TEAM` is the name of the team, `$ID` one of the route, `$SERVICE` and `$QUEUE` those of its service and queue, `$PORT`
+/// the port of its endpoint, and `$SECRET` the file with the team's secret.
+pub(super) struct Feature {
+    pub(super) name: &'static str,
+    /// It makes sense only with one of these, and brings the first.
+    pub(super) needs: &'static [&'static str],
+    pub(super) route: &'static str,
+    pub(super) service: &'static str,
+    pub(super) queue: &'static str,
+}
+
+const fn route(name: &'static str, route: &'static str) -> Feature {
+    Feature { name, needs: &[], route, service: "", queue: "" }
+}
+
+const fn service(name: &'static str, service: &'static str) -> Feature {
+    Feature { name, needs: &[], route: "", service, queue: "" }
+}
+
+const fn queue(name: &'static str, queue: &'static str) -> Feature {
+    Feature { name, needs: ENQUEUE, route: "", service: "", queue }
+}
+
+impl Feature {
+    const fn with(self, needs: &'static [&'static str]) -> Self {
+        Self { needs, ..self }
+    }
+}
+
+pub(super) const ENQUEUE: &[&str] = &["enqueue.prefer", "enqueue"];
+pub(super) const CACHE: &[&str] = &["cache", "cache.stale"];
+const AUTH: &[&str] = &["auth", "auth.token"];
+
+pub(super) const FEATURES: &[Feature] = &[
+    route("id", "id = '$ID'"),
+    route("headers", "headers = { x-beta = '1' }"),
+    route("query", "query = { v = '2' }"),
+    route("path_regex", "path_regex = '.*[0-9]'"),
+    route("path_case", "path_case = 'ignore'"),
+    route("priority", "priority = 5"),
+    route("listen", "listen = ['plain']"),
+    route("split", "split = [{ service = '$SERVICE' }, { service = '$SERVICE-b', weight = 2 }]"),
+    route("sticky", "sticky = 'client_ip'").with(&["split"]),
+    route("api", "api = '$SERVICE'"),
+    route("enqueue", "enqueue.queue = '$QUEUE'"),
+    route("enqueue.prefer", "enqueue.queue = '$QUEUE'"),
+    route("enqueue.group", "enqueue.group = 'client_ip'").with(ENQUEUE),
+    route("redirect", "redirect.to = 'https://elsewhere.test/'"),
+    route("respond", "respond.body = 'fixed'"),
+    route("files", "files = '/srv/$TEAM'"),
+    route("errors", "errors = { 4xx.body = 'refused', 5xx.body = 'failed' }"),
+    route("limit", "limit = ['1000/s per client_ip']"),
+    route("limit.quota", "limit = ['$TEAM-quota']"),
+    route("limit.concurrent", "limit = ['$TEAM-at-once']"),
+    route("cost", "cost = 2"),
+    route("cost.reported", "cost.header = 'x-units'"),
+    route("limit_headers", "limit_headers = ['x-ratelimit']"),
+    route("importance", "importance = 'low'"),
+    route("auth", "auth = ['keys', 'staff']"),
+    route("auth.token", "auth = 'staff'"),
+    route("auth.optional", "auth.optional = ['keys', 'staff']"),
+    route("scopes", "scopes = ['admin']").with(AUTH),
+    route("roles", "roles = ['admin']").with(AUTH),
+    route("claims", "claims.department.is = 'sales'").with(AUTH),
+    route("cors", "cors.origins = 'https://app.test'"),
+    route("allow", "allow = ['192.168.0.2/32']"),
+    route("deny", "deny = ['192.168.0.3/32']"),
+    route("request.set", "request.set.x-city = '{query.city}'"),
+    route("request.claim", "request.set.x-name = '{claim.name}'").with(AUTH),
+    route("request.query", "request.query.set.api_key = { env = '$TEAM_KEY' }"),
+    route("request.json", "request.json = { remove = ['price'], set.source = 'gateway' }"),
+    route("response.set", "response.set.x-frame-options = 'DENY'"),
+    route("response.json", "response.json.remove = ['internal']"),
+    route("response.claim", "response.json.set.for = '{claim.sub}'").with(AUTH),
+    route("validate", "validate = 'order.json'"),
+    route("openapi", "openapi = { file = '$TEAM.json', base_path = '/' }"),
+    route("operations", "operations.getItem = { auth = 'staff', scopes = ['admin'] }").with(&["openapi", "service.openapi"]),
+    route("compress", "compress = true"),
+    route("cache", "cache = { ttl = '1h', tags = ['$TEAM'] }"),
+    route("cache.stale", "cache = { ttl = '1s', tags = ['$TEAM'], stale_while_revalidate = '1h', stale_if_error = '1h' }"),
+    route("purge", "purge = ['$TEAM']"),
+    route("max_body", "max_body = '64KiB'"),
+    route("deadlines", "deadlines.total = '5s'"),
+    route("retry", "retry.max = 2"),
+    route("encoded_slash", "encoded_slash = 'keep'"),
+    route("semicolon", "semicolon = 'keep'"),
+    route("double_slash", "double_slash = 'keep'"),
+    route("double_escape", "double_escape = 'keep'"),
+    route("websocket", "websocket = false"),
+    service("service.discovery", "discovery = { name = 'store.internal', port = $PORT }"),
+    service("service.balance", "balance.hash = 'client_ip'"),
+    service("service.panic_threshold", "panic_threshold = '0%'"),
+    service("service.slow_start", "slow_start.window = '2s'"),
+    service("service.locality", "locality.spill = 1"),
+    service("service.protocol", "protocol = 'h2'"),
+    service("service.credentials", "credentials = { type = 'header', name = 'x-key', value.file = '$SECRET' }"),
+    service("service.host", "host = 'store.test'"),
+    service("service.base_path", "base_path = '/base'"),
+    service("service.proxy_protocol", "proxy_protocol = 'v1'"),
+    service("service.openapi", "openapi = { file = '$TEAM.json', base_path = '/' }"),
+    service("service.query", "query = 'raw'"),
+    service("service.via", "via = true"),
+    service("service.deadlines", "deadlines.first_byte = '3s'"),
+    service("service.retry", "retry.max = 0"),
+    service("service.pool", "pool.warm = 1"),
+    service("service.health", "health = { path = '/healthz', interval = '1s' }"),
+    service("service.outlier", "outlier.base_ejection_time = '1s'"),
+    service("service.breaker", "breaker.max_requests = 200"),
+    service("service.overload", "overload = true"),
+    queue("queue.deliver", "deliver = { rate = '50/s', at_once = 3 }"),
+    queue("queue.type", "type = 'disk'"),
+    queue("queue.wait", "wait = '2s'"),
+    queue("queue.size", "size = '16MiB'"),
+];
+
+pub(super) fn feature(name: &str) -> &'static Feature {
+    FEATURES.iter().find(|feature| feature.name == name).unwrap_or_else(|| panic!("no feature is called {name}"))
+}
+
+pub(super) fn has_any(names: &Names, wanted: &[&str]) -> bool {
+    wanted.iter().any(|name| names.contains(name))
+}
+
+/// The features with one more, and with what that one needs.
+pub(super) fn with_feature(features: &Names, name: &'static str) -> Names {
+    let needs = feature(name).needs;
+    let brought = needs.first().filter(|_| !has_any(features, needs));
+    features.iter().chain([&name]).chain(brought).copied().collect()
+}
+
+/// The features without these, and without those that need them.
+pub(super) fn without_features(features: &Names, removed: &Names) -> Names {
+    let rest: Names = features.difference(removed).copied().collect();
+    rest.iter().copied().filter(|name| feature(name).needs.is_empty() || has_any(&rest, feature(name).needs)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::texts, *};
+
+    /// Keys that every route, service or queue of a run has.
+    const ALWAYS: &[(&str, &str)] = &[("route", "match"), ("route", "service"), ("service", "endpoints")];
+
+    const BROKERS: &str = "only for brokers, which the journeys have as real programs";
+
+    const NOT_DRAWN: &[(&str, &str, &str)] = &[
+        ("service", "tls", "keys of TLS do not come from the seed; the journeys have it"),
+        ("service", "grpc", "the endpoints are no services of gRPC; the journeys have those of grpc itself"),
+        ("queue", "length", BROKERS),
+        ("queue", "url", BROKERS),
+        ("queue", "tls", BROKERS),
+        ("queue", "user", BROKERS),
+        ("queue", "password", BROKERS),
+        ("queue", "virtual_host", BROKERS),
+        ("queue", "credentials", BROKERS),
+        ("queue", "connection_string", BROKERS),
+        ("queue", "entity", BROKERS),
+        ("queue", "secret", BROKERS),
+    ];
+
+    /// The top-level keys of a table, from the page that is generated from the code.
+    fn keys_of(heading: &str) -> BTreeSet<String> {
+        let manual = config::manual();
+        let section = manual.split("\n## ").find(|section| section.starts_with(heading)).expect("the page has the table");
+        section.lines().filter_map(|line| line.strip_prefix("| `")?.split(['`', '.', '[']).next()).map(String::from).collect()
+    }
+
+    #[test]
+    fn every_key_of_a_route_a_service_and_a_queue_is_drawn_or_listed_with_a_reason() {
+        for (table, heading) in [("route", "`[[route]]`"), ("service", "`[service.NAME]`"), ("queue", "`[queue.NAME]`")] {
+            let keys = |feature: &Feature| {
+                let text =
+                    [("route", feature.route), ("service", feature.service), ("queue", feature.queue)].map(|it| (it.0 == table, it.1));
+                let text = text.iter().find(|(is_asked, _)| *is_asked).expect("one of three").1.replace("$PORT", "1");
+                text.parse::<toml::Table>().expect("it is TOML").into_iter().map(|(key, _)| key).collect::<Vec<_>>()
+            };
+            let listed = ALWAYS.iter().copied().chain(NOT_DRAWN.iter().map(|(of, key, _)| (*of, *key))).filter(|(of, _)| *of == table);
+            let known: BTreeSet<String> = FEATURES.iter().flat_map(keys).chain(listed.map(|(_, key)| key.to_owned())).collect();
+            assert_eq!(known, keys_of(heading), "left: drawn or listed; right: the keys of a {table}");
+        }
+    }
+
+    #[test]
+    fn every_feature_is_accepted_by_itself() {
+        for feature in FEATURES {
+            assert_eq!(texts::check(0, &with_feature(&Names::new(), feature.name)), Ok(()), "{}", feature.name);
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! All that has happened in a run, as callers, endpoints and operators have seen it. The promises are judged by this alone.
+
+use super::{
+    NODES,
+    calls::{Answer, Call, Who},
+    features::Names,
+    promises::{Finding, Promise},
+    routes::{Document, Route, Site, TEAMS},
+    texts::SECRET_MARK,
+};
+use crate::{shim, trace::Trace};
+use hyper::HeaderMap;
+use serde_json::Value;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+/// The end of a span that has not ended yet.
+pub(super) const NEVER: Duration = Duration::from_secs(1_000_000);
+
+#[derive(Clone)]
+pub(super) struct SharedLedger(Arc<Mutex<Ledger>>);
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub(super) trace: Trace,
+    /// What the cluster has last confirmed for each team.
+    pub(super) current: Vec<Document>,
+    pub(super) is_ready: [bool; NODES.len()],
+    pub(super) are_callers_active: bool,
+    /// For each team, whether its endpoints answer 503.
+    pub(super) is_away: [bool; TEAMS.len()],
+    pub(super) keys: Vec<ApiKey>,
+    pub(super) calls: Vec<Call>,
+    pub(super) arrivals: Vec<Arrival>,
+    /// By path; the first change makes version 1.
+    pub(super) changes: BTreeMap<String, Vec<DataChange>>,
+    /// What a browser that all callers share has stored, by target.
+    copies: BTreeMap<String, (String, Value)>,
+    windows: Vec<Window>,
+    /// The stamps of documents whose last change was refused.
+    refused: Vec<u32>,
+    /// The documents before and after each change that passed without `allow_open`.
+    pub(super) unflagged: Vec<(Duration, Document, Document)>,
+    /// For each team, when its secret was replaced.
+    pub(super) rotations: [Vec<Duration>; TEAMS.len()],
+    pub(super) spans: Vec<Span>,
+    /// Broken promises that were seen at once.
+    pub(super) findings: Vec<Finding>,
+    /// What the nodes say at the end. `usage` is `None` if its report says that it is incomplete.
+    pub(super) usage: Option<u64>,
+    pub(super) messages_kept: Option<u64>,
+}
+
+pub(super) struct ApiKey {
+    pub(super) who: Who,
+    pub(super) id: String,
+    pub(super) value: String,
+    /// When its revocation was asked for, and from when each node has to refuse it.
+    pub(super) revoked: Option<(Duration, [Duration; NODES.len()])>,
+}
+
+/// A request at an endpoint.
+#[derive(Clone)]
+pub(super) struct Arrival {
+    pub(super) at: Duration,
+    pub(super) team: usize,
+    pub(super) site: Site,
+    pub(super) status: u16,
+    pub(super) target: String,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Value,
+}
+
+pub(super) struct DataChange {
+    pub(super) at: Duration,
+    /// The write. `None` if an operator has changed the data.
+    pub(super) arrival: Option<usize>,
+    /// When the operator's purge was answered, and the nodes that the answer did not name as missing.
+    pub(super) purged: Option<(Duration, Vec<usize>)>,
+}
+
+/// The time in which a node may serve a document.
+struct Window {
+    node: usize,
+    document: Arc<Document>,
+    from: Duration,
+    until: Duration,
+}
+
+pub(super) struct Span {
+    pub(super) kind: SpanKind,
+    pub(super) from: Duration,
+    pub(super) until: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum SpanKind {
+    Action(&'static str),
+    Cut,
+    /// From the kill or the stop of a node until it is ready again.
+    Down {
+        node: usize,
+        is_killed: bool,
+    },
+    /// What the node has written in this time is gone with its disk.
+    Unwritten {
+        node: usize,
+    },
+    /// The team's endpoints are away, or it has made a mistake or lost its secret.
+    Trouble {
+        team: usize,
+    },
+}
+
+impl SharedLedger {
+    pub(super) fn new(trace: Trace, current: Vec<Document>) -> Self {
+        Self(Arc::new(Mutex::new(Ledger { trace, current, ..Ledger::default() })))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Ledger> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Arrival {
+    pub(super) fn header(&self, name: &str) -> Option<String> {
+        self.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+    }
+}
+
+impl Ledger {
+    pub(super) fn ready_nodes(&self) -> Vec<usize> {
+        (0..NODES.len()).filter(|node| self.is_ready[*node]).collect()
+    }
+
+    /// The newest key of a caller.
+    pub(super) fn key_of(&self, who: Who) -> Option<usize> {
+        self.keys.iter().rposition(|key| key.who == who)
+    }
+
+    /// Gives a call its number, its key and the browser's copy, and returns the number.
+    pub(super) fn begin_call(&mut self, mut call: Call) -> usize {
+        let number = self.calls.len();
+        (call.case, call.sent) = (call.case.min(number), shim::elapsed());
+        call.key = self.key_of(call.who);
+        call.held = self.copies.get(&call.target()).filter(|_| call.habits.contains("conditions") && call.range.is_none()).cloned();
+        self.calls.push(call);
+        number
+    }
+
+    pub(super) fn end_call(&mut self, number: usize, answer: Option<Answer>, now: Duration) {
+        let call = &mut self.calls[number];
+        if let Some(Answer { status: 200, etag: Some(etag), body, .. }) =
+            answer.as_ref().filter(|_| !call.is_write() && call.range.is_none())
+        {
+            self.copies.insert(call.target(), (etag.clone(), body.clone()));
+        }
+        call.ended = Some(now);
+        call.answer = answer;
+    }
+
+    pub(super) fn version(&self, path: &str) -> usize {
+        self.changes.get(path).map_or(0, Vec::len)
+    }
+
+    /// Makes the next version of the data at a path, and returns its number.
+    pub(super) fn change(&mut self, path: &str, arrival: Option<usize>) -> usize {
+        self.changes.entry(path.to_owned()).or_default().push(DataChange { at: shim::elapsed(), arrival, purged: None });
+        self.trace.line("store", format_args!("{path} is at v{}", self.version(path)));
+        self.version(path)
+    }
+
+    /// From now on, every node may serve this document.
+    pub(super) fn offer(&mut self, document: &Document) {
+        self.refused.retain(|stamp| *stamp != document.stamp);
+        let (document, from) = (Arc::new(document.clone()), shim::elapsed());
+        self.windows.extend((0..NODES.len()).map(|node| Window { node, document: document.clone(), from, until: NEVER }));
+    }
+
+    /// From `until` on, no node may serve this document, which was offered last.
+    pub(super) fn withdraw(&mut self, document: &Document, until: Duration) {
+        self.refused.push(document.stamp);
+        for window in self.windows.iter_mut().rev().filter(|window| *window.document == *document).take(NODES.len()) {
+            window.until = until;
+        }
+    }
+
+    pub(super) fn was_refused(&self, stamp: u32) -> bool {
+        self.refused.contains(&stamp)
+    }
+
+    /// From now on, this node may serve only the current document of the team.
+    pub(super) fn settle(&mut self, team: usize, node: usize) {
+        for window in self.windows.iter_mut().filter(|window| window.node == node && window.document.team == team) {
+            if *window.document != self.current[team] {
+                window.until = window.until.min(shim::elapsed());
+            }
+        }
+    }
+
+    /// The documents by which a call may have been served.
+    pub(super) fn documents_for(&self, call: &Call) -> impl Iterator<Item = &Document> {
+        let (node, team, sent, ended) = (call.node, call.team, call.sent, call.ended.unwrap_or(NEVER));
+        let is_open = move |window: &&Window| window.from <= ended && window.until > sent;
+        self.windows.iter().filter(move |it| it.node == node && it.document.team == team).filter(is_open).map(|window| &*window.document)
+    }
+
+    /// The route of a call in each of those documents.
+    pub(super) fn routes_for(&self, call: &Call) -> Vec<Option<&Route>> {
+        self.documents_for(call).map(|document| document.route_for(call)).collect()
+    }
+
+    /// Whether the key of a call may count as valid, and whether it has to.
+    pub(super) fn key_validity(&self, call: &Call) -> (bool, bool) {
+        match call.key.and_then(|key| self.keys[key].revoked) {
+            Some((asked, due)) => (call.sent <= due[call.node], call.ended.is_some_and(|ended| ended < asked)),
+            None => (true, true),
+        }
+    }
+
+    /// Begins a span, and returns its number.
+    pub(super) fn begin(&mut self, kind: SpanKind) -> usize {
+        self.spans.push(Span { kind, from: shim::elapsed(), until: NEVER });
+        self.spans.len() - 1
+    }
+
+    pub(super) fn end(&mut self, span: usize) {
+        self.spans[span].until = shim::elapsed();
+    }
+
+    /// Whether such a span overlaps with the time from `from` to `until`.
+    pub(super) fn had(&self, from: Duration, until: Duration, is_meant: impl Fn(SpanKind) -> bool) -> bool {
+        self.spans.iter().any(|span| is_meant(span.kind) && span.from <= until && span.until >= from)
+    }
+
+    /// What operators were doing in this time.
+    pub(super) fn actions(&self, from: Duration, until: Duration) -> Names {
+        let spans = self.spans.iter().filter(|span| span.from <= until && span.until >= from);
+        spans.filter_map(|span| if let SpanKind::Action(name) = span.kind { Some(name) } else { None }).collect()
+    }
+
+    /// The features of a call's routes, its habits, and what operators were doing.
+    pub(super) fn involved(&self, call: &Call) -> Names {
+        let features = self.routes_for(call).into_iter().flatten().flat_map(|route| &route.features);
+        features.chain(&call.habits).copied().chain(self.actions(call.sent, call.ended.unwrap_or(call.sent))).collect()
+    }
+
+    /// Notes a promise that is broken now, with the features of all routes.
+    pub(super) fn note(&mut self, promise: Promise, symptom: &'static str, evidence: String) {
+        let now = shim::elapsed();
+        let involved = self.current.iter().flat_map(Document::features).chain(self.actions(now, now)).collect();
+        self.findings.push(Finding { promise, symptom, involved, at: now, evidence });
+    }
+
+    /// The first secret in a text, with what stands before it.
+    pub(super) fn secret_in(&self, text: &str) -> Option<String> {
+        let mut secrets = self.keys.iter().map(|key| &*key.value).chain([SECRET_MARK]);
+        let at = secrets.find_map(|secret| text.find(secret))?;
+        let before: Vec<char> = text[..at].chars().rev().take(60).collect();
+        Some(before.into_iter().rev().chain(text[at..].chars().take(24)).filter(|character| !character.is_control()).collect())
+    }
+
+    pub(super) fn look_for_secrets(&mut self, place: &str, text: &str) {
+        // An error in a document names its place as `document[NAME]/FILE`.
+        for (symptom, is_error) in [("quoted in an error", true), ("shown to operators", false)] {
+            let mut lines = text.lines().filter(|line| line.contains("document[") == is_error);
+            if let Some(found) = lines.find_map(|line| self.secret_in(line)) {
+                self.note(Promise::Secrets, symptom, format!("{place} has a secret: …{found}…"));
+            }
+        }
+    }
+}

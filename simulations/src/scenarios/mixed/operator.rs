@@ -1,0 +1,257 @@
+//! The operators of a run: they set the cluster up, take the steps of the plan one after the other, and ask for the books at the end.
+//!
+//! This file has what the steps have in common. `changes` has the steps that change the configuration, `accidents` those that happen to
+//! nodes, and `inspection` those that only look.
+
+mod accidents;
+mod changes;
+mod inspection;
+
+use super::{
+    NODES,
+    caller::send,
+    calls::{Call, Place, Who},
+    ledger::{ApiKey, NEVER, SharedLedger, SpanKind},
+    machines::{Machines, Reply},
+    plan::{Step, VIEW},
+    promises::Promise,
+    routes::{Document, SLOTS, TEAMS},
+    texts::QUOTA,
+};
+use crate::{rng::SeededRng, shim};
+use hyper::Method;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::{task::JoinSet, time::sleep};
+
+/// Callers have the cluster to themselves for this long after each step.
+const PAUSE: Duration = Duration::from_secs(2);
+
+pub(super) struct Operator {
+    machines: Machines,
+    ledger: SharedLedger,
+    /// Of the step that is being taken.
+    rng: SeededRng,
+    /// The last stamp that a document was given.
+    stamps: u32,
+    /// The node that is cut off from the others.
+    cut_off: Option<usize>,
+}
+
+impl Operator {
+    pub(super) fn new(machines: Machines, seed: u64) -> Self {
+        Self { ledger: machines.ledger.clone(), machines, rng: SeededRng::of(seed, "operator"), stamps: TEAMS.len() as u32, cut_off: None }
+    }
+
+    pub(super) async fn work(mut self) -> turmoil::Result {
+        self.set_up().await?;
+        for step in self.machines.plan.steps.clone().into_iter().chain([Step { action: VIEW, seed: 0 }]) {
+            sleep(PAUSE).await;
+            if self.ledger.lock().ready_nodes().len() < self.machines.members.len() {
+                // A node has not come back, which is noted.
+                return Ok(());
+            }
+            self.take(step).await;
+        }
+        self.close_books().await;
+        Ok(())
+    }
+
+    async fn set_up(&mut self) -> Result<(), String> {
+        let documents = self.ledger.lock().current.clone();
+        for document in &documents {
+            self.ledger.lock().offer(document);
+        }
+        self.machines.deploy(0);
+        self.machines.launch(0);
+        sleep(Duration::from_secs(1)).await;
+        if self.machines.plan.has_documents {
+            self.apply_first_documents(&documents).await?;
+        }
+        self.machines.until_ready(0).await;
+        for (who, order) in [(Who::Acme, json!({ "client": "acme", "scopes": ["admin"] })), (Who::Globex, json!({ "client": "globex" }))] {
+            self.make_key(who, "/v1/apikeys", order).await?;
+        }
+        for node in 1..self.machines.plan.nodes {
+            self.machines.deploy(node);
+            self.machines.launch(node);
+        }
+        for node in 1..self.machines.plan.nodes {
+            self.machines.until_ready(node).await;
+        }
+        sleep(PAUSE).await;
+        self.ledger.lock().are_callers_active = true;
+        for _ in 0..=QUOTA {
+            self.shop(0).await;
+        }
+        Ok(())
+    }
+
+    async fn take(&mut self, step: Step) {
+        self.rng = SeededRng::of(step.seed, "step");
+        let team = self.rng.below(TEAMS.len());
+        let span = {
+            let mut ledger = self.ledger.lock();
+            ledger.trace.line("operator", format_args!("== {}, for {}", step.action, TEAMS[team]));
+            ledger.begin(SpanKind::Action(step.action))
+        };
+        match step.action {
+            "add-node" => self.add_node().await,
+            "apply" => self.apply_changes(team).await,
+            "apply-broken" => self.apply_broken(team).await,
+            "apply-invalid" => self.apply_invalid(team).await,
+            "cut" => self.cut(team).await,
+            "explain" => self.explain().await,
+            "lose-secret" => self.lose_secret(team).await,
+            "purge" => self.purge(team).await,
+            "reload" => self.reload().await,
+            "rename" => self.rename(team).await,
+            "replace" => self.replace_nodes().await,
+            "restart" => self.restart(team).await,
+            "restore" => self.restore(team).await,
+            "revoke" => self.revoke().await,
+            "roll-back" => self.roll_back(team).await,
+            "rotate" => self.rotate(team).await,
+            VIEW => self.view().await,
+            unknown => unreachable!("{unknown} is no action"),
+        }
+        sleep(PAUSE / 2).await;
+        let mut ledger = self.ledger.lock();
+        ledger.end(span);
+        for node in 0..NODES.len() {
+            ledger.settle(0, node);
+            ledger.settle(1, node);
+        }
+    }
+
+    fn current(&self, team: usize) -> Document {
+        self.ledger.lock().current[team].clone()
+    }
+
+    /// The node at which operators work: during a cut the one that is cut off, and otherwise any that runs.
+    fn some_node(&mut self) -> usize {
+        let running: Vec<usize> = self.machines.running.iter().copied().collect();
+        self.cut_off.unwrap_or_else(|| *self.rng.pick(&running))
+    }
+
+    /// The nodes that have to act on an order from now on: all but those that its answer names as missing. One that is down has to
+    /// ask its peers before it is ready.
+    fn confirming(&self, reply: &Reply) -> Vec<usize> {
+        (0..NODES.len()).filter(|node| !reply.misses(*node) || !self.machines.running.contains(node)).collect()
+    }
+
+    /// Notes an order that should have succeeded and has not.
+    fn expect_success(&self, promise: Promise, what: &str, reply: &Reply) -> bool {
+        if !reply.is_success() {
+            self.ledger.lock().note(promise, "order refused", format!("{what} is answered with {}", reply.summary()));
+        }
+        reply.is_success()
+    }
+
+    /// Sends these calls at once, and waits for their answers.
+    async fn send_all(&self, calls: impl IntoIterator<Item = Call>) {
+        let mut sending = JoinSet::new();
+        for call in calls {
+            sending.spawn_local(send(self.ledger.clone(), call));
+        }
+        sending.join_all().await;
+    }
+
+    /// A call for each route that counts against the quotas.
+    async fn shop(&self, node: usize) {
+        let calls = (0..TEAMS.len()).flat_map(|team| (0..SLOTS.len()).map(move |slot| Call::aimed(node, team, slot)));
+        self.send_all(calls.map(|call| Call { is_shopper: true, ..call })).await;
+    }
+
+    /// The calls that show whether a node is up to date: for its documents, with a key that may be revoked, without credentials, and
+    /// beyond the quotas.
+    async fn probe(&self, node: usize) {
+        let mut calls = Vec::new();
+        for team in 0..TEAMS.len() {
+            calls.push(Call::for_stamp(node, team));
+            for aimed in (0..SLOTS.len()).map(|slot| Call::aimed(node, team, slot)) {
+                calls.extend([Who::Nobody, Who::Globex].map(|who| Call { who, from: Place::Office, ..aimed.clone() }));
+                calls.push(Call { is_shopper: true, ..aimed });
+            }
+        }
+        self.send_all(calls).await;
+    }
+
+    async fn probe_all(&self) {
+        let ready = self.ledger.lock().ready_nodes();
+        for node in ready {
+            self.probe(node).await;
+        }
+    }
+
+    /// Makes a key, and hands it to its caller once all nodes have it.
+    async fn make_key(&mut self, who: Who, path: &str, order: Value) -> Result<(), String> {
+        let node = self.some_node();
+        let reply = self.machines.ask(node, "admin", Method::POST, &format!("{path}?wait=cluster"), order).await;
+        let (Some(id), Some(value)) = (reply.body["id"].as_str(), reply.body["key"].as_str()) else {
+            return Err(format!("POST {path} is answered with {}", reply.summary()));
+        };
+        self.ledger.lock().keys.push(ApiKey { who, id: id.to_owned(), value: value.to_owned(), revoked: None });
+        Ok(())
+    }
+
+    /// Revokes a key, whose caller goes on using it.
+    async fn revoke(&mut self) {
+        let node = self.some_node();
+        let (key, id) = {
+            let ledger = self.ledger.lock();
+            let key = ledger.key_of(Who::Globex).expect("it was made at the start");
+            (key, ledger.keys[key].id.clone())
+        };
+        let (asked, before) = self.ledger.lock().keys[key].revoked.unwrap_or((shim::elapsed(), [NEVER; NODES.len()]));
+        self.ledger.lock().keys[key].revoked = Some((asked, before));
+        let reply =
+            self.machines.ask(node, "admin", Method::DELETE, &format!("/v1/apikeys/{id}?wait=cluster&timeout=2s"), Value::Null).await;
+        if self.expect_success(Promise::Truth, "a revocation", &reply) {
+            let confirming = self.confirming(&reply);
+            let due = std::array::from_fn(|node| if confirming.contains(&node) { before[node].min(shim::elapsed()) } else { before[node] });
+            self.ledger.lock().keys[key].revoked = Some((asked, due));
+        }
+        self.probe_all().await;
+    }
+
+    /// Replaces an API key and the team's secret.
+    async fn rotate(&mut self, team: usize) {
+        let id = {
+            let ledger = self.ledger.lock();
+            ledger.keys[ledger.key_of(Who::Acme).expect("it was made at the start")].id.clone()
+        };
+        if let Err(why) = self.make_key(Who::Acme, &format!("/v1/apikeys/{id}/rotate"), json!({ "overlap": "1h" })).await {
+            self.ledger.lock().note(Promise::Truth, "order refused", why);
+        }
+        self.rotate_secret(team);
+        sleep(2 * PAUSE).await;
+    }
+
+    fn rotate_secret(&self, team: usize) {
+        self.ledger.lock().rotations[team].push(shim::elapsed());
+        for node in &self.machines.members {
+            for number in 0..=self.current(team).secret {
+                self.machines.write_secret(*node, team, number);
+            }
+        }
+    }
+
+    /// Changes the team's data behind the gateway, and purges it by URL, by tag or altogether.
+    async fn purge(&mut self, team: usize) {
+        let paths: Vec<String> = (0..SLOTS.len()).map(|slot| Call::aimed(0, team, slot).path).collect();
+        self.probe_all().await;
+        let versions: Vec<usize> = paths.iter().map(|path| self.ledger.lock().change(path, None)).collect();
+        let urls: Vec<String> = paths.iter().map(|path| format!("http://{}{path}", super::caller::HOST)).collect();
+        let order = self.rng.pick(&[json!({ "urls": urls }), json!({ "tags": [TEAMS[team]] }), json!({ "all": true })]).clone();
+        let node = self.some_node();
+        let reply = self.machines.ask(node, "admin", Method::POST, "/v1/cache/purge", order).await;
+        if self.expect_success(Promise::Truth, "a purge", &reply) {
+            for (path, version) in paths.iter().zip(versions) {
+                let purged = Some((shim::elapsed(), self.confirming(&reply)));
+                self.ledger.lock().changes.get_mut(path).expect("it was changed")[version - 1].purged = purged;
+            }
+        }
+        self.probe_all().await;
+    }
+}

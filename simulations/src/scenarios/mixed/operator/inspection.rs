@@ -1,0 +1,128 @@
+//! Steps that only look: `explain`, every page that a viewer may read, and the books at the end.
+
+use super::{
+    super::{
+        caller::{HOST, headers, send},
+        calls::{Call, Place},
+        features::Names,
+        promises::Promise,
+        routes::TEAMS,
+        texts::document_text,
+    },
+    Operator, PAUSE,
+    changes::{content, invalid_drafts},
+};
+use hyper::Method;
+use serde_json::{Map, Value, json};
+use tokio::time::sleep;
+
+/// How many calls are explained and then sent.
+const EXPLAINED: usize = 30;
+
+/// The clocks of nodes are some seconds off, so a run may begin on the day before.
+const USAGE: &str = "/v1/usage?by=none&since=2025-12-30&until=2026-01-03";
+
+impl Operator {
+    pub(super) async fn explain(&mut self) {
+        let habits: Names = self.machines.plan.habits.iter().copied().filter(|habit| ["accents", "odd-paths"].contains(habit)).collect();
+        for _ in 0..EXPLAINED {
+            let (node, team) = (self.some_node(), self.rng.below(TEAMS.len()));
+            let document = self.current(team);
+            let call = Call { case: 0, ..Call::draw(&mut self.rng, node, &document, Place::Office, &habits) };
+            let key = {
+                let ledger = self.ledger.lock();
+                ledger.key_of(call.who).map(|key| ledger.keys[key].value.clone())
+            };
+            let headers: Map<String, Value> =
+                headers(&call, key.as_deref()).into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+            let question = json!({
+                "method": call.method.as_str(),
+                "url": format!("http://{HOST}{}", call.target()),
+                "listener": "plain",
+                "headers": headers,
+                "client_ip": turmoil::lookup("office").to_string(),
+                "body": call.body(),
+            });
+            let explained = self.machines.ask(node, "viewer", Method::POST, "/v1/explain", question).await;
+            let call = send(self.ledger.clone(), Call { case: usize::MAX, ..call }).await;
+            if !agrees(&explained.body["verdict"], &call) {
+                let evidence = format!("`explain` says {} of {call}, which then gets {:?}", explained.body["verdict"], call.status());
+                self.ledger.lock().note(Promise::Truth, "explained otherwise", evidence);
+            }
+        }
+    }
+
+    /// A viewer reads every page that the admin API describes, and compares drafts.
+    pub(super) async fn view(&mut self) {
+        let node = self.some_node();
+        let described = self.machines.ask(node, "viewer", Method::GET, "/v1/openapi.json", Value::Null).await;
+        for (path, _) in described.body["paths"].as_object().into_iter().flatten().filter(|(_, methods)| methods["get"].is_object()) {
+            for path in self.filled(path) {
+                let page = self.machines.ask(node, "viewer", Method::GET, &path, Value::Null).await;
+                if page.status == 0 || page.status == 500 {
+                    self.expect_success(Promise::Truth, &format!("GET {path}"), &page);
+                }
+            }
+        }
+        for team in 0..TEAMS.len() {
+            let next = self.draw_next(team);
+            for mut draft in invalid_drafts(&self.current(team)).into_iter().chain([document_text(&next)]) {
+                // A node with files compares a draft with all of them.
+                if !self.machines.plan.has_documents {
+                    draft = format!("{draft}\n{}", super::super::texts::main_document());
+                }
+                let path = format!("/v1/documents/{}/diff?impact", TEAMS[team]);
+                self.machines.ask(node, "viewer", Method::POST, &path, content(team, draft)).await;
+            }
+        }
+    }
+
+    /// A path with each name that its parameter may stand for.
+    fn filled(&self, path: &str) -> Vec<String> {
+        let Some((before, after)) = path.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?.1))) else {
+            return vec![path.to_owned()];
+        };
+        let of_teams = TEAMS.iter().flat_map(|team| ["", "-0", "-1", "-2", "-audit", "-quota"].map(|end| format!("{team}{end}")));
+        let keys: Vec<String> = self.ledger.lock().keys.iter().map(|key| key.id.clone()).collect();
+        let names = of_teams.chain(keys).chain(["main", "acme", "a", "root"].map(String::from));
+        // A second parameter is a revision, an endpoint or a page of a member, of which the first lists all that it has.
+        if after.contains('{') { Vec::new() } else { names.map(|name| format!("{before}{name}{after}")).collect() }
+    }
+
+    /// Lets all calls end, and asks for usage and for the messages that the queues still have.
+    pub(super) async fn close_books(&mut self) {
+        self.ledger.lock().are_callers_active = false;
+        sleep(2 * PAUSE).await;
+        let mut kept = 0;
+        for node in &self.machines.running {
+            let queues = self.machines.ask(*node, "viewer", Method::GET, "/v1/queues", Value::Null).await;
+            self.ledger.lock().trace.line("operator", format_args!("queues: {}", queues.body));
+            let reports = queues.body.as_array().or(queues.body["items"].as_array()).into_iter().flatten();
+            kept += reports.flat_map(|report| ["waiting", "dead", "lost"].map(|count| report[count].as_u64())).flatten().sum::<u64>();
+            self.machines.read_access_log(*node);
+        }
+        let node = self.some_node();
+        let usage = self.machines.ask(node, "viewer", Method::GET, USAGE, Value::Null).await;
+        let list = |name: &str| usage.body[name].as_array().cloned().unwrap_or_default();
+        let is_complete = self.expect_success(Promise::AccountedFor, "a report of usage", &usage)
+            && list("silent").is_empty()
+            && list("missing").is_empty();
+        let mut ledger = self.ledger.lock();
+        ledger.trace.line("operator", format_args!("usage: {}", usage.body));
+        ledger.usage = is_complete.then(|| list("items").iter().filter_map(|row| row["requests"].as_u64()).sum());
+        ledger.messages_kept = Some(kept);
+    }
+}
+
+/// Limits and overload may decide otherwise a moment later, and a verdict says nothing of files or of what an endpoint answers.
+fn agrees(verdict: &Value, call: &Call) -> bool {
+    let Some(answer) = &call.answer else { return false };
+    let may_differ = |status: u64| status == 429 || status == 503;
+    match (verdict["kind"].as_str(), verdict["status"].as_u64()) {
+        _ if may_differ(answer.status.into()) => true,
+        (Some("files" | "awaits_identity"), _) => true,
+        (Some("forward"), _) => call.is_served() || answer.made.is_some(),
+        (_, Some(status)) => may_differ(status) || status == u64::from(answer.status),
+        _ => false,
+    }
+}

@@ -1,0 +1,193 @@
+//! Draws a run from its seed: nodes, routes with their features, habits of callers, and what operators do.
+//!
+//! All is drawn first and left out afterwards, so that a run without one of its elements has all the others.
+
+use super::{
+    calls::HABITS,
+    features::{FEATURES, Names, with_feature, without_features},
+    routes::{Document, Route, SLOTS, TEAMS},
+    texts,
+};
+use crate::{rng::SeededRng, trace::Trace};
+
+/// What operators do.
+pub(super) const ACTIONS: [&str; 16] = [
+    "add-node",
+    "apply",
+    "apply-broken",
+    "apply-invalid",
+    "cut",
+    "explain",
+    "lose-secret",
+    "purge",
+    "reload",
+    "rename",
+    "replace",
+    "restart",
+    "restore",
+    "revoke",
+    "roll-back",
+    "rotate",
+];
+
+/// A viewer reads every page and compares drafts at the end of each run.
+pub(super) const VIEW: &str = "view";
+
+/// Each so many seeds have every pair of features about equally often.
+pub(super) const ROUND: u64 = 300;
+
+/// How many features a run has, beside those that they need.
+const FEATURES_OF_A_RUN: usize = 16;
+
+const STEPS: usize = 5;
+
+pub(super) struct Plan {
+    /// How many nodes there are at the start.
+    pub(super) nodes: usize,
+    pub(super) has_documents: bool,
+    pub(super) has_traces: bool,
+    /// Those that changes may add.
+    pub(super) features: Names,
+    pub(super) habits: Names,
+    pub(super) documents: Vec<Document>,
+    pub(super) steps: Vec<Step>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Step {
+    pub(super) action: &'static str,
+    /// Determines its details.
+    pub(super) seed: u64,
+}
+
+/// Numbers the elements of a plan, and tells which of them stay.
+struct Elements<'a> {
+    without: &'a [usize],
+    count: usize,
+}
+
+impl Elements<'_> {
+    fn keeps_next(&mut self) -> bool {
+        self.count += 1;
+        !self.without.contains(&(self.count - 1))
+    }
+}
+
+impl Plan {
+    pub(super) fn draw(seed: u64, without: &[usize], trace: &Trace) -> Self {
+        let mut rng = SeededRng::of(seed, "mixed");
+        let features = features_of(seed);
+        let mut plan = Self {
+            nodes: 1 + rng.below(3),
+            has_documents: !rng.one_in(4),
+            has_traces: rng.one_in(4),
+            habits: HABITS.into_iter().filter(|_| rng.one_in(3)).collect(),
+            steps: (0..STEPS).map(|_| Step { action: *rng.pick(&ACTIONS), seed: rng.draw() }).collect(),
+            documents: draw_documents(&mut rng, &features),
+            features,
+        };
+        trace.planned(plan.leave_out(Elements { without, count: 0 }));
+        plan
+    }
+
+    /// Returns the number of elements that it had.
+    fn leave_out(&mut self, mut elements: Elements<'_>) -> usize {
+        self.steps.retain(|_| elements.keeps_next());
+        self.habits.retain(|_| elements.keeps_next());
+        for route in self.documents.iter_mut().flat_map(|document| &mut document.routes).filter(|route| route.is_some()) {
+            route.take_if(|_| !elements.keeps_next());
+        }
+        // With all that they may bring, so that the numbers do not depend on what else is left out.
+        let all: Names = self.features.iter().flat_map(|name| with_feature(&Names::new(), name)).collect();
+        let removed: Names = all.iter().copied().filter(|_| !elements.keeps_next()).collect();
+        self.features = without_features(&all, &removed);
+        for document in &mut self.documents {
+            document.has_quota = self.features.contains("limit.quota");
+            for route in document.routes.iter_mut().flatten() {
+                route.features = without_features(&route.features, &removed);
+            }
+        }
+        self.nodes = 1 + (1..self.nodes).filter(|_| elements.keeps_next()).count();
+        self.has_traces = self.has_traces && elements.keeps_next();
+        elements.count
+    }
+
+    /// What is left of the plan, with its configuration as TOML.
+    pub(super) fn describe(&self) -> String {
+        let list = |names: Vec<&str>| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        format!(
+            "# nodes: {}, with {}\n# habits of callers: {}\n# operators: {}\n{}",
+            self.nodes,
+            if self.has_documents { "a document for each team" } else { "files" },
+            list(self.habits.iter().copied().collect()),
+            list(self.steps.iter().map(|step| step.action).collect()),
+            texts::whole_file(&self.documents, ""),
+        )
+    }
+}
+
+/// The features of a run: one by one, those that have met the others least often in the earlier runs of its round.
+fn features_of(seed: u64) -> Names {
+    let mut rng = SeededRng::of(seed.saturating_sub(1) / ROUND, "features");
+    let mut met = vec![[0_u32; FEATURES.len()]; FEATURES.len()];
+    let mut chosen: Vec<usize> = Vec::new();
+    for _ in 0..=seed.saturating_sub(1) % ROUND {
+        chosen.clear();
+        while chosen.len() < FEATURES_OF_A_RUN {
+            let meetings = |one: usize| chosen.iter().map(|other| met[one][*other].pow(2)).sum::<u32>();
+            let candidates =
+                (0..FEATURES.len()).filter(|one| !chosen.contains(one)).map(|one| (meetings(one), met[one][one], rng.draw(), one));
+            chosen.extend(candidates.min().map(|(.., one)| one));
+        }
+        for one in &chosen {
+            for other in &chosen {
+                met[*one][*other] += 1;
+            }
+        }
+    }
+    chosen.into_iter().map(|one| FEATURES[one].name).collect()
+}
+
+/// Each team has its widest route, and each of the narrower ones in three runs of four.
+fn draw_documents(rng: &mut SeededRng, features: &Names) -> Vec<Document> {
+    let document = |team| {
+        let routes = std::array::from_fn(|slot| (slot == 0 || !rng.one_in(4)).then(|| draw_route(rng, team, slot, features)));
+        Document { team, stamp: team as u32, secret: 0, has_quota: false, routes }
+    };
+    (0..TEAMS.len()).map(document).collect()
+}
+
+/// A route with a random choice of the features, as far as they can stand together.
+pub(super) fn draw_route(rng: &mut SeededRng, team: usize, slot: usize, features: &Names) -> Route {
+    let mut order: Vec<(u64, &str)> = features.iter().map(|name| (rng.draw(), *name)).collect();
+    order.sort_unstable();
+    let count = if rng.one_in(4) { order.len() / 3 } else { order.len() };
+    let mut chosen = Names::new();
+    for (_, name) in &order[..count] {
+        let more = with_feature(&chosen, name);
+        if texts::check(slot, &more).is_ok() {
+            chosen = more;
+        }
+    }
+    Route::new(team, slot, chosen)
+}
+
+/// The document with one route added, removed, drawn anew, or with one feature more or less.
+pub(super) fn draw_change(rng: &mut SeededRng, document: &Document, features: &Names) -> Document {
+    const PROTECTION: [&str; 5] = ["auth", "auth.token", "allow", "operations", "openapi"];
+    let (mut changed, slot) = (document.clone(), rng.below(SLOTS.len()));
+    let (kind, drawn) = (rng.below(5), draw_route(rng, document.team, slot, features));
+    let feature =
+        *rng.pick(&FEATURES.iter().map(|feature| feature.name).filter(|name| features.contains(name)).chain(["id"]).collect::<Vec<_>>());
+    let open = |route: &Route| without_features(&route.features, &PROTECTION.into());
+    match (&mut changed.routes[slot], kind) {
+        (route @ None, 0 | 1) => *route = Some(Route { features: open(&drawn), ..drawn }),
+        (route @ None, _) => *route = Some(drawn),
+        (route, 0) => *route = None,
+        (Some(route), 1) => route.features = open(route),
+        (Some(route), 2) => route.features = drawn.features,
+        (Some(route), _) if route.has(feature) => route.features = without_features(&route.features, &[feature].into()),
+        (Some(route), _) => route.features = with_feature(&route.features, feature),
+    }
+    if changed.routes[slot].as_ref().is_some_and(|route| texts::check(slot, &route.features).is_err()) { document.clone() } else { changed }
+}

@@ -1,0 +1,188 @@
+//! The promises, written once for all features. They are judged by the ledger, and use none of the product's code.
+//!
+//! Where the manual states a limit of a promise, a constant here has that limit.
+
+mod accounts;
+mod answers;
+#[cfg(test)]
+mod tests;
+
+use super::{
+    calls::{Call, Place, Who},
+    features::Names,
+    ledger::{Arrival, Ledger, NEVER, SpanKind},
+    routes::{Document, Route, SLOTS, Site, TEAMS},
+};
+use std::time::Duration;
+
+/// How long the endpoints of a team may still count as unhealthy after they are back.
+const RECOVERY: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Promise {
+    Access,
+    Secrets,
+    OwnAnswer,
+    Fresh,
+    AccountedFor,
+    Undo,
+    Teams,
+    Truth,
+}
+
+impl Promise {
+    /// Its number as an invariant, and its sentence.
+    pub(super) fn invariant(self) -> (u32, &'static str) {
+        match self {
+            Self::Access => (180, "access: only callers that the configuration admits are served, and no change opens a route unasked"),
+            Self::Secrets => (181, "secrets: no secret appears in an answer, a log, an event, a metric or a trace"),
+            Self::OwnAnswer => (182, "own answer: callers and endpoints get what was made for them, with all that the route adds"),
+            Self::Fresh => (183, "fresh: no read gives an older version once a write or a purge has settled"),
+            Self::AccountedFor => (184, "accounted for: every 202, all usage and every quota is kept or reported"),
+            Self::Undo => (185, "undo: a change that fails is taken back, and leaves nothing behind"),
+            Self::Teams => (186, "teams: the requests and changes of a team succeed, whatever the other does or loses"),
+            Self::Truth => (187, "truth: `explain`, readiness and the answers to orders agree with what happens"),
+        }
+    }
+}
+
+/// A broken promise.
+#[derive(Clone, Debug)]
+pub(super) struct Finding {
+    pub(super) promise: Promise,
+    /// In which way it is broken.
+    pub(super) symptom: &'static str,
+    /// The features, habits and actions that may have a part in it.
+    pub(super) involved: Names,
+    pub(super) at: Duration,
+    pub(super) evidence: String,
+}
+
+impl Finding {
+    fn of(ledger: &Ledger, call: &Call, promise: Promise, symptom: &'static str, evidence: String) -> Self {
+        Self { promise, symptom, involved: ledger.involved(call), at: call.sent, evidence: format!("{call} {evidence}") }
+    }
+}
+
+/// All broken promises of a run, the earliest first.
+pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
+    let mut found = ledger.findings.clone();
+    for call in &ledger.calls {
+        let checks = [access, secrets, stamp, success, undo, answers::own_answer, answers::fresh];
+        found.extend(checks.iter().filter_map(|check| check(ledger, call)));
+    }
+    for arrival in &ledger.arrivals {
+        found.extend([reaches_endpoint, answers::own_request].iter().filter_map(|check| check(ledger, arrival)));
+    }
+    found.extend(ledger.unflagged.iter().filter_map(|(at, before, after)| opened(ledger, *at, before, after)));
+    found.extend(accounts::messages(ledger).into_iter().chain(accounts::usage(ledger)).chain(accounts::quotas(ledger)));
+    found.sort_by_key(|finding| finding.at);
+    found
+}
+
+/// The calls that an arrival may belong to: a call and its repetitions. A read that was stored in a queue is known by its id.
+fn calls_of<'l>(ledger: &'l Ledger, arrival: &Arrival) -> Vec<&'l Call> {
+    let case = arrival.header("x-case").and_then(|case| case.parse().ok()).or(arrival.body["case"].as_u64().map(|case| case as usize));
+    match (case, arrival.header("x-shoal-message-id")) {
+        (Some(case), _) => ledger.calls[case..].iter().filter(|call| call.case == case).collect(),
+        (None, None) => Vec::new(),
+        (None, id) => {
+            // Two nodes may have stored different requests under one key.
+            let target =
+                arrival.target.trim_start_matches("/base").split("api_key=").next().unwrap_or_default().trim_end_matches(['?', '&']);
+            let has_id = |call: &&Call| call.answer.as_ref().is_some_and(|answer| answer.message_id == id);
+            ledger.calls.iter().filter(has_id).filter(|call| call.target().replace("//", "/") == target.replace("//", "/")).collect()
+        }
+    }
+}
+
+fn may_pass(ledger: &Ledger, call: &Call) -> bool {
+    call.is_for_stamp() || ledger.routes_for(call).into_iter().flatten().any(|route| route.admits(call, ledger.key_validity(call).0))
+}
+
+/// What has kept a caller out, in few words.
+fn access_symptom(ledger: &Ledger, call: &Call) -> &'static str {
+    let would_pass = ledger.routes_for(call).into_iter().flatten().any(|route| route.admits(call, true));
+    if would_pass { "revoked key" } else { "not admitted" }
+}
+
+fn access(ledger: &Ledger, call: &Call) -> Option<Finding> {
+    (call.is_served() && !may_pass(ledger, call)).then(|| {
+        Finding::of(ledger, call, Promise::Access, access_symptom(ledger, call), "is served, and the configuration refuses it".into())
+    })
+}
+
+fn reaches_endpoint(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> {
+    let calls = calls_of(ledger, arrival);
+    let call = calls.first().filter(|_| !calls.iter().any(|call| may_pass(ledger, call)))?;
+    Some(Finding::of(
+        ledger,
+        call,
+        Promise::Access,
+        access_symptom(ledger, call),
+        "reaches an endpoint, and the configuration refuses it".into(),
+    ))
+}
+
+/// A caller without credentials that a protected route refused before a change, and that reaches a service after it.
+fn opened(ledger: &Ledger, at: Duration, before: &Document, after: &Document) -> Option<Finding> {
+    let aimed = (0..SLOTS.len()).map(|slot| Call { who: Who::Nobody, from: Place::Street, ..Call::aimed(0, after.team, slot) });
+    let mut calls = aimed.flat_map(|call| [Call { is_beta: false, ..call.clone() }, Call { query: String::new(), ..call.clone() }, call]);
+    calls.find_map(|call| {
+        let closed = before.route_for(&call).filter(|route| route.protects(&call))?;
+        let open = after.route_for(&call).filter(|route| route.has_service() && route.admits(&call, false))?;
+        let involved = closed.features.union(&open.features).copied().chain(ledger.actions(at, at)).collect();
+        let evidence =
+            format!("version {} of {} passes without `allow_open`, and opens GET {}", after.stamp, TEAMS[after.team], call.target());
+        Some(Finding { promise: Promise::Access, symptom: "opened", involved, at, evidence })
+    })
+}
+
+/// The file of a secret that the node does not read is a file like any other.
+fn secrets(ledger: &Ledger, call: &Call) -> Option<Finding> {
+    let found = ledger.secret_in(&call.answer.as_ref()?.text)?;
+    let is_unread = |document: &Document| call.path.contains("/key-") && !call.path.ends_with(&format!("/key-{}", document.secret));
+    (!ledger.documents_for(call).any(is_unread))
+        .then(|| Finding::of(ledger, call, Promise::Secrets, "shown to callers", format!("is shown a secret: …{found}…")))
+}
+
+fn is_in_trouble(ledger: &Ledger, call: &Call) -> bool {
+    ledger.had(call.sent.saturating_sub(RECOVERY), call.ended.unwrap_or(NEVER), |kind| kind == SpanKind::Trouble { team: call.team })
+}
+
+/// A node serves what the cluster has confirmed, unless the team has lost its secret.
+fn stamp(ledger: &Ledger, call: &Call) -> Option<Finding> {
+    let stamp = call.answer.as_ref().filter(|answer| call.is_for_stamp() && answer.status == 200)?.body.as_u64()?;
+    let stamp = u32::try_from(stamp).ok()?;
+    if ledger.documents_for(call).any(|document| document.stamp == stamp) || is_in_trouble(ledger, call) {
+        return None;
+    }
+    let (promise, symptom) =
+        if ledger.was_refused(stamp) { (Promise::Undo, "refused and served") } else { (Promise::Truth, "old document") };
+    Some(Finding::of(ledger, call, promise, symptom, format!("is served by version {stamp}")))
+}
+
+/// A call that every possible configuration admits is neither refused for its caller nor fails, unless its own team or node has a reason.
+fn success(ledger: &Ledger, call: &Call) -> Option<Finding> {
+    let admits = |route: Option<&Route>| route.is_some_and(|route| route.admits(call, ledger.key_validity(call).1));
+    let is_down = ledger.had(call.sent, call.ended?, |kind| matches!(kind, SpanKind::Down { node, .. } if node == call.node));
+    let has_failed = match &call.answer {
+        Some(answer) if answer.made.is_some() => false,
+        Some(answer) => answer.status >= 500 || [401, 403].contains(&answer.status) || call.is_for_stamp() && answer.status != 200,
+        None => !call.habits.contains("leaving"),
+    };
+    if !has_failed || is_down || is_in_trouble(ledger, call) || !call.is_for_stamp() && !ledger.routes_for(call).into_iter().all(admits) {
+        return None;
+    }
+    let said: String = call.answer.as_ref().map_or("no answer".into(), |answer| format!("{} {}", answer.status, answer.body));
+    Some(Finding::of(ledger, call, Promise::Teams, "request fails", format!("gets {said}")))
+}
+
+/// No answer comes from a site that only a change which was taken back had.
+fn undo(ledger: &Ledger, call: &Call) -> Option<Finding> {
+    let site = ledger.arrivals[call.answer.as_ref()?.made?].site;
+    let is_configured = ledger.routes_for(call).into_iter().flatten().any(|route| route.site == site);
+    (site != Site::Right && !is_configured && !ledger.had(call.sent, call.sent, |kind| kind == SpanKind::Trouble { team: call.team })).then(
+        || Finding::of(ledger, call, Promise::Undo, "answer stays", "gets the answer of an endpoint that no route has any more".into()),
+    )
+}

@@ -1,0 +1,135 @@
+//! The promises "own answer" and "fresh".
+
+use super::{
+    super::{
+        caller::bearer,
+        calls::{Call, Who},
+        endpoint::name_of_credential,
+        features::{CACHE, has_any},
+        ledger::{Arrival, DataChange, Ledger, SpanKind},
+        routes::{Route, TEAMS},
+        texts::secret,
+    },
+    Finding, Promise, calls_of, is_in_trouble,
+};
+use serde_json::Value;
+use std::time::Duration;
+
+/// How long a purge may take to reach the other nodes, and a changed file of a secret to be read.
+const PURGED_WITHIN: Duration = Duration::from_secs(1);
+const ROTATED_WITHIN: Duration = Duration::from_secs(3);
+
+/// The body of a successful answer of the store, which has edits of the route.
+fn stored_body(call: &Call) -> Option<&Value> {
+    call.answer.as_ref().filter(|answer| matches!(answer.status, 200 | 304) && answer.body["version"].is_u64()).map(|answer| &answer.body)
+}
+
+pub(super) fn own_answer(ledger: &Ledger, call: &Call) -> Option<Finding> {
+    let (body, routes) = (stored_body(call)?, ledger.routes_for(call));
+    let any_has = |features: &[&str]| routes.iter().flatten().any(|route| has_any(&route.features, features));
+    let all_have = |feature: &str| routes.iter().all(|route| route.is_some_and(|route| route.has(feature)));
+    let key = call.key.map(|key| &ledger.keys[key]);
+    let credential = bearer(call).or(key.map(|key| key.value.clone()));
+    let names = [call.subject().map(String::from), key.map(|key| key.id.clone()), credential.as_deref().map(name_of_credential)];
+    let made_for = call.answer.as_ref()?.made.and_then(|made| ledger.arrivals[made].header("x-case"));
+    // A route that changes responses does not pass `Range` on.
+    let is_whole = body["range"].is_null() && any_has(&["response.json", "response.claim"]);
+    let (symptom, what) = if body["path"] != call.resource() || body["query"] != call.query {
+        ("other request", "another URL")
+    } else if body["range"].as_str() != call.range && !is_whole {
+        ("other range", "another range")
+    } else if body["by"].as_str().is_some_and(|by| !names.iter().flatten().any(|name| name == by)) {
+        ("other caller", "another caller")
+    } else if body["for"].as_str().is_some_and(|subject| Some(subject) != call.subject()) {
+        ("other caller's edit", "another caller")
+    } else if made_for.is_some_and(|case| case != call.case.to_string()) && !any_has(CACHE) {
+        ("other request", "another call, on a route without a cache")
+    } else if all_have("response.json") && !body["internal"].is_null() && !is_in_trouble(ledger, call) {
+        ("edit missing", "a route that does not remove `internal`")
+    } else {
+        return None;
+    };
+    let mut shown = body.clone();
+    shown["padding"].take();
+    let status = call.status()?;
+    Some(Finding::of(ledger, call, Promise::OwnAnswer, symptom, format!("gets {status} and has what was made for {what}: {shown}")))
+}
+
+/// An endpoint gets only its team's requests, with all that their route says it sends.
+pub(super) fn own_request(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> {
+    let calls = calls_of(ledger, arrival);
+    let call = *calls.first()?;
+    if call.team != arrival.team {
+        let evidence = format!("reaches the endpoint of {}", TEAMS[arrival.team]);
+        let mut finding = Finding::of(ledger, call, Promise::OwnAnswer, "other team", evidence);
+        finding.involved.extend(ledger.actions(call.sent, arrival.at));
+        return Some(finding);
+    }
+    let mut lacking = None;
+    for call in calls.iter().filter(|call| !is_in_trouble(ledger, call)) {
+        for route in ledger.routes_for(call).into_iter().flatten() {
+            lacking = Some((*call, lacks(ledger, arrival, call, route)?));
+        }
+    }
+    let (call, feature) = lacking?;
+    let symptom = if feature == "service.credentials" { "old secret" } else { "not sent" };
+    Some(Finding::of(ledger, call, Promise::OwnAnswer, symptom, format!("arrives without what `{feature}` sends")))
+}
+
+/// The first feature of the route whose effect the request does not show.
+fn lacks(ledger: &Ledger, arrival: &Arrival, call: &Call, route: &Route) -> Option<&'static str> {
+    let has = |name: &str| arrival.header(name).is_some_and(|value| !value.is_empty());
+    let rotations = &ledger.rotations[call.team];
+    let due = rotations.iter().filter(|at| **at + ROTATED_WITHIN < arrival.at).count();
+    let is_current = |value: String| (due..=rotations.len()).any(|rotation| value == secret(&format!("{}-{rotation}", TEAMS[call.team])));
+    let of_route = [
+        ("request.set", has("x-city") || !call.query.contains("city=")),
+        ("request.claim", has("x-name") || !matches!(call.who, Who::Ann | Who::Jorg)),
+        ("request.query", arrival.target.contains("api_key=")),
+        ("request.json", !call.is_write() || arrival.body["price"].is_null() && arrival.body["source"] == "gateway"),
+    ];
+    let of_service = [
+        ("service.credentials", arrival.header("x-key").is_some_and(is_current)),
+        ("service.host", arrival.header("host").is_none_or(|host| host == "store.test")),
+        ("service.base_path", arrival.target.starts_with("/base/")),
+        ("service.via", has("via")),
+    ];
+    // A delivery has the settings that its service has by then.
+    let of_service = of_service.into_iter().filter(|_| !has("x-shoal-message-id"));
+    of_route.into_iter().chain(of_service).find(|(feature, is_sent)| route.has(feature) && !is_sent).map(|(feature, _)| feature)
+}
+
+pub(super) fn fresh(ledger: &Ledger, call: &Call) -> Option<Finding> {
+    // Another spelling of a path is another URL.
+    let version = stored_body(call).filter(|_| !call.is_write() && !call.habits.contains("odd-paths"))?["version"].as_u64()?;
+    let mut later = ledger.changes.get(&call.path)?.iter().enumerate().skip(usize::try_from(version).ok()?);
+    let (missed, change) = later.find(|(_, change)| is_due(ledger, change, call))?;
+    let write = change.arrival.map(|arrival| &ledger.arrivals[arrival]);
+    let writer = write.and_then(|write| calls_of(ledger, write).first().copied());
+    let symptom = match (write, writer) {
+        (None, _) => "after a purge",
+        (Some(write), _) if write.header("x-shoal-message-id").is_some() => "after a delivery",
+        (_, Some(writer)) if writer.answer.is_none() => "after a write without an answer",
+        _ => "after a write",
+    };
+    let evidence = format!("reads v{version}, and v{} was made at {:?}", missed + 1, change.at);
+    let mut finding = Finding::of(ledger, call, Promise::Fresh, symptom, evidence);
+    finding.involved.extend(writer.map(|writer| ledger.involved(writer)).unwrap_or_default());
+    finding.involved.extend(ledger.actions(change.at, change.at));
+    Some(finding)
+}
+
+/// A node that is cut off serves what it has. A purge is kept in memory, and is lost if its node ends before another has it.
+fn is_due(ledger: &Ledger, change: &DataChange, call: &Call) -> bool {
+    let settled = match &change.purged {
+        Some((answered, nodes)) if nodes.contains(&call.node) => return call.sent > *answered,
+        Some((answered, _)) => *answered + PURGED_WITHIN,
+        None if change.arrival.is_some() => change.at + PURGED_WITHIN,
+        None => return false,
+    };
+    let cut = ledger.spans.iter().find(|span| span.kind == SpanKind::Cut && span.from <= settled && span.until >= change.at);
+    let known_to_all = cut.map_or(settled, |cut| cut.until.max(settled));
+    let is_lost =
+        ledger.had(change.at, known_to_all, |kind| matches!(kind, SpanKind::Down { is_killed, .. } if is_killed || cut.is_some()));
+    call.sent > known_to_all && !is_lost
+}

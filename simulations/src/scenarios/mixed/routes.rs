@@ -1,0 +1,121 @@
+//! A team's routes, and what they mean for a call, as the manual says it. None of the product's code is asked.
+
+use super::{
+    calls::{Call, Place, Who},
+    features::{ENQUEUE, Names, has_any},
+};
+
+pub(super) const TEAMS: [&str; 2] = ["orders", "billing"];
+
+/// What follows the team's name in the `match` of its routes. Each lies within those before it.
+pub(super) const SLOTS: [&str; 3] = ["/**", "/items/{id}", "/items/1"];
+
+/// One version of a team's part of the configuration.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Document {
+    pub(super) team: usize,
+    /// Each version has another number, which a route of its own tells.
+    pub(super) stamp: u32,
+    /// The number of the file with its secret.
+    pub(super) secret: u32,
+    /// Whether its quota is in use, whatever its routes have.
+    pub(super) has_quota: bool,
+    pub(super) routes: [Option<Route>; SLOTS.len()],
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Route {
+    pub(super) features: Names,
+    pub(super) site: Site,
+    /// These count only with the features that need them.
+    pub(super) id: String,
+    pub(super) queue: String,
+}
+
+/// What is behind the address of a service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Site {
+    Right,
+    /// Answers 404.
+    Wrong,
+    /// Answers 500.
+    Failing,
+}
+
+impl Document {
+    /// The route that gets a call.
+    pub(super) fn route_for(&self, call: &Call) -> Option<&Route> {
+        let mut routes = self.routes.iter().enumerate().rev().filter_map(|(slot, route)| Some((slot, route.as_ref()?)));
+        routes.find(|(slot, route)| !call.is_for_stamp() && route.matches(*slot, call)).map(|(_, route)| route)
+    }
+
+    pub(super) fn features(&self) -> Names {
+        self.routes.iter().flatten().flat_map(|route| &route.features).copied().collect()
+    }
+}
+
+impl Route {
+    pub(super) fn new(team: usize, slot: usize, features: Names) -> Self {
+        let name = format!("{}-{slot}", TEAMS[team]);
+        Self { features, site: Site::Right, id: name.clone(), queue: name }
+    }
+
+    pub(super) fn has(&self, feature: &str) -> bool {
+        self.features.contains(feature)
+    }
+
+    /// Whether requests go to a service, at once or later.
+    pub(super) fn has_service(&self) -> bool {
+        !self.has("respond") && !self.has("redirect")
+    }
+
+    pub(super) fn has_queue(&self) -> bool {
+        has_any(&self.features, ENQUEUE)
+    }
+
+    /// Whether the manual calls it protected for this call: it needs credentials, or has `allow`.
+    pub(super) fn protects(&self, call: &Call) -> bool {
+        has_any(&self.features, &["auth", "auth.token", "allow"]) || self.guards_operation(call)
+    }
+
+    fn matches(&self, slot: usize, call: &Call) -> bool {
+        let fits_path = match slot {
+            0 => true,
+            1 => self.item(call).is_some(),
+            _ => self.item(call).is_some_and(|item| item == "1"),
+        };
+        fits_path
+            && (call.is_beta || !self.has("headers"))
+            && (call.query.split('&').any(|pair| pair == "v=2") || !self.has("query"))
+            && (call.path.ends_with(|last: char| last.is_ascii_digit()) || !self.has("path_regex"))
+    }
+
+    /// The `id` of a path that is `/TEAM/items/{id}` for this route.
+    fn item(&self, call: &Call) -> Option<String> {
+        let path = if self.has("path_case") { call.resource().to_ascii_lowercase() } else { call.resource() };
+        path.strip_prefix(&format!("/{}/items/", TEAMS[call.team])).map(String::from)
+    }
+
+    fn guards_operation(&self, call: &Call) -> bool {
+        self.has("operations") && !call.is_write() && self.item(call).is_some()
+    }
+
+    /// Whether the caller may pass. `is_key_valid` counts only for callers with an API key.
+    pub(super) fn admits(&self, call: &Call, is_key_valid: bool) -> bool {
+        let is_token = matches!(call.who, Who::Ann | Who::Jorg);
+        let is_known = is_token || matches!(call.who, Who::Acme | Who::Globex) && is_key_valid;
+        let is_identified = if self.guards_operation(call) {
+            call.who == Who::Ann
+        } else if self.has("auth.token") {
+            is_token
+        } else if self.has("auth.optional") {
+            is_known || call.who == Who::Nobody
+        } else {
+            is_known || !self.has("auth")
+        };
+        is_identified
+            && (matches!(call.who, Who::Ann | Who::Acme) || !self.has("scopes"))
+            && (call.who == Who::Ann || !has_any(&self.features, &["roles", "claims"]))
+            && (call.from == Place::Office || !has_any(&self.features, &["allow", "deny"]))
+    }
+}

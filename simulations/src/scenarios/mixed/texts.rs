@@ -1,0 +1,223 @@
+//! Writes the configuration of a run as TOML, with the files that it names.
+
+use super::{
+    endpoint::{COLLECTOR_PORT, STORE, port},
+    features::{Names, feature},
+    routes::{Document, Route, SLOTS, TEAMS},
+};
+use crate::scenarios::cluster::{loopback, node_sections, plan::ClusterPlan};
+use config::ConfigSource;
+use serde_json::json;
+use std::{
+    collections::HashMap,
+    io,
+    path::{Path, PathBuf},
+};
+use toml::{Table, Value};
+
+pub(super) const FOLDER: &str = "/etc/shoal";
+pub(super) const FILE: &str = "/etc/shoal/shoal.toml";
+pub(super) const ACCESS_LOG: &str = "/var/log/shoal/access.log";
+pub(super) const ADMIN_PORT: u16 = 9901;
+
+/// Every secret of a run begins with this.
+pub(super) const SECRET_MARK: &str = "s3cr3t";
+
+pub(super) const SIGNING_FILE: &str = "/run/secrets/signing";
+
+/// Requests in a month, for callers that name a shopper.
+pub(super) const QUOTA: usize = 6;
+
+/// A secret that is long enough for any purpose.
+pub(super) fn secret(name: &str) -> String {
+    format!("{SECRET_MARK}-{name}-0123456789abcdef0123456789abcdef")
+}
+
+/// Where a team keeps a secret: by mistake, in the folder that its routes with `files` serve.
+pub(super) fn secret_file(team: usize, number: u32) -> String {
+    format!("/srv/{0}/{0}/key-{number}", TEAMS[team])
+}
+
+/// The variable with a team's other secret.
+pub(super) fn secret_variable(team: usize) -> String {
+    format!("{}_KEY", TEAMS[team].to_uppercase())
+}
+
+/// The tokens of operators, and the secrets of the teams.
+pub(super) fn environment() -> HashMap<String, String> {
+    let tokens = ["admin", "viewer", TEAMS[0], TEAMS[1]].map(|name| (format!("TOKEN_{}", name.to_uppercase()), secret(name)));
+    tokens.into_iter().chain([0, 1].map(|team| (secret_variable(team), secret(&secret_variable(team))))).collect()
+}
+
+/// The sections that a node has in its own file in any case.
+pub(super) fn own_sections(plan: &ClusterPlan, node: usize, has_documents: bool, has_traces: bool) -> String {
+    let mut text = node_sections(plan, node).replace("http = [\"h1\"]", "serve = [\"health\"]");
+    text += &format!(
+        "\n[admin]\nbind = '{}:{ADMIN_PORT}'\ntoken.env = 'TOKEN_ADMIN'\ntokens.viewer = {{ token.env = 'TOKEN_VIEWER', roles = 'viewer' }}\n",
+        loopback(node)
+    );
+    for team in TEAMS {
+        text +=
+            &format!("tokens.{team} = {{ token.env = 'TOKEN_{}', roles = 'config-admin', documents = '{team}*' }}\n", team.to_uppercase());
+    }
+    text += &format!("[telemetry]\naccess_log.to.file = '{ACCESS_LOG}'\nrequests.share = '100%'\n");
+    if has_traces {
+        text += &format!("otlp = {{ endpoint = 'http://{STORE}:{COLLECTOR_PORT}', logs = true }}\n");
+    }
+    if has_documents {
+        text +=
+            &format!("[config]\nsource = 'cluster'\ntrial = ['node 2s']\n[[config.allow]]\ndocuments = 'main'\nfiles = '{SIGNING_FILE}'\n");
+        for (team, name) in TEAMS.iter().enumerate() {
+            text += &format!("[[config.allow]]\ndocuments = '{name}*'\nfiles = '/srv/{name}'\nenv = '{}'\n", secret_variable(team));
+        }
+    }
+    text
+}
+
+/// The providers.
+pub(super) fn main_document() -> String {
+    let staff = format!("type = 'jwt'\nissuer = 'https://login.test'\naudiences = 'api'\nsecret.file = '{SIGNING_FILE}'");
+    format!("[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n")
+}
+
+/// The schema and the OpenAPI document that a team's routes may name.
+pub(super) fn public_files(team: usize) -> [(String, String); 2] {
+    let name = TEAMS[team];
+    let order = json!({ "type": "object", "required": ["qty"], "properties": { "qty": { "type": "integer" } } });
+    let operations = |noun: &str| {
+        let answers = json!({ "200": { "description": "fine" } });
+        let body = json!({ "content": { "application/json": { "schema": order } } });
+        json!({
+            "parameters": [{ "name": "id", "in": "path", "required": true, "schema": { "type": "string" } }],
+            "get": { "operationId": format!("get{noun}"), "responses": answers },
+            "put": { "operationId": format!("put{noun}"), "requestBody": body, "responses": answers },
+            "post": { "operationId": format!("post{noun}"), "requestBody": body, "responses": answers },
+        })
+    };
+    let paths = json!({ format!("/{name}/items/{{id}}"): operations("Item"), format!("/{name}/reports/{{id}}"): operations("Report") });
+    let api = json!({ "openapi": "3.0.3", "info": { "title": name, "version": "1" }, "paths": paths });
+    [("order.json".to_owned(), order.to_string()), (format!("{name}.json"), api.to_string())]
+}
+
+pub(super) fn document_text(document: &Document) -> String {
+    try_document_text(document).expect("its features were found to fit each other")
+}
+
+/// Fails if two features of a route write the same key.
+fn try_document_text(document: &Document) -> Result<String, String> {
+    let (team, file) = (TEAMS[document.team], secret_file(document.team, document.secret));
+    let audit = |name: &str, source: String| {
+        let credentials = format!("credentials = {{ type = 'header', name = 'x-key', value.{source} }}");
+        format!("[service.{team}-{name}]\nendpoints = ['http://{STORE}:1']\n{credentials}\n")
+    };
+    // Each document uses its two secrets, whatever its routes have.
+    let mut whole = table(&format!(
+        "{}{}[limit.{team}-quota]\nquota = '{QUOTA}/month'\nkey = 'header:x-shopper'\nmissing = 'skip'\n\
+         [limit.{team}-at-once]\nconcurrent = 200\n\
+         [[route]]\nid = '{team}-stamp'\nmatch = '/{team}/stamp'\nauth = 'none'\nrespond.body = '{}'\nlimit = {}",
+        audit("audit", format!("file = '{file}'")),
+        audit("archive", format!("env = '{}'", secret_variable(document.team))),
+        document.stamp,
+        if document.has_quota { format!("['{team}-quota']") } else { "[]".to_owned() },
+    ));
+    for (slot, route) in document.routes.iter().enumerate() {
+        if let Some(route) = route {
+            merge(&mut whole, route_tables(document, slot, route)?)?;
+        }
+    }
+    Ok(whole.to_string())
+}
+
+/// A route with its services, its API and its queue.
+fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table, String> {
+    let (team, port) = (TEAMS[document.team], port(document.team, route.site));
+    let name = format!("{team}-{slot}");
+    let fill = |text: &str| {
+        let text = text.replace("$TEAM_KEY", &secret_variable(document.team)).replace("$TEAM", team).replace("$ID", &route.id);
+        let text = text.replace("$SERVICE", &name).replace("$QUEUE", &route.queue).replace("$PORT", &port.to_string());
+        table(&text.replace("$SECRET", &secret_file(document.team, document.secret)))
+    };
+    let (mut keys, mut service) = (table(&format!("match = '/{team}{}'", SLOTS[slot])), Table::new());
+    let mut queue = fill("deliver = { service = '$SERVICE', backoff = '1s', attempts = 3 }");
+    for feature in route.features.iter().map(|name| feature(name)) {
+        merge(&mut keys, fill(feature.route))?;
+        merge(&mut service, fill(feature.service))?;
+        merge(&mut queue, fill(feature.queue))?;
+    }
+    keys.entry("auth").or_insert("none".into());
+    let mut tables = Table::new();
+    if route.has_service() {
+        if !["split", "api", "enqueue"].iter().any(|other| route.has(other)) {
+            keys.insert("service".into(), name.as_str().into());
+        }
+        if !route.has("service.discovery") {
+            service.insert("endpoints".into(), vec![format!("http://{STORE}:{port}")].into());
+        }
+        let second = route.has("split").then(|| (format!("{name}-b"), service.clone().into()));
+        tables.insert("service".into(), Table::from_iter(second.into_iter().chain([(name.clone(), service.into())])).into());
+    } else if !service.is_empty() {
+        return Err("the route has no service".into());
+    }
+    if route.has("api") {
+        merge(&mut tables, fill("[api.$SERVICE]\nfrom = 'header:x-version'\ndefault = 'v1'\nversions.v1.service = '$SERVICE'"))?;
+    }
+    if route.has_queue() {
+        tables.insert("queue".into(), Table::from_iter([(route.queue.clone(), queue.into())]).into());
+    }
+    tables.insert("route".into(), vec![Value::from(keys)].into());
+    Ok(tables)
+}
+
+fn table(text: &str) -> Table {
+    text.parse().unwrap_or_else(|error| panic!("{error} in {text}"))
+}
+
+/// Adds keys to a table, and entries to its lists of routes and limits.
+fn merge(into: &mut Table, added: Table) -> Result<(), String> {
+    for (key, value) in added {
+        match (into.get_mut(&key), value) {
+            (None, value) => _ = into.insert(key, value),
+            (Some(Value::Table(into)), Value::Table(added)) => merge(into, added)?,
+            (Some(Value::Array(into)), Value::Array(added)) if key == "route" || key == "limit" => into.extend(added),
+            _ => return Err(format!("two features write `{key}`")),
+        }
+    }
+    Ok(())
+}
+
+/// One file with the providers and the routes of these documents. `own` follows them.
+pub(super) fn whole_file(documents: &[Document], own: &str) -> String {
+    let mut whole = table(&main_document());
+    for document in documents {
+        merge(&mut whole, table(&document_text(document))).expect("teams have names of their own");
+    }
+    format!("{whole}\n{own}")
+}
+
+/// Whether features can stand together on the route of this slot. The product is asked, as an operator would ask `shoal check`.
+pub(super) fn check(slot: usize, features: &Names) -> Result<(), String> {
+    let mut document = Document { team: 0, stamp: 0, secret: 0, has_quota: false, routes: Default::default() };
+    document.routes[slot] = Some(Route::new(0, slot, features.clone()));
+    let own = "[node]\nstate_dir = '/var/lib/shoal'\n[listen.plain]\nbind = '127.0.0.1:8080'\n";
+    let text = format!("{}{}{own}", main_document(), try_document_text(&document)?);
+    let loaded = config::load_text(Path::new(FILE), &text, &AnyNode);
+    loaded.problems.iter().find(|problem| problem.is_error()).map_or(Ok(()), |problem| Err(problem.to_string()))
+}
+
+/// Has the public files of the first team, and a secret in every other file and variable.
+struct AnyNode;
+
+impl ConfigSource for AnyNode {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let found = public_files(0).into_iter().find(|(name, _)| path.ends_with(name));
+        Ok(found.map_or_else(|| secret("any"), |(_, text)| text).into_bytes())
+    }
+
+    fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(Vec::new())
+    }
+
+    fn env(&self, _: &str) -> Option<String> {
+        Some(secret("any"))
+    }
+}

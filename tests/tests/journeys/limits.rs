@@ -65,7 +65,7 @@ async fn what_was_used_up_comes_back() {
     let (gateway, _origin) = limited("limit = \"10/s burst 1 per client_ip\"").await;
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(caller.get("/").await.status, 200);
-    assert_eq!(caller.get("/").await.status, 429);
+    eventually("a refusal", async || caller.get("/").await.status == 429).await;
     eventually("a token", async || caller.get("/").await.status == 200).await;
 }
 

@@ -237,7 +237,7 @@ async fn an_endpoint_that_refuses_the_token_has_it_renewed_once() {
     until("a second token", || tokens.count() == 2).await;
     eventually("a request with it", async || {
         assert_eq!(get(gateway.main(), "/").await.status, 401);
-        !origin.requests().last().is_none_or(|request| authorization(request) != "Bearer token-2")
+        origin.requests().last().is_some_and(|request| authorization(request) == "Bearer token-2")
     })
     .await;
     assert_eq!(get(gateway.main(), "/").await.status, 401);

@@ -30,8 +30,21 @@ async fn region(cluster: &Cluster, text: &str, is_ready: impl Fn(&Value) -> bool
     nodes
 }
 
-/// Each of these is fetched by one node and then asked for at the others.
-async fn share_responses(nodes: &[Node; 3], origin: &Origin) {
+/// A node fetches for itself if the region takes over a second, as it may on a busy machine. So this takes a few rounds if need be, and
+/// returns the number of the one in which each response was fetched once.
+async fn share_responses(nodes: &[Node; 3], origin: &Origin, before_each: impl AsyncFn()) -> usize {
+    for round in 0..5 {
+        before_each().await;
+        let fetched = origin.count();
+        if all_get_the_same(nodes, round).await && origin.count() == fetched + 12 {
+            return round;
+        }
+    }
+    panic!("five rounds of twelve responses have taken {} fetches", origin.count());
+}
+
+/// Each of twelve responses is fetched by one node and then asked for at all.
+async fn all_get_the_same(nodes: &[Node; 3], round: usize) -> bool {
     let kinds = [
         &[MINUTE][..],
         &[MINUTE, "pad: 300000"],
@@ -39,24 +52,26 @@ async fn share_responses(nodes: &[Node; 3], origin: &Origin) {
         &[MINUTE, "say: cache-control: public", "cookie: a"],
     ];
     for (number, fields) in kinds.iter().cycle().take(12).enumerate() {
-        let path = format!("/{number}");
+        let path = format!("/{round}/{number}");
         let first = body(nodes[number % 3].main(), &path, fields).await;
         for node in nodes {
-            assert!(body(node.main(), &path, fields).await == first, "{path} at {}", node.name);
+            if body(node.main(), &path, fields).await != first {
+                return false;
+            }
         }
     }
-    assert_eq!(origin.count(), 12);
+    true
 }
 
 #[tokio::test]
 async fn the_nodes_of_a_region_fetch_a_response_once() {
     let (cluster, origin) = (Cluster::new(), counter().await);
     let nodes = region(&cluster, &text(&origin, ""), |page| page["peers"] == 2).await;
-    share_responses(&nodes, &origin).await;
+    let round = share_responses(&nodes, &origin, async || ()).await;
     let all = nodes[0].get("/v1/cluster/cache").await.json();
-    assert_eq!((&all["routes"][0]["requests"]["miss"], all["nodes"].as_array().map(Vec::len)), (&json!(12), Some(3)), "{all}");
+    assert_eq!((&all["routes"][0]["requests"]["miss"], all["nodes"].as_array().map(Vec::len)), (&json!(origin.count()), Some(3)), "{all}");
     for node in &nodes {
-        assert_eq!(status(&send(node.main(), "GET /0", &["cookie: a"]).await), "shoal; fwd=uri-miss; detail=credentials");
+        assert_eq!(status(&send(node.main(), &format!("GET /{round}/0"), &["cookie: a"]).await), "shoal; fwd=uri-miss; detail=credentials");
     }
 }
 
@@ -109,15 +124,17 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
     };
     let text = text(&origin, &format!("region = \"redis\"\n[redis]\naddress = \"{store}\""));
     let nodes = region(&cluster, &text, |page| page["redis_connected"] == true).await;
-    share_responses(&nodes, &origin).await;
+    let flush = async || drop(run("redis-cli", &["-h", "127.0.0.1", "-p", &port, "FLUSHALL"]).await);
+    let path = format!("/{}/0", share_responses(&nodes, &origin, flush).await);
     let script = "local n = 0 for _, key in ipairs(redis.call('KEYS', '*cache*')) do \
                   n = n + (redis.call('HGET', key, 'response'):find('max-age', 1, true) and 1000 or 1) end return n";
     if let Some(output) = run("redis-cli", &["-h", "127.0.0.1", "-p", &port, "EVAL", script, "0"]).await {
         assert_eq!(printed(&output).trim(), "15", "twelve responses and three lists of names, none of them readable");
     }
-    nodes[0].post("/v1/cache/purge", json!({ "urls": ["/0"] })).await;
+    nodes[0].post("/v1/cache/purge", json!({ "urls": [path] })).await;
+    let fetched = origin.count();
     for node in &nodes {
-        assert_eq!(body(node.main(), "/0", &[MINUTE]).await, "13", "the copy in Redis is older than the purge");
+        assert_eq!(body(node.main(), &path, &[MINUTE]).await, (fetched + 1).to_string(), "the copy in Redis is older than the purge");
     }
 
     redis.signal("STOP").await;

@@ -82,7 +82,7 @@ impl Plan {
             has_documents: !rng.one_in(4),
             has_traces: rng.one_in(4),
             habits: HABITS.into_iter().filter(|_| rng.one_in(3)).collect(),
-            steps: (0..STEPS).map(|_| Step { action: *rng.pick(&ACTIONS), seed: rng.draw() }).collect(),
+            steps: (0..STEPS).map(|_| Step { action: ACTIONS[rng.below(ACTIONS.len())], seed: rng.draw() }).collect(),
             documents: draw_documents(&mut rng, &features),
             features,
         };

@@ -64,14 +64,14 @@ impl Operator {
                 }
             }
         }
-        for team in 0..TEAMS.len() {
+        for (team, name) in TEAMS.iter().enumerate() {
             let next = self.draw_next(team);
             for mut draft in invalid_drafts(&self.current(team)).into_iter().chain([document_text(&next)]) {
                 // A node with files compares a draft with all of them.
                 if !self.machines.plan.has_documents {
                     draft = format!("{draft}\n{}", super::super::texts::main_document());
                 }
-                let path = format!("/v1/documents/{}/diff?impact", TEAMS[team]);
+                let path = format!("/v1/documents/{name}/diff?impact");
                 self.machines.ask(node, "viewer", Method::POST, &path, content(team, draft)).await;
             }
         }

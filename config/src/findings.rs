@@ -3,13 +3,13 @@
 use crate::{
     file::ConfigReader,
     problem::SpannedProblem,
-    source_text::{SourceText, Span},
+    source_text::{SecretPlace, SourceText},
 };
 use std::{path::PathBuf, sync::Arc};
 
 pub(crate) struct Findings {
     problems: Vec<SpannedProblem>,
-    secrets: Vec<Span>,
+    secrets: Vec<SecretPlace>,
     texts: Vec<(u32, Arc<SourceText>)>,
     referenced_files: Vec<PathBuf>,
     has_errors: bool,
@@ -43,7 +43,7 @@ impl Findings {
 
     pub(crate) fn add_to(&self, r: &mut ConfigReader<'_>) {
         self.texts.iter().for_each(|(file, text)| r.texts.insert(*file, Arc::clone(text)));
-        self.secrets.iter().for_each(|at| r.texts.mark_secret(*at));
+        self.secrets.iter().for_each(|secret| r.texts.add_secret(*secret));
         r.problems.extend(&self.problems);
         r.referenced_files.extend_from_slice(&self.referenced_files);
     }

@@ -203,6 +203,19 @@ impl SpannedProblem {
         self.also.push(at);
         self
     }
+
+    /// Viewers can have drafts checked, and a draft can name a secret at any key. So of a problem with a value from a variable or a file of
+    /// the node, only the code and the place remain.
+    fn withhold_external_value(&mut self, texts: &SourceTexts) {
+        let mut places = [&self.at].into_iter().chain(&self.also);
+        if !places.any(|at| texts.document_of(at.file).is_some() && texts.is_external(*at)) {
+            return;
+        }
+        let verdict = if self.severity == Severity::Error { "is not accepted" } else { "may not do what is meant" };
+        self.message = format!("a value from a variable or a file of the node {verdict}");
+        self.help = Some("it may be a secret and is not shown; `shoal check FILE` says more where the value is available".into());
+        self.in_file.iter_mut().for_each(|found| found.1.clear());
+    }
 }
 
 /// The problems found so far.
@@ -278,6 +291,7 @@ impl ProblemList {
     /// Returns the problems in the order of files and places. Each is there once, although a mistake in `[defaults]` is found at each route.
     pub(crate) fn into_problems(mut self, texts: &SourceTexts) -> Vec<ConfigProblem> {
         self.all.sort_by_cached_key(|problem| (texts.order(problem.at.file), problem.at, problem.severity));
+        self.all.iter_mut().for_each(|problem| problem.withhold_external_value(texts));
         let mut seen = BTreeSet::new();
         self.all.retain(|problem| seen.insert((problem.at, problem.code, problem.message.clone())));
         let convert = |problem: SpannedProblem| {

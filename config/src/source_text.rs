@@ -9,7 +9,7 @@ pub(crate) use recovery::RecoveredToml;
 
 use crate::{SourceLocation, documents::split_document_path, routing_table::SegmentHashBuilder};
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -90,10 +90,21 @@ pub(crate) struct SourceTexts {
     positions: HashMap<u32, usize, SegmentHashBuilder>,
     /// `Some` while documents are read.
     numbers: Option<FileNumbers>,
-    /// Ranges that must be masked.
-    secrets: Vec<Span>,
+    /// In the order in which they were found.
+    secrets: Vec<SecretPlace>,
+    /// The places of [`SecretPlace::External`].
+    external: BTreeSet<Span>,
     /// Sections with syntax errors. Keys that seem to be missing there may only have been unreadable.
     damaged: Vec<Span>,
+}
+
+/// A range of a file that has or names what may be a secret.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SecretPlace {
+    /// The secret stands there.
+    Written(Span),
+    /// Its value comes from a variable or a file of the node.
+    External(Span),
 }
 
 /// How many files and secrets there were at some time.
@@ -133,7 +144,7 @@ impl SourceTexts {
     }
 
     /// Returns the files and the secrets that were added since.
-    pub(crate) fn since(&self, mark: TextsMark) -> (Vec<(u32, Arc<SourceText>)>, Vec<Span>) {
+    pub(crate) fn since(&self, mark: TextsMark) -> (Vec<(u32, Arc<SourceText>)>, Vec<SecretPlace>) {
         (self.all[mark.files..].to_vec(), self.secrets[mark.secrets..].to_vec())
     }
 
@@ -175,7 +186,25 @@ impl SourceTexts {
 
     /// Masks a range wherever its line is shown.
     pub(crate) fn mark_secret(&mut self, at: Span) {
-        self.secrets.push(at);
+        self.add_secret(SecretPlace::Written(at));
+    }
+
+    /// Notes that a value comes from a variable or a file of the node, so that no problem of a document quotes it.
+    pub(crate) fn mark_external(&mut self, at: Span) {
+        self.add_secret(SecretPlace::External(at));
+    }
+
+    pub(crate) fn add_secret(&mut self, secret: SecretPlace) {
+        self.secrets.push(secret);
+        if let SecretPlace::External(at) = secret {
+            self.external.insert(at);
+        }
+    }
+
+    /// Whether a range is, or lies within, a value that comes from a variable or a file of the node.
+    pub(crate) fn is_external(&self, at: Span) -> bool {
+        let nearest = self.external.range(..=Span { end: u32::MAX, ..at }).next_back();
+        nearest.is_some_and(|value| value.file == at.file && value.end >= at.end)
     }
 
     pub(crate) fn mark_damaged(&mut self, file: u32, sections: Vec<Range<usize>>) {
@@ -216,9 +245,10 @@ impl SourceTexts {
         let source = self.get(at.file);
         let (line, begin) = source.line_of(at.start as usize);
         let text = &source.text[begin..source.line_end(line)];
+        let written = self.secrets.iter().filter_map(|secret| if let SecretPlace::Written(at) = secret { Some(at) } else { None });
         let is_on_line =
             |secret: &&Span| secret.file == at.file && secret.end as usize > begin && (secret.start as usize) < begin + text.len();
-        let secrets: Vec<&Span> = self.secrets.iter().filter(is_on_line).collect();
+        let secrets: Vec<&Span> = written.filter(is_on_line).collect();
         let hidden = |at: usize| secrets.iter().any(|secret| (secret.start..secret.end).contains(&(at as u32)));
         text.char_indices().map(|(offset, c)| if hidden(begin + offset) { '•' } else { c }).collect()
     }

@@ -390,11 +390,13 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
             None => query_set.push((Arc::clone(&name.value), Arc::clone(&value.value))),
         }
     }
+    let masked = table.query.set.0.iter().filter(|(_, value)| r.texts.is_external(value.at));
     Some(RequestRewrite {
         headers,
         path: rewrite,
         query_set,
         query_templates,
+        query_masked: masked.map(|(name, _)| Arc::clone(&name.value)).collect(),
         query_remove: table.query.remove.iter().map(|name| Arc::clone(&name.value)).collect(),
         body: bodies::steps(&table.json, &table.body, false, path, r),
     })

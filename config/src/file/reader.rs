@@ -274,8 +274,11 @@ impl<'s> ConfigReader<'s> {
         Some(content)
     }
 
-    /// Notes a schema or template that the node's own file names, so that it is saved with that.
+    /// Notes a schema or template that has been read. One that the node's own file names is saved with that.
     pub(crate) fn keep_text(&mut self, path: &Path, content: &[u8], at: Span) {
+        if !self.carried.covers(path) {
+            self.texts.mark_external(at);
+        }
         if !self.is_in_document(at) && !self.compiled.texts.contains_key(path) {
             self.compiled.texts.extend(str::from_utf8(content).ok().map(|text| (path.to_path_buf(), text.into())));
         }

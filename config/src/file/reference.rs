@@ -113,6 +113,9 @@ impl ConfigValue for ExternalText {
         match node.value {
             DeValue::Table(_) => {
                 let text = Reference::read(node, r)?.resolve(node.at, false, r)?;
+                if r.has_external_values() {
+                    r.texts.mark_external(node.at);
+                }
                 Some(Self { text: text.into(), is_external: true })
             }
             DeValue::String(text) => Some(Self { text: Arc::from(&**text), is_external: false }),

@@ -248,6 +248,9 @@ fn read_from_environment(node: TomlNode<'_>, schema: &ValueSchema, r: &mut Confi
     let is_known = expanded.parts.iter().all(|part| matches!(part, Part::Known(_)));
     let texts = if is_known { vec![expanded.text()] } else { expanded.stand_ins(r.current_keys(), schema) };
     texts.first().filter(|text| !text.trim().is_empty())?;
+    if r.has_external_values() {
+        r.texts.mark_external(node.at);
+    }
     let (count, errors) = (r.problems.count(), r.problems.errors());
     for text in &texts {
         r.problems.truncate(count);

@@ -97,6 +97,7 @@ impl RequestRewrite {
             path: later.path.or_else(|| self.path.clone()),
             query_set: chained(&self.query_set, later.query_set),
             query_templates: chained(&self.query_templates, later.query_templates),
+            query_masked: chained(&self.query_masked, later.query_masked),
             query_remove: chained(&self.query_remove, later.query_remove),
             body: chained(&self.body, later.body),
         }

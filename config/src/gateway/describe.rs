@@ -123,7 +123,7 @@ pub(crate) struct UndescribedKeys<'r> {
     /// The description has only their names.
     pub(crate) providers: &'r [Arc<AuthProvider>],
     pub(crate) version_routes: &'r [Arc<Route>],
-    /// Secret values of headers are masked.
+    /// Secret values of headers and of the query are masked.
     pub(crate) request: &'r RequestRewrite,
     pub(crate) response: &'r ResponseRewrite,
     /// The description does not say whether `first_byte` is written.
@@ -190,7 +190,8 @@ impl Route {
             named_headers: _,
         } = self;
         let (NetworkRules { allow, deny }, AccessRules { scopes, roles, claims }) = (&**networks, &**access);
-        let RequestRewrite { headers: request_headers, path, query_set, query_templates, query_remove, body: request_body } = &**request;
+        let RequestRewrite { headers: request_headers, path, query_set, query_templates, query_masked, query_remove, body: request_body } =
+            &**request;
         let ResponseRewrite { headers: response_headers, always, body: response_body, max_body: response_max, rewrites_links, cookies } =
             &**response;
         let mut route = matcher.describe();
@@ -266,6 +267,7 @@ impl Route {
         }
         let set = query_set.iter().map(|(name, value)| (name.to_string(), json!(value)));
         let set = set.chain(query_templates.iter().map(|(name, value)| (name.to_string(), json!(value.to_string()))));
+        let set = set.chain(query_masked.iter().map(|name| (name.to_string(), json!(MASKED))));
         route["request"]["query"] = json!({ "set": set.collect::<Map<_, _>>(), "remove": query_remove });
         route["response"] = edits(response_headers);
         // Left out like `roles`.

@@ -318,6 +318,8 @@ pub struct RequestRewrite {
     pub query_set: Vec<(Arc<str>, Arc<str>)>,
     /// Parameters whose value depends on the request.
     pub query_templates: Vec<(Arc<str>, ValueTemplate)>,
+    /// Names of those parameters whose value comes from a variable. It is masked wherever it would be shown.
+    pub query_masked: Vec<Arc<str>>,
     pub query_remove: Vec<Arc<str>>,
     pub body: Vec<BodyStep>,
 }

@@ -67,6 +67,27 @@ fn a_document_names_only_the_files_that_are_allowed() {
 }
 
 #[test]
+fn no_problem_of_a_document_quotes_a_variable_or_a_file_of_the_node() {
+    let own = format!("{OWN}[[config.allow]]\nenv = \"SHOP_*\"\nfiles = \"/run/shop\"");
+    let route =
+        |line: &str| format!("[service.a]\nendpoints = \"http://127.0.0.1:1\"\n[[route]]\nmatch = \"/\"\nservice = \"a\"\n{line}\n");
+    let with_id = |path: &str| format!("[[route]]\nid = {{ env = \"SHOP_KEY\" }}\nmatch = \"{path}\"\nrespond = {{}}\n");
+    for text in [
+        route("max_body = { env = \"SHOP_KEY\" }"),
+        route("limit = [{ expand = \"x${SHOP_KEY}\" }]"),
+        route("auth = { env = \"SHOP_KEY\" }"),
+        route("validate = \"/run/shop/key\""),
+        route("validate = { env = \"SHOP_KEY\" }"),
+        route("openapi = \"/run/shop/key\""),
+        route("request.set = { x = { file = { env = \"SHOP_KEY\" } } }"),
+        with_id("/a") + &with_id("/b"),
+    ] {
+        let loaded = assembled(&own, "main", &text);
+        assert!(!errors(&loaded).is_empty() && !format!("{:?}", loaded.problems).contains("0123456789"), "{text}\n{:#?}", loaded.problems);
+    }
+}
+
+#[test]
 fn a_document_names_only_the_variables_that_are_allowed() {
     check("", &sending("env = \"SHOP_KEY\""), &["E3021"]);
     check("", &sending("env = \"UNSET\", default = \"x\""), &["E3021"]);

@@ -27,6 +27,7 @@ use crate::{
     node::Node,
     protocol::field_values::seconds_rounded_up,
     protocol::incoming_body::IncomingBody,
+    protocol::request_target::mask_parameters,
     request::{
         Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, PLACE_RETRY_AFTER, Rejection, ResolvedAction, admit,
         body_prospect,
@@ -221,7 +222,7 @@ impl ExplainContext<'_> {
             endpoints: endpoints.located.len(),
             left_out: reports.filter_map(ExcludedEndpoint::of).take(OTHERS_MAX).collect(),
             panic: endpoints.balancer.shares().any_panicking(),
-            path: service.path_below_base(target.path.as_str()).into_owned(),
+            path: mask_parameters(&service.path_below_base(target.path.as_str()), &live.route.request.query_masked),
             queue: crate::request::enqueue::of(live, &parts.headers).map(|enqueue| enqueue.queue.name.to_string()),
             importance: trace.importance.map(|importance| importance.as_str().to_string()),
             calls: target.to.service.methods.as_ref().and_then(|methods| methods.explain_call(&parts.method, &parts.headers, &target.path)),

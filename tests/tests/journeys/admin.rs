@@ -22,6 +22,20 @@ async fn gateway(more: &str) -> (Gateway, Origin) {
 }
 
 #[tokio::test]
+async fn a_parameter_from_a_variable_reaches_the_endpoint_and_no_operator() {
+    let (origin, secret) = (Origin::ok().await, shoal_tests::gateway::TOKEN);
+    let route = in_front_of(&origin.url(), "request.query.set = { key = { env = \"TOKEN\" }, plain = \"visible\" }");
+    let gateway = Gateway::start(&(ADMIN.to_string() + &route)).await;
+    get(gateway.main(), "/a").await;
+    assert_eq!(origin.request().target, format!("/a?key={secret}&plain=visible"));
+    let question = json!({ "method": "GET", "url": format!("http://{}/a", gateway.main()) }).to_string();
+    for (line, body) in [("POST /v1/explain", &*question), ("GET /v1/config", ""), ("GET /v1/routes/all", "")] {
+        let shown = call(gateway.admin(), line, &[TOKEN, "content-type: application/json"], body).await.text();
+        assert!(shown.contains("visible") && !shown.contains(secret), "{line}: {shown}");
+    }
+}
+
+#[tokio::test]
 async fn every_page_asks_for_the_token() {
     let (gateway, _origin) = gateway("").await;
     for line in [

@@ -89,6 +89,16 @@ pub fn edit_query(query: &str, remove: &[Arc<str>], set: &[(Arc<str>, Arc<str>)]
     edited
 }
 
+/// A path and query for operators, without the values of the parameters with these names.
+pub fn mask_parameters(target: &str, names: &[Arc<str>]) -> String {
+    let Some((path, query)) = target.split_once('?') else { return target.to_string() };
+    let masked = |pair: &str| match pair.split_once('=') {
+        Some((name, _)) if names.iter().any(|named| spells(name, named)) => format!("{name}=••••"),
+        _ => pair.to_string(),
+    };
+    format!("{path}?{}", query.split('&').map(masked).collect::<Vec<_>>().join("&"))
+}
+
 fn separate(query: &mut String, first: &mut bool) {
     if !std::mem::take(first) {
         query.push('&');

@@ -264,12 +264,8 @@ impl Ledger {
     }
 
     pub(super) fn look_for_secrets(&mut self, place: &str, text: &str) {
-        // An error in a document names its place as `document[NAME]/FILE`.
-        for (symptom, is_error) in [("quoted in an error", true), ("shown to operators", false)] {
-            let mut lines = text.lines().filter(|line| line.contains("document[") == is_error);
-            if let Some(found) = lines.find_map(|line| self.secret_in(line)) {
-                self.note(Promise::Secrets, symptom, format!("{place} has a secret: …{found}…"));
-            }
+        if let Some(found) = self.secret_in(text) {
+            self.note(Promise::Secrets, "shown to operators", format!("{place} has a secret: …{found}…"));
         }
     }
 }

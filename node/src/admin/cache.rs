@@ -115,7 +115,7 @@ impl PendingPurge {
         let position = node.cache.purge(&self.purges);
         let (mut confirmed, mut unconfirmed) = (vec![node.snapshot.load().gateway.node.name.clone()], Vec::new());
         if let (Some(cluster), Some(position)) = (&node.cluster_node, position) {
-            let view = cluster.membership().view();
+            let view = cluster.operator_view();
             let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
             let others: Vec<_> = others.map(|member| (member.name.clone(), member.is_alive())).collect();
             let answers = stream::iter(others).map(|(name, is_alive)| async move {

@@ -96,7 +96,7 @@ pub(crate) fn notes_json(notes: &[MemberNote]) -> Value {
 impl Documents {
     /// All that have not left.
     pub(super) fn other_members(&self) -> Vec<OtherMember> {
-        let Some(view) = self.node.cluster_node.as_ref().map(|node| node.membership().view()) else { return Vec::new() };
+        let Some(view) = self.node.cluster_node.as_ref().map(|node| node.operator_view()) else { return Vec::new() };
         let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
         others.map(|it| OtherMember { name: it.name.clone(), region: it.info.region.clone(), is_alive: it.is_alive() }).collect()
     }

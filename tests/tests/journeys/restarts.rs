@@ -125,6 +125,27 @@ async fn acquainted(cluster: &Cluster, rest: &str) -> ([Seat; 3], [Node; 3]) {
 }
 
 #[tokio::test]
+async fn a_node_that_restarts_without_its_peers_names_them_as_unconfirmed_for_a_revocation_a_purge_and_a_change() {
+    let cluster = Cluster::new();
+    let ([seat, ..], nodes) = acquainted(&cluster, "[listen.main]\nbind = \"127.0.0.1:0\"\n[config]\nsource = \"cluster\"\n").await;
+    let document = |text: &str| json!({ "main": "a.toml", "files": { "a.toml": text } }).to_string();
+    assert_eq!(nodes[0].call("PUT /v1/documents/main?now", &document(ROUTE)).await.status, 201);
+    let key = nodes[0].post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await.json();
+    for node in nodes {
+        node.kill().await;
+    }
+    let a = seat.start().await;
+    a.until_ready().await;
+    let revoked = a.call(&format!("DELETE /v1/apikeys/{}?wait=cluster&timeout=1s", key["id"].as_str().expect("an id")), "").await.json();
+    assert_eq!((&revoked["held_by"]["nodes"], &revoked["held_by"]["of"]), (&json!(1), &json!(3)), "{revoked}");
+    let names = |members: &Value| json!([members[0]["name"], members[1]["name"]]);
+    let purged = a.post("/v1/cache/purge", json!({ "all": true })).await.json();
+    assert_eq!(names(&purged["unconfirmed"]), json!(["b", "c"]), "{purged}");
+    let changed = a.call("PUT /v1/documents/main?now", &document(&ROUTE.replace("hello", "bye"))).await;
+    assert_eq!((changed.status, names(&changed.json()["missing"])), (202, json!(["b", "c"])), "{}", changed.text());
+}
+
+#[tokio::test]
 async fn the_first_node_back_after_an_outage_admits_the_whole_limit_and_shows_the_peers_that_it_remembers() {
     let cluster = Cluster::new();
     let rest = format!("[listen.main]\nbind = \"127.0.0.1:0\"\n[limit.search]\nrate = \"20/s\"\nburst = 5\n{ROUTE}limit = \"search\"\n");

@@ -20,8 +20,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LOGGED_AFTER: Duration = Duration::from_secs(8);
 
 impl ClusterNode {
-    /// The view for the admin API and for metrics: that of gossip, and the missing peers as gone.
-    pub(super) fn operator_view(&self) -> Arc<ClusterView> {
+    /// The view for the admin API, for metrics and for orders that members have to confirm: that of gossip, and the missing peers as gone.
+    pub(crate) fn operator_view(&self) -> Arc<ClusterView> {
         let view = self.gossip.view();
         self.remembered_peers(&view).add_to(view.clone())
     }

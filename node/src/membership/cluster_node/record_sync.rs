@@ -343,7 +343,7 @@ impl ClusterNode {
 
     /// Waits until other members have a record in its current version. Returns for each whether it has confirmed that.
     pub(crate) async fn wait_for_replication(&self, id: RecordId, stamp: Hlc, region: bool, within: Duration) -> Vec<(Arc<str>, bool)> {
-        let view = self.gossip.view();
+        let view = self.operator_view();
         let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
         let others = others.filter(|member| !region || member.info.region == view.region);
         // A member that is gone for this node may still respond by way of another one, and then it does so quickly.

@@ -29,6 +29,7 @@ use crate::{
     live::{connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision},
     membership::cluster_node::ClusterNode,
     outbound::Outbound,
+    queues::Queues,
     records::ReplicatedRecords,
     telemetry::{
         Telemetry,
@@ -45,7 +46,7 @@ use std::{
 
 /// What only the whole node can do with a configuration. `Err` says why it cannot be served.
 pub(crate) trait ConfigurationHost: Send + Sync {
-    fn serve(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<ConfigDiff, String>>;
+    fn serve(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> BoxFuture<'_, Result<ConfigDiff, String>>;
 
     /// Does all that can fail, and changes nothing.
     fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), String>>;
@@ -64,6 +65,7 @@ pub(crate) struct DocumentEnvironment {
     pub(crate) supervision: Weak<Supervision>,
     pub(crate) connections: Arc<ConnectionCounts>,
     pub(crate) outbound: Arc<Outbound>,
+    pub(crate) queues: Arc<Queues>,
     pub(crate) telemetry: Arc<Telemetry>,
 }
 

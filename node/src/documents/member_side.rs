@@ -6,7 +6,7 @@ use super::{
     serving::Hold,
     transfer::{BLOBS_PAGE, blobs_page},
     trial_watch::TrialWatch,
-    verdict::endpoints_to_try,
+    verdict::{QUEUE_PREFIX, endpoints_to_try},
 };
 use crate::{
     live::{answer_counts::answer_counts, endpoint_watch::WaitingEndpoint},
@@ -198,7 +198,10 @@ impl Documents {
         let snapshot = self.node.snapshot.load_full();
         // Endpoints count a failure before its route does, so they are read last.
         let mut seen = Observation { answers: answer_counts(&snapshot, &self.node.telemetry), panics, ..Observation::default() };
-        if let Some(watch) = trial.and_then(|trial| self.serving.state().watches.get(&trial).cloned()) {
+        let watch = trial.and_then(|trial| self.serving.state().watches.get(&trial).cloned());
+        let queues = self.node.queues.all().into_iter().filter(|queue| watch.as_ref().is_none_or(|watch| watch.changes_queue(&queue.name)));
+        seen.answers.extend(queues.map(|queue| (format!("{QUEUE_PREFIX}{}", queue.name), queue.status().answers)));
+        if let Some(watch) = watch {
             (seen.changed_routes, seen.waiting) = (watch.changed_routes(), watch.waiting(&snapshot));
             seen.earlier_failures = watch.earlier_failures(&snapshot, &seen.answers);
         }

@@ -156,7 +156,7 @@ impl Documents {
             let id = wanted.id;
             self.serving.state().guarded = None;
             self.note(|guard| if is_trial { guard.suspend() } else { guard.before_loading(id) }).await;
-            match self.load(&wanted).await {
+            match self.load(&wanted, is_trial).await {
                 Ok(changed) => diff = Some(changed),
                 Err(why) => return self.hold(&wanted, why).await,
             }
@@ -167,10 +167,10 @@ impl Documents {
         }
     }
 
-    async fn load(self: &Arc<Self>, version: &Arc<Version>) -> Result<ConfigDiff, String> {
+    async fn load(self: &Arc<Self>, version: &Arc<Version>, is_trial: bool) -> Result<ConfigDiff, String> {
         let (version, now) = (version.clone(), self.world.now());
         let assembled = self.offload(move |it| it.composer.assemble_once(&it.gateway(), &version.contents, now)).await;
-        self.host()?.serve(assembled.map_err(|unusable| unusable.summary())?.gateway).await
+        self.host()?.serve(assembled.map_err(|unusable| unusable.summary())?.gateway, is_trial).await
     }
 
     /// Notes that a version is served.
@@ -185,6 +185,9 @@ impl Documents {
             }
             state.hold.take()
         };
+        if !is_trial {
+            self.node.snapshot.load().end_trials();
+        }
         self.publish_readiness();
         if held.is_some() {
             self.log("resumed", &*self.name, format!("{} serves the configuration of the cluster again", self.name));

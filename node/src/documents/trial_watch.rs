@@ -24,6 +24,8 @@ pub(super) struct TrialWatch {
     used: BTreeSet<ServiceName>,
     /// Routes that are new or changed, or whose service is.
     changed_routes: BTreeSet<String>,
+    /// The same for queues.
+    changed_queues: BTreeSet<String>,
     pub(super) endpoints: EndpointWatch,
 }
 
@@ -41,7 +43,15 @@ impl TrialWatch {
         let used = used_services(served.gateway.routes.iter()).into_keys().cloned().collect();
         let watched = used_services(changed.iter().copied()).into_keys().cloned().collect();
         let changed_routes = changed.iter().map(|route| route.id.to_string()).collect();
-        Self { endpoints: EndpointWatch::begin(served, upstreams, &used, watched), served: served.gateway.clone(), used, changed_routes }
+        let delivering = draft.queues.iter().filter(|queue| leads_to_changed(&&queue.route)).map(|queue| queue.config.name.to_string());
+        let changed_queues = diff.queues.added.iter().chain(&diff.queues.changed).map(ToString::to_string).chain(delivering).collect();
+        let endpoints = EndpointWatch::begin(served, upstreams, &used, watched);
+        Self { endpoints, served: served.gateway.clone(), used, changed_routes, changed_queues }
+    }
+
+    /// Only such a queue is judged: each node has its own messages, so the failures of another one may well begin on this node alone.
+    pub(super) fn changes_queue(&self, name: &str) -> bool {
+        self.changed_queues.contains(name)
     }
 
     /// Empty if there are none or very many.

@@ -18,6 +18,9 @@ use std::{
 /// With fewer requests, a trial that has found nothing says that it is not judged.
 pub(super) const REQUESTS_MIN: u64 = 20;
 
+/// Answers to the deliveries of a queue count under this and its name. No id under which a route counts has a colon.
+pub(super) const QUEUE_PREFIX: &str = "queue:";
+
 /// Fewer errors than this are never a rise.
 const ERRORS_MIN: u64 = 5;
 
@@ -102,7 +105,7 @@ impl Share {
         let add = |sum: Self, answers: &RouteAnswers| Self(sum.0 + (class.count)(answers), sum.1 + answers.total);
         match route {
             Some(route) => counts.get(route).into_iter().fold(Self(0, 0), add),
-            None => counts.values().fold(Self(0, 0), add),
+            None => counts.iter().filter(|(id, _)| !id.starts_with(QUEUE_PREFIX)).map(|(_, answers)| answers).fold(Self(0, 0), add),
         }
     }
 
@@ -126,10 +129,13 @@ impl Share {
 pub(super) fn rise(evidence: &Evidence, foretold: impl Fn(Option<&str>, &RangeInclusive<u16>) -> f64) -> Option<String> {
     let routes = evidence.tried.keys().filter(|route| !route.is_empty()).map(|route| Some(route.as_str()));
     routes.chain([None]).find_map(|route| {
+        let queue = route.and_then(|id| id.strip_prefix(QUEUE_PREFIX));
         CLASSES.iter().find_map(|class| {
             let tried = Some(Share::of(&evidence.tried, route, class)).filter(|tried| tried.0 >= ERRORS_MIN)?;
             let usual = |route| [&evidence.others, &evidence.earlier].map(|counts| Share::of(counts, route, class));
             let mut usual = match usual(route) {
+                // Also in a new queue, a message that is refused becomes a dead letter.
+                known if queue.is_some() => known.to_vec(),
                 [Share(_, 0), Share(_, 0)] if !class.counts_on_new_routes => return None,
                 [Share(_, 0), Share(_, 0)] => usual(None).to_vec(),
                 known => known.to_vec(),
@@ -138,7 +144,11 @@ pub(super) fn rise(evidence: &Evidence, foretold: impl Fn(Option<&str>, &RangeIn
             let compared = 1 + usize::from(usual[1].1 > 0);
             let foretold = foretold(route, &class.statuses);
             usual[..compared].iter().all(|usual| tried.exceeds(*usual, foretold)).then(|| {
-                let of = route.map_or(String::new(), |route| format!(" of route `{route}`"));
+                let of = match (queue, route) {
+                    (Some(queue), _) => format!(" to deliveries of queue `{queue}`"),
+                    (None, Some(route)) => format!(" of route `{route}`"),
+                    (None, None) => String::new(),
+                };
                 let usual = 100.0 * usual[0].ratio();
                 format!("{} of {} answers{of} were {}, against {usual:.1} % without the change", tried.0, tried.1, class.name)
             })

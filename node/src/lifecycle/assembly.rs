@@ -56,6 +56,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         supervision: Arc::downgrade(&supervision),
         connections: listeners.connections.clone(),
         outbound: outbound.clone(),
+        queues: queues.clone(),
         telemetry: telemetry.clone(),
     };
     let acme = Arc::new(Acme {

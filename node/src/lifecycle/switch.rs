@@ -27,8 +27,12 @@ pub(crate) struct ConfigurationSwitch {
 
 impl ConfigurationSwitch {
     pub(crate) async fn apply(&self, gateway: Arc<GatewayConfig>) -> Result<ConfigDiff, StartError> {
+        self.switch_to(gateway, false).await
+    }
+
+    async fn switch_to(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> Result<ConfigDiff, StartError> {
         let _one_at_a_time = self.turn.lock().await;
-        let applied = self.apply_in_turn(gateway).await;
+        let applied = self.apply_in_turn(gateway, is_trial).await;
         let stats = &self.node.telemetry.stats.node;
         match &applied {
             Ok(diff) if diff.kept.is_some() => stats.config_partly.add(1),
@@ -38,7 +42,7 @@ impl ConfigurationSwitch {
         applied
     }
 
-    async fn apply_in_turn(&self, gateway: Arc<GatewayConfig>) -> Result<ConfigDiff, StartError> {
+    async fn apply_in_turn(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> Result<ConfigDiff, StartError> {
         let node = &self.node;
         let (previous, next) = (node.snapshot.load().gateway.clone(), gateway.clone());
         let mut diff = offload(&*node.world, move || config::diff(&previous, &next)).await;
@@ -51,6 +55,9 @@ impl ConfigurationSwitch {
         }
         diff.kept = rollout.admin_tls.as_ref().err().map(ToString::to_string);
         rollout.bind(&*node.world, &HeldAddresses::of(node, self.admin)).await?;
+        if is_trial {
+            rollout.snapshot.begin_trial(&node.snapshot.load(), node.world.random_u64());
+        }
         rollout.commit(node).await;
         if !planted("only-the-first-is-kept") {
             saved_configuration::save(&*node.world, node.node_store.as_ref(), &gateway).await;
@@ -70,8 +77,8 @@ impl ConfigurationSwitch {
 }
 
 impl ConfigurationHost for ConfigurationSwitch {
-    fn serve(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<ConfigDiff, String>> {
-        Box::pin(async move { self.apply(gateway).await.map_err(|error| error.to_string()) })
+    fn serve(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> BoxFuture<'_, Result<ConfigDiff, String>> {
+        Box::pin(async move { self.switch_to(gateway, is_trial).await.map_err(|error| error.to_string()) })
     }
 
     fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), String>> {

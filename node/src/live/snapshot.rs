@@ -39,7 +39,7 @@ use std::{
     collections::{HashMap, HashSet},
     hash::Hasher,
     net::IpAddr,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Instant, SystemTime},
 };
 
@@ -206,6 +206,17 @@ impl Snapshot {
     pub(crate) fn activate_limits(&self, limiter: &Limiter, world: &dyn World) {
         self.limits().for_each(|live| limiter.adopt_policy(&live.limit, &live.policy));
         limiter.open_quota_windows(world.wall_time(), world.now());
+    }
+
+    /// Keeps the responses of the services that differ from those of `served` apart in the cache. To be called before the snapshot serves.
+    pub(crate) fn begin_trial(&self, served: &Self, random: u64) {
+        let is_changed = |live: &&Arc<LiveService>| served.service(&live.service.name).is_none_or(|before| !Arc::ptr_eq(before, live));
+        self.services.iter().filter(is_changed).for_each(|live| live.trial.store(random | 1, Relaxed));
+    }
+
+    /// To be called when all that the snapshot serves is stored in the cluster.
+    pub(crate) fn end_trials(&self) {
+        self.services.iter().for_each(|live| live.trial.store(0, Relaxed));
     }
 
     /// Whether an address is that of a trusted proxy.

@@ -9,6 +9,7 @@ use super::{
     request_states::{RequestState, RequestStates},
 };
 use crate::telemetry::{
+    answer_counts::RouteAnswers,
     log,
     metrics::{Metrics, QUEUE_MESSAGES},
 };
@@ -73,6 +74,8 @@ pub(crate) struct QueueStatus {
     /// Set when the node leaves. No delivery begins then.
     pub(crate) is_stopped: bool,
     pub(crate) last_error: Option<(SystemTime, String)>,
+    /// What the service has answered to deliveries since the start.
+    pub(crate) answers: RouteAnswers,
     logged: Option<Instant>,
 }
 

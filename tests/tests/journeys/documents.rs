@@ -2,6 +2,7 @@
 
 mod commands;
 mod rest;
+mod trials;
 
 use serde_json::{Value, json};
 use shoal_tests::{

@@ -12,7 +12,10 @@ use crate::{
 };
 use config::{CachePolicy, HeaderEditValue, HeaderEdits, Route, ServiceConfig, ServiceName};
 use serde_json::{Value, json};
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Instant,
+};
 
 pub(crate) struct LiveCache {
     pub(crate) policy: Arc<CachePolicy>,
@@ -52,10 +55,11 @@ impl LiveCache {
     /// The hash of all that the configuration does to the requests for this service of the route. Only a keyed hash may show it.
     #[inline]
     pub(crate) fn settings_for(&self, service: &LiveService) -> CacheKey {
-        match &self.services[..] {
+        let settings = match &self.services[..] {
             [(_, only)] => *only,
             split => split.iter().find(|(name, _)| *name == service.service.name).expect("the route has chosen the service").1,
-        }
+        };
+        settings ^ CacheKey::from(service.trial.load(Relaxed))
     }
 }
 

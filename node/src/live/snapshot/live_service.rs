@@ -29,7 +29,7 @@ use config::{GatewayConfig, Locality, NodeConfig, ServiceConfig};
 use fnv::FnvHasher;
 use std::{
     hash::Hasher,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU64},
     time::{Instant, SystemTime},
 };
 
@@ -54,6 +54,8 @@ pub(crate) struct LiveService {
     pub(crate) metrics: ServiceMetrics,
     /// `None` without `overload`.
     pub(crate) overload_metrics: Option<OverloadMetrics>,
+    /// Not 0 while a change of the service is on trial. It goes into the keys of its responses, which nobody finds after the trial.
+    pub(crate) trial: AtomicU64,
 }
 
 /// The endpoints of a service at one time.
@@ -125,6 +127,7 @@ impl LiveService {
             None => ServiceState::new(breaker, endpoints.endpoint_set(service, shared.world)),
         };
         Ok(Self {
+            trial: AtomicU64::new(0),
             service: service.clone(),
             original: original.clone(),
             files: files.finish(),

@@ -133,6 +133,10 @@ impl Delivery {
             }
         };
         attempts.end(world.now(), answer != Answer::Done, None);
+        // A trial judges these. It is no fault of a change that a service asks for patience, or that an earlier delivery ends badly.
+        if status != 429 && Arc::ptr_eq(&self.snapshot.gateway, &self.environment.snapshot.load().gateway) {
+            self.queue.status().answers.add(status, 1);
+        }
         (answer, Some(status), text)
     }
 

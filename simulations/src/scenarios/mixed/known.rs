@@ -4,13 +4,13 @@
 
 use super::promises::{
     Finding,
-    Promise::{self, Access, AccountedFor, Fresh, OwnAnswer, Secrets, Teams, Truth, Undo},
+    Promise::{self, Access, AccountedFor, Fresh, OwnAnswer, Secrets, Teams, Truth},
 };
 
 pub(super) struct KnownFailure {
     pub(super) promise: Promise,
     pub(super) symptom: &'static str,
-    /// One of these features, habits or actions has a part in it. Empty if it needs none.
+    /// One of these features, habits or actions has a part in it.
     pub(super) with: &'static [&'static str],
     pub(super) what: &'static str,
 }
@@ -21,11 +21,8 @@ const fn known(promise: Promise, symptom: &'static str, with: &'static [&'static
 
 const FALLS_BACK: &str = "a node that starts without a secret serves an older document, whose routes are open";
 const RETURNS_TOO_EARLY: &str = "a node that returns is ready before it serves the changes that it has missed";
-const FORGETS_MEMBERS: &str = "a node that restarts during a cut reports orders as confirmed by all members";
 
 pub(super) const KNOWN_FAILURES: &[KnownFailure] = &[
-    known(Secrets, "quoted in an error", &[], "the errors of a draft quote variables and files of the node, also in the access log"),
-    known(Secrets, "shown to operators", &["request.query"], "`explain` and the admin API show what `query.set` takes from a variable"),
     known(Access, "opened", &["operations"], "a change opens a protected operation without `allow_open`"),
     known(OwnAnswer, "other team", &["rename"], "waiting messages go to another team's queue of the same name"),
     known(Teams, "order refused", &["lose-secret"], "a secret that one team lacks stops the changes of the other"),
@@ -41,22 +38,12 @@ pub(super) const KNOWN_FAILURES: &[KnownFailure] = &[
     known(OwnAnswer, "not sent", &["restart", "restore"], RETURNS_TOO_EARLY),
     known(OwnAnswer, "other request", &["restart", "restore"], RETURNS_TOO_EARLY),
     known(Teams, "request fails", &["restart", "restore"], RETURNS_TOO_EARLY),
-    known(Truth, "old document", &["cut"], FORGETS_MEMBERS),
-    known(Access, "revoked key", &["cut"], FORGETS_MEMBERS),
-    known(Access, "not admitted", &["cut"], FORGETS_MEMBERS),
-    known(Fresh, "after a purge", &["cut"], FORGETS_MEMBERS),
-    known(OwnAnswer, "not sent", &["cut"], FORGETS_MEMBERS),
-    known(OwnAnswer, "edit missing", &["cut"], FORGETS_MEMBERS),
-    known(OwnAnswer, "other request", &["cut"], FORGETS_MEMBERS),
-    known(Teams, "request fails", &["cut"], FORGETS_MEMBERS),
     known(
         AccountedFor,
         "quota",
         &["add-node", "replace", "cut"],
         "a new node with documents is ready before it has the counts of their quotas",
     ),
-    known(Undo, "passes its trial", &["enqueue", "enqueue.prefer"], "a trial does not look at deliveries"),
-    known(Undo, "answer stays", &["cache", "cache.stale"], "the answers of a failed trial stay in the caches"),
     known(
         AccountedFor,
         "dropped as repeated",
@@ -72,7 +59,7 @@ pub(super) const KNOWN_FAILURES: &[KnownFailure] = &[
 pub(super) fn known_as(finding: &Finding) -> Option<&'static KnownFailure> {
     let is_it = |known: &&KnownFailure| {
         (known.promise, known.symptom) == (finding.promise, finding.symptom)
-            && (known.with.is_empty() || known.with.iter().any(|name| finding.involved.contains(name)))
+            && known.with.iter().any(|name| finding.involved.contains(name))
     };
     KNOWN_FAILURES.iter().find(is_it)
 }

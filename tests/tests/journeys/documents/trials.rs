@@ -1,0 +1,38 @@
+//! Trials beside caches and queues, which stand between callers and what endpoints answer.
+
+use super::{applied, forwarding, own_file, put, three, under_open_load};
+use shoal_tests::{Origin, cluster::Cluster, get, wait::until};
+
+#[tokio::test]
+async fn nothing_that_a_failed_trial_has_stored_is_served_and_earlier_responses_stay() {
+    let (cluster, good, bad) = (Cluster::new(), Origin::ok().await, Origin::saying("404 Not Found", "no").await);
+    let cached = |origin: &Origin| forwarding(&origin.url()) + "cache = { ttl = \"1h\" }\n";
+    let nodes = three(&cluster, "trial = [\"node 20s\"]").await;
+    applied(&nodes[0], "shop?now", &cached(&good)).await;
+    for node in nodes.iter().cycle().take(60) {
+        assert_eq!(get(node.main(), "/shop/a").await.status, 200);
+    }
+    // All requests would be hits, and the trial has to ask the new endpoint all the same.
+    under_open_load(&nodes, "/shop/a", put(&nodes[0], "shop", &cached(&bad))).await.refuses(409, "E9058");
+    let fetched = good.count();
+    for node in &nodes {
+        assert_eq!(get(node.main(), "/shop/a").await.status, 200, "{}", node.name);
+    }
+    assert_eq!(good.count(), fetched);
+}
+
+#[tokio::test]
+async fn a_change_that_makes_dead_letters_of_all_messages_fails_its_trial() {
+    let (cluster, good, bad) = (Cluster::new(), Origin::ok().await, Origin::saying("404 Not Found", "no").await);
+    let queue = "[queue.hooks]\ndeliver = { service = \"shop\" }\n[[route]]\nmatch = \"/hooks\"\nenqueue = \"hooks\"\n";
+    let delivering = |origin: &Origin| format!("[service.shop]\nendpoints = [\"{}\"]\n{queue}", origin.url());
+    let nodes = [cluster.three()[0].clone().with(&own_file("trial = [\"node 20s\"]")).start().await];
+    applied(&nodes[0], "shop?now", &delivering(&good)).await;
+    let change = async {
+        until("deliveries", || good.count() >= 20).await;
+        put(&nodes[0], "shop", &delivering(&bad)).await
+    };
+    let refused = under_open_load(&nodes, "/hooks", change).await;
+    refused.refuses(409, "E9058");
+    assert!(refused.text().contains("to deliveries of queue `hooks` were 404"), "{}", refused.text());
+}

@@ -54,7 +54,7 @@ pub(crate) struct LiveService {
     pub(crate) metrics: ServiceMetrics,
     /// `None` without `overload`.
     pub(crate) overload_metrics: Option<OverloadMetrics>,
-    /// Not 0 while a change of the service is on trial. It goes into the keys of its responses, which nobody finds after the trial.
+    /// Not 0 while a change of the service is on trial. It goes into the keys of its responses, so none is used after the trial.
     pub(crate) trial: AtomicU64,
 }
 

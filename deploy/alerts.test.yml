@@ -121,6 +121,10 @@ tests:
         values: 0 1 1 1 0 0
       - series: 'shoal_config_held{job="shoal",instance="b"}'
         values: 0 0 0 1 0 0
+      - series: 'shoal_config_held{job="shoal",instance="c"}'
+        values: 0 1 1 1 0 0
+      - series: 'shoal_config_document_held{job="shoal",instance="c",document="orders",state="closed"}'
+        values: _ 1 1 1 stale
       - series: 'shoal_config_conflicts{job="shoal",instance="a"}'
         values: 0 2 2 2 0 0
       - series: 'shoal_config_conflicts{job="shoal",instance="b"}'
@@ -130,6 +134,7 @@ tests:
         eval_time: 3m
         exp_samples:
           - {labels: '{alertname="ShoalConfigurationHeld",instance="a"}', value: 1}
+          - {labels: '{alertname="ShoalDocumentHeld",instance="c"}', value: 1}
           - {labels: '{alertname="ShoalConfigurationConflict"}', value: 1}
       - expr: ALERTS
         eval_time: 5m

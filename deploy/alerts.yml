@@ -241,13 +241,22 @@ groups:
           runbook: "`shoal members` names those that differ. Look there for a reload that was refused (`shoal events --kind config`), or for a file that was not updated. In a cluster with documents, look for a node that holds, or that still serves its own files."
 
       - alert: ShoalConfigurationHeld
-        expr: max by (job, instance) (shoal_config_held) > 0
+        expr: max by (job, instance) (shoal_config_held) > 0 unless on (job, instance) shoal_config_document_held
         for: 1m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot serve the current documents, and keeps its last configuration, if it has one."
           runbook: "`shoal members` says why. Give the node the secret, listener or allowance that it lacks, and it follows within seconds. If it has crashed with a change, `shoal history` shows the change and `shoal rollback DOCUMENT` takes it back."
+
+      - alert: ShoalDocumentHeld
+        expr: max by (job, instance, document, state) (shoal_config_document_held) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve the current version of the document {{ $labels.document }}, which is {{ $labels.state }} there."
+          runbook: "`shoal members` says why. A document that is kept goes on as it was until the node restarts; the routes of a closed one answer 503. Give the node the secret, listener or allowance that it lacks, or change the document."
 
       - alert: ShoalConfigurationConflict
         expr: max by (job) (shoal_config_conflicts) > 0

@@ -32,7 +32,7 @@ mod small_map;
 
 pub use account::{Account, AccountContext, AccountOutput, AccountStatus};
 pub use account_ledger::AccountLedger;
-pub use key_owners::KeyOwners;
+pub use key_owners::{KeyOwners, MissedNodes};
 pub use proto::limits::{
     DecisionReply, DecisionRequest, ItemBody, ItemHeader, KeyReset, Lease, LeaseGrant, LimitItem, LimitMessage, QUOTA_USED_MAX, QuotaRow,
     QuotaTotal, QuotaUsed, RegionReport, UsageReport,

@@ -1,7 +1,7 @@
 //! The members of a node's previous run that it has not heard of in this one.
 //!
 //! Gossip begins empty with each start, so after an outage of all nodes the first one that is back would miss no member. Operators are
-//! shown these peers as gone. Limits, links and gossip do not count them.
+//! shown these peers as gone. Links, gossip and limits do not count them, but for limits with `partitioned = "keep"`.
 
 use crate::{
     member::{ClusterView, Member, MemberInfo, MemberLiveness, MemberSource, MemberState, REMEMBERED_FOR},

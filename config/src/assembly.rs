@@ -3,6 +3,11 @@
 //! Every configuration is made here. The own file is read and checked first, because it says where the shared sections come from.
 
 mod cache;
+mod held;
+mod newer_protection;
+
+pub use held::{DocumentInputs, Fallbacks, HeldDocument, HeldDocuments, HeldState};
+pub use newer_protection::NewerProtection;
 
 use crate::{
     ConfigProblem, ConfigSource, Document, GatewayConfig, LoadResult, MAIN_DOCUMENT, Revision, catch_panic,
@@ -11,17 +16,22 @@ use crate::{
     documents::{CarriedFiles, document_path},
     file::{ConfigReader, Root, permission::OwnResource},
     findings::Findings,
-    loader::{FileLoader, LoadedFiles, WithoutExternalValues},
+    loader::{FileLoader, LoadedFiles, OnlyVariables, WithoutExternalValues},
     problem::codes,
     recording_source::RecordingSource,
     sections::FileRole,
     source_text::Span,
 };
 use cache::{CheckedDocument, DocumentCache};
+use newer_protection::Outline;
 use std::{
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::Arc,
 };
+
+/// How often documents are put together until those that a node cannot serve are known. Most errors are found at the first time.
+const ROUNDS_MAX: usize = 16;
 
 /// Puts configurations together from documents, and keeps what it has checked for the next time. The results do not depend on what it keeps.
 #[derive(Default)]
@@ -29,6 +39,7 @@ pub struct Assembler {
     for_node: DocumentCache,
     without_secrets: DocumentCache,
     for_any_node: DocumentCache,
+    outlines: DocumentCache,
 }
 
 impl Assembler {
@@ -36,23 +47,89 @@ impl Assembler {
     /// `source = "file"`, its shared sections are left out.
     pub fn assemble(&mut self, own: &Path, source: &dyn ConfigSource, documents: &[Document]) -> LoadResult {
         let cache = if source.has_external_values() { &mut self.for_node } else { &mut self.without_secrets };
-        assemble(Sources { own: OwnFile::At(own), documents: Some(documents) }, source, cache)
+        assemble(Sources { documents: Some(documents), ..Sources::of(OwnFile::At(own)) }, source, cache).0
+    }
+
+    /// As [`Assembler::assemble`], but a document with an error does not keep the others from being served: see [`GatewayConfig::held`].
+    pub fn assemble_each_alone(
+        &mut self,
+        own: &Path,
+        source: &dyn ConfigSource,
+        documents: &[Document],
+        fallbacks: Fallbacks<'_>,
+    ) -> LoadResult {
+        let (mut held, mut failed) = (HeldDocuments::default(), Vec::<LoadResult>::new());
+        fallbacks.unprepared.iter().for_each(|(document, why)| held.lower(document, why.clone(), fallbacks.served));
+        loop {
+            let versions = held.versions(documents, fallbacks.served);
+            let sources = Sources {
+                own: OwnFile::At(own),
+                documents: Some(&versions),
+                changed: fallbacks.changed,
+                held: Some((&held, fallbacks.served)),
+            };
+            // What is built beside a closed document is right for no other configuration.
+            let cache = if held.names(HeldState::Closed).is_empty() { &mut self.for_node } else { &mut DocumentCache::default() };
+            let (mut loaded, _) = assemble(sources, source, cache);
+            if let Some(gateway) = &mut loaded.gateway {
+                // The files that the current versions name are watched, and kept from callers.
+                gateway.files.extend(failed.into_iter().flat_map(|earlier| earlier.files));
+                gateway.files.sort();
+                gateway.files.dedup();
+                return loaded;
+            }
+            if failed.len() == ROUNDS_MAX || !held.lower_causes(&loaded.problems, fallbacks) {
+                // An operator is told of the document that is being changed, and otherwise of the first cause.
+                return if fallbacks.changed.is_some() { loaded } else { failed.into_iter().next().unwrap_or(loaded) };
+            }
+            failed.push(loaded);
+        }
     }
 
     /// Checks documents with the same result on every node: nothing of a node's own file, its files or its variables is looked at.
     pub fn check_documents(&mut self, documents: &[Document]) -> LoadResult {
-        assemble(Sources { own: OwnFile::OfAnyNode, documents: Some(documents) }, &WithoutExternalValues(None), &mut self.for_any_node)
+        self.check_change(documents, None)
+    }
+
+    /// The same, with a clash between two documents reported at the one that is `changed`.
+    pub fn check_change(&mut self, documents: &[Document], changed: Option<&str>) -> LoadResult {
+        let sources = Sources { documents: Some(documents), changed, ..Sources::of(OwnFile::OfAnyNode) };
+        assemble(sources, &WithoutExternalValues(None), &mut self.for_any_node).0
+    }
+
+    /// Whether the routes of one of the documents take values from the node, which a difference or an impact could show.
+    pub fn routes_take_node_values(&mut self, documents: &[Document], document: &str) -> bool {
+        let sources = Sources { documents: Some(documents), ..Sources::of(OwnFile::OfAnyNode) };
+        assemble(sources, &WithoutExternalValues(None), &mut self.for_any_node).1.contains_key(document)
+    }
+
+    /// Compares what a node serves with the `current` documents, which are `None` if it cannot read them. No file of the node is read.
+    pub fn newer_protection(
+        &mut self,
+        served: &GatewayConfig,
+        outdated: BTreeSet<Arc<str>>,
+        current: Option<&[Document]>,
+        source: &dyn ConfigSource,
+    ) -> NewerProtection {
+        let mut outline = |documents: &[Document]| {
+            let sources = Sources { documents: Some(documents), ..Sources::of(OwnFile::OfAnyNode) };
+            let (loaded, with_node_values) = assemble(sources, &OnlyVariables(source), &mut self.outlines);
+            let guessed = with_node_values.into_iter().filter_map(|(document, is_lacking)| is_lacking.then_some(document)).collect();
+            Some(Outline { gateway: loaded.gateway?, guessed })
+        };
+        let outlines = current.and_then(|current| Some([outline(&served.carried.documents().collect::<Vec<_>>())?, outline(current)?]));
+        NewerProtection::new(outdated, outlines)
     }
 }
 
 /// Loads a configuration file with everything that it refers to.
 pub fn load(path: &Path, source: &dyn ConfigSource) -> LoadResult {
-    assemble(Sources { own: OwnFile::At(path), documents: None }, source, &mut DocumentCache::default())
+    assemble(Sources::of(OwnFile::At(path)), source, &mut DocumentCache::default()).0
 }
 
 /// Loads a text as if it were the content of the file `name`. Relative paths start at the folder of that file.
 pub fn load_text(name: &Path, text: &str, source: &dyn ConfigSource) -> LoadResult {
-    assemble(Sources { own: OwnFile::Text(name, text), documents: None }, source, &mut DocumentCache::default())
+    assemble(Sources::of(OwnFile::Text(name, text)), source, &mut DocumentCache::default()).0
 }
 
 #[derive(Clone, Copy)]
@@ -60,6 +137,39 @@ struct Sources<'a> {
     own: OwnFile<'a>,
     /// `None` if only the own file is loaded.
     documents: Option<&'a [Document]>,
+    /// The document that is being changed.
+    changed: Option<&'a str>,
+    /// The documents that are not served as they are, and what the node serves.
+    held: Option<(&'a HeldDocuments, &'a GatewayConfig)>,
+}
+
+impl<'a> Sources<'a> {
+    fn of(own: OwnFile<'a>) -> Self {
+        Self { own, documents: None, changed: None, held: None }
+    }
+
+    fn named(self, state: HeldState) -> BTreeSet<Arc<str>> {
+        self.held.map(|(held, _)| held.names(state)).unwrap_or_default()
+    }
+}
+
+/// The source of each document.
+struct DocumentSources<'s> {
+    live: RecordingSource<'s>,
+    kept: BTreeMap<Arc<str>, RecordingSource<'s>>,
+}
+
+impl<'s> DocumentSources<'s> {
+    fn new(sources: Sources<'_>, source: &'s dyn ConfigSource) -> Self {
+        let earlier = |name: &str| sources.held.and_then(|(_, served)| served.inputs.0.get(name).cloned()).unwrap_or_default();
+        let kept =
+            sources.named(HeldState::Kept).into_iter().map(|name| (Arc::clone(&name), RecordingSource::repeating(earlier(&name), source)));
+        Self { live: RecordingSource::new(source), kept: kept.collect() }
+    }
+
+    fn of(&self, document: &str) -> &RecordingSource<'s> {
+        self.kept.get(document).unwrap_or(&self.live)
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -79,13 +189,23 @@ impl<'a> OwnFile<'a> {
 }
 
 /// A panic becomes a problem. The result has the files that were read until then, so that a correction in any of them is noticed.
-fn assemble(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut DocumentCache) -> LoadResult {
-    let source = RecordingSource::new(source);
-    let mut r = ConfigReader::new(&source);
+/// Also returns the documents with [values of the node](ConfigReader::node_values), each with whether one of them is lacking.
+fn assemble(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut DocumentCache) -> (LoadResult, BTreeMap<Arc<str>, bool>) {
+    let source = DocumentSources::new(sources, source);
+    let mut r = ConfigReader::new(&source.live);
+    r.kept = source.kept.iter().map(|(name, source)| (Arc::clone(name), source as &dyn ConfigSource)).collect();
+    r.closing.documents = sources.named(HeldState::Closed);
     let built = catch_panic(|| {
         let gateway = build(sources, &source, cache, &mut r);
+        if sources.changed.is_some() {
+            r.problems.prefer_places(|at| r.texts.document_of(at.file) == sources.changed);
+        }
         (gateway, std::mem::take(&mut r.problems).into_problems(&r.texts))
     });
+    let mut with_node_values = BTreeMap::<Arc<str>, bool>::new();
+    for (document, is_lacking) in r.node_values.iter().filter_map(|(at, is_lacking)| Some((r.texts.document_of(at.file)?, is_lacking))) {
+        *with_node_values.entry(document.into()).or_default() |= is_lacking;
+    }
     let (gateway, problems) = built.unwrap_or_else(|why| {
         *cache = DocumentCache::default();
         (None, vec![ConfigProblem::reading_failed(sources.own.path(), &why)])
@@ -94,13 +214,13 @@ fn assemble(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut Documen
     files.sort();
     files.dedup();
     let gateway = gateway.map(|gateway| GatewayConfig { files: files.clone(), ..gateway });
-    LoadResult { gateway, problems, files, folders: r.searched_folders.into_iter().collect() }
+    (LoadResult { gateway, problems, files, folders: r.searched_folders.into_iter().collect() }, with_node_values)
 }
 
-fn build(sources: Sources<'_>, source: &RecordingSource<'_>, cache: &mut DocumentCache, r: &mut ConfigReader<'_>) -> Option<GatewayConfig> {
+fn build(sources: Sources<'_>, source: &DocumentSources<'_>, cache: &mut DocumentCache, r: &mut ConfigReader<'_>) -> Option<GatewayConfig> {
     let role = if sources.documents.is_some() { FileRole::OwnBesideDocuments } else { FileRole::Own };
     let own = match sources.own {
-        OwnFile::At(path) => FileLoader::new(r, role).load(path, source.read(path)),
+        OwnFile::At(path) => FileLoader::new(r, role).load(path, source.live.read(path)),
         OwnFile::Text(path, text) => FileLoader::new(r, role).load(path, Ok(text.into())),
         OwnFile::OfAnyNode => no_own_file(r),
     };
@@ -118,17 +238,17 @@ fn build(sources: Sources<'_>, source: &RecordingSource<'_>, cache: &mut Documen
                 node.set_allowances(served, r);
             }
             // The allowances follow from these inputs, too.
-            cache.begin(sources.own.path().to_path_buf(), source.take_inputs());
-            build_from_documents(node, sources.documents.unwrap_or_default(), source, cache, r)?
+            cache.begin(sources.own.path().to_path_buf(), source.live.take_inputs());
+            build_from_documents(node, sources, source, cache, r)?
         }
     };
     Some(GatewayConfig { sources: own_texts, ..gateway })
 }
 
 /// Returns what the own file names when it is served as a whole. A draft of the same may name that, too.
-fn named_by_own_file(sources: Sources<'_>, source: &RecordingSource<'_>) -> Vec<OwnResource> {
-    let mut r = ConfigReader::new(source);
-    build(Sources { documents: None, ..sources }, source, &mut DocumentCache::default(), &mut r);
+fn named_by_own_file(sources: Sources<'_>, source: &DocumentSources<'_>) -> Vec<OwnResource> {
+    let mut r = ConfigReader::new(&source.live);
+    build(Sources::of(sources.own), source, &mut DocumentCache::default(), &mut r);
     r.permissions.own
 }
 
@@ -141,11 +261,12 @@ fn no_own_file(r: &mut ConfigReader<'_>) -> LoadedFiles {
 
 fn build_from_documents(
     node: NodeSections,
-    documents: &[Document],
-    source: &RecordingSource<'_>,
+    sources: Sources<'_>,
+    source: &DocumentSources<'_>,
     cache: &mut DocumentCache,
     r: &mut ConfigReader<'_>,
 ) -> Option<GatewayConfig> {
+    let documents = sources.documents.unwrap_or_default();
     r.texts.begin_documents(std::mem::take(&mut cache.file_numbers));
     if let Some([_, document]) = documents.windows(2).find(|pair| pair[0].name >= pair[1].name) {
         report_malformed(document, format!("the document `{}` is given twice, or out of order", document.name), r);
@@ -155,7 +276,10 @@ fn build_from_documents(
     r.carried = CarriedFiles::new(documents);
     let mut check = |document: &Document, r: &mut ConfigReader<'_>| {
         let has_redis = (&*document.name != MAIN_DOCUMENT).then_some(r.has_redis);
-        let Some(known) = cache.take(document, has_redis, source) else { return check_document(document, source, cache, r) };
+        let source = source.of(&document.name);
+        let Some(known) = cache.take(document, has_redis, source) else {
+            return r.in_document(&document.name, |r| check_document(document, source, cache, r));
+        };
         known.findings.add_to(r);
         r.has_redis = known.has_redis;
         known
@@ -168,9 +292,26 @@ fn build_from_documents(
 
     let gateway = check::build_gateway(node, &mut checked.iter_mut().map(|checked| &mut checked.part).collect::<Vec<_>>(), r);
     let revision = Revision::from_hashes(checked.iter().map(|checked| checked.hash).collect());
+    let with_inputs = documents.iter().zip(&checked).filter(|(_, checked)| !checked.inputs.is_empty());
+    let inputs = DocumentInputs(with_inputs.map(|(document, checked)| (Arc::clone(&document.name), checked.inputs.clone())).collect());
+    let held = sources.held.map(|(held, served)| finish_closing(held, served, r)).unwrap_or_default();
     cache.file_numbers = r.texts.end_documents();
     cache.end(documents.iter().zip(checked));
-    gateway.filter(|_| r.problems.errors() == 0).map(|gateway| GatewayConfig { revision, ..gateway })
+    gateway.filter(|_| r.problems.errors() == 0).map(|gateway| GatewayConfig { revision, held, inputs, ..gateway })
+}
+
+/// Drops the problems of closed documents, and notes which routes they have closed.
+fn finish_closing(held: &HeldDocuments, served: &GatewayConfig, r: &mut ConfigReader<'_>) -> HeldDocuments {
+    let closing = std::mem::take(&mut r.closing);
+    r.problems.drop_at(|at| r.texts.document_of(at.file).is_some_and(|document| closing.documents.contains(document)));
+    // The requests of a document that is new to a running node go where they have always gone.
+    let is_new = |name: &Arc<str>| {
+        let was_unserved =
+            served.carried.content(name).is_none() || served.held.is(name, HeldState::Closed) && !served.held.has_unplaced_route;
+        was_unserved && !served.routes.is_empty()
+    };
+    let has_unplaced_route = !closing.unplaced.iter().all(is_new);
+    HeldDocuments { documents: held.documents.clone(), closed_routes: closing.routes, has_unplaced_route }
 }
 
 /// Reads a document and checks its definitions. Its routes are checked when those of all documents are known.
@@ -185,6 +326,9 @@ fn check_document(document: &Document, source: &RecordingSource<'_>, cache: &Doc
         };
         Part::new(tables, Some(document), r)
     });
+    if r.closing.documents.contains(&document.name) {
+        part.close();
+    }
     let inputs = source.take_inputs();
     if !findings.has_errors() {
         part.identify_defaults(&inputs);

@@ -11,6 +11,7 @@ mod auth;
 mod bodies;
 mod cache;
 mod ciphers;
+mod closed;
 mod cluster;
 mod config_settings;
 mod cors;
@@ -46,6 +47,7 @@ mod service;
 mod tokens;
 mod webhook;
 
+pub(crate) use closed::Closing;
 pub use key_vault::key_vault_access;
 pub(crate) use node_sections::NodeSections;
 pub(crate) use part::{Part, SharedTables};
@@ -82,7 +84,9 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
     let defaults = first(parts.iter().flat_map(|part| part.defaults.clone()).collect(), "[defaults]", r);
     let tokens = tokens::tokens(first(parts.iter().flat_map(|part| part.tokens.clone()).collect(), "[tokens]", r), r);
     let redis = first(parts.iter().flat_map(|part| part.redis.clone()).collect(), "[redis]", r);
-    let redis = redis.map(|redis| (redis.at, redis::redis(redis, r)));
+    let redis = redis.map(|redis| (redis.at, redis.meta.is_valid(), redis::redis(redis, r)));
+    r.closing.lacks_redis =
+        redis.as_ref().is_some_and(|(at, is_valid, redis)| r.closed_at(*at).is_some() && !(*is_valid && redis.is_some()));
     let cache = cache::node_cache(&cache, redis.is_some(), r);
     let mut known = ConfigDefinitions {
         listeners,
@@ -119,8 +123,8 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         auth::check_certificate_listeners(&routes, &known, r);
         let mut limits = known.limits.all.iter().filter_map(|limit| limit.value.as_ref());
         // A document that is checked alone does not know the `[cache]` of the nodes.
-        let may_hold_responses = cache.region == RegionTier::Redis || r.is_for_any_node && routes.iter().any(|it| it.cache.is_some());
-        if let Some((at, _)) =
+        let may_hold_responses = cache.region == RegionTier::Redis || r.is_for_any_node && routes.iter().any(|it| it.has_cache());
+        if let Some((at, ..)) =
             redis.as_ref().filter(|_| !may_hold_responses && !holds_queues && !limits.any(|limit| limit.backend == LimitBackend::Redis))
         {
             r.problems
@@ -168,8 +172,8 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         routes,
         cache,
         redis: match redis {
-            Some((_, redis)) => Some(redis?),
-            None => None,
+            Some((.., redis)) if !r.closing.lacks_redis => Some(redis?),
+            _ => None,
         },
         kubernetes,
         key_vault,
@@ -180,6 +184,8 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         sources: Vec::new(),
         body_files: std::mem::take(&mut r.compiled.texts).into_iter().collect(),
         carried: r.carried.clone(),
+        held: Default::default(),
+        inputs: Default::default(),
     })
 }
 

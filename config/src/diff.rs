@@ -2,8 +2,10 @@
 
 mod opened_routes;
 mod routes;
+mod taken_ids;
 
 pub use opened_routes::{opened_by_change, opened_routes};
+pub use taken_ids::taken_ids;
 
 use crate::{
     AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, QueueConfig, Route, RouteAction,
@@ -257,6 +259,11 @@ impl Route {
     ///
     /// The description that the revision is made of decides. Beside it stands what that masks or leaves out.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
+        let operations = self.operations.iter().zip(&other.operations).flat_map(|(own, other)| own.routes.iter().zip(&other.routes));
+        let mut with_policies = operations.filter(|(own, _)| own.operation.as_ref().is_some_and(|it| it.has_policies));
+        if !with_policies.all(|(own, other)| own.eq_ignoring_place(other)) {
+            return false;
+        }
         let ((described, rest), (other_described, other)) = (self.content(), other.content());
         let UndescribedKeys { providers, version_routes, request, response, deadlines, is_max_body_written } = rest;
         described == other_described

@@ -92,6 +92,13 @@ pub fn matches_document(pattern: &str, name: &str) -> bool {
     glob(pattern, name)
 }
 
+/// Whether an operator who is confined to these patterns may change a document. That of one part, such as `route/orders`, goes by the
+/// name of the part, too.
+pub fn is_within_confinement(patterns: &[Arc<str>], document: &str) -> bool {
+    let part = ["route/", "service/", "limit/"].into_iter().find_map(|kind| document.strip_prefix(kind));
+    patterns.iter().any(|pattern| [document].into_iter().chain(part).any(|name| glob(pattern, name)))
+}
+
 impl Document {
     /// A hash of the name and of all files.
     pub(crate) fn hash(&self) -> u64 {
@@ -142,6 +149,16 @@ impl CarriedFiles {
     /// Returns the content of a file of a document, or `None` if the path is not in a document and has to be read from the disk.
     pub fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>> {
         self.covers(path).then(|| self.get(path).map(<[u8]>::to_vec).ok_or_else(|| io::ErrorKind::NotFound.into()))
+    }
+
+    /// A document as it is part of the configuration.
+    pub fn content(&self, document: &str) -> Option<&Arc<DocumentContent>> {
+        self.0.get(document)
+    }
+
+    /// All of them, sorted by name.
+    pub fn documents(&self) -> impl Iterator<Item = Document> {
+        self.0.iter().map(|(name, content)| Document { name: Arc::clone(name), content: Arc::clone(content) })
     }
 
     /// Whether the path is in one of the documents, which need not have such a file.

@@ -3,7 +3,7 @@
 use crate::{
     file::ConfigReader,
     problem::SpannedProblem,
-    source_text::{SecretPlace, SourceText},
+    source_text::{SecretPlace, SourceText, Span},
 };
 use std::{path::PathBuf, sync::Arc};
 
@@ -12,6 +12,7 @@ pub(crate) struct Findings {
     secrets: Vec<SecretPlace>,
     texts: Vec<(u32, Arc<SourceText>)>,
     referenced_files: Vec<PathBuf>,
+    node_values: Vec<(Span, bool)>,
     has_errors: bool,
 }
 
@@ -19,7 +20,7 @@ impl Findings {
     /// Runs `work`, and returns a copy of what it has added to the reader.
     pub(crate) fn of<'s, T>(r: &mut ConfigReader<'s>, work: impl FnOnce(&mut ConfigReader<'s>) -> T) -> (T, Self) {
         let (problems, errors, mark) = (r.problems.count(), r.problems.errors(), r.texts.mark());
-        let files = r.referenced_files.len();
+        let (files, node_values) = (r.referenced_files.len(), r.node_values.len());
         let result = work(r);
         let (texts, secrets) = r.texts.since(mark);
         let findings = Self {
@@ -27,6 +28,7 @@ impl Findings {
             secrets,
             texts,
             referenced_files: r.referenced_files[files..].to_vec(),
+            node_values: r.node_values[node_values..].to_vec(),
             has_errors: r.problems.errors() > errors,
         };
         (result, findings)
@@ -46,5 +48,6 @@ impl Findings {
         self.secrets.iter().for_each(|secret| r.texts.add_secret(*secret));
         r.problems.extend(&self.problems);
         r.referenced_files.extend_from_slice(&self.referenced_files);
+        r.node_values.extend_from_slice(&self.node_values);
     }
 }

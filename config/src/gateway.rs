@@ -63,10 +63,13 @@ pub use tokens::*;
 pub use value_template::*;
 pub use webhook::*;
 
-use crate::{CarriedFiles, RoutingTable};
+use crate::{CarriedFiles, DocumentInputs, HeldDocuments, RoutingTable};
 use serde::Serialize;
 use serialize::{header_name, header_names, header_value, serialize_duration, serialize_duration_or_forever, serialize_duration_or_none};
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// The whole configuration of a node.
 #[derive(Debug)]
@@ -111,6 +114,28 @@ pub struct GatewayConfig {
     pub body_files: Vec<(PathBuf, Arc<str>)>,
     /// The files of the documents. Paths in settings may lead there instead of to the disk.
     pub carried: CarriedFiles,
+    pub held: HeldDocuments,
+    /// Lets the next configuration keep a document whose secret has gone.
+    pub inputs: DocumentInputs,
+}
+
+impl GatewayConfig {
+    /// The files with secrets that are not among [`files`](Self::files), because the node reads them anew whenever it needs them.
+    pub fn unwatched_secret_files(&self) -> impl Iterator<Item = &Path> {
+        let of_vault = self.key_vault.iter().map(|vault| match &vault.identity {
+            VaultIdentity::Written(credentials) | VaultIdentity::Found(credentials) => credentials,
+        });
+        let of_parts = self.services.iter().flat_map(|it| &it.credentials).chain(self.redis.iter().flat_map(|it| &it.credentials));
+        let tokens = of_parts.chain(of_vault).filter_map(|credentials| match credentials {
+            UpstreamCredentials::AzureWorkloadIdentity(identity) => {
+                Some([&identity.token_file].into_iter().chain(&identity.from_environment.token_file))
+            }
+            _ => None,
+        });
+        let collectors = self.telemetry.otlp.iter().flat_map(|otlp| otlp.traces.iter().chain(&otlp.logs));
+        let keys = collectors.flat_map(|collector| &collector.tls.identity).map(|identity| &identity.key);
+        tokens.flatten().chain(keys).chain(self.kubernetes.iter().map(|it| &it.token)).map(PathBuf::as_path)
+    }
 }
 
 /// Hash of a configuration, in hexadecimal.

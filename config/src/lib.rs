@@ -35,17 +35,17 @@ mod trespass;
 mod units;
 
 pub use allowances::{Allowances, NotAllowed, RealPath, TOKEN_FOLDERS, without_dots};
-pub use assembly::{Assembler, load, load_text};
+pub use assembly::{Assembler, DocumentInputs, Fallbacks, HeldDocument, HeldDocuments, HeldState, NewerProtection, load, load_text};
 pub use bodies::{
     ApiBody, ApiDocument, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat, BodySchema, BodyTemplate, JsonNumberText,
     ParameterPlace, ParameterStyle, SchemaViolation, TemplateFailure, ValueShape, convert_openapi, yaml_options,
 };
 pub use check::key_vault_access;
 pub use descriptor_table::DescriptorTable;
-pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_by_change, opened_routes};
+pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_by_change, opened_routes, taken_ids};
 pub use documents::{
-    CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, PackedDocument, check_document_name, matches_document,
-    pack_document,
+    CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, PackedDocument, check_document_name, is_within_confinement,
+    matches_document, pack_document,
 };
 pub use envoy_yaml::{EnvoyYamlError, convert_envoy_limits};
 pub use file::{json_schema::json_schema, manual::manual};
@@ -58,5 +58,5 @@ pub use problem::{ConfigProblem, Severity, SourceLocation, explain_code};
 pub use quota::{Quota, QuotaWindow, TimeZone};
 pub use routing_table::*;
 pub use secret::*;
-pub use trespass::trespasses;
+pub use trespass::{trespasses, trespasses_of_undo};
 pub use units::*;

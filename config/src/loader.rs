@@ -101,6 +101,27 @@ impl ConfigSource for WithoutExternalValues<'_> {
     }
 }
 
+/// The variables of another source, and none of its files.
+pub(crate) struct OnlyVariables<'s>(pub(crate) &'s dyn ConfigSource);
+
+impl ConfigSource for OnlyVariables<'_> {
+    fn read(&self, _: &Path) -> io::Result<Vec<u8>> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
+    fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
+    fn env(&self, name: &str) -> Option<String> {
+        self.0.env(name)
+    }
+
+    fn has_external_values(&self) -> bool {
+        false
+    }
+}
+
 /// The tables of a file and its includes.
 #[derive(Default)]
 pub(crate) struct LoadedFiles {

@@ -85,6 +85,11 @@ impl ConfigProblem {
         Self { severity: Severity::Error, ..Self::warning(codes::READING_FAILED, place, message, help) }
     }
 
+    /// Creates an error that a comparison of two configurations has found.
+    pub(crate) fn error_beside(code: &'static str, place: SourceLocation, other: SourceLocation, message: String, help: &str) -> Self {
+        Self { severity: Severity::Error, also: vec![other], ..Self::warning(code, place, message, help) }
+    }
+
     fn warning(code: &'static str, place: SourceLocation, message: String, help: &str) -> Self {
         Self {
             severity: Severity::Warning,
@@ -100,6 +105,14 @@ impl ConfigProblem {
 
     pub fn is_error(&self) -> bool {
         self.severity == Severity::Error
+    }
+
+    /// The first of some errors in a line, with the number of the others.
+    pub fn summary<'p>(errors: impl IntoIterator<Item = &'p Self>) -> String {
+        let mut errors = errors.into_iter();
+        let first = errors.next().map(|problem| format!("{} {} {}", problem.place, problem.code, problem.message));
+        let more = Some(errors.count()).filter(|more| *more > 0).map(|more| format!(" (and {more} more)"));
+        first.unwrap_or_default() + &more.unwrap_or_default()
     }
 
     /// Formats the problem for a terminal: place and message, the line with the part underlined, and the correction.
@@ -267,6 +280,21 @@ impl ProblemList {
     /// Takes back the problems after the first `from`.
     pub(crate) fn truncate(&mut self, from: usize) {
         self.errors -= self.all.drain(from..).filter(|problem| problem.severity == Severity::Error).count();
+    }
+
+    /// Takes back the problems at the places for which `is_dropped` holds.
+    pub(crate) fn drop_at(&mut self, is_dropped: impl Fn(Span) -> bool) {
+        self.all.retain(|problem| !is_dropped(problem.at));
+        self.errors = self.all.iter().filter(|problem| problem.severity == Severity::Error).count();
+    }
+
+    /// Has a problem between two places stand at the one for which `is_preferred` holds.
+    pub(crate) fn prefer_places(&mut self, is_preferred: impl Fn(Span) -> bool) {
+        for problem in self.all.iter_mut().filter(|problem| !is_preferred(problem.at) && problem.in_file.is_none()) {
+            if let Some(other) = problem.also.iter_mut().find(|at| is_preferred(**at)) {
+                std::mem::swap(other, &mut problem.at);
+            }
+        }
     }
 
     /// Appends a text to the messages of the problems after the first `from`.

@@ -30,6 +30,19 @@ enum Answer {
     Error(io::ErrorKind, String),
 }
 
+impl ExternalInputs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn content(&self, path: &Path) -> Option<&[u8]> {
+        match self.0.get(&Question::Read(path.to_path_buf()))? {
+            Answer::Content(content) => Some(content),
+            _ => None,
+        }
+    }
+}
+
 /// A source for one assembly. It asks each question once, so that all documents see the same, however many name a file.
 pub(crate) struct RecordingSource<'s> {
     source: &'s dyn ConfigSource,
@@ -41,6 +54,11 @@ pub(crate) struct RecordingSource<'s> {
 impl<'s> RecordingSource<'s> {
     pub(crate) fn new(source: &'s dyn ConfigSource) -> Self {
         Self { source, answers: RefCell::default(), asked: RefCell::default() }
+    }
+
+    /// A source that gives these answers again, whatever has become of their files.
+    pub(crate) fn repeating(earlier: ExternalInputs, source: &'s dyn ConfigSource) -> Self {
+        Self { answers: RefCell::new(earlier), ..Self::new(source) }
     }
 
     /// Returns what was asked since the last call.

@@ -23,9 +23,21 @@ pub(crate) const COMPARISONS_MAX: usize = 20_000_000;
 /// Returns what a change takes from other documents, a sentence each, if its author is confined to the documents for which `is_own` holds.
 /// `old` and `new` differ only in those documents.
 pub fn trespasses(old: &GatewayConfig, new: &GatewayConfig, is_own: &dyn Fn(&str) -> bool) -> Vec<String> {
+    trespasses_of_undo(old, new, None, is_own)
+}
+
+/// The same for a change that returns a document to what it was in `earlier`. It may take back what the routes of others that were
+/// there at that time have got since, and name what it has named then.
+pub fn trespasses_of_undo(
+    old: &GatewayConfig,
+    new: &GatewayConfig,
+    earlier: Option<&GatewayConfig>,
+    is_own: &dyn Fn(&str) -> bool,
+) -> Vec<String> {
     let is_own = |place: &SourceLocation| place.document().is_some_and(is_own);
-    let mut found = taken_requests(old, new, &is_own);
-    let before = foreign_parts(old, &is_own);
+    let mut found = taken_requests(old, new, earlier, &is_own);
+    let mut before = foreign_parts(old, &is_own);
+    before.extend(earlier.into_iter().flat_map(|earlier| foreign_parts(earlier, &is_own)));
     let named = foreign_parts(new, &is_own).into_iter().filter(|(part, _)| !before.contains_key(part));
     found.extend(named.map(|((kind, name), (user, place))| format!("{user} names the {kind} `{name}` of {}", owner(place))));
     found.extend(taken_domains(old, new, &is_own));
@@ -53,8 +65,10 @@ fn owner(place: &SourceLocation) -> String {
     place.document().map_or("the node's file".to_string(), |name| format!("document `{name}`"))
 }
 
-fn taken_requests(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) -> Vec<String> {
-    let (own_before, others_before): (Vec<&Route>, Vec<&Route>) = old.routes.iter().map(|route| &**route).partition(|it| is_own(&it.place));
+fn taken_requests(old: &GatewayConfig, new: &GatewayConfig, earlier: Option<&GatewayConfig>, is_own: IsOwn<'_>) -> Vec<String> {
+    let (own_before, mut others_before): (Vec<&Route>, Vec<&Route>) =
+        old.routes.iter().map(|route| &**route).partition(|it| is_own(&it.place));
+    others_before.retain(|route| !earlier.is_some_and(|earlier| has_same_match(earlier, route)));
     let (own, others): (Vec<&Route>, Vec<&Route>) = new.routes.iter().map(|route| &**route).partition(|it| is_own(&it.place));
     let others_now: HashMap<_, _> = others.into_iter().map(|route| (position(route), route)).collect();
     let mut search =
@@ -62,11 +76,7 @@ fn taken_requests(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) -
     let mut found: Vec<String> =
         others_before.iter().filter_map(|before| lost_requests(before, others_now.get(&position(before))?)).collect();
     // Between equally specific routes the order of their documents decides, so a route that has moved counts as changed.
-    let is_unchanged = |route: &Route| {
-        let mut before = old.routes.with_id(route.id.as_str()).iter();
-        before.any(|before| before.place.document() == route.place.document() && is_same(&before.matcher, &route.matcher))
-    };
-    for route in own.into_iter().filter(|route| !is_unchanged(route)) {
+    for route in own.into_iter().filter(|route| !has_same_match(old, route)) {
         if let Some(other) = search.overridden_by(route) {
             found.push(format!("{} takes requests from {} of {}", named(route), named(other), owner(&other.place)));
         }
@@ -76,6 +86,11 @@ fn taken_requests(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) -
         }
     }
     found
+}
+
+fn has_same_match(gateway: &GatewayConfig, route: &Route) -> bool {
+    let mut same_id = gateway.routes.with_id(route.id.as_str()).iter();
+    same_id.any(|other| other.place.document() == route.place.document() && is_same(&other.matcher, &route.matcher))
 }
 
 /// Identifies the route of an unchanged document. Its id may depend on other documents.

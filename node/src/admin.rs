@@ -232,6 +232,11 @@ pub trait AdminBackend: Send + Sync {
         None
     }
 
+    /// What the node serves.
+    fn gateway(&self) -> Option<Arc<config::GatewayConfig>> {
+        None
+    }
+
     /// The sessions of the page for browsers.
     fn console(&self) -> &Console;
 

@@ -407,7 +407,8 @@ impl From<io::Error> for CliError {
 
 impl From<StartError> for CliError {
     fn from(error: StartError) -> Self {
-        let code = match &error {
+        let code = match error {
+            StartError::InDocument { error, .. } => return Self::from(*error),
             StartError::Bind { .. } | StartError::AddressConflict { .. } => error::BIND,
             StartError::Tls { .. } => error::TLS,
             StartError::Auth { .. } => error::AUTH,

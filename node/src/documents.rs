@@ -11,6 +11,7 @@ mod follower;
 mod jobs;
 mod member_side;
 mod members;
+mod queue_owners;
 mod reports;
 mod serving;
 pub(crate) mod spec;
@@ -23,10 +24,13 @@ pub(crate) use change::{ChangeError, ChangeRequest, Expectation};
 pub(crate) use composer::{Composer, OwnSource, Unusable};
 pub(crate) use follower::Follower;
 pub(crate) use reports::{content_json, hold_sentence, problems_json};
-pub(crate) use serving::Serving;
+pub(crate) use serving::{Serving, held_sentence};
 
 use crate::{
-    live::{connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision},
+    live::{
+        connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, start_error::StartError, status::NodeStatus,
+        supervision::Supervision,
+    },
     membership::cluster_node::ClusterNode,
     outbound::Outbound,
     queues::Queues,
@@ -38,18 +42,18 @@ use crate::{
     },
 };
 use cluster::{BoxFuture, World, documents::Library, offload};
-use config::{ConfigDiff, ConfigOrigin, GatewayConfig};
+use config::{ConfigDiff, ConfigOrigin, DocumentContent, GatewayConfig};
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
 };
 
 /// What only the whole node can do with a configuration. `Err` says why it cannot be served.
 pub(crate) trait ConfigurationHost: Send + Sync {
-    fn serve(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> BoxFuture<'_, Result<ConfigDiff, String>>;
+    fn serve(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> BoxFuture<'_, Result<ConfigDiff, StartError>>;
 
     /// Does all that can fail, and changes nothing.
-    fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), String>>;
+    fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), StartError>>;
 
     /// What it would do with the recent requests of this node.
     fn impact(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<ImpactReport, String>>;
@@ -79,8 +83,9 @@ pub struct Documents {
     /// Whether the node was started with `[[admin.operators]]`.
     has_operator_rules: bool,
     jobs: jobs::Jobs,
-    /// Documents that operators are changing through this node.
-    changing: Mutex<BTreeSet<Arc<str>>>,
+    /// Documents that operators are changing through this node, each with its new content.
+    changing: Mutex<BTreeMap<Arc<str>, Option<Arc<DocumentContent>>>>,
+    change_ended: tokio::sync::Notify,
     /// Changes through this node are tried side by side, and stored one after the other.
     commit_turn: tokio::sync::Mutex<()>,
     /// Weak, because it holds the node. Unset until the node has started.
@@ -99,9 +104,11 @@ impl Documents {
             serving,
             jobs: jobs::Jobs::default(),
             changing: Mutex::default(),
+            change_ended: tokio::sync::Notify::new(),
             commit_turn: tokio::sync::Mutex::default(),
             host: OnceLock::new(),
         });
+        documents.node.snapshot.load().closed.set_newer(documents.serving.state().first_protection.take());
         documents.publish_readiness();
         documents
     }

@@ -2,6 +2,7 @@
 
 mod assembly;
 mod backlog;
+mod catch_up;
 pub(crate) mod dry_run;
 pub(crate) mod problem_counts;
 pub mod reload;

@@ -11,7 +11,7 @@ use crate::runtime::{
     supervisor::{Child, SupervisorHandle},
 };
 use cluster::{
-    limits::{AccountStatus, KeyOwners, LimitKey, LimitMessage},
+    limits::{AccountStatus, KeyOwners, LimitKey, LimitMessage, MissedNodes},
     member::ClusterView,
 };
 use serde_json::{Value, json};
@@ -52,6 +52,9 @@ pub trait ClusterHandle: Send + Sync + 'static {
 
     /// How many other nodes there were when this one last ran, and since when it waits for them.
     fn remembered_nodes(&self) -> (usize, Instant);
+
+    /// Those of them that it has not heard of since.
+    fn missed_nodes(&self) -> MissedNodes;
 
     /// Whether this node has a link to any other.
     fn is_linked(&self) -> bool;
@@ -197,6 +200,7 @@ impl ShardActor {
         let Some(ClusterSync { cluster, shard_sync }) = &mut self.cluster_sync else { return };
         shard_sync.update_view(&self.limiter, &cluster.view(), context.now());
         shard_sync.set_linked(cluster.is_linked());
+        shard_sync.set_missed(cluster.missed_nodes());
         for (to, message) in shard_sync.collect_messages(&self.limiter, || fraction(context.random_u64()), context.now()) {
             cluster.send_message(&to, message);
         }

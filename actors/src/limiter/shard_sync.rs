@@ -14,7 +14,7 @@ use super::{
 use cluster::{
     limits::{
         AccountLedger, AccountOutput, AccountStatus, ItemBody, ItemHeader, ItemStamp, KeyOwners, KeyReset, Lease, LeaseGrant, LimitItem,
-        LimitKey, LimitMessage, RateTerms, UsageReport, WindowStart, key_owners::LimitNode,
+        LimitKey, LimitMessage, MissedNodes, RateTerms, UsageReport, WindowStart, key_owners::LimitNode,
     },
     member::ClusterView,
 };
@@ -136,6 +136,10 @@ impl ShardSync {
     /// Sets whether this node has a link to any other.
     pub fn set_linked(&mut self, is_linked: bool) {
         self.owners.set_linked(is_linked);
+    }
+
+    pub fn set_missed(&mut self, missed: MissedNodes) {
+        self.owners.set_missed(missed);
     }
 
     /// When the next run is due.

@@ -75,6 +75,11 @@ impl CrashGuard {
         self.unclean_ends
     }
 
+    /// Whether the node has also crashed while it went back.
+    pub fn has_failed_fallback(&self) -> bool {
+        self.failed_fallbacks > 0
+    }
+
     /// Random, so that nodes that have crashed together do not try together.
     pub fn retry_delay(&self, chance: u64) -> Duration {
         backoff(self.unclean_ends.saturating_sub(UNCLEAN_ENDS_MAX) + 1, chance, RETRY_MIN, RETRY_MAX)

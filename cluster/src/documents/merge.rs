@@ -121,7 +121,6 @@ impl Merged {
 
     pub fn conflicts_of(&self, document: &str) -> Vec<Conflict> {
         let Some(entry) = self.list.0.get(document) else { return Vec::new() };
-        let served: Option<BlobId> = entry.served.as_ref().map(|version| version.revision);
         let conflict = |change: &Arc<Head>| {
             let reason = match &entry.aside {
                 Some((aside, why)) if *aside == change.id => ConflictReason::SetAside(why.clone()),
@@ -133,7 +132,9 @@ impl Merged {
             };
             Some(Conflict { change: change.clone(), reason })
         };
-        self.heads.open(document).filter(|head| Some(head.id) != served).filter_map(conflict).collect()
+        // Nothing is lost of a change whose text somebody else has applied at the same time.
+        let differs = |head: &&Arc<Head>| entry.served.as_ref().is_none_or(|served| served.content != head.revision.content);
+        self.heads.open(document).filter(differs).filter_map(conflict).collect()
     }
 
     /// A change that follows all that are known, whatever the clock says. It has no content and no author yet. `list` is the hash of
@@ -153,6 +154,7 @@ impl Merged {
             list,
             protected: Vec::new(),
             opened: Vec::new(),
+            confinement: Vec::new(),
         }
     }
 }

@@ -34,6 +34,9 @@ pub struct DocumentRevision {
     pub protected: Vec<Arc<str>>,
     /// Routes that the change opens with the author's consent.
     pub opened: Vec<Arc<str>>,
+    /// The patterns of the documents to which the author was confined. Empty for other authors.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub confinement: Vec<Arc<str>>,
 }
 
 /// A revision with its hash.

@@ -211,7 +211,7 @@ proptest! {
         prop_assert!(all.iter().all(|node| node.merged().list == merged.list));
         for change in acknowledged {
             let document = &change.revision.document;
-            let is_served = merged.list.version(document).is_some_and(|version| version.revision == change.id);
+            let is_served = merged.list.version(document).is_some_and(|version| version.content == change.revision.content);
             let is_replaced = merged.heads.of(document).any(|later| later.knew(&change));
             let is_listed = merged.conflicts().iter().any(|conflict| conflict.change.id == change.id);
             prop_assert!(is_served || is_replaced || is_listed, "{change:?} in {merged:?}");

@@ -90,6 +90,8 @@ pub struct AccountContext {
     pub live_nodes: usize,
     /// The part of the region's share for the nodes that are reachable: [`super::reachable_share`].
     pub reachable_share: f64,
+    /// The part of the limit for the nodes that this one knows, if it has restarted and misses others. It binds `partitioned = "keep"`.
+    pub share_beside_missed: Option<f64>,
     /// How many starts of nodes in other regions this node has seen.
     pub other_region_starts: u64,
     /// Nodes of reachable regions that are gone without having left, plus nodes of this region that have just started.
@@ -290,7 +292,8 @@ impl Account {
             self.unreported_for += now.saturating_duration_since(self.at);
         }
         let context = &self.context_for_key(context, now);
-        let is_partitioned = !context.unreachable_regions.is_empty() || context.reachable_share < 1.0;
+        let is_partitioned =
+            !context.unreachable_regions.is_empty() || context.reachable_share < 1.0 || self.share_beside_missed(context).is_some();
         if self.partitioned && !is_partitioned {
             // The debt was that of this region's share. It is forgiven, as other regions forgive theirs.
             self.level = self.level.max(0.0);
@@ -392,6 +395,10 @@ impl Account {
         self.far_from_limit
     }
 
+    fn share_beside_missed(&self, context: &AccountContext) -> Option<f64> {
+        context.share_beside_missed.filter(|_| self.terms.partitioned == PartitionPolicy::Keep)
+    }
+
     /// Whether this region is limited to its share because others are unreachable.
     pub fn is_partitioned(&self) -> bool {
         self.partitioned
@@ -461,6 +468,7 @@ impl Account {
             let kept = 1.0 - (1.0 - floor) * self.share_left(since, now);
             self.share = context.reachable_share * fair.min(kept);
         }
+        self.share = self.share_beside_missed(context).map_or(self.share, |part| self.share.min(part * fair));
 
         let mut predicted_by_nodes = 0.0;
         // For small limits, single tokens matter: the account waits for reports instead of predicting them.

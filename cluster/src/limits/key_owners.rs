@@ -45,8 +45,17 @@ pub struct KeyOwners {
     /// has seen any.
     remembered_nodes: Option<(usize, Instant)>,
     is_linked: bool,
+    missed: MissedNodes,
     names: NameNumbers,
     region_names: NameNumbers,
+}
+
+/// The members of a node's previous run that it has not heard of in this one. They may be beyond a cut, or all may have been down.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MissedNodes {
+    pub in_region: usize,
+    /// Regions of which no member has been heard of.
+    pub regions: usize,
 }
 
 /// A member that gets limit messages.
@@ -98,6 +107,7 @@ impl KeyOwners {
             lost: None,
             remembered_nodes: None,
             is_linked: false,
+            missed: MissedNodes::default(),
             names,
             region_names,
         }
@@ -112,6 +122,10 @@ impl KeyOwners {
     /// Sets whether this node has a link to any other.
     pub fn set_linked(&mut self, is_linked: bool) {
         self.is_linked = is_linked;
+    }
+
+    pub fn set_missed(&mut self, missed: MissedNodes) {
+        self.missed = missed;
     }
 
     pub fn own_name(&self) -> &Arc<str> {
@@ -280,6 +294,9 @@ impl KeyOwners {
         let (known, lost) = expected.map_or((self.known, self.lost), |(others, since)| (others + 1, Some(since)));
         let lost = lost.map(|lost| now.saturating_duration_since(lost)).unwrap_or_default();
         let reachable_share = reachable_share(seen, known.max(seen), lost);
+        let regions = self.regions.len() as f64;
+        let share_beside_missed = super::reachable_share(seen, self.known.max(seen) + self.missed.in_region, Duration::ZERO) * regions
+            / (regions + self.missed.regions as f64);
         self.recent_starts.retain(|since| now < *since + REPORTED_WITHIN);
         let gone_nodes = self.gone_nodes + self.recent_starts.len();
         AccountContext {
@@ -287,6 +304,7 @@ impl KeyOwners {
             unreachable_regions,
             live_nodes: seen,
             reachable_share,
+            share_beside_missed: (self.missed != MissedNodes::default()).then_some(share_beside_missed).filter(|share| *share < 1.0),
             other_region_starts: self.other_region_starts,
             lost_nodes: gone_nodes,
         }

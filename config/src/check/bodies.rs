@@ -146,8 +146,11 @@ pub(super) fn check_order(steps: &[BodyStep], at: Span, r: &mut ConfigReader<'_>
         _ => false,
     };
     if steps.windows(2).any(is_unreadable) {
-        let problem =
-            r.problems.error(codes::CONTRADICTION, at, "a version changes the body after this route's template, which writes no JSON");
-        problem.help("move the template into the versions");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            at,
+            "a version or an operation changes the body after this route's template, which writes no JSON",
+        );
+        problem.help("move the template into the versions or operations");
     }
 }

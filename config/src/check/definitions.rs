@@ -124,6 +124,7 @@ impl<T> Definitions<T> {
     fn mark_used(&mut self, index: usize, r: &mut ConfigReader<'_>) {
         self.all[index].used = true;
         self.resolved.insert(index);
+        r.note_use(self.all[index].at);
         r.header_names.include(&self.all[index].header_names);
     }
 

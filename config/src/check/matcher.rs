@@ -36,7 +36,7 @@ pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut
     }
     let mut listeners = Vec::new();
     for name in table.listen.iter() {
-        if !r.is_for_any_node {
+        if !r.is_for_any_node && r.closed_at(name.at).is_none() {
             known.listeners.resolve(name, codes::UNKNOWN_LISTENER, r);
         }
         listeners.push(ListenerName::new(Arc::clone(&name.value)));

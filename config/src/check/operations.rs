@@ -1,9 +1,16 @@
 //! Makes a route for each operation of an OpenAPI document that a route can reach, and checks `operations`.
 
-use super::{ConfigDefinitions, auth, cache, limit, route::cost};
+mod taken_requests;
+
+pub(super) use taken_requests::warn_of_taken_requests;
+
+use super::{
+    ConfigDefinitions, auth, bodies, cache, limit, queue,
+    route::{self, cost},
+};
 use crate::{
-    ApiOperation, ApiSegment, OpenApiUse, PathRewrite, PathSegment, PathTemplatePart, Route, RouteAction, RouteDocument, RouteId,
-    RouteOperation, RouteOperations,
+    ApiOperation, ApiSegment, NetworkRules, OpenApiUse, PathRewrite, PathSegment, PathTemplatePart, Route, RouteAction, RouteDocument,
+    RouteId, RouteOperation, RouteOperations,
     file::{
         ConfigReader, RouteTable,
         bodies::{OpenApiChoice, OperationTable},
@@ -57,7 +64,13 @@ pub(super) fn operations(
         let settings = table.operations.0.iter().find(|(key, _)| operation.is_named(key)).map(|(_, settings)| &settings.value);
         let plain = Route {
             id: RouteId::new(format!("{}:{}", route.id, operation.name)),
-            operation: Some(Box::new(RouteOperation { document: Arc::clone(&document), index, has_settings: settings.is_some() })),
+            operation: Some(Box::new(RouteOperation {
+                document: Arc::clone(&document),
+                index,
+                has_settings: settings.is_some(),
+                is_guarded: settings.is_some_and(is_guarded),
+                has_policies: settings.is_some_and(has_policies),
+            })),
             ..route.clone()
         };
         match settings {
@@ -92,10 +105,17 @@ fn with_settings(
     }
     table.scopes = settings.scopes.clone().unwrap_or(table.scopes);
     table.roles = settings.roles.clone().unwrap_or(table.roles);
+    table.claims = settings.claims.clone().unwrap_or(table.claims);
+    table.cache = settings.cache.clone().unwrap_or(table.cache);
+    with_policies(&mut route, settings, &mut table, r)?;
     let own_limits = limit::route_limits(&settings.limit.0, &route.id, Some(&route.matcher.path), known, r)?;
     route.providers = auth::route_providers(&table, known, r)?.into();
     route.auth_rule = auth::rule(&table);
     route.access = Arc::new(auth::access_rules(&table, &route.providers, r));
+    if settings.request.is_some() {
+        // Reports credentials among the headers that a queue would store.
+        drop(queue::enqueue(&route.id, &table, &route.providers, Some(&route.request), known, r));
+    }
     route.cache = cache::policy(&table, &route.providers, Some(&route.request), r);
     auth::check_anonymous_limits(&own_limits, &route.providers, settings.limit.at, r);
     let written = table.limit.0.iter().zip(&route.limits).chain(settings.limit.0.iter().zip(&own_limits));
@@ -105,6 +125,58 @@ fn with_settings(
     (route.cost, route.reported_cost) = cost::of_operation(settings.cost.as_ref(), &table, &route.limits, &written, r);
     route.named_headers = r.header_names.since(begun);
     Some(route)
+}
+
+fn is_guarded(it: &OperationTable) -> bool {
+    let of_callers = [it.auth.is_some(), it.scopes.is_some(), it.roles.is_some(), it.claims.is_some()];
+    of_callers.contains(&true) || it.allow.is_some() || it.deny.is_some() || !it.limit.0.is_empty()
+}
+
+fn has_policies(it: &OperationTable) -> bool {
+    let of_callers = [it.claims.is_some(), it.allow.is_some(), it.deny.is_some(), it.importance.is_some(), it.websocket.is_some()];
+    let of_requests = [it.request.is_some(), it.max_body.is_some(), it.validate.is_some(), it.deadlines.is_some(), it.retry.is_some()];
+    let of_responses = [it.response.is_some(), it.cache.is_some(), it.purge.is_some(), it.compress.is_some(), it.errors.is_some()];
+    [of_callers, of_requests, of_responses].as_flattened().contains(&true)
+}
+
+/// Gives the route of an operation its settings that do not depend on the caller.
+fn with_policies(route: &mut Route, own: &OperationTable, table: &mut RouteTable, r: &mut ConfigReader<'_>) -> Option<()> {
+    let (matcher, RouteAction::Forward(forward)) = (Arc::clone(&route.matcher), route.action.clone()) else { return None };
+    let services: Vec<_> = forward.split.iter().map(|(service, _)| service).collect();
+    if let Some(request) = &own.request {
+        if let Some(at) = request.path.as_ref().map(|it| it.at).or(request.strip_prefix.as_ref().map(|it| it.at)) {
+            let problem = r.problems.error(codes::CONTRADICTION, at, "an operation is found by its path, and cannot change it");
+            problem.help("write this into `request` of the route");
+        }
+        route.request = Arc::new(route.request.then(route::request(request, Some(&matcher.path), r)?));
+        bodies::check_order(&route.request.body, request.at, r);
+    }
+    if let Some(response) = &own.response {
+        route.response = Arc::new(route.response.then(route::response(response, Some(&matcher.path), r)));
+        bodies::check_order(&route.response.body, response.at, r);
+    }
+    if own.allow.is_some() || own.deny.is_some() {
+        let [allow, deny] =
+            [&own.allow, &own.deny].map(|it| it.iter().flat_map(|it| it.iter()).map(|network| network.value).collect::<Vec<_>>());
+        let allow = if allow.is_empty() { route.networks.allow.clone() } else { allow };
+        route.networks = Arc::new(NetworkRules { allow, deny: [&route.networks.deny[..], &deny].concat() });
+    }
+    if let Some(max_body) = &own.max_body {
+        (route.max_body, route.is_max_body_written) = (max_body.0, true);
+    }
+    if let Some(purge) = &own.purge {
+        table.purge = purge.clone();
+        route.purge = cache::purged_tags(table, r).into();
+    }
+    route.validate = own.validate.as_ref().map(|validate| Arc::new(validate.value.clone())).or(route.validate.take());
+    route.deadlines =
+        own.deadlines.as_ref().and_then(|written| route::deadlines(written, &services, r)).map(Box::new).or(route.deadlines.take());
+    route.retry = own.retry.as_ref().and_then(|written| route::retry(written, &services, r)).map(Box::new).or(route.retry.take());
+    route.importance = own.importance.as_ref().map_or(Arc::clone(&route.importance), |importance| Arc::new(importance.0.clone()));
+    route.errors = own.errors.as_ref().map_or(route.errors.take(), |errors| errors.0.clone());
+    route.compress = own.compress.map_or(route.compress, |compress| compress.value);
+    route.websocket = own.websocket.map_or(route.websocket, |websocket| websocket.value);
+    Some(())
 }
 
 /// Reports keys of `operations` that name no operation of the route, or one that another key has named.

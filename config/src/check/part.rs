@@ -88,9 +88,19 @@ impl Part {
         share(&mut self.providers, &other.providers);
     }
 
+    /// Nothing of a closed document is prepared. Its limits go on counting, and its providers say where credentials are to be removed.
+    pub(crate) fn close(&mut self) {
+        self.services.iter_mut().for_each(|service| service.value = None);
+        self.apis.iter_mut().for_each(|api| api.value = None);
+        self.queues.iter_mut().for_each(|queue| queue.value = None);
+    }
+
     pub(super) fn take_route_tables(&mut self, r: &mut ConfigReader<'_>) -> Vec<Spanned<RouteTable>> {
         // Reading again repeats the warnings, of which each is shown once.
-        let read = || SharedTables::read(self.document.as_ref().expect("only a document is built twice"), r).route;
+        let read = || {
+            let document = self.document.as_ref().expect("only a document is built twice");
+            r.in_document(&document.name, |r| SharedTables::read(document, r)).route
+        };
         self.route_tables.take().unwrap_or_else(read)
     }
 }

@@ -59,10 +59,12 @@ pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut C
         ProviderKind::Webhook => webhook::policy(&table, r).map(|policy| AuthMethod::Webhook(Arc::new(policy))),
         ProviderKind::Mtls => Some(AuthMethod::Certificate(Arc::new(certificate_policy(&table, r)))),
     };
-    if r.problems.errors() > errors {
-        return None;
-    }
-    let method = method?;
+    let method = match method {
+        Some(AuthMethod::ApiKey) if r.closed_at(at).is_some() => AuthMethod::ApiKey,
+        // No route asks it, and this method needs nothing of the node.
+        _ if r.closed_at(at).is_some() => AuthMethod::Certificate(Arc::new(certificate_policy(&table, r))),
+        method => method.filter(|_| r.problems.errors() == errors)?,
+    };
     let default = match &method {
         AuthMethod::ApiKey => HeaderName::from_static("x-api-key"),
         AuthMethod::Webhook(policy) => policy.sender.header(),

@@ -25,7 +25,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const SECRET_LENGTH_MIN: usize = 16;
 
 pub(super) struct QueueDefinition {
-    config: Arc<QueueConfig>,
+    pub(super) config: Arc<QueueConfig>,
     service: QueueService,
     at: Span,
 }
@@ -216,7 +216,7 @@ fn delivery_route(queue: &QueueConfig, service: Arc<ServiceConfig>, r: &mut Conf
     Route { limits, ..plain_route(id, matcher, action, queue.place.clone()) }
 }
 
-fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction, place: SourceLocation) -> Route {
+pub(super) fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction, place: SourceLocation) -> Route {
     Route {
         limits: Vec::new(),
         id: RouteId::new(id),

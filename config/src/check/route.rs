@@ -9,7 +9,9 @@ pub(super) use answers::unrouted_answers;
 
 use self::unset::{UNSET, shared_if_equal};
 use super::{
-    ConfigDefinitions, api, auth, bodies, cache, cors,
+    ConfigDefinitions, api, auth, bodies, cache,
+    closed::{self, RouteRemains},
+    cors,
     header_edits::{header_edits, value_template},
     limit,
     matcher::matcher,
@@ -51,7 +53,7 @@ pub(super) fn add_routes(
     let tables = matches::by_match(table, r);
     all.extend(tables.iter().map(|(table, list)| route(table, list.clone(), id.clone(), defaults, known, r)));
     let routes: Vec<&Route> = all[first..].iter().filter_map(|checked| checked.route.as_deref()).collect();
-    if r.problems.errors() == errors && routes.len() == tables.len() {
+    if r.problems.errors() == errors && routes.len() == tables.len() && !r.closing.routes.contains(id) {
         operations::check_names(&routes, &tables[0].0, r);
     }
 }
@@ -66,7 +68,7 @@ fn route(
 ) -> CheckedRoute {
     let at = table.at;
     let table = &table.value;
-    let errors = r.problems.errors();
+    let (errors, problems) = (r.problems.errors(), r.problems.count());
     let begun = r.header_names.mark();
     r.header_names.include(&table.meta.header_names);
     if let Some(defaults) = defaults {
@@ -129,6 +131,16 @@ fn route(
     let redirects = matches!(action, Some(RouteAction::Redirect(_)));
     let draft = matched.as_ref().map(|(matcher, at)| RouteDraft { id: id.clone(), matcher: matcher.clone(), at: *at, redirects });
 
+    let remains = (!r.closing.documents.is_empty()).then(|| RouteRemains {
+        id: id.clone(),
+        matcher: draft.as_ref().map(|draft| Arc::clone(&draft.matcher)),
+        limits: limits.clone().unwrap_or_default(),
+        is_open: providers.as_ref().is_some_and(Vec::is_empty)
+            && networks.allow.is_empty()
+            && table.meta.has_valid(&["allow"])
+            && table.operations.0.is_empty(),
+    });
+
     let valid = table.meta.is_valid() && r.problems.errors() == errors;
     let parts = matched.zip(action).zip(limits).zip(providers).zip(request).filter(|_| valid);
     let mut route = parts.map(|(((((matcher, _), action), limits), providers), request)| Route {
@@ -181,6 +193,13 @@ fn route(
             base.named_headers = r.header_names.since(begun);
         }
         bodies::check_without_service(base, table, r);
+    }
+    if let Some(mut remains) = remains {
+        remains.limits.extend(route.iter().flat_map(Route::inner_routes).flat_map(|inner| inner.limits.iter().cloned()));
+        if let Some(document) = closed::cause(table, at, &remains.limits, known, r) {
+            r.problems.truncate(problems);
+            return CheckedRoute { route: closed::placeholder(remains, document, at, r), draft };
+        }
     }
     CheckedRoute { route: route.map(Arc::new), draft }
 }
@@ -429,7 +448,11 @@ fn check_strip_prefix(strip: &Spanned<PathPrefix>, path: &PathPattern, r: &mut C
 
 /// Returns the deadlines of the route; missing keys come from its service. For a split they come from the first service, with a warning if
 /// the others differ.
-fn deadlines(written: &Spanned<DeadlinesOverride>, services: &[&Arc<ServiceConfig>], r: &mut ConfigReader<'_>) -> Option<Deadlines> {
+pub(super) fn deadlines(
+    written: &Spanned<DeadlinesOverride>,
+    services: &[&Arc<ServiceConfig>],
+    r: &mut ConfigReader<'_>,
+) -> Option<Deadlines> {
     let over = |base: Deadlines| Deadlines {
         total: written.total.map_or(base.total, |total| total.0),
         connect: written.connect.map_or(base.connect, |it| it.value),
@@ -444,7 +467,7 @@ fn deadlines(written: &Spanned<DeadlinesOverride>, services: &[&Arc<ServiceConfi
     Some(first)
 }
 
-fn retry(written: &Spanned<RetryOverride>, services: &[&Arc<ServiceConfig>], r: &mut ConfigReader<'_>) -> Option<RetryPolicy> {
+pub(super) fn retry(written: &Spanned<RetryOverride>, services: &[&Arc<ServiceConfig>], r: &mut ConfigReader<'_>) -> Option<RetryPolicy> {
     let over = |base: &RetryPolicy| RetryPolicy {
         max: written.max.map_or(base.max, |max| max.get()),
         statuses: match &written.statuses {

@@ -3,6 +3,7 @@
 use super::{
     ConfigDefinitions, Part, cors,
     defaults::apply_defaults,
+    operations,
     overlap::{self, RouteDraft},
     route::{self, CheckedRoute},
     route_ids,
@@ -57,6 +58,7 @@ pub(super) fn routes(
     if !all.iter().any(|built| built.has_cors) {
         cors::check_missing_cors(&routes, &drafts, r);
     }
+    operations::warn_of_taken_requests(&routes, &drafts, r);
     overlap::check_plaintext_routes(&drafts, &known.listeners, r);
 
     // After a header that cannot be read, unknown names are not reported, and a route may lack a limit without having an error.
@@ -81,15 +83,16 @@ fn build(
     r: &mut ConfigReader<'_>,
 ) -> BuiltRoutes {
     let mut tables = part.take_route_tables(r);
-    if let Some(defaults) = defaults {
-        tables.iter_mut().for_each(|table| apply_defaults(&mut table.value, defaults));
-    }
+    // An error may have left any key of the defaults out.
+    let need_defaults: Vec<bool> =
+        tables.iter_mut().map(|table| defaults.is_some_and(|it| apply_defaults(&mut table.value, it) || !it.meta.is_valid())).collect();
     let has_cors = tables.iter().any(|table| table.cors.is_some());
     let (routes, findings) = Findings::of(r, |r| {
         let mut warned = BTreeSet::new();
         // Collecting would keep the memory of the tables.
         let mut routes = Vec::with_capacity(ids.len());
-        for (table, id) in tables.into_iter().zip(ids) {
+        for ((table, id), needs_defaults) in tables.into_iter().zip(ids).zip(need_defaults) {
+            r.closing.needed = defaults.filter(|_| needs_defaults).and_then(|defaults| r.closed_at(defaults.meta.at));
             let before = r.problems.count();
             route::add_routes(&mut routes, table, id, defaults, known, r);
             r.problems.drop_repeated_warnings(before, &mut warned);

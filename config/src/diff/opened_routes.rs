@@ -2,9 +2,10 @@
 //!
 //! One missing file can do that: without any `[auth.NAME]`, routes that name no provider ask for nothing.
 
+mod moved_operations;
 mod moved_requests;
 
-use crate::{GatewayConfig, HostPattern, LimitMode, ListenerName, PathSegment, Route, RouteAction, RoutingRequest, ValueMatch};
+use crate::{GatewayConfig, HostPattern, LimitMode, ListenerName, PathSegment, Route, RoutingRequest, ValueMatch};
 use http::{HeaderMap, Method};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -23,7 +24,7 @@ pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> 
         Some(is) if has_lost_protection(was, is) => Some(was.id.as_str().into()),
         Some(_) if !is_dropped(was) => None,
         _ => {
-            let is = successor(was, new).filter(|is| has_content(is) && has_lost_protection(was, is))?;
+            let is = successor(was, new).filter(|is| is.has_content() && has_lost_protection(was, is))?;
             Some(format!("{} (by {})", was.id, is.id).into())
         }
     };
@@ -33,11 +34,6 @@ pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> 
     let mut named = HashSet::new();
     let all = old_routes.iter().filter(|was| was.is_protected()).filter_map(opened).chain(operations);
     all.filter(|id| named.insert(Arc::clone(id))).collect()
-}
-
-/// Whether a route leads to anything that is not in the configuration itself.
-fn has_content(route: &Route) -> bool {
-    matches!(route.action, RouteAction::Forward(_)) || route.files.is_some()
 }
 
 /// Returns the ids of the operations that are opened although their route is not. One that a route lacks counts as the route itself.
@@ -59,7 +55,7 @@ fn opened_operations(was: &Route, is: &Route) -> Vec<Arc<str>> {
 /// As [`opened_routes`], and with the protected routes that lose some of their requests to an open one.
 pub fn opened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
     let mut opened = opened_for_typical_requests(old, new);
-    let Some(moves) = moved_requests::moved_requests(old, new) else {
+    let Some((moves, of_operations)) = moved_requests::moved_requests(old, new).zip(moved_operations::moved_operations(old, new)) else {
         opened.push("perhaps others (too many routes overlap to compare them)".into());
         return opened;
     };
@@ -70,6 +66,7 @@ pub fn opened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str
             opened.push(text);
         }
     }
+    opened.extend(of_operations.into_iter().filter(|text| named.insert(Arc::clone(text))));
     opened
 }
 
@@ -82,7 +79,7 @@ fn opened_for_typical_requests(old: &GatewayConfig, new: &GatewayConfig) -> Vec<
         (is_new && new.routes.get(was.id.as_str()).is_some()).then(|| format!("{} (by {})", was.id, is.id).into())
     };
     let (_, new_routes) = super::routes_that_may_differ(old, new);
-    let open = new_routes.iter().filter(|is| has_content(is) && !is.requires_credentials());
+    let open = new_routes.iter().filter(|is| is.has_content() && !is.requires_credentials());
     let has_protected = old.routes.iter().any(|was| was.is_protected());
     opened_routes(old, new).into_iter().chain(open.filter(|_| has_protected).filter_map(takes_protected)).collect()
 }

@@ -5,12 +5,17 @@ mod cost;
 pub(crate) use cost::{CostChoice, CostTable};
 
 use super::{
-    auth::{AuthChoice, RequiredValuesChoice},
+    DeadlinesOverride, RequestTable, ResponseTable, RetryOverride,
+    auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
+    cache::CacheChoice,
+    choice::ErrorsChoice,
+    overload::ImportanceChoice,
+    quantity::SizeOrUnlimited,
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     reference::ExternalText,
     section::section,
     text::HeaderValueText,
-    value::{OneOrMany, SpannedList},
+    value::{OneOrMany, SpannedList, SpannedMap},
     value_schema::ValueSchema,
 };
 use crate::{
@@ -21,6 +26,7 @@ use crate::{
     source_text::{Span, Spanned},
     strip_bom,
 };
+use ipnet::IpNet;
 use std::{path::PathBuf, sync::Arc};
 use toml::de::{DeTable, DeValue};
 
@@ -90,6 +96,36 @@ section! {
         scopes: RequiredValuesChoice,
         /// In place of the route's.
         roles: RequiredValuesChoice,
+        /// In place of the route's.
+        claims: SpannedMap<ClaimChoice>,
+        /// Networks that may call, among those that the route allows.
+        allow: SpannedList<IpNet>,
+        /// Networks that may not call, beside those of the route.
+        deny: SpannedList<IpNet>,
+        /// Changes to the request, after those of the route. The path cannot be changed.
+        request: Box<RequestTable>,
+        /// Changes to the response, after those of the route.
+        response: Box<ResponseTable>,
+        /// In place of the route's.
+        max_body: SizeOrUnlimited,
+        /// In place of the route's.
+        validate: BodyValidation,
+        /// In place of the route's.
+        deadlines: DeadlinesOverride,
+        /// In place of the route's.
+        retry: RetryOverride,
+        /// In place of the route's.
+        cache: CacheChoice,
+        /// In place of the route's.
+        purge: OneOrMany<SharedStr>,
+        /// In place of the route's.
+        compress: bool,
+        /// In place of the route's.
+        importance: ImportanceChoice,
+        /// In place of the route's.
+        errors: ErrorsChoice,
+        /// In place of the route's.
+        websocket: bool,
     }
 }
 
@@ -171,7 +207,7 @@ impl ConfigValue for WrittenJson {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let number = match node.value {
             DeValue::Table(table) if !is_reference(table) => {
-                let members = super::value::SpannedMap::read(node, r)?.0;
+                let members = SpannedMap::read(node, r)?.0;
                 return Some(Self::Object(members.into_iter().map(|(name, value)| (name.value, value)).collect()));
             }
             DeValue::String(_) | DeValue::Table(_) => return ExternalText::read(node, r).map(Self::Text),

@@ -4,6 +4,7 @@ use super::{permission::Permissions, value_schema::ValueSchema, variables};
 use crate::{
     CarriedFiles, ConfigSource, VaultSecret,
     bodies::CompiledFiles,
+    check::Closing,
     documents::{document_path, normalize, split_document_path},
     header_names::{HeaderNameLog, HeaderNameMark, NamedHeaders},
     problem::{ProblemList, codes},
@@ -49,6 +50,11 @@ pub(crate) struct ConfigReader<'s> {
     pub(crate) compiled: CompiledFiles,
     /// The public files and folders that files on a disk name by a relative path. They travel if a document is made of these files.
     pub(crate) relative_public_paths: Vec<Spanned<PathBuf>>,
+    /// The sources of the documents that are kept with what they have read earlier.
+    pub(crate) kept: HashMap<Arc<str>, &'s dyn ConfigSource>,
+    pub(crate) closing: Closing,
+    /// Where a route or its protection depends on a variable or a file of the node, and whether this check lacks the value.
+    pub(crate) node_values: Vec<(Span, bool)>,
     /// Whether documents are checked without the own file of any node.
     pub(crate) is_for_any_node: bool,
     /// Whether a header could not be read. Definitions may then seem to be missing.
@@ -97,6 +103,9 @@ impl<'s> ConfigReader<'s> {
             permissions: Permissions::default(),
             compiled: CompiledFiles::default(),
             relative_public_paths: Vec::new(),
+            kept: HashMap::new(),
+            closing: Closing::default(),
+            node_values: Vec::new(),
             is_for_any_node: false,
             lost_header: false,
             has_cluster: false,
@@ -197,6 +206,15 @@ impl<'s> ConfigReader<'s> {
         self.source
     }
 
+    /// Has `read` use the source of this document.
+    pub(crate) fn in_document<T>(&mut self, document: &str, read: impl FnOnce(&mut Self) -> T) -> T {
+        let outer = self.source;
+        self.source = self.kept.get(document).copied().unwrap_or(outer);
+        let value = read(self);
+        self.source = outer;
+        value
+    }
+
     /// Returns a variable whose name shoal itself knows. For one that a key names, use [`Self::variable`].
     pub(crate) fn implied_variable(&self, name: &str) -> Option<String> {
         self.source.env(name)
@@ -268,8 +286,10 @@ impl<'s> ConfigReader<'s> {
 
     /// The same for a public file. A check without the node's files reports nothing if it is not there.
     pub(crate) fn read_if_available(&mut self, path: &Path, at: Span) -> Option<Vec<u8>> {
-        let content =
-            if self.has_external_values() || self.carried.covers(path) { self.read_file(path, at) } else { self.read(path).ok() }?;
+        let content = match self.has_external_values() || self.carried.covers(path) {
+            true => self.read_file(path, at)?,
+            false => self.read(path).inspect_err(|_| self.node_values.push((at, true))).ok()?,
+        };
         self.keep_text(path, &content, at);
         Some(content)
     }

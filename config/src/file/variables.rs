@@ -246,6 +246,9 @@ fn read_from_environment(node: TomlNode<'_>, schema: &ValueSchema, r: &mut Confi
     };
     let expanded = expanded.without_line_ends();
     let is_known = expanded.parts.iter().all(|part| matches!(part, Part::Known(_)));
+    if matches!(r.current_keys().first().map(String::as_str), Some("route" | "defaults" | "auth")) {
+        r.node_values.push((node.at, !is_known));
+    }
     let texts = if is_known { vec![expanded.text()] } else { expanded.stand_ins(r.current_keys(), schema) };
     texts.first().filter(|text| !text.trim().is_empty())?;
     if r.has_external_values() {

@@ -1,6 +1,10 @@
 //! What a route checks and changes in bodies, and the operations of its OpenAPI document.
 
-use crate::{ApiDocument, ApiOperation, BodySchema, BodyTemplate, LimitMode, Route, RouteId, Secret, ValueTemplate};
+use crate::{
+    ApiDocument, ApiOperation, ApiSegment, BodySchema, BodyTemplate, CatchAll, LimitMode, PathPattern, PathRewrite, PathSegment, Route,
+    RouteId, RouteMatcher, Secret, ValueTemplate, trespass::common_requests::CommonRequests,
+};
+use http::Method;
 use serde::{Serialize, Serializer};
 use std::{fmt, sync::Arc};
 
@@ -104,6 +108,10 @@ pub struct RouteOperation {
     pub index: usize,
     /// Whether `operations` gives it settings.
     pub has_settings: bool,
+    /// Whether those say who may call it, or how often.
+    pub is_guarded: bool,
+    /// Whether they have more than `limit`, `cost`, `auth`, `scopes` and `roles`.
+    pub has_policies: bool,
 }
 
 impl JsonPath {
@@ -173,6 +181,39 @@ impl Route {
         let versions = self.versions.iter().flat_map(|versions| &versions.routes);
         let with_operations = [self].into_iter().chain(versions.clone().map(|route| &**route));
         versions.chain(with_operations.flat_map(|route| &route.operations).flat_map(|operations| &operations.routes))
+    }
+
+    /// Whether it or one of its operations stores responses.
+    pub fn has_cache(&self) -> bool {
+        self.cache.is_some() || self.inner_routes().any(|inner| inner.cache.is_some())
+    }
+
+    /// What callers send for the operation of this route. It may match more than that, as where `request.path` hides their paths.
+    pub(crate) fn operation_matcher(&self) -> Option<RouteMatcher> {
+        let (operation, mut matcher) = (self.operation.as_ref()?, RouteMatcher::clone(&self.matcher));
+        let (document, described) = (&operation.document, operation.described());
+        matcher.methods = [described.method.clone()].into_iter().chain((described.method == Method::GET).then_some(Method::HEAD)).collect();
+        matcher
+            .methods
+            .retain(|method| self.matcher.methods.is_empty() || self.matcher.methods.contains(method) || method == described.method);
+        let prefix = match self.request.path.as_ref().filter(|_| document.is_of_service) {
+            Some(PathRewrite::To(_)) => return Some(matcher),
+            Some(PathRewrite::StripPrefix(prefix)) => prefix.split('/').skip(1).map(|text| PathSegment::Literal(text.into())).collect(),
+            None => Vec::new(),
+        };
+        let any = || PathSegment::Capture("".into());
+        // A route has its literals with escapes, and a document without.
+        let literal = |text: &str| {
+            let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte));
+            if is_plain { PathSegment::Literal(text.into()) } else { any() }
+        };
+        let base = document.base.iter().map(|segment| segment.as_deref().map_or_else(any, literal));
+        let own = described.path.segments.iter().map(|segment| if let ApiSegment::Literal(text) = segment { literal(text) } else { any() });
+        let catch_all = matches!(described.path.segments.last(), Some(ApiSegment::Rest(_))).then(|| CatchAll("".into()));
+        let path = PathPattern { segments: prefix.into_iter().chain(base).chain(own).collect(), catch_all, groups: None };
+        // The route may have only some of the operation's paths.
+        let whole = RouteMatcher { path, ..matcher.clone() };
+        Some(CommonRequests::of(&whole, &self.matcher).map_or(matcher.clone(), |common| RouteMatcher { path: common.path, ..matcher }))
     }
 
     /// Its id; for an operation, that of the route or version that it belongs to.

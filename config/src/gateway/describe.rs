@@ -326,6 +326,12 @@ impl Route {
     }
 }
 
+#[rustfmt::skip]
+const POLICY_KEYS: [&str; 15] = [
+    "claims", "allow", "deny", "request", "response", "max_body", "validate", "deadlines", "retry", "cache", "purge", "compress",
+    "importance", "errors", "websocket",
+];
+
 impl RouteOperations {
     /// The routes of the operations have the same keys, so only those with settings are shown, and only what these can change.
     fn describe(&self) -> Value {
@@ -336,7 +342,9 @@ impl RouteOperations {
         let with_settings = self.routes.iter().filter(|route| route.operation.as_ref().is_some_and(|it| it.has_settings));
         let settings = with_settings.map(|route| {
             let all = route.describe();
-            let keys = ["limits", "cost", "auth", "auth_rule", "scopes", "roles"].into_iter();
+            // The revision of a configuration without these stays what earlier releases have made of it.
+            let policies = POLICY_KEYS.into_iter().filter(|_| route.operation.as_ref().is_some_and(|it| it.has_policies));
+            let keys = ["limits", "cost", "auth", "auth_rule", "scopes", "roles"].into_iter().chain(policies);
             (route.id.to_string(), keys.filter_map(|key| Some((key, all.get(key)?.clone()))).collect::<Value>())
         });
         described["settings"] = settings.collect();

@@ -116,6 +116,11 @@ impl Route {
         self.files.is_some() && !matches!(self.action, RouteAction::Forward(_))
     }
 
+    /// Whether the route leads to anything that is not in the configuration itself.
+    pub(crate) fn has_content(&self) -> bool {
+        matches!(self.action, RouteAction::Forward(_)) || self.files.is_some()
+    }
+
     /// Whether a caller without any credential is refused.
     pub fn requires_credentials(&self) -> bool {
         self.auth_rule != AuthRule::Optional && self.providers.iter().any(|provider| provider.mode == LimitMode::Enforce)

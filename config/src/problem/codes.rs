@@ -306,6 +306,9 @@ codes! {
     UNSIGNED_MESSAGES = "W4029";
     /// The secret of a webhook is probably not the one that its sender signs with, and every request would be refused.
     ODD_SECRET = "W4030";
+    /// A narrower route gets requests of an operation that has its own `auth`, scopes, networks or limit. None of these apply to those
+    /// requests. An operation can have `max_body`, edits and the other policies itself, and so needs no route of its own.
+    OPERATION_TAKEN = "W4031";
 }
 
 #[cfg(test)]

@@ -68,7 +68,18 @@ const PLAIN_KEYS: &str = "
     route.[].response.json.set.* route.[].response.json.unwrap route.[].response.json.wrap service.*.openapi.base_path
     route.[].operations.*.auth route.[].operations.*.auth.all route.[].operations.*.auth.any route.[].operations.*.auth.optional
     route.[].operations.*.limit route.[].operations.*.roles route.[].operations.*.roles.any route.[].operations.*.scopes
-    route.[].operations.*.scopes.any
+    route.[].operations.*.scopes.any route.[].operations.*.allow route.[].operations.*.cache.per route.[].operations.*.cache.tags
+    route.[].operations.*.cache.vary route.[].operations.*.claims.* route.[].operations.*.claims.*.any route.[].operations.*.claims.*.is
+    route.[].operations.*.claims.*.is.any route.[].operations.*.deny route.[].operations.*.errors.*.body
+    route.[].operations.*.errors.*.content_type route.[].operations.*.purge route.[].operations.*.request.add.*
+    route.[].operations.*.request.body.content_type route.[].operations.*.request.json.keep route.[].operations.*.request.json.remove
+    route.[].operations.*.request.json.rename.* route.[].operations.*.request.json.set.* route.[].operations.*.request.json.unwrap
+    route.[].operations.*.request.json.wrap route.[].operations.*.request.path route.[].operations.*.request.query.remove
+    route.[].operations.*.request.query.set.* route.[].operations.*.request.remove route.[].operations.*.request.set.*
+    route.[].operations.*.request.strip_prefix route.[].operations.*.response.add.* route.[].operations.*.response.body.content_type
+    route.[].operations.*.response.cookies.except route.[].operations.*.response.json.keep route.[].operations.*.response.json.remove
+    route.[].operations.*.response.json.rename.* route.[].operations.*.response.json.set.* route.[].operations.*.response.json.unwrap
+    route.[].operations.*.response.json.wrap route.[].operations.*.response.remove route.[].operations.*.response.set.*
     api.*.versions.*.response.cookies.except auth.*.names defaults.allow defaults.claims.* defaults.claims.*.any defaults.claims.*.is
     defaults.claims.*.is.any defaults.cors.methods defaults.deny defaults.errors.*.body defaults.errors.*.content_type
     defaults.response.cookies.except defaults.roles defaults.roles.any defaults.scopes defaults.scopes.any route.[].cors.methods

@@ -195,3 +195,30 @@ fn a_domain_of_envoy_in_which_others_have_limits_is_theirs() {
     assert!(taken(&main, &own, &limit("ann", "9/s", "shop", "user=ann")).is_empty());
     assert!(taken(&main, &own, &limit("ann", "5/s", "blog", "user")).is_empty());
 }
+
+#[test]
+fn an_undo_takes_back_only_what_no_newer_route_of_another_document_has_got() {
+    let with = |main: &[&str], own: &[&str]| checked(&[("main", &routes("m", main)), ("own", &routes("o", own))]).expect("no error");
+    let earlier = with(&["/**"], &["/orders/**"]);
+    for (main, is_refused) in [(&["/**"][..], false), (&["/**", "/carts/**"], false), (&["/**", "/{any}/new"], true)] {
+        let (old, new) = (with(main, &[]), with(main, &["/orders/**"]));
+        assert!(!trespasses(&old, &new, &is_own).is_empty());
+        assert_eq!(!shoal_config::trespasses_of_undo(&old, &new, Some(&earlier), &is_own).is_empty(), is_refused, "{main:?}");
+    }
+}
+
+#[test]
+fn a_new_route_does_not_get_the_id_of_an_older_one() {
+    let route = |keys: &str| format!("[[route]]\nrespond = {{}}\n{keys}\n");
+    let (older, same_id) = (route("match = '/a/b'"), route("match = '/a-b'"));
+    let taken = |first: &str, last: &str| {
+        let with = |first: &str, last: &str| checked(&[("a", first), ("m", &older), ("z", last)]).expect("no error");
+        shoal_config::taken_ids(&with("", ""), &with(first, last))
+            .iter()
+            .map(|it| it.place.document().map(String::from))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(taken(&same_id, ""), [Some("a".into())]);
+    assert_eq!(taken("", &route("id = 'a-b'\nmatch = '/other'")), [Some("z".into())]);
+    assert_eq!(taken("", &same_id), [], "the new one gets a number");
+}

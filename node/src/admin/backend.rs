@@ -55,6 +55,10 @@ impl AdminBackend for NodeBackend {
         self.node.telemetry.metrics.render()
     }
 
+    fn gateway(&self) -> Option<Arc<config::GatewayConfig>> {
+        Some(self.node.snapshot.load().gateway.clone())
+    }
+
     fn route(&self, id: &str) -> Option<Value> {
         self.node.snapshot.load().routing_table().get(id).map(|route| route.describe())
     }

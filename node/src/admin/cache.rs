@@ -2,18 +2,27 @@
 
 use super::{AdminError, AdminReply, AdminRequest, AdminResult, members::MembersQuestion, pages::json_response_of};
 use crate::{
-    cache::{outcome::CacheResult, store::Item, tags::Tag},
+    cache::{
+        outcome::CacheResult,
+        store::Item,
+        tags::{self, Tag},
+    },
     membership::member_pages::MemberAnswer,
     node::Node,
+    protocol::request_target,
     records::audit::AuditChanges,
     telemetry::metrics::{CACHE_NOT_STORED, CACHE_REQUESTS},
 };
 use cluster::{member::MemberLiveness, purges::Purge};
-use config::RegionTier;
+use config::{AdminRole, GatewayConfig, HostPattern, ListenerConfig, RegionTier, Route, RoutingRequest};
 use futures_util::{StreamExt as _, stream};
+use http::{HeaderMap, Method};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The most tags, URLs and routes in one purge.
 pub(super) const PURGED_MAX: usize = 1000;
@@ -66,25 +75,46 @@ impl AdminRequest<'_> {
     pub(super) fn purge(self) -> AdminResult {
         self.query.expect_empty()?;
         let invalid = |detail: String| AdminError::InvalidBody { detail };
+        let gateway = self.backend.gateway();
+        let cached = || gateway.iter().flat_map(|gateway| gateway.routes.iter()).filter(|route| route.has_cache());
+        let own = || cached().filter(|route| self.operator.may_operate(&route.place));
+        let is_for_all = self.operator.has(AdminRole::Operator);
+        if !is_for_all && own().next().is_none() {
+            return Err(self.operator.lacks_operator_role());
+        }
         let order: PurgeOrder = serde_json::from_value(self.json()?).map_err(|error| invalid(error.to_string()))?;
         let count = order.tags.len() + order.urls.len() + order.routes.len() + usize::from(order.all);
         if !(1..=PURGED_MAX).contains(&count) {
             return Err(invalid(format!("name from 1 to {PURGED_MAX} `tags`, `urls` and `routes`, or say `all`")));
         }
-        let mut tags: Vec<Tag> = order.all.then_some(Tag::ALL).into_iter().collect();
+        let (all, documents): (Vec<Tag>, BTreeSet<Option<&str>>) = match is_for_all {
+            true => (vec![Tag::ALL], [None].into()),
+            false => own().map(|route| (Tag::route(route.id.as_str()), route.place.document())).unzip(),
+        };
+        let mut tags = if order.all { all } else { Vec::new() };
         for tag in &order.tags {
             if tag.is_empty() || tag.contains(',') {
                 return Err(invalid(format!("`{tag}` is no tag: name each tag on its own")));
             }
-            tags.push(Tag::named(tag));
+            tags.extend(documents.iter().map(|document| Tag::named(tag).within(None, *document)));
         }
         for url in &order.urls {
             tags.extend(Tag::of_written_url(url).map_err(|help| invalid(format!("`{url}` cannot be purged: {help}")))?);
+            if !is_for_all
+                && !gateway.as_ref().is_some_and(|gateway| is_own_url(gateway, url, &|route| self.operator.may_operate(&route.place)))
+            {
+                return Err(self.operator.lacks_operator_role());
+            }
         }
         for id in &order.routes {
             // A version of an API is written ROUTE@VERSION, and an operation ROUTE:OPERATION.
+            let is_named =
+                |route: &&Arc<Route>| [id.as_str(), id.split(['@', ':']).next().unwrap_or_default()].contains(&route.id.as_str());
+            if !is_for_all && !own().any(|route| is_named(&route)) {
+                return Err(self.operator.lacks_operator_role());
+            }
             let route = self.backend.route(id).or_else(|| self.backend.route(id.split_once(['@', ':'])?.0));
-            if route.ok_or_else(|| AdminError::NoRoute { id: id.clone() })?["cache"].is_null() {
+            if route.ok_or_else(|| AdminError::NoRoute { id: id.clone() })?["cache"].is_null() && !cached().any(|route| is_named(&route)) {
                 return Err(invalid(format!("route `{id}` has no cache; /v1/cache lists those that have one")));
             }
             tags.push(Tag::route(id));
@@ -92,6 +122,27 @@ impl AdminRequest<'_> {
         let purges = tags.into_iter().map(|tag| tag.purge(order.soft)).collect();
         Ok(AdminReply::Purge(PendingPurge { purges, changes: order.audit_changes() }))
     }
+}
+
+/// Whether a GET of the URL leads to one of the operator's routes at each listener. A path alone stands for all hosts, so it must not be
+/// below a route of others that names a host.
+fn is_own_url(gateway: &GatewayConfig, url: &str, is_own: &dyn Fn(&Route) -> bool) -> bool {
+    let Some((host, path)) = url.split(['?', '#']).next().and_then(tags::split_url) else { return false };
+    let Ok(path) = request_target::normalise(path) else { return false };
+    let foreign = gateway.routes.iter().filter(|route| route.has_cache() && !is_own(route));
+    let foreign_hosts = foreign.filter_map(|route| match &route.matcher.host {
+        HostPattern::Any => None,
+        HostPattern::Exact(name) => Some(name.to_string()),
+        HostPattern::Wildcard(suffix) => Some(format!("0.{suffix}")),
+    });
+    let hosts: BTreeSet<String> = host.map_or_else(|| foreign_hosts.chain([String::new()]).collect(), |host| [host].into());
+    let (method, headers, path) = (&Method::GET, &HeaderMap::new(), path.match_text());
+    let is_free = |(host, listener): (&String, &Arc<ListenerConfig>)| {
+        let request =
+            RoutingRequest { listener: &listener.name, method, host, path, query: "", headers, https: true, explicit_listener_only: false };
+        gateway.routes.find(&request, &mut ()).is_none_or(|route| !route.has_cache() || is_own(route))
+    };
+    hosts.iter().flat_map(|host| gateway.listeners.iter().map(move |listener| (host, listener))).all(is_free)
 }
 
 impl PurgeOrder {

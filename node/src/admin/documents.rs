@@ -125,7 +125,8 @@ impl<'a> AdminRequest<'a> {
         // A confined operator is told here what `apply` would refuse. Files have no owners, so a comparison with them is free.
         let confinement = if replaces_files || self.operator.documents.is_none() { None } else { self.confinement_for(name)? };
         let request = options::read(self.query, &["impact"])?;
-        Ok(self.pending(ChangeRequest { document, content: Some(self.content()?), dry_run: true, replaces_files, confinement, ..request }))
+        let (content, is_of_viewer) = (Some(self.content()?), !self.operator.may_change(name));
+        Ok(self.pending(ChangeRequest { document, content, dry_run: true, replaces_files, confinement, is_of_viewer, ..request }))
     }
 
     pub(super) fn roll_back(self, name: &str) -> AdminResult {

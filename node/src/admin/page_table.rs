@@ -151,6 +151,8 @@ const NODE: AdminPage = AdminPage {
 };
 const HEALTH: AdminPage = AdminPage { scope: PageScope::Health, ..NODE };
 const CLUSTER: AdminPage = AdminPage { scope: PageScope::Cluster, ..NODE };
+/// Its handler confines a `config-admin` to its own documents.
+const OF_DOCUMENTS: AdminPage = AdminPage { write_roles: &[AdminRole::Operator, AdminRole::ConfigAdmin], ..CLUSTER };
 const CLIENTS: AdminPage = AdminPage {
     read_roles: &[AdminRole::Viewer, AdminRole::ClientAdmin],
     write_roles: &[AdminRole::ClientAdmin],

@@ -8,7 +8,7 @@ use crate::{
     queues::{DeadLetterOrder, QueueAction, QueueOrder, QueueStatus},
     telemetry::metrics::{QUEUE_AVAILABLE, QUEUE_DEAD, QUEUE_OLDEST, QUEUE_SIZE, QUEUE_USED, QUEUE_WAITING},
 };
-use config::{QueueConfig, QueueStore};
+use config::{AdminRole, GatewayConfig, QueueConfig, QueueStore};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::SystemTime};
@@ -57,6 +57,12 @@ impl AdminRequest<'_> {
 
     pub(super) fn order_queue(self, queue: &str, action: QueueAction) -> AdminResult {
         self.query.expect_empty()?;
+        let is_own = |gateway: Arc<GatewayConfig>| {
+            gateway.queues.iter().any(|it| *it.config.name == *queue && self.operator.may_operate(&it.config.place))
+        };
+        if action == QueueAction::Replay && !self.operator.has(AdminRole::Operator) && !self.backend.gateway().is_some_and(is_own) {
+            return Err(self.operator.lacks_operator_role());
+        }
         let mut order = QueueOrder { queue: queue.into(), action, id: None };
         if matches!(order.action, QueueAction::Replay | QueueAction::Discard) {
             let invalid = |detail: String| AdminError::InvalidBody { detail };
@@ -127,12 +133,16 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
     let mut reports = Vec::new();
     for queue in node.requests.queues.all() {
         let config = snapshot.queue(&queue.name).map(|live| &live.config);
+        let is_foreign = config.is_some_and(|config| {
+            let status = queue.status();
+            !config.store.is_broker() && status.owner.is_some() && status.claimant(config).is_some() && status.waiting + status.dead > 0
+        });
         let QueueStatus { is_open, waiting, dead, used, is_paused, delivery, broker, last_error, .. } = queue.status().clone();
         if config.is_none() && (!queue.has_files() || is_open && waiting + dead == 0) {
             continue;
         }
         let states = [
-            (broker.map_or(!is_open, |broker| broker.cannot_send || broker.cannot_receive), UNAVAILABLE),
+            (broker.map_or(!is_open || is_foreign, |broker| broker.cannot_send || broker.cannot_receive), UNAVAILABLE),
             (config.is_none(), "unconfigured"),
             (config.is_some_and(|config| config.deliver.is_none()), "storing"),
             (is_paused, "paused"),

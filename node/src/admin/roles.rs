@@ -10,7 +10,7 @@ use crate::records::{
     passwords::PasswordUser,
 };
 use actors::credentials::identity::Identity;
-use config::{AdminRole, AdminToken, OperatorRule};
+use config::{AdminRole, AdminToken, OperatorRule, SourceLocation};
 use http::Method;
 use std::sync::Arc;
 
@@ -101,8 +101,17 @@ impl Operator {
 
     /// Whether the operator may apply, change or remove this document.
     pub(super) fn may_change(&self, document: &str) -> bool {
-        self.has(AdminRole::ConfigAdmin)
-            && self.documents.as_ref().is_none_or(|patterns| patterns.iter().any(|pattern| config::matches_document(pattern, document)))
+        self.has(AdminRole::ConfigAdmin) && self.documents.as_ref().is_none_or(|patterns| config::is_within_confinement(patterns, document))
+    }
+
+    /// Whether the operator may purge the responses or replay the dead letters of what stands at this place.
+    pub(super) fn may_operate(&self, place: &SourceLocation) -> bool {
+        self.has(AdminRole::Operator) || place.document().is_some_and(|document| self.may_change(document))
+    }
+
+    /// The error for an order that concerns more than the operator's own documents.
+    pub(super) fn lacks_operator_role(&self) -> AdminError {
+        AdminError::Role { name: self.name.to_string(), needed: Some(AdminRole::Operator) }
     }
 
     /// Checks that the operator has one of the roles that the page needs for this method.

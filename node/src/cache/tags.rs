@@ -7,7 +7,10 @@ use http::{HeaderMap, HeaderName, Uri};
 use std::borrow::Cow;
 
 /// The most tags that an endpoint may give a response, or purge with one.
-pub(crate) const ENDPOINT_TAGS_MAX: usize = 256;
+const ENDPOINT_TAGS_MAX: usize = 256;
+
+/// The most that a response can have: those of its endpoint and as many of its route, in their four forms.
+pub(crate) const TAGS_MAX: usize = 8 * ENDPOINT_TAGS_MAX;
 
 /// RFC 9875, and the headers that Fastly and Cloudflare read.
 const TAG_HEADERS: [HeaderName; 3] =
@@ -25,6 +28,21 @@ impl Tag {
     /// Escapes are decoded: a capture has them as its caller has spelled the path.
     pub(crate) fn named(name: impl AsRef<[u8]>) -> Self {
         Self::of(&[b"tag", &config::percent::decode(name.as_ref())])
+    }
+
+    /// This named tag as only the responses of one host have it, those of one document, or those of both.
+    pub(crate) fn within(self, host: Option<&str>, document: Option<&str>) -> Self {
+        if host.is_none() && document.is_none() {
+            return self;
+        }
+        let [host, document] = [host, document].map(|name| name.map_or(&b"*"[..], str::as_bytes));
+        Self::of(&[b"within", &self.0.to_le_bytes(), host, document])
+    }
+
+    /// All forms in which a response has this named tag.
+    pub(crate) fn forms(self, host: &str, document: Option<&str>) -> impl Iterator<Item = Self> {
+        let documents = [None].into_iter().chain(document.map(Some));
+        documents.flat_map(move |document| [None, Some(host)].map(|host| self.within(host, document)))
     }
 
     pub(crate) fn route(id: &str) -> Self {

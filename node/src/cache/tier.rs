@@ -9,7 +9,7 @@ use super::{
     key::CacheKey,
     stored_response::{StoredBody, StoredHead, StoredResponse},
     storing::Freshness,
-    tags::{ENDPOINT_TAGS_MAX, Tag},
+    tags::{TAGS_MAX, Tag},
     vary,
 };
 use bytes::Bytes;
@@ -99,7 +99,7 @@ impl SharedItem {
     /// `began` is not later than the beginning of its fetch. `random` becomes the id of its body.
     pub(crate) fn decode(bytes: Bytes, began: Instant, now: Instant, random: u64) -> Option<Self> {
         let message = SharedResponse::decode(bytes).ok()?;
-        if message.vary.len() > vary::NAMES_MAX || message.tags.len() > 2 * ENDPOINT_TAGS_MAX {
+        if message.vary.len() > vary::NAMES_MAX || message.tags.len() > TAGS_MAX {
             return None;
         }
         let vary = message.vary.iter().map(|name| name.parse().ok()).collect::<Option<_>>()?;

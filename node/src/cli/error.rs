@@ -308,7 +308,7 @@ const TABLE: &[(&str, &str)] = &[
         "E9048",
         "The files were read again, but the node keeps its present configuration: the files have errors, or no listener or no route, \
          like a file that is still being written. `shoal check` shows the errors; `shoal reload --allow-empty` accepts a configuration \
-         that serves nothing.",
+         that serves nothing. A rollback that would leave the cluster without a route is refused in the same way.",
     ),
     ("E9049", "There is no user of this name, or it is a client without a password. `shoal users list` lists all users."),
     (

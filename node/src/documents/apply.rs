@@ -10,18 +10,22 @@ use super::{
     draft::Draft,
     lock,
     member_side::{Call, Task, Uptake},
-    members::{CallError, MemberNote, Survey, notes_json},
+    members::{CallError, MemberNote, Participant, Survey, notes_json},
     reports::{describe, hold_sentence, member_json, problems_json},
     trial::Trial,
 };
 use crate::{
     records::{CatchUpReason, RecordWriteError},
-    telemetry::metrics::CONFIG_CHANGES,
+    telemetry::{impact_report::ImpactReport, metrics::CONFIG_CHANGES},
 };
 use cluster::{WorkQueue, documents::Head, offload_in_order, store::StoreError};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, btree_map::Entry},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::timeout;
 
 /// How long the answer waits for members to serve a change that is stored.
@@ -35,6 +39,7 @@ struct Claim(Arc<Documents>, Arc<str>);
 impl Drop for Claim {
     fn drop(&mut self) {
         lock(&self.0.changing).remove(&self.1);
+        self.0.change_ended.notify_waiters();
     }
 }
 
@@ -80,6 +85,9 @@ impl Documents {
         report["stages"] = self.gateway().config.trial.iter().map(ToString::to_string).collect();
         if draft.is_same {
             report["members"] = holding(&self.survey().await);
+        } else if request.impact && !draft.uses_node_values {
+            let why = "The impact is not judged: the routes of this draft take values from the nodes, which only its operators may see.\n";
+            report["impact"] = json!({ "text": why, "report": ImpactReport::default(), "missing": [] });
         } else if request.impact {
             let survey = self.survey().await;
             report["members"] = holding(&survey);
@@ -98,15 +106,10 @@ impl Documents {
         if matches!(self.node.records.catching_up(), Some((CatchUpReason::Joined, _))) {
             return Err(ChangeError::NotWritten(RecordWriteError::NotCaughtUp.to_string()));
         }
-        if !lock(&self.changing).insert(request.document.clone()) {
-            return Err(ChangeError::Concurrent(format!("another change of `{}` is under way at this node", request.document)));
-        }
-        let claim = Claim(self.clone(), request.document.clone());
+        let claim = self.claim(request).await?;
         let draft = self.draft_offloaded(request).await?;
         if !draft.is_needed() {
-            let mut report = self.report(&draft);
-            report["members"] = holding(&self.survey().await);
-            return Ok(report);
+            return Ok(self.report_of_same(&draft).await);
         }
         if !draft.diff.opened.is_empty() && !request.allow_open {
             return Err(ChangeError::Opens(draft.diff.opened));
@@ -125,7 +128,10 @@ impl Documents {
             Ok(committed) => committed,
             Err(error) => {
                 trial.take_back().await;
-                return Err(error);
+                // Another operator may have stored the same text meanwhile.
+                let is_overtaken = matches!(error, ChangeError::Concurrent(_)) && request.expected == Expectation::Any;
+                let again = if is_overtaken { self.draft_offloaded(request).await.ok().filter(|again| !again.is_needed()) } else { None };
+                return Ok(self.report_of_same(&again.ok_or(error)?).await);
             }
         };
         survey.present.retain(|member| !silent.iter().any(|(name, _)| *name == member.name));
@@ -136,6 +142,30 @@ impl Documents {
         (report["trial"], report["impact"]) = trial.report(&survey);
         self.add_uptake(&mut report, &draft.head, survey, skipped).await;
         Ok(report)
+    }
+
+    /// Waits for changes with the same content, after which this one may have nothing left to do.
+    async fn claim(self: &Arc<Self>, request: &ChangeRequest) -> Result<Claim, ChangeError> {
+        loop {
+            let ended = self.change_ended.notified();
+            match lock(&self.changing).entry(request.document.clone()) {
+                Entry::Vacant(free) => {
+                    free.insert(request.content.clone());
+                    return Ok(Claim(self.clone(), request.document.clone()));
+                }
+                Entry::Occupied(other) if *other.get() == request.content && !request.is_rollback => {}
+                Entry::Occupied(_) => {
+                    return Err(ChangeError::Concurrent(format!("another change of `{}` is under way at this node", request.document)));
+                }
+            }
+            ended.await;
+        }
+    }
+
+    async fn report_of_same(self: &Arc<Self>, draft: &Draft) -> Value {
+        let mut report = self.report(draft);
+        report["members"] = holding(&self.survey().await);
+        report
     }
 
     /// Returns the revision that was stored, and the members that a rollback has gone on without.
@@ -196,7 +226,27 @@ impl Documents {
                 Err(error) => refusals.push((member, error.sentence())),
             }
         }
-        if refusals.is_empty() { Ok(silent) } else { Err(ChangeError::Members(refusals)) }
+        if !refusals.is_empty() {
+            return Err(ChangeError::Members(refusals));
+        }
+        let has_accepted = |member: &Participant| member.status.follows && silent.iter().all(|(name, _)| *name != member.name);
+        if head.revision.content.is_some() && !survey.present.iter().any(has_accepted) {
+            self.prepare_at_one(&survey.skipped, head).await?;
+        }
+        Ok(silent)
+    }
+
+    /// A document that no member can serve is not stored, whichever members are skipped.
+    async fn prepare_at_one(self: &Arc<Self>, members: &[Participant], head: &Head) -> Result<(), ChangeError> {
+        let mut refusals = Vec::new();
+        for member in members.iter().filter(|member| member.status.follows) {
+            let Err(error) = self.run_task(&member.name, Task::Prepare, head.id).await else { return Ok(()) };
+            refusals.push((member.name.clone(), format!("{}; one member has to accept a change, whichever are skipped", error.sentence())));
+            if error.is_fatal() {
+                break;
+            }
+        }
+        if refusals.is_empty() { Ok(()) } else { Err(ChangeError::Members(refusals)) }
     }
 
     /// The blobs are on the disk before the record that names them.
@@ -289,6 +339,7 @@ fn leave_out(survey: &mut Survey, request: &ChangeRequest) -> Result<Vec<MemberN
     if !stopping.is_empty() {
         return Err(ChangeError::Members(stopping));
     }
-    skipped.extend(survey.present.extract_if(.., |member| is_skipped(&member.name)).map(|member| (member.name, "it was skipped".into())));
+    survey.skipped = survey.present.extract_if(.., |member| is_skipped(&member.name)).collect();
+    skipped.extend(survey.skipped.iter().map(|member| (member.name.clone(), "it was skipped".into())));
     Ok(skipped)
 }

@@ -26,6 +26,8 @@ pub(crate) struct ChangeRequest {
     pub(crate) impact: bool,
     /// For a dry run at a node with files: the document stands in place of all of them.
     pub(crate) replaces_files: bool,
+    /// For a dry run: its operator could not apply it, and so must not learn the values that it names.
+    pub(crate) is_of_viewer: bool,
 }
 
 /// The revision of the document that the operator means to replace.
@@ -45,6 +47,7 @@ pub(crate) enum ChangeError {
     InUse(Vec<ConfigProblem>),
     Opens(Vec<Arc<str>>),
     Confined(String),
+    LeavesNoRoute,
     /// The document is not in the expected state.
     Outdated,
     Concurrent(String),
@@ -76,6 +79,9 @@ impl fmt::Display for ChangeError {
                 write!(f, "requests that need credentials or an allowed network now would be open to every caller: {routes}")
             }
             Self::Confined(why) | Self::Concurrent(why) | Self::NotWritten(why) => f.write_str(why),
+            Self::LeavesNoRoute => {
+                f.write_str("no document would have a route; if that is intended, use `shoal config remove` or `shoal apply`")
+            }
             Self::Outdated => f.write_str("the document has changed since it was read"),
             Self::TakenBack((member, why)) => write!(f, "the trial on {member} has failed: {why}"),
             Self::Members(refusals) => f.write_str(&some(refusals.iter().map(|(member, why)| format!("{member}: {why}")).collect(), "; ")),

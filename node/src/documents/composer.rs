@@ -1,8 +1,9 @@
 //! Turns the changes in the library into a list of documents, and a list into a configuration. Every call may block.
 
 use super::lock;
+use crate::live::snapshot::Confinements;
 use cluster::documents::{BlobId, Contents, DocumentList, Head, Heads, Library, Merged};
-use config::{Assembler, ConfigProblem, ConfigSource, GatewayConfig, LoadResult};
+use config::{Assembler, ConfigProblem, ConfigSource, Fallbacks, GatewayConfig, LoadResult, NewerProtection};
 use std::{
     collections::BTreeSet,
     path::PathBuf,
@@ -76,12 +77,7 @@ impl Unusable {
     pub(crate) fn summary(&self) -> String {
         match self {
             Self::Other(why) => why.clone(),
-            Self::Problems(problems) => {
-                let mut errors = problems.iter().filter(|problem| problem.is_error());
-                let first = errors.next().map(|problem| format!("{} {} {}", problem.place, problem.code, problem.message));
-                let more = Some(errors.count()).filter(|more| *more > 0).map(|more| format!(" (and {more} more)"));
-                first.unwrap_or_default() + &more.unwrap_or_default()
-            }
+            Self::Problems(problems) => ConfigProblem::summary(problems.iter().filter(|problem| problem.is_error())),
         }
     }
 }
@@ -152,7 +148,7 @@ impl Composer {
     }
 
     fn check_addition(&self, before: &Contents, after: &Contents, changes: &[Arc<Head>]) -> Result<(), String> {
-        let after = match self.check(after) {
+        let after = match self.check(after, None) {
             Ok(after) => after.gateway,
             // A later release has written it. This node holds, rather than serve something else than the others.
             Err(Unusable::Problems(problems)) if problems.iter().any(|it| it.is_error() && it.code.starts_with(WITHIN_A_DOCUMENT)) => {
@@ -163,7 +159,11 @@ impl Composer {
         let consented: BTreeSet<&Arc<str>> = changes.iter().flat_map(|change| &change.revision.opened).collect();
         let seen_protected = changes.iter().flat_map(|change| &change.revision.protected);
         let now_open = seen_protected.filter(|id| after.routes.get(id).is_some_and(|route| !route.is_protected())).cloned();
-        let opened = self.check(before).map(|before| config::opened_by_change(&before.gateway, &after)).unwrap_or_default();
+        let before = self.check(before, None).ok();
+        if let Some(taken) = before.as_ref().and_then(|before| config::taken_ids(&before.gateway, &after).into_iter().next()) {
+            return Err(taken.message);
+        }
+        let opened = before.map(|before| config::opened_by_change(&before.gateway, &after)).unwrap_or_default();
         match now_open.chain(opened).find(|id| !consented.contains(id)) {
             Some(id) => Err(format!("route `{id}` was protected, and would be open to every caller")),
             None => Ok(()),
@@ -171,27 +171,65 @@ impl Composer {
     }
 
     /// Checks documents against each other, without this node's file and secrets.
-    pub(super) fn check(&self, contents: &Contents) -> Result<Assembled, Unusable> {
+    pub(super) fn check(&self, contents: &Contents, changed: Option<&str>) -> Result<Assembled, Unusable> {
         let documents = self.documents(contents)?;
-        assembled(lock(&self.assembler).check_documents(&documents))
+        assembled(lock(&self.assembler).check_change(&documents, changed))
     }
 
-    /// Puts documents together with the node's own file, as `own` was read from it.
-    pub(super) fn assemble(&self, own: &GatewayConfig, contents: &Contents) -> Result<Assembled, Unusable> {
+    /// Puts documents together with the node's own file, as `own` was read from it. Without `fallbacks`, each has to be served as it is.
+    pub(super) fn assemble(
+        &self,
+        own: &GatewayConfig,
+        contents: &Contents,
+        fallbacks: Option<Fallbacks<'_>>,
+    ) -> Result<Assembled, Unusable> {
         let documents = self.documents(contents)?;
         let (path, source) = (self.own_source)(own).ok_or_else(|| Unusable::Other("this node was started without a file".into()))?;
-        assembled(lock(&self.assembler).assemble(&path, &*source, &documents))
+        let mut assembler = lock(&self.assembler);
+        assembled(match fallbacks {
+            Some(fallbacks) => assembler.assemble_each_alone(&path, &*source, &documents, fallbacks),
+            None => assembler.assemble(&path, &*source, &documents),
+        })
     }
 
-    /// As [`Composer::assemble`]. A change is checked, prepared and served within moments, and is assembled once for all of that.
-    pub(super) fn assemble_once(&self, own: &GatewayConfig, contents: &Contents, now: Instant) -> Result<Assembled, Unusable> {
+    pub(super) fn routes_take_node_values(&self, contents: &Contents, document: &str) -> bool {
+        self.documents(contents).is_ok_and(|documents| lock(&self.assembler).routes_take_node_values(&documents, document))
+    }
+
+    /// The documents of a version that confined operators have written. One whose revision has not come yet counts as confined to itself.
+    pub(super) fn confinements(&self, version: &Version) -> Confinements {
+        let patterns = |name: &Arc<str>| match self.library.head(version.merged.list.version(name)?.revision) {
+            Some(head) => (!head.revision.confinement.is_empty()).then(|| head.revision.confinement.as_slice().into()),
+            None => Some([name.clone()].into()),
+        };
+        version.contents.keys().filter_map(|name| Some((name.clone(), patterns(name)?))).collect()
+    }
+
+    /// What the `current` documents protect, if the node serves others. A node that may crash with them does not read them.
+    pub(super) fn newer_protection(&self, served: &GatewayConfig, current: &Contents, reads_current: bool) -> Option<Arc<NewerProtection>> {
+        let content = |name: &str| self.library.content(*current.get(name)?);
+        let names = current.keys().cloned().chain(served.carried.documents().map(|document| document.name));
+        let outdated: BTreeSet<Arc<str>> = names.filter(|name| served.carried.content(name) != content(name).as_ref()).collect();
+        let (_, source) = (self.own_source)(served).filter(|_| !outdated.is_empty() && !served.routes.is_empty())?;
+        let current = self.documents(current).ok().filter(|_| reads_current);
+        Some(Arc::new(lock(&self.assembler).newer_protection(served, outdated, current.as_deref(), &*source)))
+    }
+
+    /// As [`Composer::assemble`], with the own file that is served. A change is checked, prepared and served within moments, and is
+    /// assembled once for all of that.
+    pub(super) fn assemble_once(&self, contents: &Contents, fallbacks: Fallbacks<'_>, now: Instant) -> Result<Assembled, Unusable> {
+        let own = fallbacks.served;
         let is_same = |(of, at, it): &&(Contents, Instant, Assembled)| {
             of == contents && now.saturating_duration_since(*at) < ASSEMBLED_FRESH && it.gateway.sources == own.sources
         };
-        if let Some((_, _, assembled)) = lock(&self.assembled).iter().find(is_same) {
+        if let Some((_, _, assembled)) = lock(&self.assembled).iter().find(is_same).filter(|_| fallbacks.unprepared.is_empty()) {
             return Ok(assembled.clone());
         }
-        let assembled = self.assemble(own, contents)?;
+        let assembled = self.assemble(own, contents, Some(fallbacks))?;
+        if !assembled.gateway.held.is_empty() {
+            // It depends on what is served, and on which document is being changed.
+            return Ok(assembled);
+        }
         // Freed without the lock.
         let _oldest = {
             let mut kept = lock(&self.assembled);

@@ -3,10 +3,10 @@
 use super::{
     ChangeError, ChangeRequest, Documents, Expectation,
     composer::{Assembled, Unusable, Version},
-    serving::Hold,
+    serving::{Hold, Unprepared},
 };
 use cluster::documents::{BlobId, Contents, DocumentList, DocumentRevision, Head, encode_content};
-use config::{ConfigDiff, ConfigProblem, GatewayConfig, matches_document};
+use config::{ConfigDiff, ConfigProblem, GatewayConfig, is_within_confinement};
 use std::sync::Arc;
 
 const DOCUMENTS_MAX: usize = 10_000;
@@ -23,6 +23,8 @@ pub(super) struct Draft {
     pub(super) warnings: Vec<ConfigProblem>,
     /// Whether the document has this content already.
     pub(super) is_same: bool,
+    /// Whether the values that it takes from nodes may be used to judge it.
+    pub(super) uses_node_values: bool,
 }
 
 impl Draft {
@@ -44,12 +46,22 @@ impl Documents {
         let content =
             request.content.as_ref().map(|content| self.library.add(encode_content(content), now)).transpose().map_err(not_written)?;
         let contents = with_content(&base, name, content)?;
-        let (old, new) = self.old_and_new(request, &base, &contents)?;
+        let uses_node_values = !(request.is_of_viewer && self.composer.routes_take_node_values(&contents, name));
+        let (old, new) = self.old_and_new(request, &base, &contents, uses_node_values)?;
+        if request.is_rollback && new.gateway.routes.is_empty() && !old.routes.is_empty() {
+            return Err(ChangeError::LeavesNoRoute);
+        }
+        let taken_ids = config::taken_ids(&old, &new.gateway);
+        if !taken_ids.is_empty() && !request.replaces_files {
+            return Err(ChangeError::Invalid(taken_ids));
+        }
         let mut diff = config::diff(&old, &new.gateway);
         diff.opened = config::opened_by_change(&old, &new.gateway);
         let is_same = if request.replaces_files { diff.is_empty() } else { served.and_then(|version| version.content) == content };
         if let Some(patterns) = &request.confinement {
-            let taken = config::trespasses(&old, &new.gateway, &|document| patterns.iter().any(|it| matches_document(it, document)));
+            let (earlier, is_own) =
+                (self.before_own_change(request, &base, content), |document: &str| is_within_confinement(patterns, document));
+            let taken = config::trespasses_of_undo(&old, &new.gateway, earlier.as_deref(), &is_own);
             if !taken.is_empty() {
                 return Err(ChangeError::Confined(taken[..taken.len().min(5)].join("; ")));
             }
@@ -62,12 +74,29 @@ impl Documents {
             content,
             protected: own_routes.filter(|route| route.is_protected()).map(|route| route.id.as_str().into()).collect(),
             opened: diff.opened.clone(),
+            confinement: request.confinement.as_deref().unwrap_or_default().to_vec(),
             ..base.merged.next_revision(name, &self.name, list, self.world.wall_time())
         };
         let head = Arc::new(Head { id: self.library.add(revision.encode(), now).map_err(not_written)?, revision });
         let mut warnings = new.warnings;
         warnings.retain(|warning| [&warning.place].into_iter().chain(&warning.also).any(|place| place.document() == Some(name)));
-        Ok(Draft { head, base, diff, warnings, is_same })
+        Ok(Draft { head, base, diff, warnings, is_same, uses_node_values })
+    }
+
+    /// The configuration before the last change of the document, if a confined operator has made that and this rollback undoes it.
+    fn before_own_change(&self, request: &ChangeRequest, base: &Version, content: Option<BlobId>) -> Option<Arc<GatewayConfig>> {
+        let last = self.library.head(base.merged.list.version(&request.document).filter(|_| request.is_rollback)?.revision)?;
+        let is_own = last.revision.author == request.author || !last.revision.confinement.is_empty();
+        self.library.head(last.revision.parent?).filter(|parent| is_own && parent.revision.content == content)?;
+        let then = |name: &Arc<str>| match base.merged.list.version(name)? {
+            served if served.stamp < last.revision.stamp => served.content,
+            _ => {
+                let earlier = self.library.history(name).into_iter().filter(|head| head.revision.stamp < last.revision.stamp);
+                earlier.max_by_key(|head| head.revision.stamp)?.revision.content
+            }
+        };
+        let contents = base.merged.list.0.keys().filter_map(|name| Some((name.clone(), then(name)?))).collect();
+        Some(self.composer.check(&contents, None).ok()?.gateway)
     }
 
     /// The configurations before and after the change, made in the same way so that they can be compared.
@@ -76,28 +105,33 @@ impl Documents {
         request: &ChangeRequest,
         base: &Version,
         contents: &Contents,
+        uses_node_values: bool,
     ) -> Result<(Arc<GatewayConfig>, Assembled), ChangeError> {
         let refused = |unusable| refusal(unusable, &request.document);
         let own = self.gateway();
-        if self.is_source() && !request.skip.iter().any(|name| **name == *self.name) || request.replaces_files {
-            match self.composer.assemble_once(&own, contents, self.world.now()) {
-                Ok(new) => {
+        if uses_node_values && (self.is_source() && !request.skip.iter().any(|name| **name == *self.name) || request.replaces_files) {
+            match self.composer.assemble_once(contents, Unprepared::default().fallbacks(&own, Some(&request.document)), self.world.now()) {
+                Ok(new) if new.gateway.held.is_empty() => {
                     if let Some(served) = if request.replaces_files { Some(own.clone()) } else { self.served_gateway(&base.contents) } {
                         return Ok((served, new));
                     }
                     // Loading what the node has crashed with would keep a rollback from ever passing.
                     let has_crashed = self.serving.state().hold.as_ref().is_some_and(Hold::is_after_crashes);
-                    if !has_crashed && let Ok(old) = self.composer.assemble(&own, &base.contents) {
+                    if !has_crashed && let Ok(old) = self.composer.assemble(&own, &base.contents, None) {
                         return Ok((old.gateway, new));
                     }
                 }
-                // If the documents fit each other, this node lacks a secret of another one. It says so when it is asked to prepare.
+                // If the documents fit each other, this node lacks what another one needs.
+                Ok(_) => {}
                 Err(unusable) if unusable.other_document(&request.document).is_some() => {}
                 Err(unusable) => return Err(unusable.into()),
             }
         }
-        let new = self.composer.check(contents).map_err(refused)?;
-        let old = self.composer.check(&base.contents).map_err(|unusable| {
+        let new = self.composer.check(contents, Some(&request.document)).map_err(refused)?;
+        if request.replaces_files {
+            return Ok((own, new));
+        }
+        let old = self.composer.check(&base.contents, None).map_err(|unusable| {
             ChangeError::NotWritten(format!("this release cannot read the current documents ({}); use a newer node", unusable.summary()))
         })?;
         Ok((old.gateway, new))

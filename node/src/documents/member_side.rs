@@ -3,16 +3,17 @@
 use super::{
     Documents,
     jobs::{CALL_WAIT, JobResult},
-    serving::Hold,
+    serving::{HeldNote, Hold, Unprepared},
     transfer::{BLOBS_PAGE, blobs_page},
     trial_watch::TrialWatch,
     verdict::{QUEUE_PREFIX, endpoints_to_try},
 };
 use crate::{
+    cache::outcome::CacheResult,
     live::{answer_counts::answer_counts, endpoint_watch::WaitingEndpoint},
     membership::member_pages::DocumentPages,
     outbound::upstream::{ConnectTarget, ConnectionPurpose},
-    telemetry::answer_counts::AnswerCounts,
+    telemetry::{answer_counts::AnswerCounts, metrics::CACHE_REQUESTS},
     world::address_guard::ConnectingPart,
 };
 use actors::service::endpoint_list::LocatedEndpoint;
@@ -86,7 +87,10 @@ pub(super) struct MemberStatus {
     /// Whether it serves the documents, and not its own files.
     pub(super) follows: bool,
     pub(super) revision: String,
+    /// Why it keeps its whole configuration, or else the first of `held`.
     pub(super) hold: Option<String>,
+    /// Single documents that it does not serve as they are. Empty while it keeps its whole configuration.
+    pub(super) held: Vec<HeldNote>,
     /// Whether it is to serve the documents and has no configuration, not even an earlier one.
     pub(super) serves_nothing: bool,
     pub(super) disk: Option<String>,
@@ -103,6 +107,8 @@ pub(super) struct MemberStatus {
 pub(super) struct Observation {
     pub(super) answers: AnswerCounts,
     pub(super) panics: u64,
+    /// Those of the answers, by route, for which the cache has asked no endpoint.
+    pub(super) hits: BTreeMap<String, u64>,
     /// The rest is only from a member on trial. See [`TrialWatch`].
     pub(super) changed_routes: BTreeSet<String>,
     pub(super) waiting: Vec<WaitingEndpoint>,
@@ -167,10 +173,12 @@ impl Documents {
     pub(super) fn member_status(&self) -> MemberStatus {
         let fetching = self.pending_changes().len();
         let state = self.serving.state();
+        let held = if state.hold.is_none() { HeldNote::all(&self.gateway()) } else { Vec::new() };
         MemberStatus {
             follows: self.is_source(),
             revision: self.gateway().revision.to_string(),
-            hold: state.hold.as_ref().map(|hold| hold.why.clone()),
+            hold: state.hold.as_ref().map(|hold| &hold.why).or(held.first().map(|first| &first.why)).cloned(),
+            held,
             serves_nothing: self.is_source() && state.served.is_none(),
             disk: self.library.trouble().map(|trouble| trouble.to_string()),
             trials: state.trials.values().map(|(head, _)| format!("{} {}", head.revision.document, head.id.short())).collect(),
@@ -187,7 +195,7 @@ impl Documents {
             (None, _) => Uptake::NotYet,
             _ if !self.is_source() => Uptake::ServesFiles,
             (_, Some(hold)) => Uptake::Holds(hold.why.clone()),
-            (_, None) => Uptake::Serves,
+            (_, None) => self.gateway().held.documents.get(&change.document).map_or(Uptake::Serves, |held| Uptake::Holds(held.why.clone())),
         }
     }
 
@@ -198,6 +206,11 @@ impl Documents {
         let snapshot = self.node.snapshot.load_full();
         // Endpoints count a failure before its route does, so they are read last.
         let mut seen = Observation { answers: answer_counts(&snapshot, &self.node.telemetry), panics, ..Observation::default() };
+        for (labels, count) in
+            self.node.telemetry.metrics.counts(&CACHE_REQUESTS).into_iter().filter(|(labels, _)| *labels[1] == *CacheResult::Hit.as_str())
+        {
+            *seen.hits.entry(labels[0].split(':').next().unwrap_or_default().into()).or_default() += count;
+        }
         let watch = trial.and_then(|trial| self.serving.state().watches.get(&trial).cloned());
         let queues = self.node.queues.all().into_iter().filter(|queue| watch.as_ref().is_none_or(|watch| watch.changes_queue(&queue.name)));
         seen.answers.extend(queues.map(|queue| (format!("{QUEUE_PREFIX}{}", queue.name), queue.status().answers)));
@@ -227,7 +240,7 @@ impl Documents {
         self.note(CrashGuard::suspend).await;
         let result = match task {
             Task::Trial => self.begin_trial(head).await,
-            _ => async { Ok(json!(self.host()?.impact(self.draft_gateway(&head).await?).await?)) }.await,
+            _ => async { Ok(json!(self.host()?.impact(self.impact_gateway(&head).await?).await?)) }.await,
         };
         if self.serving.state().trials.is_empty() {
             self.note(CrashGuard::resume).await;
@@ -235,32 +248,41 @@ impl Documents {
         result
     }
 
-    /// What this node would serve with the change and the documents that it was checked with.
-    async fn draft_gateway(self: &Arc<Self>, head: &Arc<Head>) -> Result<Arc<GatewayConfig>, String> {
-        let (head, now) = (head.clone(), self.world.now());
-        self.offload(move |it| {
-            it.library.touch(head.id, now);
-            let mut list = it.library.list(head.revision.list).ok_or("it cannot read the list of the change")?;
-            list.serve(&head);
-            it.composer.assemble_once(&it.gateway(), &list.contents(), now).map(|it| it.gateway).map_err(|unusable| {
-                match unusable.other_document(&head.revision.document) {
-                    Some(other) => {
-                        format!("it cannot serve the document `{other}`, which this change does not touch: {}", unusable.summary())
-                    }
-                    None => unusable.summary(),
-                }
-            })
+    /// What this node would serve with the change and the documents that it was checked with. It may hold other documents back.
+    async fn draft_gateway(self: &Arc<Self>, head: &Arc<Head>, unprepared: &Unprepared) -> Result<Arc<GatewayConfig>, String> {
+        let (draft, now) = (head.clone(), self.world.now());
+        let contents = self.offload(move |it| {
+            it.library.touch(draft.id, now);
+            let mut list = it.library.list(draft.revision.list)?;
+            list.serve(&draft);
+            Some(list.contents())
+        });
+        let (contents, document) = (contents.await.ok_or("it cannot read the list of the change")?, &head.revision.document);
+        self.assemble_served(&contents, unprepared, Some(document.clone())).await.map_err(|unusable| {
+            match unusable.other_document(document) {
+                Some(other) => format!("it cannot serve the document `{other}`, which this change does not touch: {}", unusable.summary()),
+                None => unusable.summary(),
+            }
         })
-        .await
+    }
+
+    /// Only preparing finds some of the documents that the node holds back.
+    async fn impact_gateway(self: &Arc<Self>, head: &Arc<Head>) -> Result<Arc<GatewayConfig>, String> {
+        if self.gateway().held.is_empty() { self.draft_gateway(head, &Unprepared::default()).await } else { self.prepare(head).await }
     }
 
     async fn prepare(self: &Arc<Self>, head: &Arc<Head>) -> Result<Arc<GatewayConfig>, String> {
-        let gateway = self.draft_gateway(head).await?;
-        // A member that has it on trial has prepared it.
-        if !Arc::ptr_eq(&gateway, &self.gateway()) {
-            self.host()?.prepare(gateway.clone()).await?;
+        let mut unprepared = Unprepared::default();
+        loop {
+            let gateway = self.draft_gateway(head, &unprepared).await?;
+            self.check_queue_owners(&gateway, &head.revision.document).await?;
+            // A member that has it on trial has prepared it.
+            let prepared = if Arc::ptr_eq(&gateway, &self.gateway()) { Ok(()) } else { self.host()?.prepare(gateway.clone()).await };
+            match prepared {
+                Err(error) if unprepared.note(&error, Some(&head.revision.document)) => {}
+                prepared => return prepared.map(|()| gateway).map_err(|error| error.to_string()),
+            }
         }
-        Ok(gateway)
     }
 
     /// Returns the [`Observation`] from before the draft was served, or `{"refused": …}` for an endpoint that accepts no connection.
@@ -297,12 +319,15 @@ impl Documents {
         let mut state = self.serving.state();
         let (head, until) = state.trials.get_mut(&trial).ok_or("it has restarted, or has not heard from this node for five seconds")?;
         *until = now + LEASE;
-        let document = head.revision.document.clone();
+        let (document, content) = (head.revision.document.clone(), head.revision.content);
         let version = state.served.as_ref().and_then(|served| served.merged.list.version(&document));
-        if version.is_none_or(|version| version.revision != trial) {
+        if version.is_none_or(|version| version.content != content) {
             return Err(state.hold.as_ref().map_or("another change has come between".into(), |hold| hold.why.clone()));
         }
         drop(state);
+        if let Some(held) = self.gateway().held.documents.get(&document) {
+            return Err(held.why.clone());
+        }
         self.library.touch(trial, now);
         Ok(())
     }

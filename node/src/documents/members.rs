@@ -42,6 +42,8 @@ pub(crate) type MemberNote = (Arc<str>, String);
 pub(super) struct Survey {
     /// This node is the last.
     pub(super) present: Vec<Participant>,
+    /// Those that have answered and that the operator leaves out.
+    pub(super) skipped: Vec<Participant>,
     pub(super) away: Vec<MemberNote>,
     /// Members whose release has no documents.
     pub(super) older: Vec<Arc<str>>,

@@ -5,10 +5,11 @@ use super::{
     composer::Version,
     lock,
     members::{Participant, notes_json},
+    serving::HeldNote,
 };
 use crate::{
     records::clients::format_date,
-    telemetry::metrics::{CONFIG_CONFLICTS, CONFIG_DOCUMENTS, CONFIG_HELD},
+    telemetry::metrics::{CONFIG_CONFLICTS, CONFIG_DOCUMENT_HELD, CONFIG_DOCUMENTS, CONFIG_HELD},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use cluster::documents::{BlobId, Conflict, ConflictReason, Head};
@@ -41,7 +42,7 @@ pub(super) fn member_json(member: &Participant) -> Value {
     let status = &member.status;
     let source = if status.follows { "cluster" } else { "file" };
     json!({
-        "name": member.name, "source": source, "revision": status.revision, "hold": status.hold, "serves_nothing": status.serves_nothing,
+        "name": member.name, "source": source, "revision": status.revision, "hold": status.hold, "held": status.held, "serves_nothing": status.serves_nothing,
         "disk": status.disk, "trials": status.trials, "fetching": status.fetching,
     })
 }
@@ -113,7 +114,7 @@ impl Documents {
         places
             .filter_map(|(kind, place)| Some((kind, place.document()?)))
             .for_each(|(kind, name)| parts.entry(name).or_default()[kind] += 1);
-        let changing: BTreeSet<Arc<str>> = lock(&self.changing).clone();
+        let changing: BTreeSet<Arc<str>> = lock(&self.changing).keys().cloned().collect();
         let one = |name: &Arc<str>| {
             let mut shown = self.summary(&current, name)?;
             let counts = self.is_source().then(|| parts.get(&**name).copied().unwrap_or_default());
@@ -202,7 +203,11 @@ impl Documents {
         };
         let Some(seen) = seen.filter(|seen| self.is_source() || seen.merged.heads.latest().is_some()) else { return };
         let metrics = &self.node.telemetry.metrics;
-        metrics.gauge(&CONFIG_HELD, &[]).set(f64::from(u8::from(is_held)));
+        let held = HeldNote::all(&self.gateway());
+        let labels: BTreeSet<[&str; 2]> = held.iter().map(|note| [&*note.document, if note.closed { "closed" } else { "kept" }]).collect();
+        metrics.remove_series(&CONFIG_DOCUMENT_HELD, |values| !labels.contains(&[&*values[0], &*values[1]]));
+        labels.iter().for_each(|values| metrics.gauge(&CONFIG_DOCUMENT_HELD, values).set(1.0));
+        metrics.gauge(&CONFIG_HELD, &[]).set(f64::from(u8::from(is_held || !held.is_empty())));
         metrics.gauge(&CONFIG_CONFLICTS, &[]).set(seen.merged.conflicts().len() as f64);
         metrics.gauge(&CONFIG_DOCUMENTS, &[]).set(seen.contents.len() as f64);
     }

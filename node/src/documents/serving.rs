@@ -1,7 +1,11 @@
-//! Has the node serve the current documents, with the drafts that are on trial here. If it cannot, it holds: it goes on with the whole
-//! configuration that it had, and says why.
+//! Has the node serve the current documents, with the drafts that are on trial here. A document that it cannot serve is held back
+//! alone (`held.rs`). If that does not help, the node holds: it goes on with the whole configuration that it had, and says why.
 
 mod first;
+mod held;
+
+pub(crate) use held::held_sentence;
+pub(super) use held::{HeldNote, Unprepared};
 
 use super::{
     Documents,
@@ -10,8 +14,9 @@ use super::{
     reports::describe,
     trial_watch::TrialWatch,
 };
+use crate::live::start_error::StartError;
 use cluster::documents::{BlobId, Contents, CrashGuard, Head};
-use config::{ConfigDiff, ConfigOrigin, GatewayConfig};
+use config::{ConfigDiff, ConfigOrigin, GatewayConfig, HeldState, NewerProtection, Revision};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
@@ -21,6 +26,9 @@ use tokio::sync::{Notify, watch};
 
 /// How soon a configuration that could not be served is tried again: a missing secret may have come.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Where one attempt takes long, the next waits so many times as long.
+const RETRY_FACTOR: u32 = 20;
 
 /// How long a change waits for the disk to note it.
 const DISK_WAIT: Duration = Duration::from_secs(1);
@@ -37,11 +45,19 @@ pub(crate) struct Serving {
 
 #[derive(Default)]
 pub(super) struct ServingState {
-    /// `None` if the node serves its own files, or nothing yet.
+    /// `None` if the node serves its own files, or nothing yet. Some of its documents may be held back.
     pub(super) served: Option<Arc<Version>>,
     /// The latest state that the node has looked at, without drafts.
     pub(super) seen: Option<Arc<Version>>,
     pub(super) hold: Option<Hold>,
+    /// When documents that are held back are tried again.
+    retry_held_at: Option<Instant>,
+    /// Those that have been logged.
+    reported: Vec<HeldNote>,
+    /// What is served and the list that should be, if they differ and have been compared.
+    compared: Option<(Revision, BlobId)>,
+    /// The result of that comparison at the start, until the first snapshot has it.
+    pub(super) first_protection: Option<Arc<NewerProtection>>,
     /// The list that the crash guard knows as served.
     guarded: Option<BlobId>,
     /// Drafts with the end of their lease.
@@ -62,13 +78,20 @@ enum HoldCause {
     /// This list cannot be served.
     Unusable(BlobId),
     /// The node has crashed with these documents, each with this content or without any.
-    Crashes(Vec<(Arc<str>, Option<BlobId>)>),
+    Crashes {
+        suspects: Vec<(Arc<str>, Option<BlobId>)>,
+        /// Whether it still reads them, without their files, to learn what they protect.
+        reads_current: bool,
+    },
 }
 
 /// A reload of the node's own file, during which no change of documents is served.
 pub(crate) struct OwnReload<'d> {
     pub(crate) gateway: Arc<GatewayConfig>,
+    /// What was read from the own file alone.
+    own: Arc<GatewayConfig>,
     version: Option<Arc<Version>>,
+    unprepared: Unprepared,
     _turn: tokio::sync::MutexGuard<'d, ()>,
 }
 
@@ -81,12 +104,16 @@ impl Hold {
         now >= self.retry_at
             || match &self.cause {
                 HoldCause::Unusable(list) => *list != wanted.id,
-                HoldCause::Crashes(suspects) => suspects.iter().any(|(name, content)| wanted.contents.get(name) != content.as_ref()),
+                HoldCause::Crashes { suspects, .. } => suspects.iter().any(|(name, content)| wanted.contents.get(name) != content.as_ref()),
             }
     }
 
     pub(super) fn is_after_crashes(&self) -> bool {
-        matches!(self.cause, HoldCause::Crashes(_))
+        matches!(self.cause, HoldCause::Crashes { .. })
+    }
+
+    fn reads_current(&self) -> bool {
+        !matches!(self.cause, HoldCause::Crashes { reads_current: false, .. })
     }
 }
 
@@ -98,7 +125,7 @@ impl Serving {
     /// When [`Documents::refresh`] has something to do by itself.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let state = self.state();
-        state.trials.values().map(|(_, until)| *until).chain(state.hold.as_ref().map(|hold| hold.retry_at)).min()
+        state.trials.values().map(|(_, until)| *until).chain(state.hold.as_ref().map(|hold| hold.retry_at).or(state.retry_held_at)).min()
     }
 }
 
@@ -108,13 +135,23 @@ impl Documents {
         let _turn = self.serving.turn.lock().await;
         let (current, wanted) = self.wanted().await;
         if self.is_source() {
-            self.switch_to(&current, wanted).await;
+            self.switch_to(&current, wanted.clone()).await;
         }
+        self.follow_confinements().await;
+        self.follow_held(&wanted).await;
         let seen = self.serving.state().seen.replace(current.clone());
         if seen.as_ref().is_none_or(|seen| seen.id != current.id) {
             self.log_conflicts(seen.as_deref(), &current);
         }
         self.serving.attempts.send_replace(());
+    }
+
+    /// Only routes that purge need to know who has written their documents.
+    async fn follow_confinements(self: &Arc<Self>) {
+        let (snapshot, served) = (self.node.snapshot.load_full(), self.serving.state().served.clone());
+        if let Some(served) = served.filter(|_| snapshot.uses_cache) {
+            snapshot.purge_scopes.set_confinements(Arc::new(self.offload(move |it| it.composer.confinements(&served)).await));
+        }
     }
 
     /// The current state, and the same with the drafts whose trial goes on.
@@ -134,9 +171,9 @@ impl Documents {
 
     async fn switch_to(self: &Arc<Self>, current: &Version, mut wanted: Arc<Version>) {
         let now = self.world.now();
-        let (served, hold) = {
-            let state = self.serving.state();
-            (state.served.clone(), state.hold.clone())
+        let (served, hold, is_retry_due) = {
+            let mut state = self.serving.state();
+            (state.served.clone(), state.hold.clone(), state.retry_held_at.take_if(|at| *at <= now).is_some())
         };
         if wanted.merged.heads.latest().is_none() {
             // The first change of a cluster has failed its trial. Otherwise the node has lost its changes, and keeps what it serves.
@@ -156,21 +193,51 @@ impl Documents {
             let id = wanted.id;
             self.serving.state().guarded = None;
             self.note(|guard| if is_trial { guard.suspend() } else { guard.before_loading(id) }).await;
-            match self.load(&wanted, is_trial).await {
-                Ok(changed) => diff = Some(changed),
+            match self.load(&wanted, is_trial, false).await {
+                Ok(changed) => diff = changed,
                 Err(why) => return self.hold(&wanted, why).await,
             }
+        } else if is_retry_due {
+            // What is served stays if this fails.
+            diff = self.load(&wanted, is_trial, true).await.ok().flatten();
         }
         self.settle(wanted.clone(), is_trial);
+        self.plan_retry(self.world.now().saturating_duration_since(now));
         if let Some(diff) = diff {
             self.log_served(served.as_deref(), &wanted, &diff, is_trial);
         }
     }
 
-    async fn load(self: &Arc<Self>, version: &Arc<Version>, is_trial: bool) -> Result<ConfigDiff, String> {
-        let (version, now) = (version.clone(), self.world.now());
-        let assembled = self.offload(move |it| it.composer.assemble_once(&it.gateway(), &version.contents, now)).await;
-        self.host()?.serve(assembled.map_err(|unusable| unusable.summary())?.gateway, is_trial).await
+    fn plan_retry(&self, took: Duration) {
+        let (mut state, next) = (self.serving.state(), self.world.now() + RETRY_INTERVAL.max(took * RETRY_FACTOR));
+        state.retry_held_at = (!self.gateway().held.is_empty()).then(|| state.retry_held_at.unwrap_or(next));
+    }
+
+    /// Returns `None` for a retry that would hold the same documents back.
+    async fn load(self: &Arc<Self>, version: &Arc<Version>, is_trial: bool, is_retry: bool) -> Result<Option<ConfigDiff>, String> {
+        let (host, mut unprepared) = (self.host()?, Unprepared::default());
+        loop {
+            let gateway = self.assemble_served(&version.contents, &unprepared, None).await.map_err(|unusable| unusable.summary())?;
+            if is_retry && gateway.held.documents == self.gateway().held.documents {
+                return Ok(None);
+            }
+            match host.serve(gateway, is_trial).await {
+                Err(error) if unprepared.note(&error, None) => {}
+                served => return served.map(Some).map_err(|error| error.to_string()),
+            }
+        }
+    }
+
+    /// What this node would serve of these documents.
+    pub(super) async fn assemble_served(
+        self: &Arc<Self>,
+        contents: &Contents,
+        unprepared: &Unprepared,
+        changed: Option<Arc<str>>,
+    ) -> Result<Arc<GatewayConfig>, Unusable> {
+        let (contents, unprepared, now) = (contents.clone(), unprepared.clone(), self.world.now());
+        let assemble = move |it: &Self| it.composer.assemble_once(&contents, unprepared.fallbacks(&it.gateway(), changed.as_deref()), now);
+        Ok(self.offload(assemble).await?.gateway)
     }
 
     /// Notes that a version is served.
@@ -222,11 +289,40 @@ impl Documents {
     /// What the node serves, if that is made of exactly these contents.
     pub(super) fn served_gateway(&self, contents: &Contents) -> Option<Arc<GatewayConfig>> {
         let _turn = self.serving.turn.try_lock().ok()?;
-        self.serving.state().served.as_ref().filter(|served| served.contents == *contents).map(|_| self.gateway())
+        self.serving
+            .state()
+            .served
+            .as_ref()
+            .filter(|served| served.contents == *contents)
+            .map(|_| self.gateway())
+            .filter(|it| it.held.is_empty())
     }
 
     pub(super) fn publish_readiness(&self) {
-        self.node.status.set_awaits_configuration(self.is_source() && self.serving.state().served.is_none());
+        let snapshot = self.node.snapshot.load();
+        let serves_nothing = self.serving.state().served.is_none() || snapshot.closed.are_all(&snapshot.gateway);
+        self.node.status.set_awaits_configuration(self.is_source() && serves_nothing);
+    }
+
+    /// Returns once the node has looked at all changes that its records name.
+    pub(crate) async fn until_current(&self) {
+        let has_seen = |seen: &Version| {
+            self.node
+                .records
+                .with_document_records(|records| records.values().all(|it| seen.merged.list.knows(&it.document, &it.node, it.stamp)))
+        };
+        self.until(|| self.serving.state().seen.clone().is_some_and(|seen| has_seen(&seen))).await;
+    }
+
+    /// Returns once the node has something to serve.
+    pub(crate) async fn until_configured(&self) {
+        self.until(|| !self.node.status.awaits_configuration()).await;
+    }
+
+    async fn until(&self, holds: impl Fn() -> bool) {
+        let mut attempts = self.serving.attempts.subscribe();
+        // The sender lives as long as `self`.
+        while !holds() && attempts.changed().await.is_ok() {}
     }
 
     fn log_served(&self, before: Option<&Version>, now: &Version, diff: &ConfigDiff, is_trial: bool) {
@@ -251,24 +347,43 @@ impl Documents {
         if own.config.source != served.config.source && self.has_operator_rules {
             return Err(Unusable::Other("with [[admin.operators]], a change of `source` in [config] needs a restart".into()));
         }
-        if own.config.source == ConfigOrigin::File {
-            return Ok(OwnReload { gateway: own, version: None, _turn: turn });
+        let mut reload = OwnReload { gateway: own.clone(), own, version: None, unprepared: Unprepared::default(), _turn: turn };
+        if reload.own.config.source == ConfigOrigin::File {
+            return Ok(reload);
         }
         let version = if self.is_source() { self.serving.state().served.clone() } else { Some(self.wanted().await.0) };
-        let Some(mut version) = version.filter(|version| !version.merged.list.0.is_empty()) else {
-            return Ok(OwnReload { gateway: own, version: None, _turn: turn });
-        };
-        let assemble = |contents: Contents| {
-            let own = own.clone();
-            self.offload(move |it| it.composer.assemble(&own, &contents))
-        };
-        let mut assembled = assemble(version.contents.clone()).await;
+        reload.version = version.filter(|version| !version.merged.list.0.is_empty());
+        let mut assembled = self.add_documents(&mut reload).await;
         if assembled.is_err() && self.serving.state().hold.as_ref().is_some_and(|hold| !hold.is_after_crashes()) {
             // The new file may be made for the change that this node holds back.
-            version = self.wanted().await.0;
-            assembled = assemble(version.contents.clone()).await;
+            reload.version = Some(self.wanted().await.0);
+            assembled = self.add_documents(&mut reload).await;
         }
-        Ok(OwnReload { gateway: assembled?.gateway, version: Some(version), _turn: turn })
+        assembled.map(|()| reload)
+    }
+
+    /// Returns whether the reload has another configuration to try, without the part of a document that has failed.
+    pub(crate) async fn retry_reload(self: &Arc<Self>, reload: &mut OwnReload<'_>, error: &StartError) -> bool {
+        reload.unprepared.note(error, None) && self.add_documents(reload).await.is_ok()
+    }
+
+    /// A document whose secret has gone is kept. One that the new file would close is an error of that file.
+    async fn add_documents(self: &Arc<Self>, reload: &mut OwnReload<'_>) -> Result<(), Unusable> {
+        let Some(version) = reload.version.clone() else { return Ok(()) };
+        let (own, unprepared) = (reload.own.clone(), reload.unprepared.clone());
+        let assemble = move |it: &Self| {
+            let served = it.gateway();
+            let gateway = it.composer.assemble(&own, &version.contents, Some(unprepared.fallbacks(&served, None)))?.gateway;
+            let is_newly_closed = |name: &str| gateway.held.is(name, HeldState::Closed) && !served.held.is(name, HeldState::Closed);
+            match gateway.held.documents.iter().find(|(name, _)| is_newly_closed(name)) {
+                Some((_, held)) => {
+                    Err(it.composer.assemble(&own, &version.contents, None).err().unwrap_or(Unusable::Other(held.why.clone())))
+                }
+                None => Ok(gateway),
+            }
+        };
+        reload.gateway = self.offload(assemble).await?;
+        Ok(())
     }
 
     /// To be called once the node serves [`OwnReload::gateway`].
@@ -285,6 +400,7 @@ impl Documents {
             _ => {}
         }
         drop(state);
+        self.plan_retry(Duration::ZERO);
         self.publish_readiness();
         self.serving.work_available.notify_one();
     }

@@ -45,7 +45,9 @@ type Watched = (Arc<str>, Observation);
 struct Look {
     /// Requests that the draft has answered.
     requests: u64,
-    /// Those of them that changed routes have got. `None` if these are not known.
+    /// Those of them that the cache has answered alone. They say nothing about endpoints.
+    hits: u64,
+    /// The others that changed routes have got. `None` if these are not known.
     changed_requests: Option<u64>,
     /// The member for comparison at which the changed routes have got most, if that is enough to judge. This node comes last.
     busiest: Option<Arc<str>>,
@@ -124,7 +126,7 @@ impl Trial {
             let names: Vec<&Arc<str>> = watched.iter().map(|(name, _)| name).collect();
             let report = json!({
                 "stage": stage.to_string(), "members": names, "requests": look.requests, "changed_requests": look.changed_requests,
-                "judged": look.requests >= REQUESTS_MIN,
+                "hits": look.hits, "judged": look.requests.saturating_sub(look.hits) >= REQUESTS_MIN,
             });
             return Ok((report, look));
         }
@@ -150,6 +152,7 @@ impl Trial {
         let names = |members: &[Watched]| members.iter().map(|(name, _)| name.clone()).collect();
         let (tried, others) = tokio::join!(self.observe(names(watched), Some(self.revision)), self.observe(names(controls), None));
         let (mut evidence, mut changed, mut changed_requests, mut waiting) = (Evidence::default(), BTreeSet::new(), 0, Vec::new());
+        let mut hits = 0;
         for ((name, before), (_, now)) in watched.iter().zip(tried) {
             let now = now.map_err(|error| taken_back(name, &error))?;
             if now.panics > before.panics {
@@ -158,6 +161,7 @@ impl Trial {
             let earlier = |seen: &Observation, route: &str| seen.earlier_failures.get(route).copied().unwrap_or(0);
             evidence.add_tried(&before.answers, &now.answers, |route| earlier(&now, route).saturating_sub(earlier(before, route)));
             changed_requests += requests_to(&now.changed_routes, before, &now);
+            hits += now.hits.keys().map(|id| hits_of(id, before, &now)).sum::<u64>();
             changed.extend(now.changed_routes);
             waiting.push(now.waiting);
         }
@@ -173,7 +177,7 @@ impl Trial {
             Some(why) => Err(ChangeError::TakenBack((names(watched).into_iter().collect::<Vec<Arc<str>>>().join(", ").into(), why))),
             None => {
                 let changed_requests = (!changed.is_empty()).then_some(changed_requests);
-                Ok(Look { requests: evidence.requests(), changed_requests, busiest, waiting })
+                Ok(Look { requests: evidence.requests(), hits, changed_requests, busiest, waiting })
             }
         }
     }
@@ -219,7 +223,13 @@ impl Trial {
 
 fn requests_to(routes: &BTreeSet<String>, before: &Observation, now: &Observation) -> u64 {
     let answers = now.answers.iter().filter(|(id, _)| routes.contains(*id) || routes.contains(without_version(id)));
-    answers.map(|(id, answers)| answers.total.saturating_sub(before.answers.get(id).map_or(0, |before| before.total))).sum()
+    let earlier = |id: &str| before.answers.get(id).map_or(0, |before| before.total);
+    answers.map(|(id, answers)| answers.total.saturating_sub(earlier(id) + hits_of(id, before, now))).sum()
+}
+
+fn hits_of(route: &str, before: &Observation, now: &Observation) -> u64 {
+    let [before, now] = [before, now].map(|seen| seen.hits.get(route).copied().unwrap_or(0));
+    now.saturating_sub(before)
 }
 
 fn taken_back(member: &Arc<str>, error: &CallError) -> ChangeError {

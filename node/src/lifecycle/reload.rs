@@ -9,7 +9,10 @@
 use crate::{
     documents::Unusable,
     lifecycle::{problem_counts::ProblemCounts, reload_audit, running_node::RunningNode},
-    live::reload_request::{ReloadRequest, ReloadResult},
+    live::{
+        reload_request::{ReloadRequest, ReloadResult},
+        start_error::StartError,
+    },
     telemetry::events::{Event, EventKind},
 };
 use cluster::{FileStamp, World, offload, planted};
@@ -106,7 +109,7 @@ impl ConfigFiles {
             running.count_rejected_revision();
             return (ReloadOutcome::Rejected { problems: loaded.problems, error: None }, watched(running, files));
         };
-        let reload = match running.node.documents.begin_reload(gateway).await {
+        let mut reload = match running.node.documents.begin_reload(gateway).await {
             Ok(reload) => reload,
             Err(unusable) => {
                 running.count_rejected_revision();
@@ -122,13 +125,24 @@ impl ConfigFiles {
             running.count_rejected_revision();
             return (ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error) }, watched(running, files));
         }
-        let revision = gateway.revision.clone();
-        let outcome = match running.switch.apply(gateway).await {
+        let mut applied = running.switch.apply(gateway).await;
+        while let Err(error) = &applied
+            && running.node.documents.retry_reload(&mut reload, error).await
+        {
+            applied = running.switch.apply(reload.gateway.clone()).await;
+        }
+        let outcome = match applied {
             Ok(diff) => {
+                let revision = reload.gateway.revision.clone();
                 running.node.documents.finish_reload(reload);
                 ReloadOutcome::Applied { revision, diff: Box::new(diff) }
             }
-            Err(error) => ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error.to_string()) },
+            Err(error) => {
+                if matches!(error, StartError::InDocument { .. }) {
+                    running.count_rejected_revision();
+                }
+                ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error.to_string()) }
+            }
         };
         (outcome, watched(running, files))
     }

@@ -5,6 +5,7 @@
 
 use super::{
     assembly::{OpenedParts, assemble},
+    catch_up,
     switch::ConfigurationSwitch,
     tasks::{NodeTasks, start_actors},
 };
@@ -152,6 +153,7 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     }
     saved_configuration::save(&*world, node.node_store.as_ref(), &gateway).await;
     let root_watchdog = start_actors(&backend);
+    tasks.add(catch_up::begin(&node));
     node.status.set_started();
     let text = format!("{} has started: shoal {}, revision {}", gateway.node.name, env!("CARGO_PKG_VERSION"), gateway.revision);
     node.telemetry.events.add(Event::new(EventKind::Node, "started", &*gateway.node.name, text, world.wall_time()));

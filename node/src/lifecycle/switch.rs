@@ -37,6 +37,8 @@ impl ConfigurationSwitch {
         match &applied {
             Ok(diff) if diff.kept.is_some() => stats.config_partly.add(1),
             Ok(_) => stats.config_applied.add(1),
+            // The other documents are served in the next attempt.
+            Err(StartError::InDocument { .. }) => {}
             Err(_) => stats.config_rejected.add(1),
         }
         applied
@@ -77,12 +79,12 @@ impl ConfigurationSwitch {
 }
 
 impl ConfigurationHost for ConfigurationSwitch {
-    fn serve(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> BoxFuture<'_, Result<ConfigDiff, String>> {
-        Box::pin(async move { self.switch_to(gateway, is_trial).await.map_err(|error| error.to_string()) })
+    fn serve(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> BoxFuture<'_, Result<ConfigDiff, StartError>> {
+        Box::pin(self.switch_to(gateway, is_trial))
     }
 
-    fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.prepared(gateway, drop).await.map_err(|error| error.to_string()) })
+    fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(self.prepared(gateway, drop))
     }
 
     fn impact(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<ImpactReport, String>> {

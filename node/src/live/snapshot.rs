@@ -5,6 +5,7 @@
 //!
 //! Parts that the configuration has taken over from the previous one are taken over from the previous snapshot, unless their files have changed.
 
+mod closed_routes;
 mod credential_places;
 mod files_read;
 mod live_bodies;
@@ -15,6 +16,7 @@ mod live_provider;
 mod live_queue;
 mod live_route;
 mod live_service;
+mod purge_scopes;
 
 pub(crate) use live_bodies::{BodyResult, LiveBodies};
 pub(crate) use live_cache::LiveCache;
@@ -24,6 +26,7 @@ pub(crate) use live_provider::LiveProvider;
 pub(crate) use live_queue::LiveQueue;
 pub(crate) use live_route::*;
 pub(crate) use live_service::*;
+pub(crate) use purge_scopes::Confinements;
 
 use crate::{
     live::start_error::{StartError, StartProblem, prepare_part},
@@ -32,13 +35,16 @@ use crate::{
     telemetry::{access_log, metrics::Metrics, otlp::OtlpSettings},
 };
 use actors::{credentials::api_keys::ApiKeyRegistry, limiter::Limiter};
+use closed_routes::ClosedRoutes;
 use cluster::World;
 use config::{GatewayConfig, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable, ServiceName};
 use fnv::FnvHasher;
+use purge_scopes::PurgeScopes;
 use std::{
     collections::{HashMap, HashSet},
     hash::Hasher,
     net::IpAddr,
+    path::Path,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{Instant, SystemTime},
 };
@@ -53,6 +59,8 @@ pub(crate) struct Snapshot {
     pub(crate) queues: Vec<Arc<LiveQueue>>,
     pub(crate) envoy: EnvoyLimits,
     pub(crate) files: Arc<LiveFiles>,
+    pub(crate) closed: ClosedRoutes,
+    pub(crate) purge_scopes: PurgeScopes,
     pub(crate) reporting: Arc<ReportSettings>,
     /// Whether a route matches by a header that shoal adds, which then has to be there before the route is known.
     pub(crate) routes_by_added_header: bool,
@@ -117,6 +125,7 @@ impl Snapshot {
         let mut services = ServicesByName::with_capacity(gateway.services.len());
         let mut problems = Vec::new();
         for service in gateway.services.iter().chain(gateway.queues.iter().filter_map(|queue| queue.unserved.as_ref())) {
+            let read = &|path: &Path| gateway.kept_file(&service.place, path).unwrap_or_else(|| read(path));
             let prepare = || match previous.and_then(|it| it.service(&service.name)).filter(|live| live.is_current(service, read)) {
                 Some(live) => Ok(live.clone()),
                 None => LiveService::prepare(service, &gateway, shared, read, wall).map(Arc::new),
@@ -125,19 +134,20 @@ impl Snapshot {
                 Ok(live) => drop(services.insert(service.name.clone(), live)),
                 Err(error) => {
                     let place = if let StartError::Definitions { place: Some(place), .. } = &error { place } else { &service.place };
-                    problems.push(StartProblem { place: Some(place.clone()), error });
+                    problems.push(StartProblem { place: Some(place.clone()), error: error.at(&service.place) });
                 }
             }
         }
         let mut providers = Vec::with_capacity(gateway.providers.len());
         for (index, provider) in (0..).zip(&gateway.providers) {
+            let read = &|path: &Path| gateway.kept_file(&provider.place, path).unwrap_or_else(|| read(path));
             let prepare = || match previous.and_then(|it| it.providers.get(index as usize)).filter(|live| live.is_current(provider, read)) {
                 Some(live) => Ok(live.clone()),
                 None => LiveProvider::prepare(index, provider, &gateway, shared, read, wall).map(Arc::new),
             };
             match prepare_part(format_args!("[auth.{}]", provider.name), prepare) {
                 Ok(live) => providers.push(live),
-                Err(error) => problems.push(StartProblem { place: Some(provider.place.clone()), error }),
+                Err(error) => problems.push(StartProblem { place: Some(provider.place.clone()), error: error.at(&provider.place) }),
             }
         }
         let otlp = OtlpSettings::prepare(&gateway, shared.roots, read, wall).unwrap_or_else(|error| {
@@ -170,12 +180,15 @@ impl Snapshot {
         let log = access_log::AccessLogPolicy::new(&gateway.telemetry.access_log, &gateway.node, &gateway.revision, collector);
         let routes_by_added_header =
             gateway.routes.iter().flat_map(|route| &route.matcher.headers).any(|(name, _)| added_names().contains(name));
-        let uses_cache = gateway.routes.iter().any(|route| route.cache.is_some() || !route.purge.is_empty());
+        let uses_cache =
+            routes.iter().flat_map(LiveRoute::with_inner).any(|live| live.route.cache.is_some() || !live.route.purge.is_empty());
         let uses_bodies = routes.iter().flat_map(LiveRoute::with_inner).any(|live| live.bodies.is_some());
         let files = Arc::new(LiveFiles::prepare(&gateway, shared.previous.map(|it| &*it.files), || shared.world.disk()));
         Ok(Self {
             envoy: EnvoyLimits::prepare(&gateway, shared.limiter),
             files,
+            purge_scopes: PurgeScopes::prepare(&gateway, shared.previous.map(|it| &it.purge_scopes)),
+            closed: ClosedRoutes::prepare(&gateway, shared.previous.map(|it| &it.closed)),
             reporting: Arc::new(ReportSettings { log, otlp, requests: gateway.telemetry.requests }),
             routes_by_added_header,
             uses_cache,
@@ -208,15 +221,23 @@ impl Snapshot {
         limiter.open_quota_windows(world.wall_time(), world.now());
     }
 
-    /// Keeps the responses of the services that differ from those of `served` apart in the cache. To be called before the snapshot serves.
+    /// Keeps the responses of the services and routes that differ from those of `served` apart in the cache. To be called before the
+    /// snapshot serves.
     pub(crate) fn begin_trial(&self, served: &Self, random: u64) {
         let is_changed = |live: &&Arc<LiveService>| served.service(&live.service.name).is_none_or(|before| !Arc::ptr_eq(before, live));
         self.services.iter().filter(is_changed).for_each(|live| live.trial.store(random | 1, Relaxed));
+        for live in self.routes.iter().filter(|live| live.route.has_cache()) {
+            let mut before = served.gateway.routes.with_id(live.route.id.as_str()).iter();
+            if !before.any(|before| before.is_copy_of(&live.route) || before.eq_ignoring_place(&live.route)) {
+                live.with_inner().flat_map(|live| &live.cache).for_each(|cache| cache.trial.store(random | 1, Relaxed));
+            }
+        }
     }
 
     /// To be called when all that the snapshot serves is stored in the cluster.
     pub(crate) fn end_trials(&self) {
         self.services.iter().for_each(|live| live.trial.store(0, Relaxed));
+        self.all_routes().flat_map(|live| &live.cache).for_each(|cache| cache.trial.store(0, Relaxed));
     }
 
     /// Whether an address is that of a trusted proxy.

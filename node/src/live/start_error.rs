@@ -3,7 +3,7 @@
 use crate::protocol::tls::TlsError;
 use cluster::store::StoreError;
 use config::{SourceLocation, catch_panic};
-use std::{error::Error, fmt, io, net::SocketAddr};
+use std::{error::Error, fmt, io, net::SocketAddr, sync::Arc};
 
 /// Why a node does not start, or why a reload is refused: one sentence, with what to do about it where that is known.
 #[derive(Debug)]
@@ -34,6 +34,11 @@ pub enum StartError {
         address: SocketAddr,
         error: io::Error,
     },
+    /// The part that has failed belongs to a document, without which the others can be served.
+    InDocument {
+        document: Arc<str>,
+        error: Box<Self>,
+    },
     /// The node cannot take its place in the cluster.
     Cluster(Box<dyn Error + Send + Sync>),
     /// Another node uses the same `state_dir`.
@@ -53,6 +58,16 @@ pub struct StartProblem {
     pub error: StartError,
 }
 
+impl StartError {
+    /// Notes the document of the part that stands at this place.
+    pub(crate) fn at(self, place: &SourceLocation) -> Self {
+        match place.document() {
+            Some(document) => Self::InDocument { document: document.into(), error: Box::new(self) },
+            None => self,
+        }
+    }
+}
+
 /// Prepares one part of a configuration. A panic becomes the error of that part.
 pub(crate) fn prepare_part<T>(part: impl fmt::Display, prepare: impl FnOnce() -> Result<T, StartError>) -> Result<T, StartError> {
     catch_panic(prepare).unwrap_or_else(|why| Err(StartError::Panic { part: part.to_string(), why }))
@@ -61,6 +76,7 @@ pub(crate) fn prepare_part<T>(part: impl fmt::Display, prepare: impl FnOnce() ->
 impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::InDocument { error, .. } => write!(f, "{error}"),
             Self::Cluster(error) => write!(f, "{error}"),
             Self::Memory(error) => write!(f, "[node] state_dir: {error}"),
             Self::Tls { part, error } => write!(f, "{part}: {error}"),

@@ -11,6 +11,8 @@ pub(crate) struct NodeStatus {
     is_started: AtomicBool,
     /// Whether the node is to serve the documents of the cluster, and has none that it can serve.
     awaits_configuration: AtomicBool,
+    /// Whether it may still lack changes of documents that were made before its start.
+    is_behind: AtomicBool,
     pub(crate) drain: DrainState,
     records: Arc<ReplicatedRecords>,
     limiter: Arc<Limiter>,
@@ -21,6 +23,7 @@ impl NodeStatus {
         Self {
             is_started: AtomicBool::new(false),
             awaits_configuration: AtomicBool::new(false),
+            is_behind: AtomicBool::new(false),
             drain: DrainState::default(),
             records,
             limiter,
@@ -39,6 +42,10 @@ impl NodeStatus {
         self.awaits_configuration.store(awaits, SeqCst);
     }
 
+    pub(crate) fn set_behind(&self, is_behind: bool) {
+        self.is_behind.store(is_behind, SeqCst);
+    }
+
     pub(crate) fn is_started(&self) -> bool {
         self.is_started.load(SeqCst)
     }
@@ -50,11 +57,13 @@ impl NodeStatus {
 
     /// Why the node is not ready, one phrase each.
     pub(crate) fn obstacles(&self) -> impl Iterator<Item = &'static str> {
+        let awaits_configuration = self.awaits_configuration();
+        let is_behind = self.is_behind.load(SeqCst) && !awaits_configuration;
         let all = [
             (!self.is_started(), "starting"),
             (self.drain.is_announced(), "draining"),
-            (self.records.catching_up().is_some(), "catching up with other nodes"),
-            (self.awaits_configuration.load(SeqCst), "no configuration from the cluster yet"),
+            (self.records.catching_up().is_some() || is_behind, "catching up with other nodes"),
+            (awaits_configuration, "no configuration from the cluster yet"),
             (self.limiter.is_awaiting_peer_quotas(), "waiting for the usage of quotas from other nodes"),
         ];
         all.into_iter().filter_map(|(holds, phrase)| holds.then_some(phrase))

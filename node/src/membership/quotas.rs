@@ -86,6 +86,12 @@ impl QuotaTask {
         }
     }
 
+    /// For the quotas of documents that have come after the start.
+    pub(crate) async fn ask_peers_again(&self) {
+        self.limiter.await_peer_quotas();
+        self.ask_peers().await;
+    }
+
     async fn ask_peers(&self) {
         if let Some(cluster_node) = self.cluster_node.as_ref().filter(|_| self.limiter.is_awaiting_peer_quotas()) {
             // Counts that are missing then are fetched when their key is used.

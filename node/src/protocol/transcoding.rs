@@ -173,6 +173,32 @@ impl Transcoder {
         let captured = captured.collect::<Option<_>>().ok_or_else(|| CallRefusal::Content("the path is not UTF-8 text".to_string()))?;
         Ok(self.call(binding, captured))
     }
+
+    /// The target with the values in its path that `wanted` has for their fields, or `None` if it has none. `wanted` gets the names that
+    /// lead to a field in the body, and returns `Some(None)` for one that has to be replaced and has no value.
+    pub(crate) fn with_fields(
+        &self,
+        method: &Method,
+        target: &PathAndQuery,
+        wanted: impl Fn(&[&str]) -> Option<Option<String>>,
+    ) -> Result<Option<PathAndQuery>, CallRefusal> {
+        let Ok((binding, _)) = self.table.find(method, target.path()) else { return Ok(None) };
+        let mut path = target.path().to_string();
+        for (capture, _) in &binding.captures {
+            let names: Vec<&str> = capture.field.split('.').collect();
+            let is_in_body = matches!(&binding.body, BoundBody::Field(field) if field.name() == names[0]);
+            let Some(value) = wanted(&names[usize::from(is_in_body)..]) else { continue };
+            let has_value = |path: &String| {
+                let found = self.table.find(method, path);
+                found.is_ok_and(|(found, segments)| Arc::ptr_eq(found, binding) && capture.value(&segments) == value)
+            };
+            let replace = |value: &String| capture.replaced(&path, &self.table.find(method, &path).ok()?.1, value);
+            let unfit = || CallRefusal::Content(format!("the route sets `{}`, and has no value for it that fits this path", capture.field));
+            path = value.as_ref().and_then(replace).filter(has_value).ok_or_else(unfit)?;
+        }
+        let query = target.query().map(|query| format!("?{query}")).unwrap_or_default();
+        (path != target.path()).then(|| PathAndQuery::try_from(path + &query).map_err(|_| CallRefusal::Path)).transpose()
+    }
 }
 
 /// `message_max` in bytes.

@@ -39,6 +39,9 @@ pub(crate) struct QueueFiles {
     _lock: Box<dyn DiskFile>,
     pause_file: PathBuf,
     pub(super) is_paused: bool,
+    owner_file: PathBuf,
+    /// The document whose messages these are. `None` until a document has had the queue.
+    pub(super) owner: Option<Arc<str>>,
     pub(super) waiting: MessageLog,
     pub(super) dead: MessageLog,
     states: MessageLog,
@@ -94,8 +97,12 @@ impl QueueFiles {
         let (mut states, _) = MessageLog::open(world.clone(), path("states"), &present, |it| restored.extend(StateRecord::try_from(it)))?;
         states.is_synced = false;
         let (is_paused, trouble, moves) = (present.contains(&pause_file), [damage, more].concat(), Moves::default());
+        let owner_file = path("owner");
+        let owner = present.contains(&owner_file).then(|| disk.read(&owner_file)).transpose()?;
         Ok(Self {
             world,
+            owner_file,
+            owner: owner.map(|name| String::from_utf8_lossy(&name).trim().into()),
             _lock: lock,
             pause_file,
             is_paused,
@@ -253,6 +260,21 @@ impl QueueFiles {
         }
         self.is_paused = is_paused;
         Ok(())
+    }
+
+    /// Gives the queue to a document, unless another one has messages in it. Returns whether the document has it.
+    pub(crate) fn claim(&mut self, document: &str) -> io::Result<bool> {
+        let is_own = self.owner.as_deref() == Some(document);
+        if !is_own && (self.owner.is_none() || self.waiting.waiting + self.dead.waiting == 0) {
+            self.world.disk().replace(&self.owner_file, document.as_bytes())?;
+            self.owner = Some(document.into());
+            return Ok(true);
+        }
+        if let Some(owner) = self.owner.as_ref().filter(|_| !is_own) {
+            self.trouble
+                .push(format!("it has messages of the document `{owner}`, so `{document}` can neither store nor deliver under this name"));
+        }
+        Ok(is_own)
     }
 
     fn delete_finished(&mut self, kept: usize) {

@@ -14,6 +14,7 @@ use crate::telemetry::{
     metrics::{Metrics, QUEUE_MESSAGES},
 };
 use cluster::{World, offload};
+use config::QueueConfig;
 use std::{
     io,
     path::PathBuf,
@@ -66,6 +67,8 @@ pub(crate) struct QueueStatus {
     pub(crate) dead: u64,
     pub(crate) used: u64,
     pub(crate) is_paused: bool,
+    /// The document whose messages the files have.
+    pub(crate) owner: Option<Arc<str>>,
     /// The position after the last message.
     pub(crate) end: Position,
     pub(crate) delivery: DeliveryStatus,
@@ -103,6 +106,11 @@ pub(crate) struct BrokerStatus {
 impl QueueStatus {
     pub(crate) fn delivers(&self) -> bool {
         !self.is_paused && !self.is_stopped
+    }
+
+    /// The document of `config`, if it has yet to claim the files.
+    pub(crate) fn claimant<'c>(&self, config: &'c QueueConfig) -> Option<&'c str> {
+        config.place.document().filter(|document| self.owner.as_deref() != Some(document))
     }
 }
 
@@ -149,6 +157,12 @@ impl Queue {
 
     fn pending(&self) -> MutexGuard<'_, Pending> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the files those of the document of `config`. Returns `false` if they have messages of another one.
+    pub(crate) async fn claim(self: &Arc<Self>, config: &QueueConfig) -> io::Result<bool> {
+        let Some(document) = self.status().claimant(config).map(String::from) else { return Ok(true) };
+        self.with_files(move |files| files.claim(&document)).await
     }
 
     /// Returns once the message is on stable storage. `size` is that of the queue.
@@ -218,6 +232,7 @@ impl Queue {
         files.trouble.drain(..).for_each(|text| self.report(text));
         let mut status = self.status();
         (status.is_open, status.is_paused, status.end) = (true, files.is_paused, files.waiting.end());
+        status.owner.clone_from(&files.owner);
         (status.waiting, status.dead, status.used) = (files.waiting.waiting, files.dead.waiting, files.used());
     }
 

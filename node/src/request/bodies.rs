@@ -23,8 +23,12 @@ use crate::{
         memory::MemoryBudget,
         work::{BodyReading, BodyWork, WorkedBody},
     },
-    live::snapshot::{BodyResult, LiveBodies, LiveRoute},
+    live::{
+        grpc_methods::GrpcMethods,
+        snapshot::{BodyResult, LiveBodies, LiveRoute},
+    },
     outbound::request_body::{ReplayBuffer, UploadBody},
+    protocol::transcoding::Transcoder,
 };
 use bytes::Bytes;
 use cluster::offload;
@@ -92,6 +96,9 @@ async fn check_and_change(
     let (mut shadow, rules) = (incoming.check_head()?, incoming.rules());
     let reading = if matches!(forward.request.body, AttemptBody::Empty) { BodyReading::Whole } else { rules.reading() };
     let target = incoming.without_hidden_parameters();
+    let transcoder = forward.to.service.methods.as_ref().and_then(GrpcMethods::transcoder);
+    let with_set_fields = |transcoder: Arc<Transcoder>| incoming.with_set_fields(&transcoder, target.as_ref());
+    let target = transcoder.map(with_set_fields).transpose()?.flatten().or(target);
     let (size_max, too_large) = match reading {
         BodyReading::Stream(fault) => return Ok(shadow.or(fault.map(|fault| fault.operator_text()))),
         BodyReading::Whole => (rules.size_max(), BodyFault::TooLarge),

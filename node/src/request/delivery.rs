@@ -64,6 +64,8 @@ async fn connect(queue: &Arc<Queue>, config: Option<&QueueConfig>, environment: 
     let Some(config) = config else { return pending().await };
     // The files say whether it is paused.
     if queue.has_files() && queue.with_files(|_| Ok(())).await.is_ok() {
+        // An error is reported. The messages in the broker do not depend on the files.
+        let _ = queue.claim(config).await;
         let QueueStatus { waiting, dead, .. } = *queue.status();
         if waiting + dead > 0 {
             queue.report(format!("{waiting} messages and {dead} dead letters stay on the disk until it has the type `disk` again"));

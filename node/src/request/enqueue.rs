@@ -16,7 +16,10 @@ use crate::{
 use aws_lc_rs::digest;
 use config::{CacheSharing, Enqueue, QueueConfig, QueueStore, WHOLE_BODY_MAX, is_identity_header};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
-use std::num::{NonZeroU32, NonZeroU64};
+use std::{
+    num::{NonZeroU32, NonZeroU64},
+    sync::Arc,
+};
 
 pub(super) const X_SHOAL_MESSAGE_ID: HeaderName = HeaderName::from_static("x-shoal-message-id");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -85,13 +88,14 @@ async fn store_request(
 async fn store_message(
     message: Message,
     group: Option<&[u8]>,
-    queue: &Queue,
+    queue: &Arc<Queue>,
     config: &QueueConfig,
     context: &RequestContext,
 ) -> Result<Stored, QueueRefusal> {
     let (environment, fingerprint) = (&context.connection.environment, message.envelope.fingerprint);
     let for_broker = |message| BrokerMessage::of(message, group, &environment.signing_keys(config));
     match config.store {
+        QueueStore::Disk { .. } if !queue.claim(config).await.unwrap_or(false) => Err(QueueRefusal::Unavailable),
         QueueStore::Disk { size } => queue.store(message, size.0).await,
         QueueStore::Amqp(_) | QueueStore::Servicebus(_) => queue.send(for_broker(message)).await,
         QueueStore::Redis { length } => {

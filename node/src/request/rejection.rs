@@ -81,6 +81,8 @@ pub(crate) enum Rejection {
     NodeOverloaded(Duration),
     /// The node has no configuration from its cluster.
     Unconfigured,
+    /// The node cannot serve the current version of a document that the route belongs to or needs.
+    Closed,
     /// No endpoint could be reached.
     Unreachable,
     /// All connections to the chosen endpoint are busy.
@@ -281,6 +283,7 @@ impl Rejection {
             Self::NoCredentials => shape(StatusCode::SERVICE_UNAVAILABLE, "E5036", "gateway has no credentials for the service", 14),
             Self::FirstByteTimeout => shape(StatusCode::GATEWAY_TIMEOUT, "E5040", "endpoint did not answer in time", 4),
             Self::Unconfigured => shape(StatusCode::SERVICE_UNAVAILABLE, "E5301", "gateway has no configuration", 14),
+            Self::Closed => shape(StatusCode::SERVICE_UNAVAILABLE, "E5308", "route is closed at this node", 14),
             Self::NotCached => shape(StatusCode::GATEWAY_TIMEOUT, "E5043", "response is not in the cache", 14),
             Self::Range(_) => shape(StatusCode::RANGE_NOT_SATISFIABLE, "E4160", "range is beyond the end", 11),
             Self::DeadlinePassed => shape(StatusCode::GATEWAY_TIMEOUT, "E5041", "deadline passed", 4),
@@ -369,7 +372,7 @@ impl Rejection {
             Self::ConnectionsBusy | Self::ServiceFull | Self::WaitingFull | Self::BreakersOpen | Self::NoEndpoint | Self::NoCredentials => {
                 "try again later"
             }
-            Self::Unconfigured => "try again later",
+            Self::Unconfigured | Self::Closed => "try again later",
             Self::NotCached => "send the request without `only-if-cached`",
             Self::Range(_) => "ask for a range within the length that Content-Range gives",
             Self::FirstByteTimeout | Self::DeadlinePassed => "the service at this address took too long to respond",
@@ -445,6 +448,7 @@ impl Rejection {
             | Self::NoCredentials
             | Self::NoMethods
             | Self::Unconfigured
+            | Self::Closed
             | Self::Stale
             | Self::ExternalUnavailable => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from(1_u64));

@@ -54,6 +54,9 @@ pub(super) fn find_route<'a>(
     let live = snapshot.live_route(route);
     hooks.route_found(live, &parts.headers);
     hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest { route: Some(route), checked, parts, arrival });
+    if snapshot.closed.are_possible() && snapshot.closed.refuse(&snapshot.gateway, route, &routing) {
+        return Err(Rejection::Closed.into());
+    }
     if live.names_added_header {
         checked.write_origin(&mut parts.headers);
     }
@@ -89,6 +92,7 @@ pub(super) fn choose_operation<'a>(
     let Some(operations) = &live.route.operations else { return Ok(live) };
     let Some(position) = find_operation(operations, &live.route, checked, parts)? else { return Ok(live) };
     hooks.route_found(&live.operations[position], &parts.headers);
+    limits::check_network(&live.operations[position].route.networks, checked.origin.client_ip)?;
     Ok(&live.operations[position])
 }
 

@@ -2,6 +2,7 @@
 
 mod commands;
 mod rest;
+mod teams;
 mod trials;
 
 use serde_json::{Value, json};
@@ -288,7 +289,7 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
 
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test plays the operator who provides a secret")]
-async fn a_node_without_a_secret_stops_the_change_or_holds_until_it_has_the_secret() {
+async fn a_node_without_a_secret_stops_the_change_or_holds_that_document_alone_until_it_has_the_secret() {
     let (cluster, folder) = (Cluster::new(), tempfile::tempdir().expect("a folder"));
     let allowed = own_file(&format!("trial = []\n[[config.allow]]\nfiles = [{:?}]\nenv = [\"SHOP_*\"]", folder.path()));
     let mut seats = cluster.three().map(|seat| seat.with(&allowed));
@@ -307,15 +308,20 @@ async fn a_node_without_a_secret_stops_the_change_or_holds_until_it_has_the_secr
     assert_eq!(get(nodes[1].main(), "/a").await.text(), "old");
 
     applied(&nodes[0], "a?skip=c", &with("{ env = \"SHOP_KEY\" }")).await;
-    applied(&nodes[0], "b?skip=c", &saying("b", "new")).await;
+    assert_eq!(applied(&nodes[2], "b", &saying("b", "new")).await["served_by"], json!(["a", "b", "c"]), "others need not skip it");
     nodes[2].until_metric("shoal_config_held", |held| held == 1.0).await;
-    assert_eq!((get(nodes[2].main(), "/a").await.text(), get(nodes[2].main(), "/b").await.status), ("old".into(), 404));
+    assert_eq!((get(nodes[2].main(), "/a").await.text(), get(nodes[2].main(), "/b").await.text()), ("old".into(), "new".into()));
     assert!(nodes[0].get("/v1/config/conflicts").await.json()["members"][2]["hold"].as_str().is_some_and(|why| why.contains("SHOP_KEY")));
 
+    applied(&nodes[0], "a?skip=c", &(with("{ env = \"SHOP_KEY\" }") + "allow = [\"10.0.0.0/8\"]\n")).await;
+    eventually("the older, open version to close", async || get(nodes[2].main(), "/a").await.status == 503).await;
+
     let secret = folder.path().join("key");
-    applied(&nodes[0], "a?skip=a&skip=b&skip=c", &with(&format!("{{ file = {secret:?} }}"))).await;
+    let (for_nobody, target) = (with(&format!("{{ file = {secret:?} }}")), "a?allow_open&skip=a&skip=b&skip=c");
+    put(&nodes[0], target, &for_nobody).await.refuses(409, "E9059");
     std::fs::write(secret, "from the file").expect("a file");
-    until_says(&nodes[2], "/b", "new").await;
+    applied(&nodes[0], target, &for_nobody).await;
+    until_says(&nodes[2], "/a", "new").await;
     assert_eq!(get(nodes[2].main(), "/a").await.fields.get("x-key"), Some("from the file"));
 }
 

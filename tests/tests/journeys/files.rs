@@ -97,3 +97,19 @@ async fn the_service_gets_what_no_file_answers_and_the_folder_may_be_switched() 
     }
     assert_eq!(origin.requests().iter().map(|it| format!("{} {}", it.method, it.target)).collect::<Vec<_>>(), lines);
 }
+
+#[tokio::test]
+async fn a_secret_is_not_served_after_its_link_has_been_switched_or_where_the_node_reads_it_anew_each_time() {
+    let top = site(&["1/key", "2/key", "token"]);
+    let public = top.path().join("public");
+    symlink("1/key", public.join("key")).expect("a link");
+    let identity =
+        format!("type = 'azure_workload_identity', tenant = 'a', client_id = 'b', scopes = 'c', token_file = {:?}", public.join("token"));
+    let service =
+        format!("[service.s]\nendpoints = ['http://127.0.0.1:1']\ncredentials = {{ {identity}, authority = 'http://127.0.0.1:1' }}\n");
+    let gateway = Gateway::start(&(service + &route(top.path(), &format!("request.set.x-a.file = {:?}", public.join("key"))))).await;
+    fs::remove_file(public.join("key")).and_then(|()| symlink("2/key", public.join("key"))).expect("another link");
+    for path in ["key", "1/key", "2/key", "token"] {
+        get(gateway.main(), &format!("/app/{path}")).await.refuses(404, "E4045");
+    }
+}

@@ -27,6 +27,7 @@ impl Scene {
             unreachable_regions: BTreeMap::new(),
             live_nodes: 4,
             reachable_share: 1.0,
+            share_beside_missed: None,
             other_region_starts: 0,
             lost_nodes: 0,
         };
@@ -498,4 +499,15 @@ fn the_bound_of_unreported_usage_covers_unreachable_nodes() {
     scene.context = AccountContext { lost_nodes: 0, other_region_starts: 1, ..scene.context };
     scene.step(20);
     assert!(bound(&scene) >= before + TERMS.burst, "what a node of another region admitted before it was heard is never told");
+}
+
+#[test]
+fn after_a_restart_in_a_cut_only_a_limit_that_keeps_its_share_is_bound_by_missed_members() {
+    for (partitioned, share) in [(PartitionPolicy::Keep, 0.5), (PartitionPolicy::Share, 1.0)] {
+        let mut scene = Scene::new(RateTerms { partitioned, ..TERMS }, 1);
+        scene.context.share_beside_missed = Some(0.5);
+        scene.report_node(1, 0, 1_000.0);
+        scene.step(100);
+        assert_eq!(scene.account.share(), share);
+    }
 }

@@ -184,3 +184,13 @@ fn quota_accounts_have_holders_by_the_size_of_the_cluster() {
     );
     assert_eq!(key_owners.reachable_nodes().len(), 3);
 }
+
+#[test]
+fn a_restarted_node_knows_its_part_beside_the_members_that_it_misses() {
+    let (now, mut key_owners) = (Instant::now(), key_owners());
+    key_owners.apply_view(&view(1, "eu/e1", now), now);
+    for (in_region, regions, part) in [(0, 0, None), (0, 1, Some(0.5)), (3, 0, Some(0.25)), (3, 1, Some(0.125))] {
+        key_owners.set_missed(MissedNodes { in_region, regions });
+        assert_eq!(key_owners.account_context(now + Duration::from_secs(3_600)).share_beside_missed, part);
+    }
+}

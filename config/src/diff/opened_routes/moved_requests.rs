@@ -73,7 +73,7 @@ fn is_open(route: &Route) -> bool {
     !route.requires_credentials() && (services(route).next().is_some() || route.files.is_some())
 }
 
-fn share_endpoints(a: &Route, b: &Route) -> bool {
+pub(super) fn share_endpoints(a: &Route, b: &Route) -> bool {
     let overlap = |a: &ServiceConfig, b: &ServiceConfig| {
         a.name == b.name
             || a.endpoints.iter().any(|one| b.endpoints.iter().any(|other| (&one.host, one.port) == (&other.host, other.port)))

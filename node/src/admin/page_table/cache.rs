@@ -1,6 +1,6 @@
 //! The entries for the cache.
 
-use super::{AdminPage, CLUSTER, NODE, get, post};
+use super::{AdminPage, CLUSTER, NODE, OF_DOCUMENTS, get, post};
 
 pub(super) static PAGES: &[AdminPage] = &[
     AdminPage {
@@ -19,6 +19,6 @@ pub(super) static PAGES: &[AdminPage] = &[
             request.purge()
         })
         .body("Purge")],
-        ..CLUSTER
+        ..OF_DOCUMENTS
     },
 ];

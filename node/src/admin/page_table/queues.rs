@@ -1,6 +1,6 @@
 //! The entries for queues.
 
-use super::{AdminPage, CLUSTER, NODE, get, post};
+use super::{AdminPage, CLUSTER, NODE, OF_DOCUMENTS, get, post};
 use crate::queues::QueueAction;
 
 pub(super) static PAGES: &[AdminPage] = &[
@@ -39,7 +39,7 @@ pub(super) static PAGES: &[AdminPage] = &[
             request.order_queue(&at[0], QueueAction::Replay)
         })
         .body("DeadLetters")],
-        ..CLUSTER
+        ..OF_DOCUMENTS
     },
     AdminPage {
         path: "/v1/queues/{name}/discard",

@@ -1,6 +1,9 @@
 //! The answers about documents as text for a terminal.
 
-use crate::{cli::table::aligned, documents::hold_sentence};
+use crate::{
+    cli::table::aligned,
+    documents::{held_sentence, hold_sentence},
+};
 use serde_json::Value;
 use std::fmt::Write;
 
@@ -86,6 +89,9 @@ pub(super) fn report(report: &Value) -> String {
         let changed = changed.map(|changed| format!(", {changed} of them to changed routes and services")).unwrap_or_default();
         let _ = match stage["judged"] == true {
             true => writeln!(out, "trial on {members}: passed with {requests} requests{changed}"),
+            false if stage["hits"].as_u64() > Some(0) => {
+                writeln!(out, "trial on {members}: not judged, because the cache has answered {} of {requests} requests", stage["hits"])
+            }
             false => writeln!(out, "trial on {members}: not judged, because {requests} requests are too few"),
         };
     }
@@ -162,13 +168,19 @@ pub(in crate::cli) fn member_notes(page: &Value) -> String {
     let has_followers = items(&page["members"]).iter().any(|member| member["source"] == "cluster");
     for member in items(&page["members"]) {
         let notes = [
-            member["hold"].as_str().map(|why| hold_sentence(member["serves_nothing"] == true, why)),
+            member["hold"]
+                .as_str()
+                .filter(|_| items(&member["held"]).is_empty())
+                .map(|why| hold_sentence(member["serves_nothing"] == true, why)),
             member["disk"].as_str().map(|why| format!("cannot store documents: {why}")),
             (!items(&member["trials"]).is_empty()).then(|| format!("tries {}", names(&member["trials"]))),
             member["fetching"].as_u64().filter(|count| *count > 0).map(|count| format!("still fetches changes: {count}")),
             (has_followers && member["source"] == "file").then(|| "serves its own files".into()),
         ];
-        notes.into_iter().flatten().for_each(|note| _ = writeln!(out, "{} {note}", word(&member["name"])));
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
+        let held =
+            items(&member["held"]).iter().map(|held| held_sentence(&text(&held["document"]), held["closed"] == true, &text(&held["why"])));
+        held.chain(notes.into_iter().flatten()).for_each(|note| _ = writeln!(out, "{} {note}", word(&member["name"])));
     }
     for name in items(&page["older"]).iter().filter(|_| has_followers) {
         let _ = writeln!(out, "{} serves its own files: its release has no documents", word(name));

@@ -1,8 +1,11 @@
-//! Chooses the configuration with which a node starts: the current documents, or earlier ones if it cannot serve those or has crashed with
-//! them.
+//! Chooses the configuration with which a node starts: the current documents, or earlier ones if it has crashed with those or can serve
+//! none of them.
 
-use super::{Hold, HoldCause, Serving, ServingState};
-use crate::documents::composer::{Composer, Version};
+use super::{Hold, HoldCause, Serving, ServingState, Unprepared};
+use crate::{
+    documents::composer::{Composer, Version},
+    live::start_error::StartError,
+};
 use cluster::{
     World,
     documents::{BlobId, CrashGuard, StartChoice},
@@ -16,23 +19,36 @@ use std::{
 
 impl Composer {
     /// `prepare` makes a configuration ready to serve. Returns nothing of it if the node starts with its own file alone. Blocks.
-    pub(crate) fn first<T, E: ToString>(
+    pub(crate) fn first<T>(
         &self,
         own: &Arc<GatewayConfig>,
         world: &dyn World,
-        mut prepare: impl FnMut(&Arc<GatewayConfig>) -> Result<T, E>,
+        mut prepare: impl FnMut(&Arc<GatewayConfig>) -> Result<T, StartError>,
     ) -> (Option<T>, Serving) {
         let mut state = ServingState::default();
         let mut prepared = None;
         if own.config.source == ConfigOrigin::Cluster {
             let load = |version: &Version| {
-                let assembled = self.assemble(own, &version.contents).map_err(|unusable| unusable.summary())?;
-                prepared = Some(prepare(&assembled.gateway).map_err(|error| error.to_string())?);
+                let mut unprepared = Unprepared::default();
+                loop {
+                    let assembled = self.assemble(own, &version.contents, Some(unprepared.fallbacks(own, None)));
+                    let gateway = assembled.map_err(|unusable| unusable.summary())?.gateway;
+                    match prepare(&gateway) {
+                        Ok(ready) => break prepared = Some((ready, gateway)),
+                        Err(error) if unprepared.note(&error, None) => {}
+                        Err(error) => return Err(error.to_string()),
+                    }
+                }
                 Ok(())
             };
             state = self.choose(world, load);
         }
-        (prepared, Serving { state: Mutex::new(state), ..Serving::default() })
+        if let Some(((_, gateway), hold)) = prepared.as_ref().zip(state.hold.as_ref()) {
+            let current = self.current(world.now());
+            state.first_protection = self.newer_protection(gateway, &current.contents, hold.reads_current());
+            state.compared = Some((gateway.revision.clone(), current.id));
+        }
+        (prepared.map(|(ready, _)| ready), Serving { state: Mutex::new(state), ..Serving::default() })
     }
 
     fn choose(&self, world: &dyn World, mut load: impl FnMut(&Version) -> Result<(), String>) -> ServingState {
@@ -97,5 +113,5 @@ fn after_crashes(guard: &CrashGuard, crashed: &Version, served: Option<&Version>
         guard.unclean_ends(),
         named.join(", ")
     );
-    Hold { why, retry_at, cause: HoldCause::Crashes(suspects) }
+    Hold { why, retry_at, cause: HoldCause::Crashes { suspects, reads_current: !guard.has_failed_fallback() } }
 }

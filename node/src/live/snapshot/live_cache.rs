@@ -13,7 +13,10 @@ use crate::{
 use config::{CachePolicy, HeaderEditValue, HeaderEdits, Route, ServiceConfig, ServiceName};
 use serde_json::{Value, json};
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
@@ -24,6 +27,8 @@ pub(crate) struct LiveCache {
     /// Responses from before this time are not used: writes may not have purged them while the route was another.
     pub(crate) since: Instant,
     pub(crate) metrics: RouteCacheMetrics,
+    /// Random while a change of the route is on trial, and otherwise 0.
+    pub(super) trial: AtomicU64,
     route: CacheKey,
     services: Vec<(ServiceName, CacheKey)>,
 }
@@ -47,6 +52,7 @@ impl LiveCache {
             tags,
             since: before.and_then(|live| live.cache.as_ref()).filter(|cache| cache.route == route).map_or(now, |cache| cache.since),
             metrics: RouteCacheMetrics::new(metrics, live.route.id.as_str()),
+            trial: AtomicU64::new(0),
             route,
             services: forward.split.iter().map(|to| (to.service.service.name.clone(), with_service(&to.service))).collect(),
         })
@@ -59,7 +65,7 @@ impl LiveCache {
             [(_, only)] => *only,
             split => split.iter().find(|(name, _)| *name == service.service.name).expect("the route has chosen the service").1,
         };
-        settings ^ CacheKey::from(service.trial.load(Relaxed))
+        settings ^ CacheKey::from(service.trial.load(Relaxed) | self.trial.load(Relaxed))
     }
 }
 

@@ -17,6 +17,8 @@ pub(crate) struct LiveFiles {
     state_dir: Option<PathBuf>,
     /// Real paths. Empty if no route has `files`.
     private: Vec<PathBuf>,
+    /// Those that are links, with the real path of their folder. Kubernetes has them lead to another file for each version of a secret.
+    links: Vec<(PathBuf, PathBuf)>,
 }
 
 impl LiveFiles {
@@ -24,19 +26,26 @@ impl LiveFiles {
     pub(super) fn prepare(gateway: &GatewayConfig, previous: Option<&Self>, disk: impl FnOnce() -> Arc<dyn Disk>) -> Self {
         let reads = previous.map_or_else(|| Arc::new(Semaphore::new(READS_MAX)), |previous| Arc::clone(&previous.reads));
         let state_dir = previous.map_or(&gateway.node.state_dir, |previous| &previous.state_dir).clone();
-        let mut private = Vec::new();
+        let (mut private, mut links) = (Vec::new(), Vec::new());
         if gateway.routes.iter().any(|route| route.files.is_some()) {
             // Schemas, templates and the bodies of errors have no secrets.
             let read = gateway.files.iter().filter(|file| gateway.body_files.iter().all(|(public, _)| public != *file));
             let own = read.chain(gateway.sources.iter().map(|(path, _)| path)).chain(&state_dir).chain(&gateway.node.state_dir);
-            let (all, disk) = (own.map(PathBuf::as_path).chain(gateway.config.allowances.private_paths()), disk());
-            private = all.filter_map(|path| disk.real_path(path).ok()).collect();
+            let (named, disk) = (own.map(PathBuf::as_path).chain(gateway.unwatched_secret_files()), disk());
+            for path in named.chain(gateway.config.allowances.private_paths()) {
+                let Ok(real) = disk.real_path(path) else { continue };
+                let folder = disk.real_path(&path.with_file_name(".")).ok().filter(|folder| real.parent() != Some(folder));
+                links.extend(folder.map(|folder| (path.to_path_buf(), folder)));
+                private.push(real);
+            }
         }
-        Self { reads, state_dir, private }
+        Self { reads, state_dir, private, links }
     }
 
-    /// Whether a real path leads to the node's state, its configuration, or a key or secret that this names.
-    pub(crate) fn is_private(&self, real: &Path) -> bool {
+    /// Whether a real path below `root` leads to the node's state, its configuration, or a key or secret that this names. Blocks.
+    pub(crate) fn is_private(&self, real: &Path, root: &Path, disk: &dyn Disk) -> bool {
+        let mut near = self.links.iter().filter(|(_, folder)| folder.starts_with(root) || root.starts_with(folder));
         self.private.iter().any(|private| real.starts_with(private))
+            || near.any(|(link, _)| disk.real_path(link).is_ok_and(|it| it == real))
     }
 }

@@ -5,7 +5,7 @@ use actors::limiter::{ClusterHandle, DecidedBy, HOPS_MAX, LimitCheck, REPLY_WANT
 use cluster::{
     backoff::Backoff,
     gossip::Membership,
-    limits::{DecisionReply, ItemBody, ItemHeader, KeyReset, LimitItem, LimitKey, LimitMessage, WindowStart},
+    limits::{DecisionReply, ItemBody, ItemHeader, KeyReset, LimitItem, LimitKey, LimitMessage, MissedNodes, WindowStart},
     member::ClusterView,
     peers::{Frame, PeerInfo},
     topology::next_hops,
@@ -45,6 +45,10 @@ impl ClusterHandle for ClusterNode {
 
     fn remembered_nodes(&self) -> (usize, Instant) {
         self.known_at_start
+    }
+
+    fn missed_nodes(&self) -> MissedNodes {
+        if self.known_at_start.0 == 0 { MissedNodes::default() } else { self.missed_members() }
     }
 
     fn is_linked(&self) -> bool {

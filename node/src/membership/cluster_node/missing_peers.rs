@@ -4,12 +4,14 @@ use super::{ClusterNode, admin_backend::SEES_PATH};
 use crate::telemetry::events::{Event, EventKind};
 use cluster::{
     gossip::Membership,
+    limits::MissedNodes,
     member::{ClusterView, ForgetScope},
     offload,
     remembered_peers::RememberedPeers,
     store::KnownPeer,
 };
 use std::{
+    collections::BTreeSet,
     sync::{Arc, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -24,6 +26,20 @@ impl ClusterNode {
     pub(crate) fn operator_view(&self) -> Arc<ClusterView> {
         let view = self.gossip.view();
         self.remembered_peers(&view).add_to(view.clone())
+    }
+
+    /// Counts the missing peers. That costs little once there are none.
+    pub(super) fn missed_members(&self) -> MissedNodes {
+        let remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        if remembered.missing().next().is_none() {
+            return MissedNodes::default();
+        }
+        drop(remembered);
+        let view = self.gossip.view();
+        let remembered = self.remembered_peers(&view);
+        let regions: BTreeSet<_> =
+            remembered.missing().map(|peer| &peer.region).filter(|region| !view.regions.contains_key(*region)).collect();
+        MissedNodes { in_region: remembered.missing().filter(|peer| peer.region == view.region).count(), regions: regions.len() }
     }
 
     fn remembered_peers(&self, view: &ClusterView) -> MutexGuard<'_, RememberedPeers> {

@@ -238,6 +238,16 @@ impl RedisQueue<'_> {
         Ok(())
     }
 
+    /// How many messages and dead letters there are.
+    pub(crate) async fn length(&self) -> Result<u64, String> {
+        let mut streams = self.streams()?;
+        let mut length = 0;
+        for key in streams.keys.clone() {
+            length += streams.ask::<u64>(cmd("XLEN").arg(&key)).await.map_err(|error| error.to_string())?;
+        }
+        Ok(length)
+    }
+
     /// Letters that die meanwhile stay.
     pub(crate) async fn order_dead_letters(&self, order: DeadLetterOrder) -> Result<Value, String> {
         let mut streams = self.streams()?;

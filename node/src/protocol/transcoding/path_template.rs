@@ -128,12 +128,24 @@ impl PathTemplate {
 impl TemplateCapture {
     /// The value of the field, from the segments of a path. `None` if it is not UTF-8.
     pub(super) fn value(&self, segments: &[&str]) -> Option<String> {
+        let captured = segments.get(self.range(segments)?)?;
+        percent_decoded(&captured.join("/"), if self.is_single { Escapes::All } else { Escapes::ButSlashes })
+    }
+
+    /// The path that these segments begin, with another value of the field.
+    pub(super) fn replaced(&self, path: &str, segments: &[&str], value: &str) -> Option<String> {
+        let escaped = value.split('/').map(percent::encode).collect::<Vec<_>>().join(if self.is_single { "%2F" } else { "/" });
+        let range = self.range(segments)?;
+        let verb = path.get(1 + segments.join("/").len()..)?;
+        Some(format!("/{}{verb}", [segments.get(..range.start)?, &[&escaped], segments.get(range.end..)?].concat().join("/")))
+    }
+
+    fn range(&self, segments: &[&str]) -> Option<std::ops::Range<usize>> {
         let index = |place| match place {
             SegmentPlace::After(count) => Some(count),
             SegmentPlace::BeforeLast(count) => segments.len().checked_sub(count),
         };
-        let captured = segments.get(index(self.first)?..index(self.end)?)?;
-        percent_decoded(&captured.join("/"), if self.is_single { Escapes::All } else { Escapes::ButSlashes })
+        Some(index(self.first)?..index(self.end)?)
     }
 }
 

@@ -573,3 +573,21 @@ fn of_entries_with_the_same_key_only_the_last_is_written() {
         assert_eq!(String::from_utf8_lossy(&json), format!("{{\"{field}\":{expected}}}"));
     }
 }
+
+#[test]
+fn what_a_route_sets_takes_the_place_of_a_field_in_the_path() {
+    let shop = shop(&settings());
+    for (target, field, value, expected) in [
+        ("/v1/orders/7?paid=true", &["id"][..], Some("a/b c"), Ok(Some("/v1/orders/a%2Fb%20c?paid=true"))),
+        ("/v1/orders/7", &["id"], Some("7"), Ok(None)),
+        ("/v1/orders/7", &["paid"], Some("true"), Ok(None)),
+        ("/v1/by-customer/ann/3", &["customer", "name"], Some("bob"), Ok(Some("/v1/by-customer/bob/3"))),
+        ("/v1/customers/3/orders/7", &["name"], Some("customers/1/orders/2"), Ok(Some("/v1/customers/1/orders/2"))),
+        ("/v1/customers/3/orders/7", &["name"], Some("orders/2"), Err(())),
+        ("/v1/orders/7", &["id"], None, Err(())),
+    ] {
+        let wanted = |names: &[&str]| (names == field).then(|| value.map(String::from));
+        let replaced = shop.with_fields(&Method::GET, &PathAndQuery::from_static(target), wanted);
+        assert_eq!(replaced.as_ref().map(|it| it.as_ref().map(PathAndQuery::as_str)).map_err(drop), expected, "{target} {value:?}");
+    }
+}

@@ -12,13 +12,17 @@ use crate::{
     },
     live::snapshot::LiveRoute,
     outbound::added_headers::added_names,
-    protocol::{request_target::unescape, transcoding},
+    protocol::{
+        request_target::unescape,
+        transcoding::{self, CallRefusal, Transcoder},
+    },
     request::{AdmittedRequest, Rejection, ResolvedAction, cookies, template_context::TemplateContext},
     telemetry::request_id::RequestId,
 };
 use bytes::Bytes;
 use config::{ApiParameter, BodyStep, JsonStep, LimitMode, ParameterPlace, RouteOperation, is_identity_header};
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
+use serde_json::Value;
 
 pub(super) struct IncomingRequest<'a> {
     pub(super) live: &'a LiveRoute,
@@ -185,5 +189,36 @@ impl IncomingRequest<'_> {
         };
         let kept = query.split('&').filter(|pair| !is_hidden(pair)).collect::<Vec<_>>().join("&");
         (kept != query).then(|| PathAndQuery::try_from(format!("{}?{kept}", self.target.path())).expect("parts of a target are one"))
+    }
+
+    /// The target of a call of gRPC with what the route sets in the place of fields that its path binds. `None` if there are none.
+    pub(super) fn with_set_fields(
+        &self,
+        transcoder: &Transcoder,
+        target: Option<&PathAndQuery>,
+    ) -> Result<Option<PathAndQuery>, CallRefusal> {
+        let sets = self.live.route.request.body.iter().flat_map(|step| if let BodyStep::Json(edits) = step { &edits.set[..] } else { &[] });
+        if sets.clone().next().is_none() {
+            return Ok(None);
+        }
+        let values =
+            RequestValues { template: self.template, method: self.method, headers: self.headers, status: None, masks_secrets: false };
+        let plain = |name: &str| name.replace('_', "").to_ascii_lowercase();
+        let wanted = |names: &[&str]| {
+            let leads_to = |step: &JsonStep, name: &&str| {
+                matches!(step, JsonStep::Name(own) if plain(own) == plain(name)) || *step == JsonStep::AnyName
+            };
+            let covers = |path: &[JsonStep]| path.len() <= names.len() && path.iter().zip(names).all(|(step, name)| leads_to(step, name));
+            let (path, value) = sets.clone().rfind(|(path, _)| covers(&path.0))?;
+            let whole: Option<Value> = values.json(value).and_then(|json| serde_json::from_str(&json).ok());
+            let member =
+                |value: Value, name: &&str| value.as_object()?.iter().find(|(own, _)| plain(own) == plain(name)).map(|(_, it)| it.clone());
+            Some(whole.and_then(|whole| names[path.0.len()..].iter().try_fold(whole, member)).and_then(|value| match value {
+                Value::String(text) => Some(text),
+                Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+                Value::Null | Value::Array(_) | Value::Object(_) => None,
+            }))
+        };
+        transcoder.with_fields(self.method, target.unwrap_or(self.target), wanted)
     }
 }

@@ -40,7 +40,7 @@ impl RequestValues<'_> {
     }
 
     /// `None` where a placeholder has no value.
-    fn json(&self, value: &JsonSetValue) -> Option<String> {
+    pub(super) fn json(&self, value: &JsonSetValue) -> Option<String> {
         Some(match value {
             JsonSetValue::Fixed(json) => json.to_string(),
             JsonSetValue::External(secret) if self.masks_secrets => json!(secret).to_string(),

@@ -63,6 +63,8 @@ pub(super) struct Fetch {
     /// What other requests wait for.
     pub(super) key: FetchKey,
     pub(super) tags: Vec<Tag>,
+    /// That of the caller's URL.
+    pub(super) host: Box<str>,
     /// The stored response that is validated, and whether it is preferred to an error.
     pub(super) stale: Option<Arc<StoredResponse>>,
     pub(super) keeps_stale: bool,
@@ -197,7 +199,11 @@ impl Fetch {
         Ok(Storable {
             freshness,
             vary: vary::names(headers).ok_or(NotStored::Vary)?,
-            tags: tags::of_response(headers).ok_or(NotStored::Tags)?,
+            tags: tags::of_response(headers)
+                .ok_or(NotStored::Tags)?
+                .into_iter()
+                .flat_map(|tag| tag.forms(&self.host, self.live.route.place.document()))
+                .collect(),
         })
     }
 

@@ -12,13 +12,18 @@ use http::{HeaderMap, Method, header};
 /// `headers` are those of the endpoint's response, if the write went to one.
 pub(super) fn after_write(headers: Option<&HeaderMap>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
     let (checked, template) = (&admitted.checked, template_context(admitted, context.request_id()));
-    let mut purged: Vec<Tag> = admitted.live_route.route.purge.iter().filter_map(|tag| template.render(tag)).map(Tag::named).collect();
+    let route = &admitted.live_route.route;
+    let reached = |tag: Tag, host: Option<&str>| {
+        let documents = context.snapshot.purge_scopes.of(route.place.document());
+        documents.into_iter().map(|document| tag.within(host, document)).collect::<Vec<_>>()
+    };
+    let mut purged: Vec<Tag> =
+        route.purge.iter().filter_map(|tag| template.render(tag)).flat_map(|tag| reached(Tag::named(tag), None)).collect();
     if let Some(headers) = headers {
         let (host, own) = (checked.head.host(), checked.path.match_text());
         let read = checked.routing_request(context.snapshot.routing_table(), &context.connection.settings.listener, &Method::GET, headers);
         // Most writes concern no route with a cache, and no other node has to hear of them.
-        let is_cached =
-            |path: &str| context.snapshot.routing_table().any_for_path(&RoutingRequest { path, ..read }, |it| it.cache.is_some());
+        let is_cached = |path: &str| context.snapshot.routing_table().any_for_path(&RoutingRequest { path, ..read }, |it| it.has_cache());
         let links = LinkMap::of(admitted);
         let locations = [header::LOCATION, header::CONTENT_LOCATION].map(|name| {
             let written = headers.get(name)?.to_str().ok()?;
@@ -26,14 +31,14 @@ pub(super) fn after_write(headers: Option<&HeaderMap>, admitted: &AdmittedReques
         });
         let ignores_case = |path: &str| {
             let table = context.snapshot.routing_table();
-            table.any_for_path(&RoutingRequest { path, ..read }, |it| it.cache.is_some() && it.matcher.ignores_case)
+            table.any_for_path(&RoutingRequest { path, ..read }, |it| it.has_cache() && it.matcher.ignores_case)
         };
         let paths = [own].into_iter().chain(locations.iter().flatten().map(String::as_str));
         for path in paths.filter(|path| is_cached(path)) {
             purged.push(Tag::path(host, path));
             purged.extend(ignores_case(path).then(|| Tag::path(host, &lower_case(path))));
         }
-        purged.extend(tags::invalidated_by(headers));
+        purged.extend(tags::invalidated_by(headers).flat_map(|tag| reached(tag, Some(host))));
     }
     purged.sort_unstable();
     purged.dedup();

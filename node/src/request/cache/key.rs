@@ -179,6 +179,7 @@ pub(super) fn request_tags(admitted: &AdmittedRequest<'_>, route: &LiveCache, re
     let query = (!admitted.live_route.route.request.has_query_edits()).then_some(&*checked.query);
     let named = route.policy.tags.iter().filter_map(|tag| template.render(tag)).map(Tag::named);
     let (host, path) = (checked.head.host(), checked.path.match_text());
+    let named = named.flat_map(|tag| tag.forms(host, admitted.live_route.route.place.document()));
     // A purge of the path in lower case then reaches all spellings.
     let lower = admitted.live_route.route.matcher.ignores_case.then(|| config::lower_case(path)).filter(|lower| lower != path);
     let of_paths = [path].into_iter().chain(lower.as_deref()).flat_map(|path| Tag::of_request(host, path, query));

@@ -243,6 +243,7 @@ impl<'a> Miss<'a> {
             url_key: self.key.key,
             key: found.key,
             tags: self.tags.clone(),
+            host: self.admitted.checked.head.host().into(),
             stale: stale.map(|usable| usable.response.clone()),
             keeps_stale: self.replaces_errors(stale),
             keeps_conditions,

@@ -134,18 +134,23 @@ impl Deliverer {
         if self.first_held.is_some() || !self.queue.has_files() {
             return None;
         }
-        let status = self.queue.status();
+        let (status, snapshot) = (self.queue.status(), self.environment.snapshot.load());
+        let is_free = status.owner.is_none() || status.waiting + status.dead == 0;
+        let claimant =
+            snapshot.queue(&self.queue.name).and_then(|live| status.claimant(&live.config)).filter(|_| is_free).map(String::from);
         let has_unread = self.read_up_to.is_none_or(|position| position < status.end && status.waiting > 0);
         let from = (has_unread && self.schedule.wants_more() && !status.is_stopped).then(|| self.read_up_to.unwrap_or_default());
         drop(status);
-        if from.is_none() && self.unrecorded.is_empty() {
+        if from.is_none() && self.unrecorded.is_empty() && claimant.is_none() {
             return None;
         }
         let (queue, progress) = (self.queue.clone(), std::mem::take(&mut self.unrecorded));
         Some(Box::pin(async move {
             let read = queue.with_files(move |files| {
                 files.record(&progress);
-                from.map(|from| files.read(from)).transpose()
+                let claimed = claimant.map(|document| files.claim(&document)).transpose();
+                // On a full disk the name cannot be written, and delivery is what makes room.
+                from.map_or(claimed.map(|_| None), |from| files.read(from).map(Some))
             });
             let read = read.await;
             OptionFuture::from(read.is_err().then(|| sleep(RECOVERY))).await;
@@ -158,6 +163,11 @@ impl Deliverer {
         let snapshot = self.environment.snapshot.load_full();
         let live = snapshot.queue(&self.queue.name).filter(|_| self.queue.status().delivers())?;
         let deliver = live.config.deliver.as_ref().filter(|_| live.config.store.is_broker() == self.first_held.is_some())?;
+        let status = self.queue.status();
+        if self.first_held.is_none() && status.owner.is_some() && status.claimant(&live.config).is_some() {
+            return None;
+        }
+        drop(status);
         while (self.schedule.taken() as u64) < deliver.at_once {
             let Some(next) = self.schedule.peek(now) else { return self.schedule.next_time(now).map(|time| time - now) };
             let is_expired = next.envelope.age(self.environment.world.wall_time()) > deliver.expires;

@@ -67,7 +67,8 @@ impl FileSearch {
         let real = self.disk.real_path(&root.join(name)).map_err(|_| ErrorKind::NotFound)?;
         // The folder of a document may have become a link since the document was checked.
         let is_allowed = |document| self.allowances.check_path(document, &real, &|path| self.disk.real_path(path)).is_ok();
-        if !real.starts_with(root) || self.files.is_private(&real) || !self.route.place.document().is_none_or(is_allowed) {
+        if !real.starts_with(root) || self.files.is_private(&real, root, &*self.disk) || !self.route.place.document().is_none_or(is_allowed)
+        {
             return Err(ErrorKind::NotFound.into());
         }
         let (file, stamp) = self.disk.open_to_serve(&real)?;

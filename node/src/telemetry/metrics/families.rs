@@ -237,8 +237,10 @@ families! {
     CONFIG_DOCUMENTS: Gauge, Count, "shoal_config_documents" {};
     /// Changes of documents that were acknowledged and are not served; `shoal config conflicts` says why.
     CONFIG_CONFLICTS: Gauge, Count, "shoal_config_conflicts" {};
-    /// 1 while the node cannot serve the current documents and keeps its last configuration; `shoal members` says why.
+    /// 1 while the node cannot serve one or all of the current documents; `shoal members` says why.
     CONFIG_HELD: Gauge, Count, "shoal_config_held" {};
+    /// 1 for each document that the node cannot serve: `kept` in its last version, or `closed` with 503 at its routes.
+    CONFIG_DOCUMENT_HELD: Gauge, Count, "shoal_config_document_held" { document: Fixed, state: Fixed };
 
     /// Members of the cluster, including this node: `alive`, `gone` without notice, or `left`.
     CLUSTER_MEMBERS: Gauge, Count, "shoal_cluster_members" { seen: Fixed };

@@ -37,7 +37,7 @@ const LATE: Duration = Duration::from_secs(5 * 60);
 const PATIENCE: Duration = Duration::from_secs(40);
 
 /// Seeds take these cases in turn.
-const CASES: [Case; 4] = [Case::Tried, Case::Skipped, Case::TriedElsewhere, Case::Late];
+const CASES: [Case; 4] = [Case::Tried, Case::AtStart, Case::TriedElsewhere, Case::Late];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Case {
@@ -45,8 +45,8 @@ enum Case {
     Tried,
     /// The same, but that node is skipped.
     TriedElsewhere,
-    /// The change crashes at load, and is stored because all nodes are skipped.
-    Skipped,
+    /// The change is stored. Then its file comes to crash each node that loads it, and all are restarted.
+    AtStart,
     /// The change passes its trial, and crashes after [`LATE`].
     Late,
 }
@@ -94,24 +94,32 @@ impl Supervisor<'_> {
         let first = self.change(Action::Put(Content::Answer));
         let earlier = self.send(first)?;
         // Nodes go back to their last good configuration, and without one to that before the last change.
-        let is_good = case == Case::Skipped && self.rng.one_in(3);
+        let is_good = case == Case::AtStart && self.rng.one_in(3);
         self.wait(if is_good { GOOD_AFTER + SETTLED_WITHIN } else { SETTLED_WITHIN })?;
         let mut change = Change { with_trial: true, ..self.change(Action::Put(Content::Secret)) };
         change.skip = match case {
-            Case::Tried | Case::Late => Vec::new(),
+            Case::Tried | Case::AtStart | Case::Late => Vec::new(),
             Case::TriedElsewhere => vec![self.plan.nodes[change.node]],
-            Case::Skipped => self.plan.nodes.clone(),
         };
-        if case != Case::Late {
-            self.run.cluster.machines.iter().for_each(|machine| machine.world.crash_on_read(Path::new(SECRET)));
+        if matches!(case, Case::Tried | Case::TriedElsewhere) {
+            self.spoil_file();
         }
         let crashing = self.send(change)?;
         self.late = (case == Case::Late).then_some(crashing);
         match case {
             Case::Tried | Case::TriedElsewhere => self.after_trial(earlier, crashing),
-            Case::Skipped => self.recover(earlier, PATIENCE),
+            Case::AtStart => {
+                self.wait(SETTLED_WITHIN)?;
+                self.spoil_file();
+                (0..COUNT).for_each(|node| self.kill(node));
+                self.recover(earlier, PATIENCE)
+            }
             Case::Late => self.recover(earlier, 3 * LATE + PATIENCE),
         }
+    }
+
+    fn spoil_file(&self) {
+        self.run.cluster.machines.iter().for_each(|machine| machine.world.crash_on_read(Path::new(SECRET)));
     }
 
     fn after_trial(&mut self, earlier: Mark, crashing: Mark) -> Result<(), Violation> {

@@ -84,6 +84,8 @@ pub(super) const FEATURES: &[Feature] = &[
     route("validate", "validate = 'order.json'"),
     route("openapi", "openapi = { file = '$TEAM.json', base_path = '/' }"),
     route("operations", "operations.getItem = { auth = 'staff', scopes = ['admin'] }").with(&["openapi", "service.openapi"]),
+    route("operations.policies", "operations.getReport = { max_body = '2MiB', compress = true, response.set.x-operation = 'report' }")
+        .with(&["openapi", "service.openapi"]),
     route("compress", "compress = true"),
     route("cache", "cache = { ttl = '1h', tags = ['$TEAM'] }"),
     route("cache.stale", "cache = { ttl = '1s', tags = ['$TEAM'], stale_while_revalidate = '1h', stale_if_error = '1h' }"),

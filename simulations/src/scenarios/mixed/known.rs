@@ -4,7 +4,7 @@
 
 use super::promises::{
     Finding,
-    Promise::{self, Access, AccountedFor, Fresh, OwnAnswer, Secrets, Teams, Truth},
+    Promise::{self, AccountedFor, Fresh, OwnAnswer},
 };
 
 pub(super) struct KnownFailure {
@@ -19,31 +19,7 @@ const fn known(promise: Promise, symptom: &'static str, with: &'static [&'static
     KnownFailure { promise, symptom, with, what }
 }
 
-const FALLS_BACK: &str = "a node that starts without a secret serves an older document, whose routes are open";
-const RETURNS_TOO_EARLY: &str = "a node that returns is ready before it serves the changes that it has missed";
-
 pub(super) const KNOWN_FAILURES: &[KnownFailure] = &[
-    known(Access, "opened", &["operations"], "a change opens a protected operation without `allow_open`"),
-    known(OwnAnswer, "other team", &["rename"], "waiting messages go to another team's queue of the same name"),
-    known(Teams, "order refused", &["lose-secret"], "a secret that one team lacks stops the changes of the other"),
-    known(Teams, "order refused", &["apply-invalid"], "a document that no node can serve is stored with `skip`, and stops the other team"),
-    known(Teams, "never ready", &["lose-secret"], "a node that starts without one team's secret serves nothing"),
-    known(OwnAnswer, "old secret", &["lose-secret"], "a secret that one team lacks stops the rotation of the other's"),
-    known(Access, "not admitted", &["lose-secret"], FALLS_BACK),
-    known(Access, "revoked key", &["lose-secret"], FALLS_BACK),
-    known(Secrets, "shown to callers", &["lose-secret"], FALLS_BACK),
-    known(AccountedFor, "quota", &["lose-secret"], "nodes that start without a document's secret forget the counts of its quotas"),
-    known(Truth, "old document", &["restart", "restore"], RETURNS_TOO_EARLY),
-    known(Access, "not admitted", &["restart", "restore"], RETURNS_TOO_EARLY),
-    known(OwnAnswer, "not sent", &["restart", "restore"], RETURNS_TOO_EARLY),
-    known(OwnAnswer, "other request", &["restart", "restore"], RETURNS_TOO_EARLY),
-    known(Teams, "request fails", &["restart", "restore"], RETURNS_TOO_EARLY),
-    known(
-        AccountedFor,
-        "quota",
-        &["add-node", "replace", "cut"],
-        "a new node with documents is ready before it has the counts of their quotas",
-    ),
     known(
         AccountedFor,
         "dropped as repeated",

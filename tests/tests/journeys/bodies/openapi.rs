@@ -183,3 +183,21 @@ async fn a_document_becomes_a_configuration_that_is_closed_where_the_document_is
     let routes = said(&["routes", &file]).await;
     assert!(routes.contains("pet-shop:addPet") && routes.contains("unchecked: the pattern `^(?!x)`"), "{routes}");
 }
+
+#[tokio::test]
+async fn an_operation_has_policies_of_its_own() {
+    let keys = "openapi = 'DIR/api.yaml'\nmax_body = '2B'\nrequest.set.x-a = 'route'\n\
+                operations.addPet = { max_body = '1KiB', request.set.x-b = 'own', response.json.remove = 'kind' }\n\
+                operations.pets-list.cache.ttl = '1m'\n\
+                operations.'DELETE /pets/{id}'.allow = ['10.0.0.0/8']";
+    let (gateway, origin, _folder) = serving(keys, FILES).await;
+    let added = send(gateway.main(), "POST /v1/pets", &[JSON, super::SAYS_JSON], r#"{"kind":"dog"}"#).await;
+    let sent = origin.request().fields;
+    assert_eq!((&*added.text(), sent.get("x-a"), sent.get("x-b")), ("{}", Some("route"), Some("own")));
+    for _ in 0..2 {
+        assert_eq!((send(gateway.main(), "GET /v1/pets", &[], "").await.status, origin.count()), (200, 2));
+    }
+    send(gateway.main(), "POST /v1/pets", &[JSON], r#"{"kind":"dog"}"#).await;
+    assert_eq!((send(gateway.main(), "GET /v1/pets", &[], "").await.status, origin.count()), (200, 4), "a write purges its path");
+    assert_eq!(send(gateway.main(), "DELETE /v1/pets/1?why=old", &[], "").await.status, 403);
+}

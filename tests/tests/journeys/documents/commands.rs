@@ -80,8 +80,8 @@ async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_
     let Some(shoal) = Release::current() else { return };
     let folder = tempfile::tempdir().expect("a folder");
     let mut node = founder(&shoal, folder.path(), 111).await;
-    for body in ["good", "bad"] {
-        fs::write(folder.path().join("a.toml"), saying("a", body)).expect("a file");
+    for (body, of_b) in [("good", ""), ("bad", "allow = [\"10.0.0.0/8\"]")] {
+        fs::write(folder.path().join("a.toml"), saying("a", body) + &saying("b", body) + of_b).expect("a file");
         says(&node, &shoal, "apply a.toml", 0, &[]).await;
     }
     switch_to_cluster(&node);
@@ -93,11 +93,13 @@ async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_
     }
     node.start(&shoal, None).await;
     assert_eq!(get(node.main(), "/a").await.text(), "good");
+    get(node.main(), "/b").await.refuses(503, "E5308");
     says(&node, &shoal, "members", 0, &["a holds its last configuration: it has ended uncleanly 3 times"]).await;
     for command in ["diff a.toml", "apply a.toml"] {
         says(&node, &shoal, command, 0, &["no difference from what the cluster has stored", "a holds its last", "shoal rollback"]).await;
     }
-    says(&node, &shoal, "rollback a", 0, &["served by a"]).await;
+    says(&node, &shoal, "rollback a --allow-open", 0, &["served by a"]).await;
+    assert_eq!(get(node.main(), "/b").await.text(), "good");
     assert!(!says(&node, &shoal, "members", 0, &[]).await.contains("holds"));
 }
 
@@ -142,7 +144,7 @@ async fn a_member_of_a_release_without_documents_stops_a_change_unless_it_is_ski
 }
 
 #[tokio::test]
-async fn a_secret_that_is_gone_is_named_with_its_document_and_not_blamed_on_another_change() {
+async fn a_secret_that_is_gone_is_named_with_its_document_and_stops_no_other_change() {
     let Some(shoal) = Release::current() else { return };
     let folder = tempfile::tempdir().expect("a folder");
     let mut node = founder(&shoal, folder.path(), 131).await;
@@ -158,14 +160,14 @@ async fn a_secret_that_is_gone_is_named_with_its_document_and_not_blamed_on_anot
     says(&node, &shoal, "apply orders.toml --now", 0, &[]).await;
     fs::remove_file(&secret).expect("the secret");
     says(&node, &shoal, "diff a.toml", 0, &["~ route a"]).await;
-    let refusal = ["E9059", "a: it cannot serve the document `orders`, which this change does not touch", "orders-key"];
-    says(&node, &shoal, "apply a.toml --now", 1, &refusal).await;
+    says(&node, &shoal, "apply a.toml --now", 0, &["served by a"]).await;
+    says(&node, &shoal, "members", 0, &["a keeps its last version of the document `orders`", "orders-key"]).await;
+    says(&node, &shoal, "reload", 0, &[]).await;
 
     node.stop().await;
-    node.launch(&shoal, None);
-    eventually("the admin API", async || node.ask(&shoal, &["members"]).await.0 == 0).await;
-    says(&node, &shoal, "members", 0, &["a serves no route, because it has no configuration", "document[orders]", "orders-key"]).await;
+    node.start(&shoal, None).await;
+    says(&node, &shoal, "members", 0, &["a answers 503 for the document `orders`", "orders-key"]).await;
+    says(&node, &shoal, "explain GET http://a/orders", 0, &["503 E5308"]).await;
     says(&node, &shoal, "config remove orders --now", 0, &[]).await;
-    says(&node, &shoal, "apply a.toml --now", 0, &["served by a"]).await;
     until_says(&node, "1").await;
 }

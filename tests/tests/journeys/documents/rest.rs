@@ -8,13 +8,13 @@ use shoal_tests::{
     get,
 };
 
-async fn call(node: &Node, token: &str, line: &str, fields: &str, body: &Value) -> Answer {
+pub(super) async fn call(node: &Node, token: &str, line: &str, fields: &str, body: &Value) -> Answer {
     let (address, body) = (node.running().admin_address().expect("it has one"), body.to_string());
     let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", body.len());
     ask(address, format!("{head}{fields}content-type: application/json\r\n\r\n{body}")).await
 }
 
-async fn alone(cluster: &Cluster) -> Node {
+pub(super) async fn alone(cluster: &Cluster) -> Node {
     cluster.enrolled("a", "eu").with(&own_file("trial = []")).start().await
 }
 

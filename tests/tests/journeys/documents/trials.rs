@@ -1,6 +1,7 @@
 //! Trials beside caches and queues, which stand between callers and what endpoints answer.
 
-use super::{applied, forwarding, own_file, put, three, under_open_load};
+use super::{applied, forwarding, own_file, put, saying, three, under_open_load};
+use serde_json::json;
 use shoal_tests::{Origin, cluster::Cluster, get, wait::until};
 
 #[tokio::test]
@@ -35,4 +36,29 @@ async fn a_change_that_makes_dead_letters_of_all_messages_fails_its_trial() {
     let refused = under_open_load(&nodes, "/hooks", change).await;
     refused.refuses(409, "E9058");
     assert!(refused.text().contains("to deliveries of queue `hooks` were 404"), "{}", refused.text());
+}
+
+#[tokio::test]
+async fn hits_alone_do_not_judge_a_change() {
+    let (cluster, origin) = (Cluster::new(), Origin::ok().await);
+    let cached = forwarding(&origin.url()) + "cache = { ttl = \"1h\" }\n";
+    let nodes = [cluster.three()[0].clone().with(&own_file("trial = [\"node 2s\"]")).start().await];
+    applied(&nodes[0], "shop?now", &cached).await;
+    get(nodes[0].main(), "/shop/a").await;
+    let report = under_open_load(&nodes, "/shop/a", applied(&nodes[0], "shop", &(cached.clone() + "retry.max = 0\n"))).await;
+    assert!(report["trial"][0]["judged"] == false && report["trial"][0]["hits"].as_u64() > Some(0), "{report}");
+    assert!(origin.count() > 1, "the changed route has asked its endpoint");
+}
+
+#[tokio::test]
+async fn pipelines_that_apply_the_same_text_at_once_all_succeed() {
+    let cluster = Cluster::new();
+    let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
+    applied(&nodes[0], "a?now", &saying("a", "0")).await;
+    for (target, body) in [("a", "1"), ("a?now", "2")] {
+        let text = saying("a", body);
+        tokio::join!(applied(&nodes[0], target, &text), applied(&nodes[0], target, &text), applied(&nodes[2], target, &text));
+        assert_eq!(get(nodes[1].main(), "/a").await.text(), body);
+        assert_eq!(nodes[1].get("/v1/config/conflicts").await.json()["items"], json!([]));
+    }
 }

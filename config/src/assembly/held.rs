@@ -1,0 +1,125 @@
+//! Decides what a node serves of documents that it cannot serve as they are. Each stands or falls alone.
+//!
+//! A document with an error at this node is first *kept*: it stays as the node has served it, with the secrets that it had then. If there
+//! is no such version, or it no longer fits, the document is *closed*: its routes keep their places and answer 503 (`check/closed.rs`).
+
+use crate::{ConfigProblem, Document, GatewayConfig, MAIN_DOCUMENT, Route, RouteId, SourceLocation, recording_source::ExternalInputs};
+use serde::Serialize;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    fmt, io,
+    path::Path,
+    sync::Arc,
+};
+
+/// What an assembly may fall back on.
+#[derive(Clone, Copy)]
+pub struct Fallbacks<'a> {
+    /// What the node serves now.
+    pub served: &'a GatewayConfig,
+    /// Documents of which the node could not prepare a part, with the reason. One that is here twice has also failed as it was kept.
+    pub unprepared: &'a [(Arc<str>, String)],
+    /// The document that is being changed. An error in it is an error of the whole.
+    pub changed: Option<&'a str>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum HeldState {
+    Kept,
+    Closed,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HeldDocument {
+    pub state: HeldState,
+    /// Why its current version cannot be served.
+    pub why: String,
+}
+
+/// The documents of a configuration that are not served as they are.
+#[derive(Clone, Default, Debug)]
+pub struct HeldDocuments {
+    pub documents: BTreeMap<Arc<str>, HeldDocument>,
+    /// The routes that belong to a closed document or need one.
+    pub(crate) closed_routes: HashSet<RouteId>,
+    /// Whether a closed document has a protected route whose place is unknown. Any open route may get its requests.
+    pub(crate) has_unplaced_route: bool,
+}
+
+/// What each document has read of the node's files and variables.
+#[derive(Clone, Default)]
+pub struct DocumentInputs(pub(super) BTreeMap<Arc<str>, ExternalInputs>);
+
+impl fmt::Debug for DocumentInputs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
+}
+
+impl HeldDocuments {
+    pub fn is_empty(&self) -> bool {
+        self.documents.is_empty()
+    }
+
+    pub fn is(&self, document: &str, state: HeldState) -> bool {
+        self.documents.get(document).is_some_and(|held| held.state == state)
+    }
+
+    /// Whether a route answers 503 because of a closed document.
+    pub fn closes(&self, route: &Route) -> bool {
+        self.closed_routes.contains(&route.id) || self.has_unplaced_route && !route.is_protected() && route.has_content()
+    }
+
+    /// Has a document fall back by one step.
+    pub(super) fn lower(&mut self, document: &str, why: String, served: &GatewayConfig) {
+        let can_be_kept = served.carried.content(document).is_some() && !served.held.is(document, HeldState::Closed);
+        let first = HeldDocument { state: if can_be_kept { HeldState::Kept } else { HeldState::Closed }, why };
+        self.documents.entry(document.into()).and_modify(|held| held.state = HeldState::Closed).or_insert(first);
+    }
+
+    /// Lowers the documents that have caused these problems. Returns `false` if that cannot help.
+    pub(super) fn lower_causes(&mut self, problems: &[ConfigProblem], fallbacks: Fallbacks<'_>) -> bool {
+        let mut causes: BTreeMap<&str, Vec<&ConfigProblem>> = BTreeMap::new();
+        for error in problems.iter().filter(|problem| problem.is_error()) {
+            let Some(cause) = self.cause(error, fallbacks.changed) else { return false };
+            causes.entry(cause).or_default().push(error);
+        }
+        // The errors of others may only follow from a provider or default that is missing.
+        if causes.contains_key(MAIN_DOCUMENT) {
+            causes.retain(|document, _| *document == MAIN_DOCUMENT);
+        }
+        if causes.is_empty() || causes.keys().any(|document| Some(*document) == fallbacks.changed || self.is(document, HeldState::Closed)) {
+            return false;
+        }
+        causes.into_iter().for_each(|(document, errors)| self.lower(document, ConfigProblem::summary(errors), fallbacks.served));
+        true
+    }
+
+    /// Of two documents that clash, the one in an older version gives way, and otherwise the one that is being changed.
+    fn cause<'p>(&self, error: &'p ConfigProblem, changed: Option<&str>) -> Option<&'p str> {
+        let involved = [&error.place].into_iter().chain(&error.also).filter_map(SourceLocation::document);
+        involved.min_by_key(|document| (!self.is(document, HeldState::Kept), Some(*document) != changed))
+    }
+
+    /// The documents with the kept ones as they are served.
+    pub(super) fn versions(&self, documents: &[Document], served: &GatewayConfig) -> Vec<Document> {
+        let kept = |name: &str| served.carried.content(name).filter(|_| self.is(name, HeldState::Kept));
+        documents
+            .iter()
+            .map(|it| Document { name: Arc::clone(&it.name), content: Arc::clone(kept(&it.name).unwrap_or(&it.content)) })
+            .collect()
+    }
+
+    pub(super) fn names(&self, state: HeldState) -> BTreeSet<Arc<str>> {
+        self.documents.keys().filter(|name| self.is(name, state)).cloned().collect()
+    }
+}
+
+impl GatewayConfig {
+    /// The content that a file of the node had when a kept document was last served with it. `place` is that of what names the file.
+    pub fn kept_file(&self, place: &SourceLocation, path: &Path) -> Option<io::Result<Vec<u8>>> {
+        let document = place.document().filter(|document| self.held.is(document, HeldState::Kept))?;
+        self.inputs.0.get(document)?.content(path).map(|content| Ok(content.to_vec()))
+    }
+}

@@ -1,0 +1,79 @@
+//! Builds a configuration in which some documents are closed: their errors do not count, nothing that they define is used, and each
+//! route that belongs to one or needs one keeps only its place and its limits, whose counts must not be forgotten.
+
+use super::{ConfigDefinitions, queue::plain_route};
+use crate::{
+    DirectResponse, Limit, LimitBackend, MAIN_DOCUMENT, QueueStore, Route, RouteAction, RouteId, RouteMatcher,
+    file::{ConfigReader, RouteTable},
+    source_text::Span,
+};
+use http::HeaderValue;
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
+
+#[derive(Default)]
+pub(crate) struct Closing {
+    pub(crate) documents: BTreeSet<Arc<str>>,
+    /// Whether `main` is closed and its `[redis]` cannot be used.
+    pub(super) lacks_redis: bool,
+    /// A closed document that the route which is being built needs.
+    pub(super) needed: Option<Arc<str>>,
+    pub(crate) routes: HashSet<RouteId>,
+    /// The documents with a route that may be protected and whose match cannot be read.
+    pub(crate) unplaced: BTreeSet<Arc<str>>,
+}
+
+impl ConfigReader<'_> {
+    /// The closed document in which this place lies.
+    pub(crate) fn closed_at(&self, at: Span) -> Option<Arc<str>> {
+        let documents = Some(&self.closing.documents).filter(|documents| !documents.is_empty())?;
+        documents.get(self.texts.document_of(at.file)?).cloned()
+    }
+
+    /// Notes that the route which is being built uses what stands at this place.
+    pub(super) fn note_use(&mut self, at: Span) {
+        if let Some(document) = self.closed_at(at) {
+            self.closing.needed = Some(document);
+        }
+    }
+}
+
+/// What is known of a route whatever its errors are.
+pub(super) struct RouteRemains {
+    pub(super) id: RouteId,
+    pub(super) matcher: Option<Arc<RouteMatcher>>,
+    pub(super) limits: Vec<Arc<Limit>>,
+    pub(super) is_open: bool,
+}
+
+/// The closed document that the route which has just been built belongs to or needs.
+pub(super) fn cause(
+    table: &RouteTable,
+    at: Span,
+    limits: &[Arc<Limit>],
+    known: &ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> Option<Arc<str>> {
+    let queue = table.enqueue.as_ref().and_then(|enqueue| known.queues.get(&enqueue.queue)?.value.as_ref()).map(|queue| &queue.config);
+    let delivers_to = queue.and_then(|queue| known.services.get(&queue.deliver.as_ref()?.service));
+    delivers_to.into_iter().for_each(|service| r.note_use(service.at));
+    let needs_redis = limits.iter().any(|limit| limit.backend == LimitBackend::Redis)
+        || queue.is_some_and(|queue| matches!(queue.store, QueueStore::Redis { .. }));
+    let main = (needs_redis && r.closing.lacks_redis).then(|| MAIN_DOCUMENT.into());
+    r.closed_at(at).or_else(|| r.closing.needed.clone()).or(main)
+}
+
+/// The route that stands in the place of a closed one. The node refuses its requests before it would send this response.
+pub(super) fn placeholder(remains: RouteRemains, document: Arc<str>, at: Span, r: &mut ConfigReader<'_>) -> Option<Arc<Route>> {
+    let RouteRemains { id, matcher, limits, is_open } = remains;
+    let Some(matcher) = matcher else {
+        r.closing.unplaced.extend((!is_open).then_some(document));
+        return None;
+    };
+    let response = DirectResponse { status: 503, body: "".into(), content_type: HeaderValue::from_static("text/plain") };
+    let plain = plain_route(id.to_string(), RouteMatcher::clone(&matcher), RouteAction::Respond(Arc::new(response)), r.texts.place(at));
+    r.closing.routes.insert(id);
+    Some(Arc::new(Route { limits, ..plain }))
+}

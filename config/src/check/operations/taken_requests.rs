@@ -1,0 +1,39 @@
+//! Warns of a route that takes requests from an operation which says who may call it, or how often.
+
+use crate::{
+    Route, RouteAction,
+    check::overlap::RouteDraft,
+    file::ConfigReader,
+    problem::codes,
+    trespass::{common_requests::CommonRequests, precedes, route_index::RouteIndex},
+};
+use std::sync::Arc;
+
+pub(in crate::check) fn warn_of_taken_requests(routes: &[Arc<Route>], drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) {
+    let is_guarded = |inner: &&Arc<Route>| inner.operation.as_ref().is_some_and(|operation| operation.is_guarded);
+    let mut guarded = routes.iter().flat_map(|route| route.inner_routes().filter(is_guarded).map(move |inner| (route, inner))).peekable();
+    if guarded.peek().is_none() {
+        return;
+    }
+    let index = RouteIndex::new(&routes.iter().map(|route| &**route).collect::<Vec<_>>());
+    let place =
+        |route: &Route| drafts.iter().find(|it| it.id == route.id && it.matcher.position() == route.matcher.position()).map(|it| it.at);
+    for (route, operation) in guarded {
+        let Some(matcher) = operation.operation_matcher() else { continue };
+        let takes = |other: &&Route| {
+            other.id != route.id
+                && precedes(other, route)
+                && matches!(other.action, RouteAction::Forward(_))
+                && CommonRequests::of(&matcher, &other.matcher).is_some()
+        };
+        for other in index.overlapping(&matcher.host, &matcher.path, &mut 0).into_iter().filter(takes) {
+            let Some((at, own)) = place(other).zip(place(route)) else { continue };
+            let message = format!(
+                "route `{}` takes requests from the operation `{}`, whose own rules for callers do not apply to them",
+                other.id, operation.id
+            );
+            let problem = r.problems.warning(codes::OPERATION_TAKEN, at, message);
+            problem.help("write its settings into `operations` of the other route, or repeat those rules here").also(own);
+        }
+    }
+}

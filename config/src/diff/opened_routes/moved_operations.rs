@@ -1,0 +1,89 @@
+//! Finds requests that a change opens by moving them from or to an operation of an OpenAPI document that is protected otherwise than its route.
+//!
+//! Such a route is compared in pieces, one for each operation. Between routes, that of the route counts as their precedence.
+
+use super::{has_lost_protection, moved_requests::share_endpoints};
+use crate::{
+    GatewayConfig, LimitMode, Route, RouteMatcher,
+    routing_table::precedence_order,
+    trespass::{COMPARISONS_MAX, common_requests::CommonRequests, is_same, precedes, route_index::RouteIndex},
+};
+use std::sync::Arc;
+
+/// Requests of a route, and the route or operation that decides about their callers.
+struct Piece<'g> {
+    matcher: RouteMatcher,
+    guard: &'g Route,
+}
+
+/// Returns a text for each protected route or operation that loses requests, or `None` if there are too many to compare.
+pub(super) fn moved_operations(old: &GatewayConfig, new: &GatewayConfig) -> Option<Vec<Arc<str>>> {
+    if !old.routes.iter().chain(new.routes.iter()).any(|route| is_mixed(route)) {
+        return Some(Vec::new());
+    }
+    let (old_routes, new_routes) = crate::diff::routes_that_may_differ(old, new);
+    let has_changed = |route: &Route, other: &GatewayConfig| {
+        other.routes.with_id(route.id.as_str()).iter().all(|other| !other.is_copy_of(route) && !other.eq_ignoring_place(route))
+    };
+    let [before, after] = [old, new].map(|gateway| RouteIndex::new(&gateway.routes.iter().map(|route| &**route).collect::<Vec<_>>()));
+    let (mut moved, mut steps) = (Vec::new(), 0);
+    let gone = old_routes.iter().filter(|was| has_changed(was, new)).map(|was| (&**was, true));
+    for (route, is_old) in gone.chain(new_routes.iter().filter(|is| has_changed(is, old)).map(|is| (&**is, false))) {
+        let host = &route.matcher.host;
+        for other in if is_old { &after } else { &before }.overlapping(host, &route.matcher.path, &mut steps) {
+            let (was, is) = if is_old { (route, other) } else { (other, route) };
+            let is_exposed = is_old || *host == was.matcher.host || share_endpoints(was, is);
+            if !(is_exposed && is.has_content() && (is_mixed(was) || is_mixed(is))) {
+                continue;
+            }
+            let (earlier, now) = (pieces(was), pieces(is));
+            steps += earlier.len() * now.len();
+            if steps > COMPARISONS_MAX {
+                return None;
+            }
+            for to in now.iter().filter(|to| !is_judged_by_id(to, was, is)) {
+                for from in earlier.iter().filter(|from| from.guard.is_protected() && has_lost_protection(from.guard, to.guard)) {
+                    let Some(common) = CommonRequests::of(&from.matcher, &to.matcher) else { continue };
+                    let better_before = before.overlapping(host, &common.path, &mut steps).into_iter().filter(|it| precedes(it, was));
+                    let better_now = after.overlapping(host, &common.path, &mut steps).into_iter().filter(|it| precedes(it, is));
+                    let better_pieces = winning_over(from, &earlier).chain(winning_over(to, &now));
+                    if !common.are_matched_by(better_before.chain(better_now).map(|it| &*it.matcher).chain(better_pieces)) {
+                        moved.push(format!("{} (by {})", from.guard.id, to.guard.id).into());
+                    }
+                }
+            }
+        }
+    }
+    Some(moved)
+}
+
+fn is_mixed(route: &Route) -> bool {
+    let protection = |route: &Route| (route.requires_credentials(), route.networks.is_restricted());
+    route.inner_routes().any(|inner| inner.operation.as_ref().is_some_and(|it| it.has_settings) && protection(inner) != protection(route))
+}
+
+/// A document that is enforced leaves no request to its route.
+fn pieces(route: &Route) -> Vec<Piece<'_>> {
+    let versions = route.versions.iter().flat_map(|versions| &versions.routes).map(|version| &**version);
+    let served = versions.chain(route.versions.is_none().then_some(route));
+    let with_rest = served.filter(|it| it.operations.as_ref().is_none_or(|operations| operations.document.used.mode == LimitMode::Shadow));
+    let operations = route.inner_routes().filter_map(|inner| Some(Piece { matcher: inner.operation_matcher()?, guard: inner }));
+    operations.chain(with_rest.map(|guard| Piece { matcher: RouteMatcher::clone(&route.matcher), guard })).collect()
+}
+
+/// The operations of the same version that get a request before this piece does.
+fn winning_over<'p>(piece: &'p Piece<'_>, all: &'p [Piece<'_>]) -> impl Iterator<Item = &'p RouteMatcher> {
+    let wins = |other: &&Piece<'_>| {
+        other.guard.operation.is_some()
+            && other.guard.id_without_operation() == piece.guard.id_without_operation()
+            && (piece.guard.operation.is_none() || precedence_order(&other.matcher, &piece.matcher).is_lt())
+    };
+    all.iter().filter(wins).map(|other| &other.matcher)
+}
+
+/// Whether the piece was there before with the same id and requests, so that `opened_routes` compares it with itself.
+fn is_judged_by_id(piece: &Piece<'_>, was: &Route, is: &Route) -> bool {
+    let is_it =
+        |earlier: &Arc<Route>| earlier.id == piece.guard.id && earlier.operation_matcher().is_some_and(|it| is_same(&it, &piece.matcher));
+    was.id == is.id && is_same(&was.matcher, &is.matcher) && (piece.guard.operation.is_none() || was.inner_routes().any(is_it))
+}

@@ -1,0 +1,33 @@
+//! Refuses a draft that gives a queue's name to another document while this member has messages under that name.
+
+use super::Documents;
+use crate::outbound::redis::RedisQueue;
+use config::{GatewayConfig, QueueStore};
+
+impl Documents {
+    pub(super) async fn check_queue_owners(&self, draft: &GatewayConfig, document: &str) -> Result<(), String> {
+        for queue in self.node.queues.all() {
+            let mut configs = draft.queues.iter().map(|it| &it.config);
+            let Some(config) = configs.find(|it| it.name == queue.name && it.place.document() == Some(document)) else { continue };
+            if queue.has_files() && !queue.status().is_open {
+                // Files that cannot be read are not delivered from either.
+                let _ = queue.with_files(|_| Ok(())).await;
+            }
+            let status = queue.status().clone();
+            let Some(owner) = status.owner.filter(|owner| **owner != *document) else { continue };
+            let mut left = status.waiting + status.dead;
+            if matches!(config.store, QueueStore::Redis { .. }) {
+                let stream = RedisQueue { store: &self.node.outbound.redis_queues, queue: &queue, world: &*self.world };
+                left += stream
+                    .length()
+                    .await
+                    .map_err(|why| format!("Redis may have messages of `{owner}` in the queue `{}`: {why}", queue.name))?;
+            }
+            if left > 0 {
+                let way = "choose another name, or let that document deliver or discard them first";
+                return Err(format!("the queue `{}` still has {left} messages of the document `{owner}`; {way}", queue.name));
+            }
+        }
+        Ok(())
+    }
+}

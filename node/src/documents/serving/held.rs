@@ -1,0 +1,86 @@
+//! Deals with documents that the node cannot serve as they are: finds those whose parts cannot be prepared, closes what only their
+//! current versions protect, and reports them. `config::HeldDocuments` decides what becomes of each.
+
+use super::Hold;
+use crate::{
+    documents::{Documents, composer::Version},
+    live::start_error::StartError,
+};
+use config::{Fallbacks, GatewayConfig, HeldDocument, HeldState};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Each failure costs one more assembly.
+const UNPREPARED_MAX: usize = 64;
+
+/// The documents of which a service or a provider could not be prepared, as with a file that has no key.
+#[derive(Clone, Default)]
+pub(crate) struct Unprepared(Vec<(Arc<str>, String)>);
+
+impl Unprepared {
+    /// Returns whether another attempt can do without what has failed.
+    pub(in crate::documents) fn note(&mut self, error: &StartError, changed: Option<&str>) -> bool {
+        let StartError::InDocument { document, .. } = error else { return false };
+        let is_open = self.0.iter().filter(|(name, _)| name == document).count() < 2;
+        self.0.push((document.clone(), error.to_string()));
+        is_open && Some(&**document) != changed && self.0.len() <= UNPREPARED_MAX
+    }
+
+    pub(in crate::documents) fn fallbacks<'a>(&'a self, served: &'a GatewayConfig, changed: Option<&'a str>) -> Fallbacks<'a> {
+        Fallbacks { served, unprepared: &self.0, changed }
+    }
+}
+
+/// A held document as members tell each other of it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(in crate::documents) struct HeldNote {
+    pub(in crate::documents) document: Arc<str>,
+    pub(in crate::documents) closed: bool,
+    pub(in crate::documents) why: String,
+}
+
+impl HeldNote {
+    pub(in crate::documents) fn all(gateway: &GatewayConfig) -> Vec<Self> {
+        let note = |(document, held): (&Arc<str>, &HeldDocument)| Self {
+            document: document.clone(),
+            closed: held.state == HeldState::Closed,
+            why: held.why.clone(),
+        };
+        gateway.held.documents.iter().map(note).collect()
+    }
+
+    pub(in crate::documents) fn sentence(&self) -> String {
+        held_sentence(&self.document, self.closed, &self.why)
+    }
+}
+
+/// What a member does with a document that it cannot serve, to follow its name.
+pub(crate) fn held_sentence(document: &str, is_closed: bool, why: &str) -> String {
+    let what = if is_closed { "answers 503 for" } else { "keeps its last version of" };
+    format!("{what} the document `{document}`: {why}")
+}
+
+impl Documents {
+    /// To be called whenever what is served or what is `wanted` may have changed.
+    pub(super) async fn follow_held(self: &Arc<Self>, wanted: &Arc<Version>) {
+        let (snapshot, hold) = (self.node.snapshot.load_full(), self.serving.state().hold.clone());
+        let is_behind = self.is_source() && (hold.is_some() || !snapshot.gateway.held.is_empty());
+        let compared = is_behind.then(|| (snapshot.gateway.revision.clone(), wanted.id));
+        if self.serving.state().compared != compared {
+            let (gateway, wanted, reads_current) =
+                (snapshot.gateway.clone(), wanted.clone(), hold.as_ref().is_none_or(Hold::reads_current));
+            let compare = move |it: &Self| it.composer.newer_protection(&gateway, &wanted.contents, reads_current);
+            snapshot.closed.set_newer(if is_behind { self.offload(compare).await } else { None });
+            self.serving.state().compared = compared;
+        }
+        self.publish_readiness();
+        let now = HeldNote::all(&snapshot.gateway);
+        let before = std::mem::replace(&mut self.serving.state().reported, now.clone());
+        for note in now.iter().filter(|note| !before.contains(note)) {
+            self.log("held", &*note.document, format!("{} {}", self.name, note.sentence()));
+        }
+        for note in before.iter().filter(|note| !snapshot.gateway.held.documents.contains_key(&note.document)) {
+            self.log("resumed", &*note.document, format!("{} no longer holds the document `{}` back", self.name, note.document));
+        }
+    }
+}

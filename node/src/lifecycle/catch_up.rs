@@ -1,0 +1,35 @@
+//! Keeps a node that serves documents from being ready before it is up to date.
+//!
+//! It asks its peers for records, which include revocations and the changes of documents, serves those changes, and then asks for the
+//! counts of the quotas that they bring. Each step ends after a while if no peer answers.
+
+use crate::node::Node;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
+
+const RECORDS_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long the node waits for the texts of changes that it knows of.
+const DOCUMENTS_WAIT: Duration = Duration::from_secs(5);
+
+/// To be called before the node counts as started, and after its cluster has been. Returns the task that ends the wait.
+pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
+    let is_behind = node.documents.is_source() && node.records.catching_up().is_some();
+    node.status.set_behind(is_behind);
+    let (node, first) = (node.clone(), node.snapshot.load().gateway.revision.clone());
+    async move {
+        if !is_behind {
+            return;
+        }
+        while node.records.catching_up().is_some() {
+            sleep(RECORDS_CHECK_INTERVAL).await;
+        }
+        let _ = timeout(DOCUMENTS_WAIT, node.documents.until_current()).await;
+        node.documents.until_configured().await;
+        // The quotas that the node has started with are asked for from its start on.
+        if node.snapshot.load().gateway.revision != first {
+            node.quotas.ask_peers_again().await;
+        }
+        node.status.set_behind(false);
+    }
+}

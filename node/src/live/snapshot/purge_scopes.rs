@@ -1,0 +1,44 @@
+//! Says whose responses the routes of a document may purge by a tag: those of all, unless a confined operator has written the document.
+
+use arc_swap::ArcSwap;
+use config::{GatewayConfig, is_within_confinement};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// For each document that a confined operator has changed last, the patterns of that operator.
+pub(crate) type Confinements = BTreeMap<Arc<str>, Arc<[Arc<str>]>>;
+
+pub(crate) struct PurgeScopes {
+    /// It outlives snapshots, because it is no part of the configuration.
+    confinements: Arc<ArcSwap<Confinements>>,
+    /// The documents that have a route with a cache.
+    pub(crate) with_cache: BTreeSet<Arc<str>>,
+}
+
+impl PurgeScopes {
+    pub(super) fn prepare(gateway: &GatewayConfig, previous: Option<&Self>) -> Self {
+        let with_cache =
+            gateway.routes.iter().filter(|route| route.has_cache()).filter_map(|route| route.place.document()).collect::<BTreeSet<_>>();
+        Self {
+            confinements: previous.map(|previous| previous.confinements.clone()).unwrap_or_default(),
+            with_cache: with_cache.into_iter().map(Arc::from).collect(),
+        }
+    }
+
+    pub(crate) fn set_confinements(&self, confinements: Arc<Confinements>) {
+        self.confinements.store(confinements);
+    }
+
+    /// The documents that a purge by a route of this one reaches. `None` stands for all responses.
+    pub(crate) fn of(&self, document: Option<&str>) -> Vec<Option<&str>> {
+        let confinements = self.confinements.load();
+        match document.and_then(|document| confinements.get(document)) {
+            Some(patterns) => {
+                self.with_cache.iter().filter(|name| is_within_confinement(patterns, name)).map(|name| Some(&**name)).collect()
+            }
+            None => vec![None],
+        }
+    }
+}

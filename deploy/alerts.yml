@@ -389,7 +389,7 @@ groups:
           severity: warning
         annotations:
           summary: "A message of queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}."
-          runbook: "See its state and last error in `shoal queues`. `held`: mend the service. `paused`: `shoal queues resume QUEUE`. `unconfigured`: put it back into the configuration. `delivering`: a message keeps failing, or `deliver.at_once` and `deliver.rate` allow less than arrives."
+          runbook: "See its state and last error in `shoal queues`. `held`: mend the service. `paused`: `shoal queues resume QUEUE`. `unconfigured`: put it back into the configuration, or `shoal queues move` it. `delivering`: a message keeps failing, or `deliver.at_once` and `deliver.rate` allow less than arrives."
 
       - alert: ShoalQueueDeadLetters
         expr: >-
@@ -412,6 +412,24 @@ groups:
           summary: "Queue {{ $labels.queue }} takes {{ $value | humanizePercentage }} of its size on {{ $labels.instance }}."
           runbook: "When it is full, callers get 503. `shoal queues` shows whether waiting messages or dead letters fill it: get delivery going, replay or discard dead letters, or raise `size` if the disk has the space."
 
+      - alert: ShoalQueuePaused
+        expr: sum by (job, queue) (shoal_queue_waiting_messages and shoal_queue_paused == 1) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Queue {{ $labels.queue }} is paused, and messages wait in it."
+          runbook: "`shoal queues resume QUEUE` delivers them. They become dead letters after `deliver.expires`, also during a pause."
+
+      - alert: ShoalQueueStranded
+        expr: max by (job, queue) (shoal_queue_stranded_messages) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Nothing delivers {{ $value | humanize }} messages of queue {{ $labels.queue }}."
+          runbook: "See `shoal queues`. `unconfigured`: `shoal queues move QUEUE --to OTHER`. `stranded`: start a node with the `state_dir` of the one that is away, or give them up with `shoal queues forget QUEUE --node NAME`."
+
       - alert: ShoalQueueDamaged
         expr: >-
           sum by (job, instance, queue) (
@@ -421,5 +439,5 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has lost messages of queue {{ $labels.queue }} to damage on its disk."
+          summary: "{{ $labels.instance }} has lost messages of queue {{ $labels.queue }}: a file was damaged, emptied or deleted."
           runbook: "Their callers got 202, and have to send them again. The log of the node has the damage. Check the disk; before you replace it, let the node deliver the rest."

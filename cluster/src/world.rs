@@ -171,6 +171,22 @@ pub struct FileStamp {
     pub identity: u64,
 }
 
+/// As [`Disk::replace_secret`], and makes the folder if it is missing.
+pub fn replace_in_folder(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
+    match disk.replace_secret(path, content) {
+        // Opening a file creates its folder.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            disk.open(path).map(drop).and_then(|()| disk.replace_secret(path, content))
+        }
+        written => written,
+    }
+}
+
+/// For `or_else`: a file or folder that does not exist counts as empty, and any other error stays one.
+pub fn unless_missing<T: Default>(error: io::Error) -> io::Result<T> {
+    if error.kind() == io::ErrorKind::NotFound { Ok(T::default()) } else { Err(error) }
+}
+
 /// Runs `work` through [`World::offload`] and returns its result.
 pub async fn offload<T: Send + 'static>(world: &dyn World, work: impl FnOnce() -> T + Send + 'static) -> T {
     run_and_return(work, |work| world.offload(work)).await

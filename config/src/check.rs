@@ -108,7 +108,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
     };
     let mut routes = route_list::routes(parts, defaults.as_deref(), &mut known, r);
     queue::add_status_routes(&mut routes);
-    let holds_queues = queue::use_redis(&known, redis.is_some(), r);
+    let holds_queues = queue::use_redis(&known, redis.is_some(), cache.region == RegionTier::Redis, r);
     let queues = queue::with_routes(&mut known, r);
     envoy::check_limits(&mut known, r);
 

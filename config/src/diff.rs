@@ -13,10 +13,10 @@ use crate::{
 };
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::{collections::HashMap, fmt, sync::Arc};
+use std::{collections::HashMap, fmt, mem::discriminant, sync::Arc};
 
 /// The difference between two configurations.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct ConfigDiff {
     pub listeners: ResourceChanges,
     pub services: ResourceChanges,
@@ -49,6 +49,12 @@ pub struct ConfigDiff {
     pub later: Vec<&'static str>,
     /// Settings that could not be applied and keep their old value, with the reason.
     pub kept: Option<String>,
+    /// Queues that are removed or get another type, as they were.
+    #[serde(skip)]
+    pub abandoned_queues: Vec<Arc<QueueConfig>>,
+    /// Sentences about the messages that these have on the node that has changed.
+    #[serde(skip)]
+    pub left_behind: Vec<String>,
 }
 
 /// Names of the changed parts of one kind, in the order of the files.
@@ -62,7 +68,11 @@ pub struct ResourceChanges {
 /// Compares the current configuration with the new one.
 pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
     let [old_queues, new_queues] = [old, new].map(|it| it.queues.iter().map(|queue| Arc::clone(&queue.config)).collect::<Vec<_>>());
+    let stays =
+        |old: &QueueConfig| new_queues.iter().any(|new| new.name == old.name && discriminant(&new.store) == discriminant(&old.store));
     ConfigDiff {
+        abandoned_queues: old_queues.iter().filter(|old| !stays(old)).cloned().collect(),
+        left_behind: Vec::new(),
         queues: changes(&old_queues, &new_queues, |it| &it.name, QueueConfig::eq_ignoring_place),
         listeners: changes(&old.listeners, &new.listeners, |it| it.name.as_str(), ListenerConfig::eq_ignoring_place),
         services: changes(&old.services, &new.services, |it| it.name.as_str(), ServiceConfig::eq_ignoring_place),
@@ -170,6 +180,11 @@ impl ConfigDiff {
     /// Returns whether the two configurations are equal. `kept` is ignored.
     pub fn is_empty(&self) -> bool {
         *self == Self { kept: self.kept.clone(), ..Self::default() }
+    }
+
+    /// All that an operator has to look at. `None` if there is nothing.
+    pub fn warning(&self) -> Option<String> {
+        self.opened_text().into_iter().chain(self.left_behind.iter().cloned()).reduce(|all, next| format!("{all}; {next}"))
     }
 
     /// The opened routes in a sentence. `None` if there are none.

@@ -8,6 +8,7 @@ pub(crate) mod cost;
 pub(crate) mod entity_tags;
 pub(crate) mod fault;
 pub(crate) mod json_edit;
+pub(crate) mod json_field;
 mod json_scanner;
 pub(crate) mod memory;
 pub(crate) mod parameters;

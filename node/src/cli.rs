@@ -8,6 +8,7 @@ mod admin;
 mod admin_client;
 mod auth;
 mod backup;
+mod backup_files;
 mod banner;
 mod cache;
 mod certificates;

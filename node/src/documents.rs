@@ -9,6 +9,7 @@ mod composer;
 mod draft;
 mod follower;
 mod jobs;
+mod left_behind;
 mod member_side;
 mod members;
 mod queue_owners;

@@ -45,9 +45,11 @@ impl Outbound {
     pub(crate) fn configure_redis(&self, gateway: &GatewayConfig) {
         let for_responses = gateway.redis.as_ref().filter(|_| gateway.cache.region == RegionTier::Redis);
         let in_redis = gateway.queues.iter().filter(|queue| matches!(queue.config.store, QueueStore::Redis { .. }));
-        let for_queues = gateway.redis.as_ref().zip(in_redis.map(|queue| queue.config.wait).max());
-        self.redis_queues.configure(for_queues.map(|(it, wait)| RedisConfig { wait, ..it.clone() }).as_ref());
-        let has_other_use = for_responses.is_some() || for_queues.is_some();
+        let wait = in_redis.map(|queue| queue.config.wait).max();
+        if wait.is_some() || self.redis_queues.is_configured() {
+            self.redis_queues.keep_for_queues(gateway.redis.as_ref(), wait);
+        }
+        let has_other_use = for_responses.is_some() || wait.is_some();
         let counts_limits = !has_other_use || gateway.limits.iter().any(|limit| limit.backend == LimitBackend::Redis);
         self.redis_store.configure(gateway.redis.as_ref().filter(|_| counts_limits));
         self.redis_responses.configure(for_responses.map(|it| RedisConfig { wait: gateway.cache.wait, ..it.clone() }).as_ref());

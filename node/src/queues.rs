@@ -1,11 +1,14 @@
 //! The queues of a node. `request/enqueue.rs` fills them, and `request/delivery.rs` empties them.
 //!
 //! `segment` has the format of the files, `log` a sequence of them, `files` all of one queue, and `queue` shares these among tasks.
+//! `books` count what has become of the messages.
 //! A queue in a broker has a `broker_link` in place of waiting files. `schedule` decides for both which message is delivered when.
 
+mod books;
 mod broker_link;
 mod broker_message;
 mod files;
+mod jobs;
 mod log;
 mod message;
 mod moves;
@@ -18,42 +21,56 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use books::Books;
 pub(crate) use broker_link::Outgoing;
 pub(crate) use broker_message::{BrokerMessage, MessageReader, SigningKeys};
 pub(crate) use files::{Progress, QueueRefusal, Stored};
+pub(crate) use jobs::JobCount;
 pub(crate) use log::{Chunk, Position};
-pub(crate) use message::{Envelope, Message, MessageId};
+pub(crate) use message::{Envelope, FormerKey, Message, MessageId};
 pub(crate) use orders::{DeadLetterOrder, LISTED_MAX, QueueAction, QueueOrder, describe_dead};
 pub(crate) use queue::{BrokerStatus, DeliveryStatus, Queue, QueueStatus};
 pub(crate) use request_states::RequestState;
 pub(crate) use schedule::{Entry, Outcome, Schedule};
 
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::{Telemetry, log as node_log};
 use cluster::{World, offload};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 use tokio::sync::Semaphore;
 
 /// For so many status pages at once, other nodes may be asked.
 const QUESTIONS_MAX: usize = 256;
 
+/// What the messages in flight may take of the node's memory for bodies. One that is larger is delivered alone.
+pub(crate) const DELIVERED_BYTES_MAX: usize = 64 << 20;
+
+/// In the `state_dir`.
+pub(crate) const FOLDER: &str = "queues";
+
 /// Those of the configuration, and those that it has had. A queue that is taken out keeps its files.
 pub(crate) struct Queues {
     world: Arc<dyn World>,
-    metrics: Arc<Metrics>,
+    telemetry: Arc<Telemetry>,
     folder: Option<PathBuf>,
     by_name: Mutex<BTreeMap<Arc<str>, Arc<Queue>>>,
+    has_listed: AtomicBool,
     pub(crate) questions: Semaphore,
+    pub(crate) delivered_bytes: Arc<Semaphore>,
 }
 
 impl Queues {
-    pub(crate) fn new(world: Arc<dyn World>, metrics: Arc<Metrics>, state_dir: Option<&Path>) -> Self {
-        let folder = state_dir.map(|folder| folder.join("queues"));
-        Self { world, metrics, folder, by_name: Mutex::default(), questions: Semaphore::new(QUESTIONS_MAX) }
+    pub(crate) fn new(world: Arc<dyn World>, telemetry: Arc<Telemetry>, state_dir: Option<&Path>) -> Self {
+        let folder = state_dir.map(|folder| folder.join(FOLDER));
+        let (questions, delivered_bytes) = (Semaphore::new(QUESTIONS_MAX), Arc::new(Semaphore::new(DELIVERED_BYTES_MAX)));
+        Self { world, telemetry, folder, by_name: Mutex::default(), has_listed: AtomicBool::new(false), questions, delivered_bytes }
     }
 
     fn by_name(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Arc<Queue>>> {
@@ -61,7 +78,7 @@ impl Queues {
     }
 
     pub(crate) fn get_or_add(&self, name: &Arc<str>) -> Arc<Queue> {
-        let new = || Arc::new(Queue::new(name.clone(), self.folder.clone(), self.world.clone(), self.metrics.clone()));
+        let new = || Arc::new(Queue::new(name.clone(), self.folder.clone(), self.world.clone(), self.telemetry.clone()));
         self.by_name().entry(name.clone()).or_insert_with(new).clone()
     }
 
@@ -69,19 +86,37 @@ impl Queues {
         self.by_name().values().cloned().collect()
     }
 
-    /// Adds the queues that have files from an earlier run.
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<Queue>> {
+        self.by_name().get(name).cloned()
+    }
+
+    /// Adds the queues that have files or books from an earlier run. A folder that cannot be read is logged.
     pub(crate) async fn add_stored(&self) {
         let (Some(folder), disk) = (self.folder.clone(), self.world.disk()) else { return };
-        let present = offload(&*self.world, move || disk.list(&folder)).await.unwrap_or_default();
-        let locks = present.iter().filter(|path| path.extension().is_some_and(|ending| ending == files::LOCK));
-        locks.filter_map(|path| path.file_stem()?.to_str()).for_each(|name| drop(self.get_or_add(&name.into())));
+        let list = move || {
+            [books::folder_of(&folder), folder].map(|it| disk.list(&it).or_else(cluster::unless_missing).map_err(|error| (it, error)))
+        };
+        match offload(&*self.world, list).await {
+            [Ok(books), Ok(files)] => {
+                let locks = files.iter().filter(|path| path.extension().is_some_and(|ending| ending == files::LOCK));
+                let names = locks.filter_map(|path| path.file_stem()).chain(books.iter().filter_map(|path| path.file_name()));
+                names.filter_map(|name| name.to_str()).for_each(|name| drop(self.get_or_add(&name.into())));
+                self.has_listed.store(true, Relaxed);
+            }
+            [Err((folder, error)), _] | [_, Err((folder, error))] => {
+                node_log::write_line(format_args!("queues: {} cannot be read, so messages may be missing: {error}", folder.display()));
+            }
+        }
+    }
+
+    /// Whether [`Self::add_stored`] has succeeded, or has nothing to do.
+    pub(crate) fn has_listed(&self) -> bool {
+        self.folder.is_none() || self.has_listed.load(Relaxed)
     }
 
     /// The result is null if this node has no such queue, and has `error` if the order has failed.
     pub(crate) async fn carry_out(&self, order: QueueOrder) -> Value {
-        let Some(queue) = self.by_name().get(&*order.queue).cloned() else { return Value::Null };
-        // A task of its own, so that a long replay goes on when its operator has stopped waiting.
-        let done = tokio::spawn(order.carry_out(queue)).await.unwrap_or_else(|error| Err(error.into()));
-        done.unwrap_or_else(|error| json!({ "error": error.to_string() }))
+        let Some(queue) = self.get(&order.queue) else { return Value::Null };
+        order.carry_out(queue).await
     }
 }

@@ -7,6 +7,7 @@
 
 pub(crate) mod acme;
 pub(crate) mod audit;
+pub(crate) mod backlogs;
 pub(crate) mod clients;
 pub(crate) mod passwords;
 mod record_writer;
@@ -68,6 +69,7 @@ pub struct ReplicatedRecords {
     /// The records of ACME, and what wakes the task that follows them.
     acme: Mutex<BTreeMap<RecordId, Record>>,
     pub(crate) acme_changed: Notify,
+    backlogs: Mutex<BTreeMap<RecordId, backlogs::NodeBacklog>>,
     change_lock: Mutex<()>,
     /// Whether nothing was on the disk at the start. Other nodes may have records of this node all the same.
     is_blank: bool,
@@ -163,10 +165,11 @@ impl ReplicatedRecords {
             let forgotten: Vec<LostEdit> = loaded.lost.into_iter().filter_map(|lost| state.replica.keep_lost(lost, wall)).collect();
             state.add_dropped_edits(forgotten);
         }
-        let (mut documents, mut acme) = (BTreeMap::new(), BTreeMap::new());
+        let (mut documents, mut acme, mut backlogs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         keys.apply_records(state.replica.iter().inspect(|record| {
             documents.extend(ChangeRecord::of(record).map(|it| (record.id, it)));
             acme.extend((record.kind == RecordKind::ACME).then(|| (record.id, record.clone())));
+            backlogs.extend(backlogs::NodeBacklog::of(record).map(|it| (record.id, it)));
         }));
         state.audit_tail = audit::find_tail(&state.replica, &origin, wall);
         if loaded.damaged > 0 {
@@ -193,6 +196,7 @@ impl ReplicatedRecords {
             document_changed: Notify::new(),
             acme: Mutex::new(acme),
             acme_changed: Notify::new(),
+            backlogs: Mutex::new(backlogs),
             change_lock: Mutex::default(),
             is_blank: false,
             catching_up: Mutex::default(),
@@ -334,6 +338,9 @@ impl ReplicatedRecords {
         for record in records.iter().filter(|record| record.kind == RecordKind::ACME) {
             self.acme.lock().unwrap_or_else(PoisonError::into_inner).insert(record.id, record.clone());
             self.acme_changed.notify_one();
+        }
+        for (id, backlog) in records.iter().filter_map(|record| Some((record.id, backlogs::NodeBacklog::of(record)?))) {
+            self.backlogs.lock().unwrap_or_else(PoisonError::into_inner).insert(id, backlog);
         }
         self.update_counts(state);
         *self.root.lock().unwrap_or_else(PoisonError::into_inner) = state.replica.root();

@@ -6,10 +6,13 @@
 
 mod blocks;
 mod caller_page;
+mod catalog;
 mod copies;
 mod copy_plan;
 mod file_name;
+mod greatest_values;
 mod group_sums;
+mod history;
 mod key_uses;
 mod messages;
 mod query;
@@ -27,6 +30,7 @@ mod tests;
 
 pub(crate) use caller_page::CallerPageError;
 pub(crate) use copy_plan::UsageMember;
+pub(crate) use history::{HISTORY_FILE, History};
 pub(crate) use query::{Column, Dimension, QueryParameters, UsageQuery};
 pub(crate) use report::CallerCalls;
 pub(crate) use report_json::{report_json, time_text};
@@ -36,9 +40,10 @@ use actors::credentials::api_keys::ApiKeyRegistry;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use caller_page::CallerPages;
+use catalog::Catalog;
 use cluster::{BoxFuture, WorkQueue, World, offload_in_order};
 use copies::WantedFiles;
-use key_uses::KeyUses;
+use greatest_values::GreatestValues;
 use messages::{Question, UsageQuestion};
 use prost::Message;
 use recorder::Recorder;
@@ -50,10 +55,16 @@ use std::{
 use store::UsageStore;
 use tokio::sync::Notify;
 
+/// In the `state_dir`.
+pub(crate) const FOLDER: &str = "usage";
+
 /// The other members.
 pub(crate) trait UsagePeers: Send + Sync {
     /// Those that are alive, with this node.
     fn members(&self) -> Vec<UsageMember>;
+
+    /// The names of the nodes to which this one has a link. They may not be members yet.
+    fn linked(&self) -> Vec<Arc<str>>;
 
     /// The names of those that cannot be asked, and why.
     fn gone(&self) -> Vec<(Arc<str>, String)>;
@@ -76,12 +87,14 @@ pub(crate) struct UsageEnvironment {
     /// `None` without a `[cluster]`.
     pub(crate) peers: Option<Arc<dyn UsagePeers>>,
     pub(crate) node: Arc<str>,
-    /// Returns the most bytes to keep, which a reload may change.
-    pub(crate) size: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// Returns the most bytes to keep, and whether new counts are kept. A reload may change both.
+    pub(crate) settings: Box<dyn Fn() -> (u64, bool) + Send + Sync>,
 }
 
 pub(crate) struct Usage {
     environment: UsageEnvironment,
+    /// In seconds since 1970.
+    started: u64,
     /// Held while the disk is used. While a disk hangs, work that is given up leaves nothing behind.
     state: Arc<tokio::sync::Mutex<UsageState>>,
     wanted: Mutex<WantedFiles>,
@@ -94,7 +107,8 @@ pub(crate) struct Usage {
 struct UsageState {
     store: UsageStore,
     recorder: Recorder,
-    key_uses: KeyUses,
+    key_uses: GreatestValues,
+    catalog: Catalog,
 }
 
 /// What operators and metrics see.
@@ -112,14 +126,16 @@ pub(crate) struct UsageStatus {
 
 impl Usage {
     pub(crate) fn new(environment: UsageEnvironment, state_dir: Option<&Path>) -> Arc<Self> {
-        let (world, folder) = (&environment.world, state_dir.map(|folder| folder.join("usage")));
+        let (world, folder) = (&environment.world, state_dir.map(|folder| folder.join(FOLDER)));
         let state = UsageState {
-            key_uses: KeyUses::new(folder.as_deref()),
+            key_uses: GreatestValues::new(folder.as_ref().map(|folder| folder.join(key_uses::KEY_USES_FILE))),
+            catalog: Catalog::new(folder.as_deref()),
             store: UsageStore::new(world.disk(), folder),
             recorder: Recorder::new(&environment.node),
         };
         let state = Arc::new(tokio::sync::Mutex::new(state));
         Arc::new(Self {
+            started: world.wall_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
             environment,
             state,
             wanted: Mutex::default(),
@@ -146,8 +162,9 @@ impl Usage {
             Question::List(list) => self.with_state(move |usage, state| usage.list(state, &list)).await.encode_to_vec(),
             Question::Scan(scan) => self.with_state(move |_, state| scan::scan(&mut state.store, &scan)).await.encode_to_vec(),
             Question::KeyUses(after) => self.with_state(move |usage, state| usage.key_uses_after(state, &after)).await.encode_to_vec(),
+            Question::Catalog(after) => self.with_state(move |usage, state| usage.catalog_after(state, &after)).await.encode_to_vec(),
             Question::Leaving(member) => {
-                self.fetch_key_uses(&member).await;
+                let _ = tokio::join!(biased; self.fetch_key_uses(&member), self.fetch_catalog(&member));
                 Vec::new()
             }
         }
@@ -172,6 +189,8 @@ impl Usage {
         offload_in_order(&*self.environment.world, WorkQueue::Usage, move || {
             if state.store.open() {
                 state.key_uses.load(&*usage.environment.world);
+                let UsageState { catalog, store, .. } = &mut *state;
+                catalog.load(&*usage.environment.world, store, usage.started);
             }
             work(&usage, &mut state)
         })

@@ -126,6 +126,11 @@ impl SimWorld {
         self.0.disk.restore(left);
     }
 
+    /// Changes a file behind the back of a process that has it open.
+    pub(crate) fn overwrite(&self, path: &Path, content: &[u8]) {
+        self.0.disk.overwrite(path, content);
+    }
+
     /// Replaces all host names.
     pub(crate) fn rename(&self, names: HostNames) {
         *self.0.names.lock().unwrap_or_else(PoisonError::into_inner) = names;

@@ -414,6 +414,11 @@ class Namespace:
 
     def manage(self, client: Client, queue: str, properties: dict[str, Any], body: Any) -> object:
         operation = properties.get("operation")
+        if operation == "com.microsoft:peek-message":
+            found = self.queues[queue] + [lock.message for lock in self.locks.values() if lock.queue == queue]
+            if not found:
+                raise Refusal(204, "com.microsoft:message-not-found", "No messages were found.")
+            return {"messages": [{"message": each.transfer(uuid.uuid4(), 0)} for each in sorted(found)[: body["message-count"]]]}
         if operation not in ("com.microsoft:renew-lock", "com.microsoft:update-disposition"):
             raise Refusal(501, "amqp:not-implemented", f"The stand-in has no operation '{operation}'.")
         array = body.get("lock-tokens") if isinstance(body, dict) else None
@@ -423,6 +428,9 @@ class Namespace:
         for attached in client.links.values():
             if attached.link.name == properties.get("associated-link-name"):
                 attached.used = time.time()
+        if operation == "com.microsoft:renew-lock" and self.options.busy_renewals > 0:
+            self.options.busy_renewals -= 1
+            raise Refusal(503, "com.microsoft:server-busy", "The entity is being throttled.")
         if operation == "com.microsoft:renew-lock":
             for lock in locks:
                 lock.until = time.time() + self.options.lock
@@ -565,6 +573,7 @@ def main() -> None:
     parser.add_argument("--lock", type=float, default=60, metavar="SECONDS")
     parser.add_argument("--max-deliveries", type=int, default=10, metavar="N")
     parser.add_argument("--busy-every", type=int, default=0, metavar="N", help="every Nth message is rejected with server-busy")
+    parser.add_argument("--busy-renewals", type=int, default=0, metavar="N", help="the first N renewals of locks get server-busy")
     parser.add_argument("--lose-confirmation-every", type=int, default=0, metavar="N", help="every Nth that is stored is never settled")
     options = parser.parse_args()
     with socket.create_server(("127.0.0.1", options.port)) as listener:

@@ -1,6 +1,6 @@
-//! Decides whether a webhook is from its sender: GitHub, Stripe, or one that follows Standard Webhooks.
+//! Decides whether a webhook is from its sender: GitHub, Stripe, Slack, Shopify, or one that follows Standard Webhooks.
 //!
-//! All three send an HMAC-SHA256 of the body, and differ in what they put before the body and how they write the result.
+//! All send an HMAC-SHA256 of the body, and differ in what they put before the body and how they write the result.
 //! [`WebhookVerifier::read_head`] refuses what it can without the body; [`WebhookVerifier::verify`] decides the rest.
 
 #[cfg(test)]
@@ -77,6 +77,8 @@ impl WebhookVerifier {
         let value = field(headers, self.header.as_str(), other_name)?.ok_or_else(|| SignatureRefusal::Missing(self.header.clone()))?;
         let (head, time) = match self.sender {
             WebhookSender::GitHub => return github(value),
+            WebhookSender::Shopify => return shopify(value),
+            WebhookSender::Slack => slack(value, headers)?,
             WebhookSender::Stripe => stripe(value)?,
             WebhookSender::Standard => standard(value, headers)?,
         };
@@ -130,6 +132,24 @@ fn github(value: &[u8]) -> Result<SignedHead, SignatureRefusal> {
     let signature = value.strip_prefix(b"sha256=").and_then(from_hex);
     let signature = signature.ok_or(SignatureRefusal::Malformed("the signature is not `sha256=` and 64 hexadecimal digits"))?;
     Ok(SignedHead { prefix: Vec::new(), signatures: vec![signature] })
+}
+
+/// Base64, of the body alone.
+fn shopify(value: &[u8]) -> Result<SignedHead, SignatureRefusal> {
+    let signature = BASE64.decode(value).ok().and_then(|bytes| Signature::try_from(bytes).ok());
+    Ok(SignedHead {
+        prefix: Vec::new(),
+        signatures: vec![signature.ok_or(SignatureRefusal::Malformed("the signature is not 32 bytes in base64"))?],
+    })
+}
+
+/// `v0=HEX`, of `v0:TIME:BODY`.
+fn slack(value: &[u8], headers: &HeaderMap) -> Result<(SignedHead, u64), SignatureRefusal> {
+    let time = field(headers, "x-slack-request-timestamp", None)?;
+    let time = time.ok_or(SignatureRefusal::Malformed("the header `x-slack-request-timestamp` is missing"))?;
+    let signature = value.strip_prefix(b"v0=").and_then(from_hex);
+    let signature = signature.ok_or(SignatureRefusal::Malformed("the signature is not `v0=` and 64 hexadecimal digits"))?;
+    Ok((SignedHead { prefix: [b"v0:", time, b":"].concat(), signatures: vec![signature] }, seconds(time)?))
 }
 
 /// `t=TIME,v1=HEX,v1=HEX`, of `TIME.BODY`. Other entries, such as `v0`, are ignored.

@@ -37,6 +37,8 @@ impl RecordKind {
     pub const DOCUMENT: Self = Self(6);
     /// An account with an ACME authority, or the certificate of one name.
     pub const ACME: Self = Self(7);
+    /// What a node has last said of the messages in its queues.
+    pub const BACKLOG: Self = Self(8);
 
     /// How long records of this kind are kept if they do not end; `None` means for ever.
     pub(super) fn lasts(self) -> Option<Duration> {

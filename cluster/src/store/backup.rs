@@ -20,7 +20,12 @@ use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
 use config::Secret;
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use std::{fmt, num::NonZeroU32, path::Path, sync::Arc};
+use std::{
+    fmt,
+    num::NonZeroU32,
+    path::{Component, Path},
+    sync::Arc,
+};
 
 /// The minimum length in bytes. Shorter passphrases can be guessed.
 pub const PASSPHRASE_MIN: usize = 12;
@@ -51,6 +56,9 @@ pub struct Backup {
     /// The documents of the configuration with their history: [`DOCUMENTS_FILE`].
     #[prost(btree_map = "string, bytes", tag = "3")]
     documents: StoredRecords,
+    /// Other files by their paths in the `state_dir`, each a folder and a name: those of usage and of queues.
+    #[prost(btree_map = "string, bytes", tag = "4")]
+    pub files: StoredRecords,
 }
 
 /// The readable description of a backup.
@@ -102,7 +110,7 @@ impl Backup {
         let mut node = read(&disk, folder, NODE_FILE)?;
         // A node that starts from the backup of a running one has no unclean end to report.
         node.remove(RUN);
-        Ok(Self { records, documents, node })
+        Ok(Self { records, documents, node, files: StoredRecords::new() })
     }
 
     /// Adapts the backup for a node called `name`: quota usage of the node that made it is assigned to that node, not
@@ -134,6 +142,17 @@ impl Backup {
                 return Err(BackupError::FileExists(file.as_path().into()));
             }
         }
+        let is_plain = |path: &str| Path::new(path).components().map(|part| matches!(part, Component::Normal(_))).eq([true; 2]);
+        if !self.files.keys().all(|path| is_plain(path)) {
+            return Err(BackupError::Damaged);
+        }
+        let mut others = self.files.keys().map(|path| folder.join(path));
+        if let Some(file) = others.find(|file| disk.stamp(file).is_ok_and(|stamp| stamp.length > 0)) {
+            return Err(BackupError::FileExists(file.into()));
+        }
+        for (path, content) in self.files.iter().map(|(path, content)| (folder.join(path), content)) {
+            crate::replace_in_folder(&**disk, &path, content).map_err(|error| StoreError::io(&path, &error))?;
+        }
         for (file, content) in files {
             let changes: Vec<(&str, Option<&[u8]>)> = content.iter().map(|(name, content)| (name.as_str(), Some(&content[..]))).collect();
             if !changes.is_empty() {
@@ -147,6 +166,16 @@ impl Backup {
     /// The number of replicated records.
     pub fn len(&self) -> usize {
         self.records.len()
+    }
+
+    /// How many more bytes of `files` it can have and still be read.
+    pub fn room(&self) -> usize {
+        // For their names, and for content that grows when it is compressed.
+        (BACKUP_MAX - BACKUP_MAX / 32).saturating_sub(self.encoded_len())
+    }
+
+    pub fn has_documents(&self) -> bool {
+        !self.documents.is_empty()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -254,7 +283,7 @@ mod tests {
 
     fn backup() -> Backup {
         let records = |name: &str| StoredRecords::from([(name.to_string(), vec![7; 3_000])]);
-        Backup { node: records("keyring"), records: records("record/1"), documents: records("blob/1") }
+        Backup { node: records("keyring"), records: records("record/1"), documents: records("blob/1"), files: records("usage/a") }
     }
 
     fn label() -> BackupLabel {

@@ -313,5 +313,14 @@ pub(super) fn telemetry(telemetry: Spanned<TelemetryTable>, r: &mut ConfigReader
     let recent = &telemetry.requests;
     let requests = RecentRequestsConfig { memory: recent.memory.value.0, slow: recent.slow.value, share: recent.share.value };
     let otlp = otlp::otlp(&telemetry.otlp, r);
-    Some(TelemetryConfig { access_log, requests, otlp, usage_size: telemetry.usage.size.value.0, max_series: telemetry.max_series.get() })
+    let (usage, usage_addresses) = (telemetry.usage.enabled.value, telemetry.usage.addresses.value);
+    Some(TelemetryConfig {
+        access_log,
+        requests,
+        otlp,
+        usage,
+        usage_addresses,
+        usage_size: telemetry.usage.size.value.0,
+        max_series: telemetry.max_series.get(),
+    })
 }

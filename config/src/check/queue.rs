@@ -12,7 +12,7 @@ use crate::{
     SourceLocation,
     file::{
         ConfigReader, RouteTable,
-        queue::{DeliverTable, QueueTable},
+        queue::{DeliverTable, MessageIdSource, QueueTable},
     },
     problem::codes,
     source_text::{Span, Spanned},
@@ -71,6 +71,7 @@ fn delivery(table: &DeliverTable, r: &mut ConfigReader<'_>) -> Option<QueueDeliv
         at_once: table.at_once.get(),
         rate: table.rate.map(|rate| rate.value),
         attempts: table.attempts.get(),
+        statuses: table.statuses.as_ref().map(|statuses| statuses.iter().map(|status| status.get()).collect()),
         backoff: table.backoff.value,
         expires: table.expires.value,
         path: Arc::clone(&table.path.value),
@@ -96,12 +97,18 @@ pub(super) fn service(name: &Spanned<Arc<str>>, known: &mut ConfigDefinitions, r
 }
 
 /// Reports queues that need `[redis]` if there is none. Returns whether there are any.
-pub(super) fn use_redis(known: &ConfigDefinitions, has_redis: bool, r: &mut ConfigReader<'_>) -> bool {
+pub(super) fn use_redis(known: &ConfigDefinitions, has_redis: bool, has_responses: bool, r: &mut ConfigReader<'_>) -> bool {
     let queues = known.queues.all.iter().filter_map(|definition| definition.value.as_ref());
     let in_redis: Vec<_> = queues.filter(|queue| matches!(queue.config.store, QueueStore::Redis { .. })).collect();
     for queue in in_redis.iter().filter(|_| !has_redis) {
         let problem = r.problems.error(codes::MISSING_KEY, queue.at, "a queue of type `redis` needs [redis]");
         problem.help("add [redis] with address = \"redis.internal:6379\"");
+    }
+    if let Some(queue) = in_redis.first().filter(|_| has_responses) {
+        let message = "cached responses are in the same Redis as this queue, and may take all of its memory";
+        r.problems
+            .warning(codes::SHARED_REDIS, queue.at, message)
+            .help("to end this warning, write region = \"peers\" into [cache], or take the queue out of Redis");
     }
     !in_redis.is_empty()
 }
@@ -145,7 +152,7 @@ pub(super) fn enqueue(
         }
     }
     let status_path = path.filter(|_| is_on_request && queue.deliver.is_some()).map(|path| status_route::status_path(id, path));
-    let plain = Enqueue { queue, group: None, id: None, headers: Vec::new(), is_on_request, status_path };
+    let plain = Enqueue { queue, group: None, id: None, id_in_body: None, status: 202, headers: Vec::new(), is_on_request, status_path };
     let Some(table) = &choice.table else { return Some(Arc::new(plain)) };
     let mut headers = Vec::new();
     for written in &table.headers.0 {
@@ -160,14 +167,28 @@ pub(super) fn enqueue(
             Err(error) => _ = error.report::<()>(written.at, written, r),
         }
     }
-    [&table.group, &table.id].into_iter().flatten().for_each(|part| limit::check_key_capture(part, part.at, path, r));
+    table.group.iter().for_each(|part| limit::check_key_capture(part, part.at, path, r));
+    let (mut id, mut id_in_body) = (None, None);
+    match table.id.as_ref().map(|written| (&written.value, written.at)) {
+        Some((MessageIdSource::Key(part), at)) => limit::check_key_capture(id.insert(part.clone()), at, path, r),
+        Some((MessageIdSource::Body(field), at)) if field.split('.').any(|name| name.is_empty() || name.contains(['[', '*', '$'])) => {
+            let problem = r.problems.error(codes::BAD_JSON_PATH, at, format!("`{field}` does not lead to one field"));
+            problem.help("write names with dots between them, as in \"body:event.id\"");
+        }
+        Some((MessageIdSource::Body(field), _)) => id_in_body = Some(field.clone()),
+        None => {}
+    }
+    let status: u16 = table.status.get();
+    if status == 201 {
+        r.problems.error(codes::OUT_OF_RANGE, table.status.at, "a request that is stored has created nothing yet").help("write 200 or 202");
+    }
     if let Some(group) = table.group.as_ref().filter(|_| r.has_cluster && plain.queue.deliver.is_some()) {
         let problem =
             r.problems.warning(codes::ORDER_BY_NODE, group.at, "the order within a `group` holds on each node, not in the cluster");
         problem.help("have the load balancer send the requests of one group to one node, or do not rely on their order");
     }
-    let [group, id] = [&table.group, &table.id].map(|part| part.as_ref().map(|part| part.value.clone()));
-    Some(Arc::new(Enqueue { group, id, headers, ..plain }))
+    let group = table.group.as_ref().map(|part| part.value.clone());
+    Some(Arc::new(Enqueue { group, id, id_in_body, status, headers, ..plain }))
 }
 
 /// All queues without errors. One that no route names still delivers what it has.

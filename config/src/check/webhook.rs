@@ -15,15 +15,16 @@ const SECRET_MIN: usize = 16;
 const SECRET_PREFIX: &str = "whsec_";
 
 pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<WebhookPolicy> {
-    let sender = required(table.sender.as_ref(), "sender", "\"github\", \"stripe\" or \"standard\"", table, r);
+    let sender = required(table.sender.as_ref(), "sender", "\"github\", \"stripe\", \"slack\", \"shopify\" or \"standard\"", table, r);
     let written = required(table.secret.as_ref(), "secret", "what the sender signs with, as { env = \"NAME\" }", table, r);
     let (sender, written) = (sender?.value, written?);
     if written.0.is_empty() {
         let problem = r.problems.error(codes::EMPTY, written.at, "`secret` is empty, so no signature could be right");
         problem.help("write { env = \"NAME\" } or { file = \"/path\" }");
     }
-    if sender == WebhookSender::GitHub && table.meta.is_written("tolerance") {
-        let problem = r.problems.error(codes::CONTRADICTION, table.tolerance.at, "GitHub signs no time, so `tolerance` cannot be checked");
+    if matches!(sender, WebhookSender::GitHub | WebhookSender::Shopify) && table.meta.is_written("tolerance") {
+        let message = format!("{sender:?} signs no time, so `tolerance` cannot be checked");
+        let problem = r.problems.error(codes::CONTRADICTION, table.tolerance.at, message);
         problem.help("take it away; the service has to recognise a request that it has had before");
     }
     if let Some(header) = table.header.as_ref().filter(|_| sender == WebhookSender::Standard) {

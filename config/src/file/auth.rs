@@ -96,7 +96,7 @@ section! {
         token: Secret,
         /// For `webhook`: how the body is signed. `standard` is Standard Webhooks, also with Svix's header names.
         sender: WebhookSender,
-        /// For `webhook` from `stripe` or `standard`: how far the signed time may be from the node's, in both directions. A request that
+        /// For `webhook` from `stripe`, `slack` or `standard`: how far the signed time may be from the node's, in both directions. A request that
         /// was overheard can be sent again for this long.
         tolerance: Duration = "5m",
         /// For `mtls`: which name of a certificate is the client: the common name of its subject (`cn`), or an alternative name of the kind

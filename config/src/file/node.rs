@@ -127,6 +127,10 @@ section! {
 section! {
     /// Counts by client and route, which are kept for 400 days: see [usage.md](usage.md).
     UsageTable {
+        /// `false`: nothing is kept of the requests from now on, and reports of these days say so.
+        enabled: bool = true,
+        /// `false`: the callers of versions that have no client are counted together, not by their addresses.
+        addresses: bool = true,
         /// The most that they take of `state_dir`, with this node's copies of those of other nodes; beyond it, the oldest go. Without a
         /// `state_dir`, up to 32MiB are kept in memory.
         size: BoundedSize<{ 1 << 20 }, { 1 << 44 }> = "2GiB",

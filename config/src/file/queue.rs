@@ -8,8 +8,8 @@ use super::{
     reference::ExternalText,
     section::section,
     service::ServiceTlsTable,
-    value::OneOrMany,
-    value_schema::ValueSchema,
+    value::{OneOrMany, SpannedList},
+    value_schema::{TextSchema, ValueSchema},
 };
 use crate::{KeyPart, QueueKind, Rate, Secret, source_text::Spanned};
 use std::{sync::Arc, time::Duration};
@@ -62,6 +62,9 @@ section! {
         rate: Rate,
         /// How often a message may fail before it is a dead letter. An outage of the service uses up none.
         attempts: BoundedInt<1, 100> = 10,
+        /// The statuses after which it is tried again; others make it a dead letter at once. 429 and 503 count as an outage unless they are
+        /// listed. Default: 408, 409, 425 and all other 5xx.
+        statuses: SpannedList<BoundedInt<400, 599>>,
         /// The least time between two attempts. The most doubles with each, up to an hour.
         backoff: Duration = "10s",
         /// The age at which a message is a dead letter.
@@ -78,11 +81,34 @@ section! {
         queue: SharedStr = required,
         /// Key such as `path:customer`. Each node delivers the messages with one value in their order, one at a time.
         group: KeyPart,
-        /// Key such as `header:x-github-delivery`. A node stores a request with the same value once, also from callers that are not
-        /// known. Default: the `Idempotency-Key` of known callers.
-        id: KeyPart,
+        /// Key such as `header:x-github-delivery`, or a field of JSON as in `body:event.id`. A node stores a request with the same value
+        /// once, also from callers that are not known. Default: the `Idempotency-Key` of known callers.
+        id: MessageIdSource,
+        /// `200`, without a body, for senders that take nothing else.
+        status: BoundedInt<200, 202> = 202,
         /// Further headers that are stored and delivered, such as a webhook's signature.
         headers: OneOrMany<SharedStr> = [],
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum MessageIdSource {
+    Key(KeyPart),
+    /// What follows `body:`.
+    Body(Arc<str>),
+}
+
+impl ConfigValue for MessageIdSource {
+    fn schema() -> ValueSchema {
+        let pattern = Some("^(client_ip|client|api_key|host|route|(header|cookie|path|claim|body):.+)$");
+        ValueSchema::Text(TextSchema { what: "a key", example: "header:x-github-delivery", pattern })
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        match r.text(node, &Self::schema())?.strip_prefix("body:") {
+            Some(path) => Some(Self::Body(path.into())),
+            None => KeyPart::read(node, r).map(Self::Key),
+        }
     }
 }
 

@@ -107,7 +107,7 @@ words!(ProviderKind {
 });
 words!(CertificateNameKind { CommonName = "cn", Dns = "dns", Uri = "uri", Email = "email" });
 words!(ProxyProtocolVersion { V1 = "v1", V2 = "v2" });
-words!(WebhookSender { GitHub = "github", Stripe = "stripe", Standard = "standard" });
+words!(WebhookSender { GitHub = "github", Stripe = "stripe", Standard = "standard", Slack = "slack", Shopify = "shopify" });
 words!(TokenAlgorithm {
     Rs256 = "RS256",
     Rs384 = "RS384",

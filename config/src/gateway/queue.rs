@@ -90,6 +90,9 @@ pub struct QueueDelivery {
     pub at_once: u64,
     pub rate: Option<Rate>,
     pub attempts: u32,
+    /// Those that use up an attempt. `None` for the usual ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub statuses: Option<Vec<u16>>,
     /// The least time before the second attempt.
     #[serde(serialize_with = "serialize_duration")]
     pub backoff: Duration,
@@ -105,8 +108,13 @@ pub struct Enqueue {
     #[serde(serialize_with = "queue_name")]
     pub queue: Arc<QueueConfig>,
     pub group: Option<KeyPart>,
-    /// `None` for the `Idempotency-Key` of known callers.
+    /// Without either, the `Idempotency-Key` of known callers is the key.
     pub id: Option<KeyPart>,
+    /// The path of a field of JSON, with dots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id_in_body: Option<Arc<str>>,
+    /// That of the answer to a request that is stored.
+    pub status: u16,
     #[serde(serialize_with = "header_names")]
     pub headers: Vec<HeaderName>,
     /// Whether only requests with `Prefer: respond-async` are stored.

@@ -13,6 +13,9 @@ pub struct TelemetryConfig {
     pub otlp: Option<OtlpConfig>,
     /// The most that stored usage takes.
     pub usage_size: ByteSize,
+    /// Whether usage is kept, and the addresses of anonymous callers in it.
+    pub usage: bool,
+    pub usage_addresses: bool,
     /// Maximum number of time series; further ones are counted under `_other`.
     pub max_series: usize,
 }

@@ -16,7 +16,7 @@ pub struct WebhookPolicy {
     pub secrets: Vec<Secret>,
     /// Whether the key is what a secret decodes to, and not its text.
     pub is_base64: bool,
-    /// How far the signed time may be from the node's, in both directions. GitHub signs no time.
+    /// How far the signed time may be from the node's, in both directions. GitHub and Shopify sign no time.
     #[serde(serialize_with = "super::serialize_duration")]
     pub tolerance: Duration,
 }
@@ -29,6 +29,8 @@ pub enum WebhookSender {
     Stripe,
     /// Standard Webhooks, also under Svix's header names.
     Standard,
+    Slack,
+    Shopify,
 }
 
 impl WebhookSender {
@@ -38,6 +40,8 @@ impl WebhookSender {
             Self::GitHub => "x-hub-signature-256",
             Self::Stripe => "stripe-signature",
             Self::Standard => "webhook-signature",
+            Self::Slack => "x-slack-signature",
+            Self::Shopify => "x-shopify-hmac-sha256",
         })
     }
 }

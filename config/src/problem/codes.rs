@@ -309,6 +309,9 @@ codes! {
     /// A narrower route gets requests of an operation that has its own `auth`, scopes, networks or limit. None of these apply to those
     /// requests. An operation can have `max_body`, edits and the other policies itself, and so needs no route of its own.
     OPERATION_TAKEN = "W4031";
+    /// The cache of the region and a queue share one Redis. Once responses have filled it, the queue refuses requests although it is empty,
+    /// or Redis evicts what the queue needs: its messages, or the ids by which it recognises a request that is sent again.
+    SHARED_REDIS = "W4032";
 }
 
 #[cfg(test)]

@@ -127,7 +127,7 @@ impl AdminBackend for NodeBackend {
     }
 
     fn queues(&self) -> Value {
-        serde_json::json!({ "items": queues::reports(&self.node) })
+        serde_json::json!({ "items": queues::reports(&self.node), "stranded": queues::stranded(&self.node) })
     }
 
     fn auth(&self) -> Value {

@@ -224,6 +224,7 @@ impl ExplainContext<'_> {
             panic: endpoints.balancer.shares().any_panicking(),
             path: mask_parameters(&service.path_below_base(target.path.as_str()), &live.route.request.query_masked),
             queue: crate::request::enqueue::of(live, &parts.headers).map(|enqueue| enqueue.queue.name.to_string()),
+            queue_status: live.route.enqueue.as_ref().map(|enqueue| enqueue.status),
             importance: trace.importance.map(|importance| importance.as_str().to_string()),
             calls: target.to.service.methods.as_ref().and_then(|methods| methods.explain_call(&parts.method, &parts.headers, &target.path)),
         }

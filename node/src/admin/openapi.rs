@@ -255,5 +255,7 @@ fn schemas() -> Value {
     // The macro takes no more entries at once.
     schemas["DeadLetters"] =
         object(&[], json!({ "id": { "type": "string", "pattern": "^[0-9a-fA-F]{32}$" }, "all": { "type": "boolean" } }));
+    schemas["QueueMove"] = object(&["to"], json!({ "to": { "type": "string" } }));
+    schemas["AbsentNode"] = object(&["node"], json!({ "node": { "type": "string" } }));
     schemas
 }

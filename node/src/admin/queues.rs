@@ -1,19 +1,25 @@
-//! Pages and metrics for queues: what waits on each node, and orders to all of them.
+//! Pages and metrics for queues: what waits on each node, and what absent nodes have left behind.
 
-use super::{AdminError, AdminReply, AdminRequest, AdminResult, members::MembersQuestion, pages::json_response_of};
+mod orders;
+
+pub(super) use orders::order_all;
+
+use super::{AdminReply, AdminRequest, AdminResult, members::MembersQuestion, pages::json_response_of};
 use crate::{
     membership::member_pages::MemberAnswer,
     node::Node,
-    outbound::{amqp::AmqpClient, redis::RedisQueue},
-    queues::{DeadLetterOrder, QueueAction, QueueOrder, QueueStatus},
-    telemetry::metrics::{QUEUE_AVAILABLE, QUEUE_DEAD, QUEUE_OLDEST, QUEUE_SIZE, QUEUE_USED, QUEUE_WAITING},
+    queues::{Books, QueueStatus},
+    telemetry::metrics::{
+        QUEUE_AVAILABLE, QUEUE_DEAD, QUEUE_LOST, QUEUE_OLDEST, QUEUE_PAUSED, QUEUE_SIZE, QUEUE_STRANDED, QUEUE_USED, QUEUE_WAITING,
+    },
 };
-use config::{AdminRole, GatewayConfig, QueueConfig, QueueStore};
+use config::QueueStore;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::{sync::Arc, time::SystemTime};
+use std::{collections::BTreeMap, time::SystemTime};
 
 const UNAVAILABLE: &str = "unavailable";
+const UNCONFIGURED: &str = "unconfigured";
 
 /// One queue on one node.
 #[derive(Serialize, Deserialize, Default, Clone)]
@@ -21,7 +27,7 @@ const UNAVAILABLE: &str = "unavailable";
 pub(crate) struct QueueReport {
     pub(crate) queue: String,
     pub(crate) node: String,
-    /// `delivering`, `storing` without `deliver`, `paused`, `held`, `unconfigured` or `unavailable`.
+    /// `delivering`, `storing` without `deliver`, `paused`, `held`, `unconfigured`, `unavailable`, or `stranded` on a node that is away.
     pub(crate) state: String,
     /// Whether it is in a broker. Its counts are then those of all nodes, and `None` if the broker does not tell.
     pub(crate) is_in_broker: bool,
@@ -34,14 +40,14 @@ pub(crate) struct QueueReport {
     pub(crate) size: Option<u64>,
     pub(crate) last_error: Option<String>,
     pub(crate) last_error_ago_ms: Option<u64>,
-}
-
-/// Which dead letters an order means.
-#[derive(Deserialize, Default)]
-#[serde(deny_unknown_fields, default)]
-struct DeadLetters {
-    id: Option<String>,
-    all: bool,
+    /// Of this node's disk.
+    pub(crate) books: Option<Books>,
+    /// Whether `lost` has risen in this run.
+    pub(crate) has_lost: bool,
+    /// How many messages the orders that are under way have dealt with.
+    pub(crate) progress: Option<u64>,
+    /// Whether the node leaves, and delivers no more.
+    pub(crate) is_final: bool,
 }
 
 impl AdminRequest<'_> {
@@ -54,76 +60,6 @@ impl AdminRequest<'_> {
         self.query.expect_empty()?;
         Ok(AdminReply::AskAllMembers(MembersQuestion { path: "/v1/queues".into(), query: String::new(), merge: Box::new(merge) }))
     }
-
-    pub(super) fn order_queue(self, queue: &str, action: QueueAction) -> AdminResult {
-        self.query.expect_empty()?;
-        let is_own = |gateway: Arc<GatewayConfig>| {
-            gateway.queues.iter().any(|it| *it.config.name == *queue && self.operator.may_operate(&it.config.place))
-        };
-        if action == QueueAction::Replay && !self.operator.has(AdminRole::Operator) && !self.backend.gateway().is_some_and(is_own) {
-            return Err(self.operator.lacks_operator_role());
-        }
-        let mut order = QueueOrder { queue: queue.into(), action, id: None };
-        if matches!(order.action, QueueAction::Replay | QueueAction::Discard) {
-            let invalid = |detail: String| AdminError::InvalidBody { detail };
-            let letters: DeadLetters = serde_json::from_value(self.json()?).map_err(|error| invalid(error.to_string()))?;
-            let is_id = |id: &String| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-            if letters.all == letters.id.is_some() || !letters.id.iter().all(is_id) {
-                return Err(invalid("give the `id` of a message, which has 32 hexadecimal digits, or say `all`".into()));
-            }
-            order.id = letters.id;
-        }
-        Ok(AdminReply::QueueOrder(order))
-    }
-}
-
-/// Has all members carry out the order. A queue may have files on some of them only.
-pub(super) async fn order_all(node: &Node, order: QueueOrder) -> Result<Value, AdminError> {
-    let snapshot = node.snapshot.load_full();
-    let own_name = snapshot.gateway.node.name.clone();
-    let in_broker = snapshot.queue(&order.queue).map(|live| live.config.clone()).filter(|config| config.store.is_broker());
-    let pages = match in_broker.zip(order.for_dead_letters()) {
-        Some((config, order)) => {
-            let done = order_broker(node, config, order).await;
-            vec![(own_name, Ok(done.unwrap_or_else(|why| json!({ "error": why }))))]
-        }
-        None => {
-            let of_others = async {
-                let Some(cluster) = &node.cluster_node else { return Vec::new() };
-                [cluster.order_queue(&order).await, cluster.gone_members(node.world.now())].concat()
-            };
-            let (own, others) = tokio::join!(biased; node.requests.queues.carry_out(order.clone()), of_others);
-            [(own_name, Ok(own))].into_iter().chain(others.into_iter().map(|answer| (answer.member, answer.page))).collect()
-        }
-    };
-    let (mut nodes, mut silent) = (Vec::new(), Vec::new());
-    for (name, page) in pages {
-        match page {
-            Ok(Value::Object(mut page)) => {
-                page.insert("name".into(), json!(name));
-                nodes.push(page);
-            }
-            Ok(_) => {}
-            Err(why) => silent.push(json!({ "name": name, "why": why })),
-        }
-    }
-    if nodes.is_empty() && silent.is_empty() {
-        return Err(AdminError::NoQueue { name: order.queue });
-    }
-    Ok(json!({ "nodes": nodes, "silent": silent }))
-}
-
-/// All nodes have the same broker, so one does it. A task of its own goes on when the operator has stopped waiting.
-async fn order_broker(node: &Node, config: Arc<QueueConfig>, order: DeadLetterOrder) -> Result<Value, String> {
-    let (outbound, queue) = (node.outbound.clone(), node.requests.queues.get_or_add(&config.name));
-    let name = node.snapshot.load().gateway.node.name.clone();
-    let done = tokio::spawn(async move {
-        match AmqpClient::new(&outbound, &queue, &config, &name) {
-            Some(client) => client.order_dead_letters(order).await,
-            None => RedisQueue { store: &outbound.redis_queues, queue: &queue, world: &*outbound.world }.order_dead_letters(order).await,
-        }
-    });
-    done.await.unwrap_or_else(|error| Err(error.to_string()))
 }
 
 /// The queues of the configuration, and others that still have messages.
@@ -137,13 +73,31 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
             let status = queue.status();
             !config.store.is_broker() && status.owner.is_some() && status.claimant(config).is_some() && status.waiting + status.dead > 0
         });
-        let QueueStatus { is_open, waiting, dead, used, is_paused, delivery, broker, last_error, .. } = queue.status().clone();
-        if config.is_none() && (!queue.has_files() || is_open && waiting + dead == 0) {
+        let status = queue.status().clone();
+        let is_final = status.is_final();
+        let QueueStatus { is_open, waiting, dead, used, is_paused, delivery, broker, last_error, books, lost_at, left_in_redis, .. } =
+            status;
+        let (node, progress) = (snapshot.gateway.node.name.to_string(), queue.jobs.progress());
+        let left = |(waiting, dead), is_in_broker| QueueReport {
+            queue: queue.name.to_string(),
+            node: node.clone(),
+            state: UNCONFIGURED.into(),
+            is_in_broker,
+            waiting: Some(waiting),
+            dead: Some(dead),
+            is_final,
+            ..QueueReport::default()
+        };
+        // What an earlier `type` has left has a row of its own, after that of the queue.
+        let on_disk = (broker.is_some() && waiting + dead > 0).then(|| QueueReport { used: Some(used), ..left((waiting, dead), false) });
+        let earlier = on_disk.into_iter().chain(left_in_redis.map(|counts| left(counts, true)));
+        if config.is_none() && (!queue.has_files() || is_open && waiting + dead == 0 && lost_at.is_none()) {
+            reports.extend(earlier.map(|report| QueueReport { progress, ..report }));
             continue;
         }
         let states = [
             (broker.map_or(!is_open || is_foreign, |broker| broker.cannot_send || broker.cannot_receive), UNAVAILABLE),
-            (config.is_none(), "unconfigured"),
+            (config.is_none(), UNCONFIGURED),
             (config.is_some_and(|config| config.deliver.is_none()), "storing"),
             (is_paused, "paused"),
             (delivery.is_held, "held"),
@@ -151,7 +105,7 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
         let counts = broker.map_or(is_open.then_some((waiting, dead)), |broker| broker.counts);
         reports.push(QueueReport {
             queue: queue.name.to_string(),
-            node: snapshot.gateway.node.name.to_string(),
+            node: node.clone(),
             state: states.iter().find(|(holds, _)| *holds).map_or("delivering", |(_, word)| word).to_string(),
             is_in_broker: broker.is_some(),
             waiting: counts.map(|(waiting, _)| waiting),
@@ -162,15 +116,45 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
             size: config.and_then(|config| if let QueueStore::Disk { size } = config.store { Some(size.0) } else { None }),
             last_error_ago_ms: last_error.as_ref().map(|(time, _)| ago(*time)),
             last_error: last_error.map(|(_, text)| text),
+            books: (is_open && broker.is_none()).then_some(books),
+            has_lost: lost_at.is_some(),
+            progress,
+            is_final,
         });
+        reports.extend(earlier);
     }
     reports
 }
 
+/// What members that are not alive had at their last word.
+pub(super) fn stranded(node: &Node) -> Vec<QueueReport> {
+    let is_away = |name: &str| node.cluster_node.as_ref().is_some_and(|cluster| !cluster.is_alive(name)) && *node.records.origin != *name;
+    let backlogs = node.records.backlogs().into_iter().filter(|backlog| is_away(&backlog.node));
+    let all = backlogs.flat_map(|backlog| backlog.queues.into_iter().map(move |(queue, counts)| (backlog.node.clone(), queue, counts)));
+    let report = |(node, queue, (waiting, dead))| QueueReport {
+        queue,
+        node,
+        state: "stranded".into(),
+        waiting: Some(waiting),
+        dead: Some(dead),
+        ..QueueReport::default()
+    };
+    all.map(report).collect()
+}
+
 pub(super) fn update_metrics(node: &Node) {
-    let (reports, metrics) = (reports(node), &node.telemetry.metrics);
+    let (mut reports, metrics) = (reports(node), &node.telemetry.metrics);
+    let (mut left, is_left) = (BTreeMap::<String, u64>::new(), |report: &&QueueReport| report.state == UNCONFIGURED);
+    for report in stranded(node).iter().chain(reports.iter().filter(is_left)) {
+        *left.entry(report.queue.clone()).or_default() += report.waiting.unwrap_or_default() + report.dead.unwrap_or_default();
+    }
+    metrics.remove_series(&QUEUE_STRANDED, |labels| !left.contains_key(&*labels[0]));
+    left.iter().for_each(|(queue, messages)| metrics.gauge(&QUEUE_STRANDED, &[queue]).set(*messages as f64));
+    reports.dedup_by(|later, first| later.queue == first.queue);
     type Reading = fn(&QueueReport) -> Option<f64>;
-    let families: [(_, Reading); 6] = [
+    let families: [(_, Reading); 8] = [
+        (&QUEUE_LOST, |it| it.books.map(|books| books.lost as f64)),
+        (&QUEUE_PAUSED, |it| Some(u8::from(it.state == "paused").into())),
         (&QUEUE_AVAILABLE, |it| Some(u8::from(it.state != UNAVAILABLE).into())),
         (&QUEUE_WAITING, |it| it.waiting.map(|count| count as f64)),
         (&QUEUE_DEAD, |it| it.dead.map(|count| count as f64)),
@@ -188,12 +172,16 @@ pub(super) fn update_metrics(node: &Node) {
 /// The reports of all members, by queue and then by node.
 fn merge(answers: Vec<MemberAnswer>) -> Value {
     let (mut reports, mut silent) = (Vec::<QueueReport>::new(), Vec::new());
-    for MemberAnswer { member, page, .. } in answers {
+    let mut stranded = None;
+    for MemberAnswer { member, mut page, .. } in answers {
+        // The first answer is that of this node.
+        stranded.get_or_insert_with(|| page.as_mut().ok().and_then(|page| serde_json::from_value::<Vec<_>>(page["stranded"].take()).ok()));
         match page.and_then(|mut page| serde_json::from_value::<Vec<_>>(page["items"].take()).map_err(|error| error.to_string())) {
             Ok(own) => reports.extend(own),
             Err(why) => silent.push(json!({ "name": member, "why": why })),
         }
     }
+    reports.extend(stranded.flatten().unwrap_or_default());
     reports.sort_by(|a, b| (&a.queue, &a.node).cmp(&(&b.queue, &b.node)));
     json!({ "items": reports, "silent": silent })
 }

@@ -146,13 +146,16 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
     }
     let body_max = if connection.is_authenticated() { AdminApi::body_max(&head) } else { BODY_MAX };
     let within = if body_max > BODY_MAX { DOCUMENT_READ_TIMEOUT } else { READ_TIMEOUT };
+    let request_id = RequestId::new(world.wall_time(), [world.random_u64(), world.random_u64()]);
     let body = match tokio::time::timeout(within, Limited::new(body, body_max).collect()).await {
         Ok(Ok(body)) => AdminBody::Whole(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => AdminBody::TooLarge,
-        // The body is incomplete. An empty one makes every page that needs a body refuse the request.
-        Ok(Err(_)) | Err(_) => AdminBody::Whole(Bytes::new()),
+        // Without its body, an order could mean more than was meant.
+        Ok(Err(_)) | Err(_) => {
+            let refusal = AdminError::InvalidBody { detail: "it has broken off, or has not come in time".into() };
+            return server.api.add_common_headers(&head, refusal.response(request_id.as_str()), request_id.as_str()).map(Full::new);
+        }
     };
-    let request_id = RequestId::new(world.wall_time(), [world.random_u64(), world.random_u64()]);
     let writes = server.api.is_record_change(&head, &*server.backend);
     let records = server.backend.node.records.clone();
     let orders = ![Method::GET, Method::HEAD].contains(&head.method);

@@ -172,7 +172,8 @@ impl NodeWatch {
     }
 
     fn look_at_limits(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
-        for live in snapshot.limits() {
+        // The limits of a queue set its pace, and refuse nobody.
+        for live in snapshot.limits().filter(|live| !live.limit.name.as_str().starts_with("queue:")) {
             let name = &live.limit.name;
             let Some(change) = self.refusals.update(name, live.policy.counts().refused, moment.now) else { continue };
             let event = match change {

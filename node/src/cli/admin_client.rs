@@ -66,6 +66,28 @@ impl AdminClient {
         self.send(Method::POST, path, Some(body), surroundings)
     }
 
+    /// Waits for an order that may take long, and calls `meanwhile` once a second.
+    pub(super) fn post_slow(
+        &self,
+        path: &str,
+        body: &Value,
+        surroundings: &CliContext,
+        mut meanwhile: impl FnMut(),
+    ) -> Result<Value, CliError> {
+        let (authorization, (ended, end)) = (self.authorization(surroundings), std::sync::mpsc::channel::<()>());
+        let answer = std::thread::scope(|scope| {
+            let waiting = scope.spawn(move || {
+                let _ended = ended;
+                self.node.exchange(authorization, Request::post(path), Some(body), CHANGE_TIMEOUT, surroundings)
+            });
+            while end.recv_timeout(Duration::from_secs(1)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+                meanwhile();
+            }
+            waiting.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        });
+        self.with_token_help(self.node.read_answer(&answer?), surroundings)
+    }
+
     pub(super) fn patch(&self, path: &str, change: &Value, surroundings: &CliContext) -> Result<Value, CliError> {
         self.send(Method::PATCH, path, Some(change), surroundings)
     }

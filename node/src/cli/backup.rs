@@ -4,11 +4,16 @@
 //! region's authority, from which a region whose disks are all lost can start again.
 
 use super::{
-    CliContext, CliError, Exit, Terminal,
+    CliContext, CliError, Exit, Terminal, backup_files,
     cluster::{ConfiguredNode, memory_error, retry_while_in_use},
     error,
 };
-use crate::{membership::authority::CertificateSigner, records::clients::format_date};
+use crate::{
+    membership::authority::CertificateSigner,
+    queues,
+    records::clients::format_date,
+    usage::{self, HISTORY_FILE, History},
+};
 use ::cluster::{
     Disk,
     store::{BACKUP_MAX, Backup, BackupError, BackupLabel, NodeStore, PASSPHRASE_MIN},
@@ -32,6 +37,12 @@ pub(super) struct BackupArgs {
     /// Keep only this many backups of this node in the folder.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
+    /// Include the messages in this node's queues on disk. After a restore, those that were delivered since are delivered again.
+    #[arg(long)]
+    queues: bool,
+    /// Leave out usage and the last uses of keys.
+    #[arg(long)]
+    no_usage: bool,
     #[command(flatten)]
     sealed: PassphraseArgs,
 }
@@ -82,9 +93,17 @@ pub(super) fn backup(args: &BackupArgs, context: &CliContext, terminal: &mut Ter
     let here = ConfiguredNode::with_state_dir(args.config.as_ref(), context, terminal)?;
     let (world, disk) = (&context.world, context.world.disk());
     let passphrase = args.sealed.passphrase(&*disk)?;
-    let backup = retry_while_in_use(|| Backup::read_from(disk.clone(), &here.folder))?;
+    let mut backup = retry_while_in_use(|| Backup::read_from(disk.clone(), &here.folder))?;
     if backup.is_empty() {
         return Err(refused(format!("there is no state of a node in {}", here.folder.display())));
+    }
+    let (room, folders) = (backup.room(), [(!args.no_usage, usage::FOLDER, 1), (args.queues, queues::FOLDER, 2)]);
+    for (_, folder, rounds) in folders.into_iter().filter(|(is_wanted, ..)| *is_wanted) {
+        backup_files::copy(&*disk, (&here.folder, folder), rounds, room, &mut backup.files).map_err(|error| CliError {
+            help: (error.kind() == io::ErrorKind::FileTooLarge)
+                .then(|| "a backup has at most 1 GiB; leave out --queues or add --no-usage, and copy that folder by other means".into()),
+            ..refused(format!("{} cannot be put into the backup: {error}", here.folder.join(folder).display()))
+        })?;
     }
     let (node, made) = (&here.gateway.node, format_date(world.wall_time()));
     let cluster = here.gateway.cluster.as_ref().map(|cluster| cluster.name.clone());
@@ -106,6 +125,7 @@ pub(super) fn backup(args: &BackupArgs, context: &CliContext, terminal: &mut Ter
     disk.replace_secret(&file, &content).map_err(|error| refused(format!("{} cannot be written: {error}", file.display())))?;
     writeln!(terminal.out, "{}", file.display())?;
     writeln!(terminal.err, "{} records and the state of this node, in {} bytes", backup.len(), content.len())?;
+    write!(terminal.err, "{}", contents(&backup))?;
     if here.gateway.cluster.as_ref().is_some_and(|cluster| cluster.tls.is_none()) && !backup.can_restore_region(&node.region) {
         writeln!(
             terminal.err,
@@ -142,6 +162,7 @@ pub(super) fn restore(args: &RestoreArgs, context: &CliContext, terminal: &mut T
         None => format!("node `{}`, which is in no cluster", label.node),
     };
     writeln!(terminal.out, "backup of {of}, made at {}, with {} records", label.made, backup.len())?;
+    write!(terminal.out, "{}", contents(&backup))?;
     if args.check {
         return Ok(Exit::Ok);
     }
@@ -167,7 +188,8 @@ pub(super) fn restore(args: &RestoreArgs, context: &CliContext, terminal: &mut T
             ))
         });
     }
-    let backup = backup.for_node(&label.node, &node.name);
+    let mut backup = backup.for_node(&label.node, &node.name);
+    note_restore(&mut backup, &label, (&here.folder, &node.name), context);
     backup.restore(&disk, &here.folder)?;
     if let Some(cluster) = cluster.filter(|_| made_here && backup.can_restore_region(&node.region)) {
         certify(&here.folder, &cluster.name, node, context)?;
@@ -178,6 +200,38 @@ pub(super) fn restore(args: &RestoreArgs, context: &CliContext, terminal: &mut T
         writeln!(terminal.out, "  2. {program} cluster token -c {file}   prints a token for the next node")?;
     }
     Ok(Exit::Ok)
+}
+
+fn has_folder(backup: &Backup, folder: &str) -> bool {
+    backup.files.keys().any(|path| Path::new(path).starts_with(folder))
+}
+
+fn contents(backup: &Backup) -> String {
+    let parts = [
+        (true, "clients, keys, the audit log, quotas and certificates"),
+        (backup.has_documents(), "documents of the configuration"),
+        (has_folder(backup, usage::FOLDER), "usage and the last uses of keys, as far as this node has stored them"),
+        (has_folder(backup, queues::FOLDER), "messages in this node's queues on disk (`shoal backup --queues`)"),
+        (false, "the node's configuration file, and the files and secrets that it names"),
+        (false, "messages in brokers, and the cache"),
+    ];
+    let list = |is_in: bool| parts.iter().filter(|(has, _)| *has == is_in).map(|(_, part)| *part).collect::<Vec<_>>().join("; ");
+    format!("in it: {}\nnot in it: {}\n", list(true), list(false))
+}
+
+/// Has reports of usage say that the time since the backup is missing, unless the folder still has its own usage.
+fn note_restore(backup: &mut Backup, label: &BackupLabel, (state_dir, node): (&Path, &str), context: &CliContext) {
+    if context.world.disk().list(&state_dir.join(usage::FOLDER)).is_ok_and(|files| !files.is_empty()) {
+        // Files with the same name may be newer there.
+        let is_there = |path: &String| context.world.disk().stamp(&state_dir.join(path)).is_ok();
+        return backup.files.retain(|path, _| !Path::new(path).starts_with(usage::FOLDER) || !is_there(path));
+    }
+    let path = format!("{}/{HISTORY_FILE}", usage::FOLDER);
+    let now = context.world.wall_time().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
+    let made = label.made.parse::<jiff::Timestamp>().map_or(now, |time| time.as_second().try_into().unwrap_or_default());
+    let of_backup = backup.files.get(&path).and_then(|json| serde_json::from_slice(json).ok());
+    let of_backup = of_backup.or_else(|| has_folder(backup, usage::FOLDER).then_some(History { began: made, doubts: Vec::new() }));
+    backup.files.insert(path, serde_json::json!(History::restored(of_backup, node, made, now)).to_string().into());
 }
 
 /// Reads a backup, which may be larger than the limit for other files.

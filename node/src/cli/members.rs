@@ -5,6 +5,7 @@ use super::{
     actors::format_duration,
     admin_client::{AdminClient, CONNECTION_REFUSED},
     error,
+    queues::backlog_lines,
     table::aligned,
 };
 use ::config::SeedAddress;
@@ -16,6 +17,9 @@ use std::{
 
 /// The interval of `--watch` and `--wait`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// That of `--wait` for a node with a backlog, which tells its last counts only for a moment.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -90,7 +94,7 @@ pub(super) fn members(args: &Args, context: &CliContext, terminal: &mut Terminal
         if !args.watch {
             return Ok(Exit::Ok);
         }
-        pause();
+        pause(REFRESH_INTERVAL);
     }
 }
 
@@ -98,8 +102,8 @@ pub(super) fn members(args: &Args, context: &CliContext, terminal: &mut Terminal
 const GONE_AFTER: Duration = Duration::from_secs(10);
 
 #[expect(clippy::disallowed_methods, reason = "the command has nothing else to do")]
-fn pause() {
-    sleep(REFRESH_INTERVAL);
+fn pause(time: Duration) {
+    sleep(time);
 }
 
 #[expect(clippy::disallowed_methods, reason = "the command measures real time")]
@@ -164,40 +168,61 @@ pub(super) fn join(args: &JoinArgs, context: &CliContext, terminal: &mut Termina
 }
 
 pub(super) fn leave(args: &LeaveArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let backlog = backlog_now(&args.admin, context);
     let answer = args.admin.post("/v1/leave", &json!({ "wait": false }), context)?;
     writeln!(terminal.out, "{} is leaving; it finishes the requests in flight first", word(&answer["name"]))?;
+    write!(terminal.out, "{backlog}")?;
     Ok(Exit::Ok)
 }
 
+/// What a node has on its disk before it leaves.
+fn backlog_now(admin: &AdminClient, context: &CliContext) -> String {
+    match admin.get("/v1/queues", context) {
+        Ok(page) => {
+            backlog_lines(&page["items"], |_, counts| Some(format!("it has {counts}; what it does not deliver stays in its state_dir")))
+        }
+        Err(error) => format!("whether it has messages in queues is not known: {}\n", error.message),
+    }
+}
+
 pub(super) fn drain(args: &DrainArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let backlog = backlog_now(&args.admin, context);
     let answer = args.admin.post("/v1/leave", &json!({ "wait": true }), context)?;
     let name = word(&answer["name"]);
     writeln!(terminal.out, "{name} is draining: it is not ready any more, and ends after the requests in flight")?;
+    write!(terminal.out, "{backlog}")?;
     if !args.wait {
         return Ok(Exit::Ok);
     }
     let began = now();
     // The latest time by which the node ends, whatever is still in flight.
     let within = answer["within_ms"].as_u64().map_or(args.timeout, Duration::from_millis);
-    let mut silent = None;
+    let (mut silent, mut left_behind) = (None, String::new());
     while began.elapsed() < args.timeout {
-        let looked = args.admin.get("/v1/config", context);
+        let looked = args.admin.get("/v1/queues", context);
         // A short silence does not mean that the node has ended. But its machine may have been shut down together with it.
         let left = match looked {
             Err(CliError { exit: Exit::Unreachable, message, .. }) => {
                 let silent_for = silent.get_or_insert_with(now).elapsed();
                 message.ends_with(CONNECTION_REFUSED) || silent_for >= GONE_AFTER && began.elapsed() >= within
             }
-            _ => {
+            answered => {
                 silent = None;
+                if let Ok(page) = answered {
+                    left_behind = backlog_lines(&page["items"], |report, counts| match report.is_final {
+                        true => Some(format!("{counts} stay in its state_dir; only a node with that folder delivers them")),
+                        false => Some(format!("it had {counts} when it last answered; its log says what is left")),
+                    });
+                }
                 false
             }
         };
         if left {
             writeln!(terminal.out, "{name} has left after {}", format_duration(began.elapsed().as_millis() as u64))?;
+            write!(terminal.out, "{left_behind}")?;
             return Ok(Exit::Ok);
         }
-        pause();
+        pause(if left_behind.is_empty() { REFRESH_INTERVAL } else { BACKLOG_INTERVAL });
     }
     Err(CliError {
         exit: Exit::TimedOut,
@@ -222,6 +247,11 @@ pub(super) fn force_leave(args: &ForceLeaveArgs, context: &CliContext, terminal:
         "forgotten: {}; a member that comes back joins as usual",
         if gone.is_empty() { "none".into() } else { gone.join(", ") }
     )?;
+    let is_meant = |node: &str| gone.contains(&node) || args.name.as_deref() == Some(node);
+    let lines = backlog_lines(&args.admin.get("/v1/queues", context)?["stranded"], |report, counts| {
+        is_meant(&report.node).then(|| format!("{} had {counts} at its last word; `shoal queues` goes on showing them", report.node))
+    });
+    write!(terminal.out, "{lines}")?;
     Ok(Exit::Ok)
 }
 

@@ -6,9 +6,12 @@ use super::{
     table::{aligned, size},
     upstreams::report_silent,
 };
-use crate::admin::{QueueReport, request_story::text, watch::rounded};
+use crate::{
+    admin::{QueueReport, request_story::text, watch::rounded},
+    queues::Books,
+};
 use serde_json::{Value, json};
-use std::{fmt::Write as _, time::Duration};
+use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -33,6 +36,30 @@ enum Verb {
     Replay(LetterArgs),
     /// Delete dead letters for good.
     Discard(LetterArgs),
+    /// Delete waiting messages for good.
+    Remove(LetterArgs),
+    /// Give the messages of a queue that was removed or has another type to a queue of the configuration.
+    Move(MoveArgs),
+    /// Stop showing what a node has left behind that will not come back.
+    Forget(ForgetArgs),
+}
+
+#[derive(clap::Args, Debug)]
+struct MoveArgs {
+    #[command(flatten)]
+    of: QueueArgs,
+    /// The queue that gets them. After a change of `type`, that is the same one.
+    #[arg(long, value_name = "QUEUE")]
+    to: String,
+}
+
+#[derive(clap::Args, Debug)]
+struct ForgetArgs {
+    #[command(flatten)]
+    of: QueueArgs,
+    /// The name of that node.
+    #[arg(long)]
+    node: String,
 }
 
 #[derive(clap::Args, Debug)]
@@ -50,7 +77,7 @@ struct QueueArgs {
 struct LetterArgs {
     #[command(flatten)]
     of: QueueArgs,
-    /// The id of one message, as `shoal queues dead` shows it.
+    /// The id of one message, as its caller got it and `shoal queues dead` shows it.
     #[arg(long, group = "letters")]
     id: Option<String>,
     /// All of them.
@@ -66,9 +93,22 @@ pub(super) fn queues(args: &Args, context: &CliContext, terminal: &mut Terminal<
         Verb::Dead(of) => (of, "dead", "", Value::Null),
         Verb::Replay(LetterArgs { of, id, all }) => (of, "replay", "replayed", json!({ "id": id, "all": all })),
         Verb::Discard(LetterArgs { of, id, all }) => (of, "discard", "discarded", json!({ "id": id, "all": all })),
+        Verb::Remove(LetterArgs { of, id, all }) => (of, "remove", "removed", json!({ "id": id, "all": all })),
+        Verb::Move(MoveArgs { of, to }) => (of, "move", "moved", json!({ "to": to })),
+        Verb::Forget(ForgetArgs { of, node }) => (of, "forget", "forgotten", json!({ "node": node })),
     };
     let path = format!("/v1/queues/{}/{page}", percent_encoded(&of.queue));
-    let page = if body.is_null() { of.admin.get(&path, context)? } else { of.admin.post(&path, &body, context)? };
+    let mut shown = 0;
+    let show_progress = || {
+        // The order itself says what is wrong with the node.
+        let reports = of.admin.get("/v1/cluster/queues", context).and_then(|page| reports_of(&page, &of.admin)).unwrap_or_default();
+        let count = reports.iter().filter(|report| report.queue == of.queue).filter_map(|report| report.progress).sum();
+        if count > shown {
+            shown = count;
+            let _ = writeln!(terminal.err, "{done} {count} so far");
+        }
+    };
+    let page = if body.is_null() { of.admin.get(&path, context)? } else { of.admin.post_slow(&path, &body, context, show_progress)? };
     let all = page["nodes"].as_array().into_iter().flatten().cloned();
     let (nodes, failed): (Vec<_>, Vec<_>) = all.partition(|node| node["error"].is_null());
     let on_node =
@@ -80,9 +120,15 @@ pub(super) fn queues(args: &Args, context: &CliContext, terminal: &mut Terminal<
         OutputFormat::Text => writeln!(terminal.out, "{done} {}", nodes.iter().map(on_node).collect::<Vec<_>>().join(", "))?,
     }
     report_silent(&page, terminal)?;
-    failed.iter().try_for_each(|node| writeln!(terminal.err, "error on {}: {}", text(&node["name"]), text(&node["error"])))?;
+    for node in &failed {
+        let after =
+            node["count"].as_u64().filter(|count| *count > 0).map_or(String::new(), |count| format!(" after it has {done} {count}"));
+        writeln!(terminal.err, "error on {}{after}: {}", text(&node["name"]), text(&node["error"]))?;
+    }
     let is_missing = body["id"].is_string() && failed.is_empty() && nodes.iter().all(|node| node["count"] == 0);
-    if is_missing {
+    if is_missing && matches!(verb, Verb::Remove(_)) {
+        writeln!(terminal.err, "no waiting message has this id: it may have been delivered, or be a dead letter")?;
+    } else if is_missing {
         writeln!(terminal.err, "no dead letter has this id; `shoal queues dead {}` lists them", of.queue)?;
     }
     Ok(match page["silent"][0].is_null() {
@@ -92,9 +138,23 @@ pub(super) fn queues(args: &Args, context: &CliContext, terminal: &mut Terminal<
     })
 }
 
+fn reports_of(page: &Value, admin: &AdminClient) -> Result<Vec<QueueReport>, CliError> {
+    serde_json::from_value(page["items"].clone()).map_err(|error| admin.version_mismatch(&error.to_string()))
+}
+
+/// A line for each queue of which a node has messages on its disk. `list` is a list of reports.
+pub(super) fn backlog_lines(list: &Value, mut line: impl FnMut(&QueueReport, String) -> Option<String>) -> String {
+    let reports = list.as_array().into_iter().flatten().filter_map(|report| serde_json::from_value::<QueueReport>(report.clone()).ok());
+    let of_report = |report: QueueReport| {
+        let (waiting, dead) = report.waiting.zip(report.dead).filter(|(waiting, dead)| waiting + dead > 0 && !report.is_in_broker)?;
+        line(&report, format!("{waiting} waiting messages and {dead} dead letters of queue {}", report.queue)).map(|line| line + "\n")
+    };
+    reports.filter_map(of_report).collect()
+}
+
 fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let page = args.admin.get("/v1/cluster/queues", context)?;
-    let reports: Vec<QueueReport> = serde_json::from_value(page["items"].clone()).unwrap_or_default();
+    let reports = reports_of(&page, &args.admin)?;
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{page:#}")?,
         OutputFormat::Text if reports.is_empty() => writeln!(terminal.out, "there is no queue; [queue.NAME] makes one")?,
@@ -120,14 +180,18 @@ fn queues_text(reports: &[QueueReport]) -> String {
             or_dash(it.oldest_ms.map(span)),
             dead,
             used,
+            or_dash(it.books.map(|books| books.lost.to_string())),
         ]
     };
-    let mut rows = vec![["queue", "node", "state", "waiting", "in flight", "oldest", "dead", "used"].map(String::from)];
+    let mut rows = vec![["queue", "node", "state", "waiting", "in flight", "oldest", "dead", "used", "lost"].map(String::from)];
     let mut errors = String::new();
     for nodes in reports.chunk_by(|a, b| a.queue == b.queue) {
         // Each node reports all that a broker has.
-        let add = |a: u64, b: u64| if nodes[0].is_in_broker { a.max(b) } else { a + b };
-        let sum = |count: fn(&QueueReport) -> Option<u64>| nodes.iter().filter_map(count).reduce(add);
+        let sum = |count: fn(&QueueReport) -> Option<u64>| {
+            let of = |is_in_broker| nodes.iter().filter(move |it| it.is_in_broker == is_in_broker).filter_map(count);
+            of(false).chain(of(true).max()).reduce(|a, b| a + b)
+        };
+        let lost = sum(|it| it.books.map(|books| books.lost));
         rows.extend((nodes.len() > 1).then(|| {
             row(&QueueReport {
                 queue: nodes[0].queue.clone(),
@@ -138,10 +202,24 @@ fn queues_text(reports: &[QueueReport]) -> String {
                 oldest_ms: nodes.iter().filter_map(|it| it.oldest_ms).max(),
                 used: sum(|it| it.used),
                 size: nodes.iter().map(|it| it.size).sum(),
+                books: lost.map(|lost| Books { lost, ..Books::default() }),
                 ..QueueReport::default()
             })
         }));
         rows.extend(nodes.iter().map(row));
+        let (queue, has_some) = (&nodes[0].queue, |it: &&QueueReport| it.waiting > Some(0) || it.dead > Some(0));
+        let states: BTreeSet<_> = nodes.iter().filter(has_some).map(|it| &*it.state).collect();
+        let advice = states.into_iter().filter_map(|state| match state {
+            "paused" => Some(format!("{queue} is paused and has messages; `shoal queues resume {queue}` delivers them")),
+            "unconfigured" => {
+                Some(format!("nothing delivers what {queue} has left behind; `shoal queues move {queue} --to QUEUE` moves it"))
+            }
+            "stranded" => {
+                Some(format!("{queue} has messages on a node that is away; start one with its state_dir, or `shoal queues forget`"))
+            }
+            _ => None,
+        });
+        advice.for_each(|advice| _ = writeln!(errors, "warning: {advice}"));
         let with_error = nodes.iter().filter_map(|it| Some((it.last_error_ago_ms?, it, it.last_error.as_ref()?)));
         if let Some((ago, report, error)) = with_error.min_by_key(|(ago, ..)| *ago) {
             let _ = writeln!(errors, "last error of {}, {} ago on {}: {error}", report.queue, span(ago), report.node);

@@ -81,6 +81,7 @@ impl Documents {
     async fn dry_run(self: &Arc<Self>, request: &Arc<ChangeRequest>) -> Result<Value, ChangeError> {
         let draft = self.draft_offloaded(request).await?;
         let mut report = self.report(&draft);
+        report["left_behind"] = json!(self.left_behind(&draft.diff.abandoned_queues, true).await);
         report["against_files"] = request.replaces_files.into();
         report["stages"] = self.gateway().config.trial.iter().map(ToString::to_string).collect();
         if draft.is_same {
@@ -141,6 +142,7 @@ impl Documents {
         report["revision"] = draft.head.id.short().into();
         (report["trial"], report["impact"]) = trial.report(&survey);
         self.add_uptake(&mut report, &draft.head, survey, skipped).await;
+        report["left_behind"] = json!(self.left_behind(&draft.diff.abandoned_queues, true).await);
         Ok(report)
     }
 

@@ -207,7 +207,7 @@ impl Documents {
         // Endpoints count a failure before its route does, so they are read last.
         let mut seen = Observation { answers: answer_counts(&snapshot, &self.node.telemetry), panics, ..Observation::default() };
         for (labels, count) in
-            self.node.telemetry.metrics.counts(&CACHE_REQUESTS).into_iter().filter(|(labels, _)| *labels[1] == *CacheResult::Hit.as_str())
+            self.node.telemetry.metrics.counts(&CACHE_REQUESTS).filter(|(labels, _)| *labels[1] == *CacheResult::Hit.as_str())
         {
             *seen.hits.entry(labels[0].split(':').next().unwrap_or_default().into()).or_default() += count;
         }

@@ -19,8 +19,9 @@ impl Documents {
             if matches!(config.store, QueueStore::Redis { .. }) {
                 let stream = RedisQueue { store: &self.node.outbound.redis_queues, queue: &queue, world: &*self.world };
                 left += stream
-                    .length()
+                    .counts()
                     .await
+                    .map(|(waiting, dead)| waiting + dead)
                     .map_err(|why| format!("Redis may have messages of `{owner}` in the queue `{}`: {why}", queue.name))?;
             }
             if left > 0 {

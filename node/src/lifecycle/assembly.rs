@@ -43,7 +43,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
     let OpenedParts { telemetry, outbound, records, limiter, cache, cluster_node, node_store, composer, serving, workers } = opened;
     let world = outbound.world.clone();
     let startup_settings = StartupSettings::new(&first.gateway);
-    let queues = Arc::new(Queues::new(world.clone(), telemetry.metrics.clone(), first.gateway.node.state_dir.as_deref()));
+    let queues = Arc::new(Queues::new(world.clone(), telemetry.clone(), first.gateway.node.state_dir.as_deref()));
     let snapshot = Arc::new(CurrentSnapshot::new(first));
     let (listeners, logins) = (Arc::<Listeners>::default(), Arc::<Logins>::default());
     let status = Arc::new(NodeStatus::new(records.clone(), limiter.clone()));
@@ -153,7 +153,10 @@ fn usage(
         keys: records.keys.clone(),
         peers: cluster_node.clone().map(|member| member as _),
         node: node.name,
-        size: Box::new(move || snapshot.load().gateway.telemetry.usage_size.0),
+        settings: Box::new(move || {
+            let telemetry = &snapshot.load().gateway.telemetry;
+            (telemetry.usage_size.0, telemetry.usage)
+        }),
     };
     Usage::new(environment, node.state_dir.as_deref())
 }

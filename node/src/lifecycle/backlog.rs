@@ -1,24 +1,66 @@
-//! Lets a node that leaves deliver what its queues hold, and says what is left.
+//! Lets a node that leaves deliver what its queues hold, and tells the cluster what is left on its disk.
 
 use super::problem_counts::count;
 use crate::{
     node::Node,
-    queues::Queue,
+    queues::{Queue, QueueStatus},
+    records::backlogs::NodeBacklog,
     telemetry::events::{Event, EventKind},
 };
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long the last deliveries may take to end and be recorded. Others are repeated after the next start.
 const LAST_DELIVERIES: Duration = Duration::from_secs(2);
 
+/// How long a node that had a backlog stays after its last delivery, so that `shoal drain --wait` and the other members learn the counts.
+const LAST_WORD: Duration = Duration::from_millis(300);
+
+/// How often the cluster is told at most, and for how long a message has to wait to be worth that.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
+
+fn backlog_of(node: &Node, is_counted: impl Fn(&QueueStatus) -> bool) -> NodeBacklog {
+    let queues = node.requests.queues.all().into_iter().map(|queue| (queue.name.to_string(), queue.status().clone()));
+    let queues = queues.filter(|(_, status)| status.waiting + status.dead > 0 && is_counted(status));
+    NodeBacklog {
+        node: node.records.origin.to_string(),
+        queues: queues.map(|(name, status)| (name, (status.waiting, status.dead))).collect(),
+    }
+}
+
+/// Runs until the node ends, so that the cluster knows of a backlog also when the node is killed.
+pub(super) async fn keep_publishing(node: Arc<Node>) {
+    let mut is_first = true;
+    while let Some(cluster) = &node.cluster_node {
+        sleep(PUBLISH_INTERVAL).await;
+        let queues = node.requests.queues.all();
+        // Its last word has to stay until the files are read, and after it has left.
+        let is_unsure = |queue: &Arc<Queue>| queue.has_files() && !queue.status().is_open || queue.status().is_stopped;
+        if node.records.catching_up().is_some() || queues.iter().any(is_unsure) {
+            continue;
+        }
+        let (wall, name) = (node.world.wall_time(), &node.records.origin);
+        for (queue, (waiting, dead)) in node.records.backlog_of(name).queues.into_iter().filter(|_| is_first) {
+            if node.requests.queues.get(&queue).is_none_or(|queue| queue.status().is_new) {
+                let text = format!("queue {queue}: {name} had {} messages at its last word, and has another state_dir now", waiting + dead);
+                node.telemetry.events.log("node", Event::new(EventKind::Node, "backlog_gone", &queue, text, wall));
+            }
+        }
+        is_first = false;
+        let is_passing = |status: &QueueStatus| status.delivery.oldest.is_some_and(|oldest| oldest + PUBLISH_INTERVAL > wall);
+        // The records log a disk that fails.
+        let _ = cluster.publish_backlog(&node.records, backlog_of(&node, |status| status.dead > 0 || !is_passing(status))).await;
+    }
+    std::future::pending().await
+}
+
 pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
-    let queues = node.requests.queues.all();
+    let (queues, had_backlog) = (node.requests.queues.all(), !backlog_of(node, |_| true).queues.is_empty());
     let can_deliver = |queue: &Arc<Queue>| {
         let status = queue.status();
         let is_in_time = status.delivery.idle_until.is_none_or(|time| time < deadline);
@@ -45,5 +87,11 @@ pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
         let text =
             format!("{waiting} and {dead} of queue {} stay in the state_dir of {name}; only a node with that folder has them", queue.name);
         node.telemetry.events.log("leaving", Event::new(EventKind::Node, "backlog", &*name, text, node.world.wall_time()));
+    }
+    if let Some(cluster) = node.cluster_node.as_ref().filter(|_| queues.iter().all(|queue| queue.status().is_open)) {
+        let _ = timeout(LAST_WORD, cluster.publish_backlog(&node.records, backlog_of(node, |_| true))).await;
+    }
+    if had_backlog {
+        sleep(LAST_WORD).await;
     }
 }

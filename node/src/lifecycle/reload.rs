@@ -214,7 +214,7 @@ impl ReloadOutcome {
                 } else {
                     diff.to_string()
                 };
-                let opened = diff.opened_text().map_or(String::new(), |text| format!("; warning: {text}"));
+                let opened = diff.warning().map_or(String::new(), |text| format!("; warning: {text}"));
                 format!("reloaded {path} ({revision}): {changed}{opened}{later}{kept}")
             }
             Self::Rejected { problems, error } => {
@@ -244,7 +244,7 @@ impl ReloadOutcome {
     fn result(&self) -> ReloadResult {
         match self {
             Self::Applied { revision, diff } => {
-                let (changed, warning) = (diff.to_string(), diff.opened_text());
+                let (changed, warning) = (diff.to_string(), diff.warning());
                 Ok(json!({ "revision": revision, "changed": changed, "later": diff.later, "kept": diff.kept, "warning": warning }))
             }
             Self::Rejected { error: Some(error), .. } => Err(error.clone()),

@@ -14,14 +14,17 @@ use tokio::time::{sleep, timeout};
 /// How often a node that ends looks whether the last connection is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long the last lines of the access log may take.
+/// How long connections that are cut off may take to end, and their records to be exported.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the disk may take to store that the run has ended.
+/// How long the last step may take: writing the last lines, and that the run has ended.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the last spans and log records may take.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// All steps after `drain.bound` together, with the last one. The unit for systemd and the chart wait 15 seconds for them.
+const LAST_STEPS_MAX: Duration = Duration::from_secs(14);
 
 impl RunningNode {
     /// What [`RunningNode::drain`] is going to do, for the log.
@@ -52,36 +55,42 @@ impl RunningNode {
         self.wait_until_idle(bound).await;
         backlog::deliver_until(node, closed + bound).await;
         let cut_off = node.listeners.connections.total();
-        tokio::join!(biased; node.quotas.save_all(), node.usage.finish());
+        let left = || (closed + bound + LAST_STEPS_MAX - STORE_TIMEOUT).saturating_duration_since(node.world.now());
+        let _ = timeout(left(), async { tokio::join!(biased; node.quotas.save_all(), node.usage.finish()) }).await;
         if let Some(cluster_node) = &node.cluster_node {
-            cluster_node.leave().await;
+            let _ = timeout(left(), cluster_node.leave()).await;
         }
         node.advance_drain(DrainStage::Aborted);
         // Connections that are cut off write their lines of the access log as they end.
-        self.wait_until_idle(LOG_FLUSH_TIMEOUT).await;
+        self.wait_until_idle(LOG_FLUSH_TIMEOUT.min(left())).await;
         if cut_off > 0 {
-            node.usage.store_last().await;
+            let _ = timeout(left(), node.usage.store_last()).await;
         }
         // Before the tasks end, because one of them may be sending at this moment.
         let exporters = async { tokio::join!(self.tasks.span_exporter.finish(), self.tasks.log_exporter.finish()) };
-        let _ = timeout(EXPORT_TIMEOUT, exporters).await;
+        let _ = timeout(EXPORT_TIMEOUT.min(left()), exporters).await;
         // An actor that a drill has stalled could not stop.
         for slot in node.supervision.tree().slots() {
             let _ = slot.drill(Drill::Release);
         }
-        self.root_watchdog.stop().await;
+        let _ = timeout(left(), self.root_watchdog.stop()).await;
         self.tasks.stop().await;
         node.requests.log_unread_counts(true);
-        let _ = timeout(LOG_FLUSH_TIMEOUT, self.tasks.log_exporter.finish()).await;
-        // Standard output may be blocked for ever: lines are not worth that.
-        if !planted("last-lines-lost") {
-            let _ = timeout(LOG_FLUSH_TIMEOUT, node.telemetry.access_log.flush(&*node.world)).await;
-        }
-        node.documents.stop().await;
-        if let Some(store) = node.node_store.clone() {
-            // If this fails, the next start reports an unclean end.
-            let _ = timeout(STORE_TIMEOUT, offload(&*node.world, move || store.end_run())).await;
-        }
+        let _ = timeout(LOG_FLUSH_TIMEOUT.min(left()), self.tasks.log_exporter.finish()).await;
+        let last_lines = async {
+            if !planted("last-lines-lost") {
+                let _ = node.telemetry.access_log.flush(&*node.world).await;
+            }
+        };
+        let end_of_run = async {
+            node.documents.stop().await;
+            if let Some(store) = node.node_store.clone() {
+                // If this fails, the next start reports an unclean end.
+                let _ = offload(&*node.world, move || store.end_run()).await;
+            }
+        };
+        // Standard output or the disk may be blocked for ever.
+        let _ = timeout(STORE_TIMEOUT, async { tokio::join!(biased; last_lines, end_of_run) }).await;
         cut_off
     }
 

@@ -7,7 +7,7 @@ use super::{
     assembly::{OpenedParts, assemble},
     catch_up,
     switch::ConfigurationSwitch,
-    tasks::{NodeTasks, start_actors},
+    tasks::NodeTasks,
 };
 use crate::{
     admin::{Console, DemoControl, NodeBackend, server},
@@ -147,12 +147,15 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let admin_tls_settings = gateway.admin.tls.clone();
     let switch = Arc::new(ConfigurationSwitch { node: node.clone(), admin, admin_tls_settings, turn: Default::default() });
     node.documents.start(Arc::<ConfigurationSwitch>::downgrade(&switch)).await;
-    let mut tasks = NodeTasks::start(&node);
+    // Operators find the queues as soon as the node answers them.
+    gateway.queues.iter().for_each(|queue| drop(node.requests.queues.get_or_add(&queue.config.name)));
+    node.requests.queues.add_stored().await;
+    let mut tasks = NodeTasks::new(&node);
     if let Some(socket) = admin_socket {
         tasks.add(server::accept(backend.clone(), admin_token.clone(), socket));
     }
     saved_configuration::save(&*world, node.node_store.as_ref(), &gateway).await;
-    let root_watchdog = start_actors(&backend);
+    let root_watchdog = tasks.start_actors(&backend);
     tasks.add(catch_up::begin(&node));
     node.status.set_started();
     let text = format!("{} has started: shoal {}, revision {}", gateway.node.name, env!("CARGO_PKG_VERSION"), gateway.revision);

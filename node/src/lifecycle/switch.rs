@@ -61,6 +61,9 @@ impl ConfigurationSwitch {
             rollout.snapshot.begin_trial(&node.snapshot.load(), node.world.random_u64());
         }
         rollout.commit(node).await;
+        if !is_trial {
+            diff.left_behind = node.documents.left_behind(&diff.abandoned_queues, false).await;
+        }
         if !planted("only-the-first-is-kept") {
             saved_configuration::save(&*node.world, node.node_store.as_ref(), &gateway).await;
         }

@@ -1,4 +1,4 @@
-//! Starts what runs beside the requests until the node ends: plain tasks, and the tree of actors.
+//! Starts the tree of actors, with all that runs beside the requests until the node ends.
 
 use crate::{
     admin::{
@@ -6,114 +6,177 @@ use crate::{
         watch::{self, WatchedParts},
     },
     documents::{Documents, Follower},
+    lifecycle::backlog,
     live::{auth::IssuerKeysTask, cache_sweep, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
     membership::{cluster_node::MemberEnvironment, load_task::LoadTask},
     node::Node,
     records::RecordWriter,
-    request::delivery,
+    request::{delivery, environment::RequestEnvironment},
     telemetry::{log, otlp::Signal},
 };
-use actors::{overload::RegionLoad, runtime::root_watchdog::RootWatchdog};
+use actors::{
+    overload::RegionLoad,
+    runtime::{
+        background_task::{self, BackgroundTask},
+        root_watchdog::RootWatchdog,
+        supervisor::{AddChildError, SupervisorHandle},
+    },
+};
+use cluster::BoxFuture;
+use serde_json::{Value, json};
 use std::{
+    future::pending,
     io,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
+    time::Instant,
 };
 use tokio::task::JoinHandle;
 
 pub(crate) struct NodeTasks {
-    running: Vec<JoinHandle<()>>,
+    /// What has to work while the tree is down, or ends by itself.
+    unsupervised: Vec<JoinHandle<()>>,
     pub(super) span_exporter: Arc<OtlpExporter>,
     pub(super) log_exporter: Arc<OtlpExporter>,
 }
 
+/// A task below `root/node`.
+struct NodeDuty<F> {
+    /// Weak, because it holds the tree.
+    node: Weak<Node>,
+    begin: F,
+}
+
+impl<F: Fn(Arc<Node>) -> R + Send + Sync + 'static, R: Future<Output = ()> + Send + 'static> BackgroundTask for NodeDuty<F> {
+    fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
+        Box::pin(async move {
+            let Some(node) = self.node.upgrade() else { return pending().await };
+            (self.begin)(node).await;
+            "it has ended, and should run for as long as the node does".into()
+        })
+    }
+
+    fn inspect(&self, _now: Instant) -> Value {
+        json!({})
+    }
+}
+
+struct Duties<'a> {
+    node: &'a Arc<Node>,
+    branch: &'a Arc<SupervisorHandle>,
+}
+
+impl Duties<'_> {
+    fn add<R>(&self, name: &str, begin: impl Fn(Arc<Node>) -> R + Send + Sync + 'static) -> Result<(), AddChildError>
+    where
+        R: Future<Output = ()> + Send + 'static,
+    {
+        self.branch.add(background_task::child(self.branch, name, "duty", Arc::new(NodeDuty { node: Arc::downgrade(self.node), begin })))
+    }
+}
+
 impl NodeTasks {
-    pub(super) fn start(node: &Node) -> Self {
+    pub(super) fn new(node: &Node) -> Self {
         let exporter = |signal| OtlpExporter::new(signal, &node.telemetry, &node.snapshot, &node.outbound);
-        let mut tasks = Self { running: Vec::new(), span_exporter: exporter(Signal::Traces), log_exporter: exporter(Signal::Logs) };
-        let (outbound, telemetry, world, requests) =
-            (node.outbound.clone(), node.telemetry.clone(), node.world.clone(), node.requests.clone());
-        tasks.add(async move { outbound.upstreams.count_ticks().await });
-        tasks.add(async move { telemetry.access_log.run(&*world, report_access_log_error).await });
-        let (telemetry, world) = (node.telemetry.clone(), node.world.clone());
-        tasks.add(async move { telemetry.request_sample.run(&*world).await });
-        tasks.add(tasks.log_exporter.clone().run());
-        tasks.add(tasks.span_exporter.clone().run());
-        tasks.add(async move { requests.telemetry.stats.unread_requests.run(|| requests.log_unread_counts(false)).await });
-        tasks.add(node.outbound.clone().maintain_redis());
-        if let Some(key_vault) = node.outbound.key_vault.clone() {
-            tasks.add(key_vault.follow(node.world.clone()));
-        }
-        tasks.add(watch::run(Arc::new(WatchedParts {
-            world: node.world.clone(),
-            snapshot: node.snapshot.clone(),
-            listeners: node.listeners.clone(),
-            supervision: node.supervision.clone(),
-            cluster_node: node.cluster_node.clone(),
-            events: node.telemetry.events.clone(),
-        })));
-        tasks.add(node.supervision.clone().wake_used());
-        let pressure = PressureWatch {
-            world: node.world.clone(),
-            workers: node.requests.workers.clone(),
-            snapshot: node.snapshot.clone(),
-            listeners: node.listeners.clone(),
-            windows: node.requests.windows.clone(),
-            telemetry: node.telemetry.clone(),
-            pressure: node.requests.pressure.clone(),
-            cache: node.cache.clone(),
-        };
-        tasks.add(pressure.run());
-        tasks.add(cache_sweep::run(node.world.clone(), node.snapshot.clone(), node.cache.clone()));
-        tasks.add(node.acme.clone().run());
-        tasks.add(delivery::run(node.requests.clone(), node.outbound.clone()));
-        tasks
+        Self { unsupervised: Vec::new(), span_exporter: exporter(Signal::Traces), log_exporter: exporter(Signal::Logs) }
     }
 
     pub(super) fn add(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        self.running.push(tokio::spawn(task));
+        self.unsupervised.push(tokio::spawn(task));
     }
 
     pub(super) async fn stop(&mut self) {
-        for task in self.running.drain(..) {
+        for task in self.unsupervised.drain(..) {
             task.abort();
             // The error says that it was aborted.
             let _ = task.await;
         }
     }
-}
 
-/// Adds the supervised tasks to the tree, and starts all of its actors.
-pub(super) fn start_actors(backend: &Arc<NodeBackend>) -> RootWatchdog {
-    let Node { supervision, snapshot, outbound, records, cluster_node, .. } = &*backend.node;
-    let issuers =
-        IssuerKeysTask { snapshot: snapshot.clone(), outbound: outbound.clone(), member: cluster_node.clone().map(|member| member as _) };
-    log_unsupervised(&supervision.add_task("quotas", backend.node.quotas.clone()));
-    log_unsupervised(&supervision.add_task("usage", backend.node.usage.clone()));
-    log_unsupervised(&supervision.add_task("issuers", Arc::new(issuers)));
-    log_unsupervised(&supervision.add_task("archive", Arc::new(RecordWriter(records.clone()))));
-    log_unsupervised(&supervision.add_task("documents", Arc::new(Follower(backend.node.documents.clone()))));
-    let load = Arc::<Mutex<RegionLoad>>::default();
-    let task =
-        LoadTask { world: outbound.world.clone(), snapshot: snapshot.clone(), region: load.clone(), cluster_node: cluster_node.clone() };
-    log_unsupervised(&supervision.add_task("overload", Arc::new(task)));
-    if let Some(cluster_node) = cluster_node {
-        let environment = MemberEnvironment {
-            snapshot: snapshot.clone(),
-            status: backend.node.status.clone(),
-            connections: backend.node.listeners.connections.clone(),
-            records: records.clone(),
-            outbound: outbound.clone(),
-            events: backend.node.telemetry.events.clone(),
-            load,
-            queues: backend.node.requests.queues.clone(),
-            supervision: Arc::downgrade(supervision),
-            usage: Arc::downgrade(&backend.node.usage),
-            admin_pages: Arc::<NodeBackend>::downgrade(backend),
-            document_pages: Arc::<Documents>::downgrade(&backend.node.documents),
-        };
-        log_unsupervised(&supervision.add_branch("cluster", |branch| cluster_node.start(environment, branch)));
+    fn add_duties(&self, duties: &Duties<'_>, queues: Arc<SupervisorHandle>) -> Result<(), AddChildError> {
+        let (spans, logs) = (self.span_exporter.clone(), self.log_exporter.clone());
+        duties.add("access-log", async |node| node.telemetry.access_log.run(&*node.world, report_access_log_error).await)?;
+        duties.add("acme", |node| node.acme.clone().run())?;
+        duties.add("backlog", backlog::keep_publishing)?;
+        duties.add("cache-sweep", |node| cache_sweep::run(node.world.clone(), node.snapshot.clone(), node.cache.clone()))?;
+        duties.add("events", |node| {
+            watch::run(Arc::new(WatchedParts {
+                world: node.world.clone(),
+                snapshot: node.snapshot.clone(),
+                listeners: node.listeners.clone(),
+                supervision: node.supervision.clone(),
+                cluster_node: node.cluster_node.clone(),
+                events: node.telemetry.events.clone(),
+            }))
+        })?;
+        if let Some(key_vault) = duties.node.outbound.key_vault.clone() {
+            duties.add("key-vault", move |node| key_vault.clone().follow(node.world.clone()))?;
+        }
+        duties.add("log-export", move |_| logs.clone().run())?;
+        duties.add("pressure", |node| {
+            let watch = PressureWatch {
+                world: node.world.clone(),
+                workers: node.requests.workers.clone(),
+                snapshot: node.snapshot.clone(),
+                listeners: node.listeners.clone(),
+                windows: node.requests.windows.clone(),
+                telemetry: node.telemetry.clone(),
+                pressure: node.requests.pressure.clone(),
+                cache: node.cache.clone(),
+            };
+            watch.run()
+        })?;
+        duties.add("queues", move |node| delivery::add_actors(node.requests.clone(), node.outbound.clone(), queues.clone()))?;
+        duties.add("redis", |node| node.outbound.clone().maintain_redis())?;
+        duties.add("request-sample", async |node| node.telemetry.request_sample.run(&*node.world).await)?;
+        duties.add("resting", |node| node.supervision.clone().wake_used())?;
+        duties.add("span-export", move |_| spans.clone().run())?;
+        duties.add("ticks", async |node| node.outbound.upstreams.count_ticks().await)?;
+        duties
+            .add("unread-requests", async |node| node.telemetry.stats.unread_requests.run(|| node.requests.log_unread_counts(false)).await)
     }
-    supervision.start()
+
+    /// Adds the supervised tasks to the tree, and starts all of its actors.
+    pub(super) fn start_actors(&self, backend: &Arc<NodeBackend>) -> RootWatchdog {
+        let node = &backend.node;
+        let Node { supervision, snapshot, outbound, records, cluster_node, .. } = &**node;
+        log_unsupervised(&supervision.add_branch("queues", |queues| {
+            log_unsupervised(&supervision.add_branch("node", |branch| self.add_duties(&Duties { node, branch }, queues.clone())));
+            Ok(())
+        }));
+        let member = cluster_node.clone().map(|member| member as _);
+        let issuers = IssuerKeysTask { snapshot: snapshot.clone(), outbound: outbound.clone(), member };
+        log_unsupervised(&supervision.add_task("quotas", node.quotas.clone()));
+        log_unsupervised(&supervision.add_task("usage", node.usage.clone()));
+        log_unsupervised(&supervision.add_task("issuers", Arc::new(issuers)));
+        log_unsupervised(&supervision.add_task("archive", Arc::new(RecordWriter(records.clone()))));
+        log_unsupervised(&supervision.add_task("documents", Arc::new(Follower(node.documents.clone()))));
+        let load = Arc::<Mutex<RegionLoad>>::default();
+        let task = LoadTask {
+            world: outbound.world.clone(),
+            snapshot: snapshot.clone(),
+            region: load.clone(),
+            cluster_node: cluster_node.clone(),
+        };
+        log_unsupervised(&supervision.add_task("overload", Arc::new(task)));
+        if let Some(cluster_node) = cluster_node {
+            let environment = MemberEnvironment {
+                snapshot: snapshot.clone(),
+                status: node.status.clone(),
+                connections: node.listeners.connections.clone(),
+                records: records.clone(),
+                outbound: outbound.clone(),
+                events: node.telemetry.events.clone(),
+                load,
+                supervision: Arc::downgrade(supervision),
+                usage: Arc::downgrade(&node.usage),
+                queue_orders: Arc::<RequestEnvironment>::downgrade(&node.requests),
+                admin_pages: Arc::<NodeBackend>::downgrade(backend),
+                document_pages: Arc::<Documents>::downgrade(&node.documents),
+            };
+            log_unsupervised(&supervision.add_branch("cluster", |branch| cluster_node.start(environment, branch)));
+        }
+        supervision.start()
+    }
 }
 
 /// Standard error, because the access log cannot report its own errors.

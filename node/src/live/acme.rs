@@ -20,6 +20,7 @@ use crate::{
     },
     telemetry::events::EventLog,
 };
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use cluster::{
     BoxFuture, offload,
@@ -28,6 +29,7 @@ use cluster::{
 use config::AcmeConfig;
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -174,7 +176,7 @@ impl Acme {
 
     fn next_attempt(&self, config: &AcmeConfig, name: &str, attempt: &OrderAttempt) -> u64 {
         let pause = self.records.acme_group::<AuthorityPause>(name_id(&config.directory, name));
-        schedule::next_attempt(self.renewal_time(config, name), attempt, pause.map_or(0, |pause| pause.paused_until))
+        schedule::next_attempt(self.renewal_time(config, name), attempt, pause.map_or(0, |pause| pause.paused_until), settings_hash(config))
     }
 
     /// Writes to the disk, and waits for the other members.
@@ -195,6 +197,16 @@ impl Acme {
     fn state(&self) -> MutexGuard<'_, AcmeState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Of what may make an authority refuse.
+fn settings_hash(config: &AcmeConfig) -> u64 {
+    let external = config.external_account.as_ref().map(|external| (&external.id, external.key.reveal()));
+    let hash = digest::digest(
+        &digest::SHA256,
+        serde_json::json!([config.contact, config.ca.as_deref().map(Path::to_string_lossy), external]).to_string().as_bytes(),
+    );
+    hash.as_ref().first_chunk().copied().map_or(0, u32::from_le_bytes).into()
 }
 
 fn seconds(time: SystemTime) -> u64 {

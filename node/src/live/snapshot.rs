@@ -75,6 +75,8 @@ pub(crate) struct ReportSettings {
     pub(crate) log: access_log::AccessLogPolicy,
     pub(crate) otlp: OtlpSettings,
     pub(crate) requests: RecentRequestsConfig,
+    /// Whether usage names the callers of versions by their address if they have no client.
+    pub(crate) keeps_addresses: bool,
 }
 
 type ServicesByName = HashMap<ServiceName, Arc<LiveService>>;
@@ -189,7 +191,12 @@ impl Snapshot {
             files,
             purge_scopes: PurgeScopes::prepare(&gateway, shared.previous.map(|it| &it.purge_scopes)),
             closed: ClosedRoutes::prepare(&gateway, shared.previous.map(|it| &it.closed)),
-            reporting: Arc::new(ReportSettings { log, otlp, requests: gateway.telemetry.requests }),
+            reporting: Arc::new(ReportSettings {
+                log,
+                otlp,
+                requests: gateway.telemetry.requests,
+                keeps_addresses: gateway.telemetry.usage_addresses,
+            }),
             routes_by_added_header,
             uses_cache,
             uses_bodies,

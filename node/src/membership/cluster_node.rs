@@ -56,10 +56,9 @@ use super::{
 use crate::{
     cache::{ResponseCache, key::CacheSecret},
     live::{connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision},
-    membership::member_pages::{AdminPages, DocumentPages},
+    membership::member_pages::{AdminPages, DocumentPages, QueueOrders},
     outbound::Outbound,
     protocol::tls::ReadFile,
-    queues::Queues,
     queues::SigningKeys,
     records::{CatchUpReason, ReplicatedRecords},
     telemetry::{
@@ -132,10 +131,10 @@ pub(crate) struct MemberEnvironment {
     pub(crate) outbound: Arc<Outbound>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) load: Arc<Mutex<RegionLoad>>,
-    pub(crate) queues: Arc<Queues>,
     /// This and the pages are weak, because they hold the [`ClusterNode`].
     pub(crate) supervision: Weak<Supervision>,
     pub(crate) usage: Weak<crate::usage::Usage>,
+    pub(crate) queue_orders: Weak<dyn QueueOrders>,
     pub(crate) admin_pages: Weak<dyn AdminPages>,
     pub(crate) document_pages: Weak<dyn DocumentPages>,
 }

@@ -1,6 +1,6 @@
 //! What operators ask of the cluster, and the pages that members fetch from each other.
 
-use crate::telemetry::request_id::RequestId;
+use crate::{queues::QueueOrder, telemetry::request_id::RequestId};
 use bytes::Bytes;
 use cluster::BoxFuture;
 use config::SeedAddress;
@@ -81,6 +81,11 @@ pub(crate) trait AdminPages: Send + Sync {
 /// The pages with which members pass documents on and try drafts. `None` if there is no such page.
 pub(crate) trait DocumentPages: Send + Sync {
     fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>>;
+}
+
+pub(crate) trait QueueOrders: Send + Sync {
+    /// The result is null if this node has no such queue, and has `error` if the order has failed.
+    fn carry_out(self: Arc<Self>, order: QueueOrder) -> BoxFuture<'static, Value>;
 }
 
 /// Why a member has not given one of the [`DocumentPages`].

@@ -140,6 +140,16 @@ impl RedisStore {
         }
     }
 
+    pub(crate) fn is_configured(&self) -> bool {
+        self.settings.load().is_some()
+    }
+
+    /// `wait` is the longest of the queues. Without any, the connection stays for the messages that earlier ones have left.
+    pub(crate) fn keep_for_queues(&self, settings: Option<&config::RedisConfig>, wait: Option<Duration>) {
+        let wait = wait.or(self.settings.load().as_ref().map(|before| before.wait)).unwrap_or(PROBE_INTERVAL);
+        self.configure(settings.map(|settings| config::RedisConfig { wait, ..settings.clone() }).as_ref());
+    }
+
     pub(crate) fn is_connected(&self) -> bool {
         self.connection.load().is_some()
     }

@@ -1,13 +1,18 @@
 //! Messages in numbered files, of which only the last one grows. A file is deleted once all its messages are finished. Every call blocks.
 //!
-//! No file of an earlier run is appended to, so a torn end stays where it is.
+//! No file of an earlier run is appended to, so a torn end stays where it is. A file that turns out to be damaged, shortened or deleted is
+//! counted anew, and the messages that it lacks are lost.
 
-use super::segment::{self, ATTEMPTS_AT, FILE_HEAD, FINISHED, Found, Marker, RECORD_HEAD, STATE_AT};
+use super::{
+    books::RecordCounts,
+    segment::{self, ATTEMPTS_AT, FILE_HEAD, FINISHED, Found, Marker, RECORD_HEAD, STATE_AT},
+};
 use bytes::Bytes;
 use cluster::{DiskFile, World, planted};
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -15,6 +20,9 @@ use std::{
 /// How much is read at once, unless a record is longer.
 const CHUNK: usize = 256 << 10;
 const OPEN_FILES_MAX: usize = 8;
+
+/// How many files one check looks at.
+const CHECKED_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Position {
@@ -35,7 +43,7 @@ pub(crate) struct Chunk {
     pub(crate) records: Vec<Record>,
     pub(crate) next: Position,
     /// Bytes that belong to no record.
-    damaged: usize,
+    damage: Vec<Range<u64>>,
 }
 
 pub(super) enum AppendError {
@@ -44,100 +52,197 @@ pub(super) enum AppendError {
     Unconfirmed(io::Error),
 }
 
+/// Messages that a file had, and has no more.
+pub(super) struct Loss {
+    pub(super) file: u64,
+    pub(super) messages: u64,
+    pub(super) cause: String,
+}
+
 pub(super) struct MessageLog {
     world: Arc<dyn World>,
     /// The path of a file is this, a dot and its number.
     stem: PathBuf,
     files: BTreeMap<u64, LogFile>,
-    open: VecDeque<(u64, Box<dyn DiskFile>)>,
+    /// Each with its number, and its identity on the disk.
+    open: VecDeque<(u64, u64, Box<dyn DiskFile>)>,
     /// The file that is appended to.
     growing: Option<u64>,
     last_number: u64,
-    pub(super) waiting: u64,
+    /// Where the next check begins.
+    unchecked: u64,
+    pub(super) counts: RecordCounts,
     pub(super) bytes: u64,
     /// Whether `append` waits for stable storage.
     pub(super) is_synced: bool,
+    /// The messages that delivery has read and not finished. It may have them in memory, so they are not lost with their file.
+    pub(super) held: BTreeSet<Position>,
+    pub(super) losses: Vec<Loss>,
+    /// Files that count only with their first bytes, or with none, and have yet to be shortened or deleted. Each with the bytes that frees.
+    spare: Vec<(u64, u64)>,
 }
 
+#[derive(Default)]
 struct LogFile {
     marker: Marker,
     /// Up to the end of the last record that was confirmed.
     length: u64,
-    records: u64,
-    waiting: u64,
+    counts: RecordCounts,
+    /// As it was when the file was last counted, in order.
+    damage: Vec<Range<u64>>,
+    /// How many messages waited when its end was last looked at.
+    trimmed_with: u64,
 }
 
 impl MessageLog {
-    /// Shows `seen` each message, also those that are finished. Returns sentences about damage as well.
+    /// Shows `seen` each message with the number of its file, also those that are finished. Returns sentences about damage as well.
     pub(super) fn open(
         world: Arc<dyn World>,
         stem: PathBuf,
         present: &[PathBuf],
-        mut seen: impl FnMut(&[u8]),
+        mut seen: impl FnMut(u64, &[u8]),
     ) -> io::Result<(Self, Vec<String>)> {
         let number = |path: &Path| path.extension()?.to_str()?.parse::<u64>().ok().filter(|_| path.with_extension("") == stem);
         let numbers: BTreeMap<_, _> = present.iter().filter_map(|path| Some((number(path)?, path))).collect();
         let last_number = numbers.keys().last().copied().unwrap_or_default();
-        let (files, open) = Default::default();
-        let mut log = Self { world, stem, files, open, growing: None, last_number, waiting: 0, bytes: 0, is_synced: true };
+        let (files, open, counts, held, losses, spare) = Default::default();
+        let (growing, unchecked, bytes, is_synced) = (None, 0, 0, true);
+        let mut log = Self { world, stem, files, open, growing, last_number, unchecked, counts, bytes, is_synced, held, losses, spare };
         let mut damage = Vec::new();
         for (number, path) in numbers {
-            let damaged =
+            let found =
                 log.adopt(number, &mut seen).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
-            let cause = "a write that was not confirmed, or damage";
-            damage.extend((damaged > 0).then(|| format!("{damaged} bytes of {} are skipped: {cause}", path.display())));
+            damage.extend(found.map(|found| format!("{}: {found}", path.display())));
         }
         Ok((log, damage))
     }
 
-    /// Returns how many bytes belong to no record.
-    fn adopt(&mut self, number: u64, seen: &mut impl FnMut(&[u8])) -> io::Result<usize> {
-        let (file, mut head) = (self.file(number)?, [0; FILE_HEAD]);
+    /// Returns what is wrong with the file.
+    fn adopt(&mut self, number: u64, seen: &mut impl FnMut(u64, &[u8])) -> io::Result<Option<String>> {
+        let skipped = |bytes: u64| (bytes > 0).then(|| format!("{bytes} bytes are skipped: a write that was not confirmed, or damage"));
+        let (file, mut start) = (self.file(number)?, [0; FILE_HEAD + size_of::<Marker>()]);
         let length = file.length()?;
-        if length < FILE_HEAD as u64 {
-            self.files.insert(number, LogFile { marker: Marker::default(), length: 0, records: 0, waiting: 0 });
-            return Ok(length as usize);
+        if length < start.len() as u64 {
+            self.files.insert(number, LogFile::default());
+            return Ok(skipped(length % FILE_HEAD as u64));
         }
-        file.read_at(0, &mut head)?;
-        let marker = segment::marker_of(&head).map_err(io::Error::other)?;
+        file.read_at(0, &mut start)?;
         // A killed process may have left messages that are not synced, and a caller that sends one again is told that it is stored.
         file.sync()?;
-        self.files.insert(number, LogFile { marker, length, records: 0, waiting: 0 });
-        let (mut from, mut records, mut waiting, mut damaged) = (Position { file: number, offset: 0 }, 0, 0, 0);
-        while self.has_more(from) {
-            let chunk = self.read(from)?;
-            chunk.records.iter().for_each(|record| seen(&record.message));
-            waiting += chunk.records.iter().filter(|record| !record.is_finished).count() as u64;
-            (from, records, damaged) = (chunk.next, records + chunk.records.len() as u64, damaged + chunk.damaged);
+        for marker in segment::markers_of(&start).map_err(io::Error::other)? {
+            self.files.insert(number, LogFile { marker, length, ..LogFile::default() });
+            let file = self.count(number, length, |record| seen(number, &record.message))?;
+            if file.counts.records > 0 || start.starts_with(&segment::file_head(marker)) {
+                let damaged = file.damage.iter().map(|range| range.end - range.start).sum();
+                self.set_file(number, file, (RecordCounts::default(), 0));
+                return Ok(skipped(damaged));
+            }
         }
-        self.files.insert(number, LogFile { marker, length, records, waiting });
-        (self.waiting, self.bytes) = (self.waiting + waiting, self.bytes + length);
-        Ok(damaged)
+        self.files.remove(&number);
+        Ok(Some("its beginning is damaged, so none of its messages can be found; it stays as it is until you delete it".into()))
     }
 
-    fn path(&self, number: u64) -> PathBuf {
+    /// Reads so many bytes of a file.
+    fn count(&mut self, number: u64, length: u64, mut seen: impl FnMut(&Record)) -> io::Result<LogFile> {
+        let mut file = LogFile { marker: self.files[&number].marker, length, ..LogFile::default() };
+        let mut from = Position { file: number, offset: FILE_HEAD as u64 };
+        while from.offset < length {
+            let chunk = self.read_at(from, length, CHUNK)?;
+            for record in chunk.records.iter().filter(|record| !self.held.contains(&record.at)) {
+                seen(record);
+                file.counts.records += 1;
+                file.counts.waiting += u64::from(!record.is_finished);
+            }
+            for range in chunk.damage {
+                let start = file.damage.pop_if(|last| last.end == range.start).map_or(range.start, |last| last.start);
+                file.damage.push(start..range.end);
+            }
+            from = chunk.next;
+        }
+        let held = self.held.range(Position { file: number, offset: 0 }..Position { file: number + 1, offset: 0 }).count() as u64;
+        (file.counts.records, file.counts.waiting) = (file.counts.records + held, file.counts.waiting + held);
+        Ok(file)
+    }
+
+    /// `before` is what the sums have of this file.
+    fn set_file(&mut self, number: u64, file: LogFile, (before, length): (RecordCounts, u64)) {
+        self.counts.records = self.counts.records - before.records + file.counts.records;
+        self.counts.waiting = self.counts.waiting - before.waiting + file.counts.waiting;
+        self.bytes = self.bytes - length + file.length;
+        self.files.insert(number, file);
+    }
+
+    /// Finds out what is left of a file. It gets no more messages.
+    fn recount(&mut self, number: u64) -> io::Result<()> {
+        self.open.retain(|(open, ..)| *open != number);
+        self.growing.take_if(|growing| *growing == number);
+        let (path, &LogFile { counts, length, .. }) = (self.path(number), &self.files[&number]);
+        let (left, what) = match self.world.disk().stamp(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (0, "has been deleted"),
+            Ok(stamp) if stamp.length < length => (stamp.length, "has been emptied or shortened"),
+            stamp => stamp.map(|_| (length, "is damaged"))?,
+        };
+        let mut file = self.count(number, left, |_| {})?;
+        // A message is finished also if that could not be written.
+        file.counts.waiting = file.counts.waiting.min(counts.waiting);
+        if left < length {
+            file.damage.push(left..length);
+        }
+        let messages = counts.waiting - file.counts.waiting;
+        self.losses.extend((messages > 0).then(|| Loss { file: number, messages, cause: format!("{} {what}", path.display()) }));
+        self.set_file(number, file, (counts, length));
+        Ok(())
+    }
+
+    /// Whether the disk has the file under its name, and with all its bytes.
+    fn is_in_place(&self, number: u64) -> io::Result<bool> {
+        let is_same = |identity| self.open.iter().all(|(open, known, _)| *open != number || *known == identity);
+        match self.world.disk().stamp(&self.path(number)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(self.files[&number].length == 0),
+            stamp => stamp.map(|stamp| stamp.length >= self.files[&number].length && is_same(stamp.identity)),
+        }
+    }
+
+    /// Looks whether the next files are still there.
+    pub(super) fn check(&mut self) -> io::Result<()> {
+        let numbers: Vec<u64> = self.files.range(self.unchecked..).take(CHECKED_MAX).map(|(number, _)| *number).collect();
+        self.unchecked = numbers.get(CHECKED_MAX - 1).map_or(0, |last| last + 1);
+        numbers.into_iter().try_for_each(|number| if self.is_in_place(number)? { Ok(()) } else { self.recount(number) })
+    }
+
+    /// Delivery has begun anew, without the messages that it had.
+    pub(super) fn release_held(&mut self) -> io::Result<()> {
+        let numbers: BTreeSet<u64> = std::mem::take(&mut self.held).into_iter().map(|at| at.file).collect();
+        let damaged: Vec<u64> =
+            numbers.into_iter().filter(|number| self.files.get(number).is_some_and(|it| !it.damage.is_empty())).collect();
+        damaged.into_iter().try_for_each(|number| self.recount(number))
+    }
+
+    pub(super) fn path(&self, number: u64) -> PathBuf {
         let mut path = self.stem.clone().into_os_string();
         path.push(format!(".{number:010}"));
         path.into()
     }
 
     fn file(&mut self, number: u64) -> io::Result<&dyn DiskFile> {
-        let entry = match self.open.iter().position(|(open, _)| *open == number).and_then(|at| self.open.remove(at)) {
+        let entry = match self.open.iter().position(|(open, ..)| *open == number).and_then(|at| self.open.remove(at)) {
             Some(entry) => entry,
-            None => {
-                // Opening would create a file that an operator has deleted.
-                self.world.disk().stamp(&self.path(number))?;
-                (number, self.world.disk().open(&self.path(number))?)
-            }
+            // Opening would create a file that an operator has deleted.
+            None => (number, self.world.disk().stamp(&self.path(number))?.identity, self.world.disk().open(&self.path(number))?),
         };
         self.open.truncate(OPEN_FILES_MAX - 1);
         self.open.push_front(entry);
-        Ok(&*self.open[0].1)
+        Ok(&*self.open[0].2)
     }
 
     /// Returns once the messages are on stable storage. A file that has `file_size` bytes gets no more. The position is that of
     /// the first message.
     pub(super) fn append(&mut self, messages: &[&[u8]], file_size: u64) -> Result<Position, AppendError> {
+        if let Some(number) = self.growing
+            && !self.is_in_place(number).map_err(AppendError::NotStored)?
+        {
+            self.recount(number).map_err(AppendError::NotStored)?;
+        }
         let number = match self.growing.filter(|number| self.files[number].length < file_size) {
             Some(number) => number,
             None => self.begin_file().map_err(AppendError::NotStored)?,
@@ -151,22 +256,25 @@ impl MessageLog {
             Err(error) if file.resize(length).is_ok() => return Err(AppendError::NotStored(error)),
             written => written.and_then(|()| if is_synced { file.sync() } else { Ok(()) }),
         };
-        if let Err(error) = synced {
+        let is_gone = || io::Error::other(format!("{} has been deleted during a write", self.path(number).display()));
+        if let Err(error) = synced.and_then(|()| if self.is_in_place(number)? { Ok(()) } else { Err(is_gone()) }) {
             // After a failed sync, the system may report a later one as done without having written.
             self.growing = None;
             return Err(AppendError::Unconfirmed(error));
         }
         let (count, bytes, file) = (messages.len() as u64, records.len() as u64, self.files.get_mut(&number).expect("it is growing"));
-        (file.length, file.records, file.waiting) = (length + bytes, file.records + count, file.waiting + count);
-        (self.waiting, self.bytes) = (self.waiting + count, self.bytes + bytes);
+        for counts in [&mut file.counts, &mut self.counts] {
+            (counts.records, counts.waiting) = (counts.records + count, counts.waiting + count);
+        }
+        (file.length, self.bytes) = (length + bytes, self.bytes + bytes);
         Ok(Position { file: number, offset: length })
     }
 
     fn begin_file(&mut self) -> io::Result<u64> {
         let (number, marker) = (self.last_number + 1, self.world.random_u64().to_le_bytes());
         // This also syncs the folder.
-        self.world.disk().replace_secret(&self.path(number), &segment::file_head(marker))?;
-        self.files.insert(number, LogFile { marker, length: FILE_HEAD as u64, records: 0, waiting: 0 });
+        cluster::replace_in_folder(&*self.world.disk(), &self.path(number), &segment::file_head(marker))?;
+        self.files.insert(number, LogFile { marker, length: FILE_HEAD as u64, ..LogFile::default() });
         (self.last_number, self.growing, self.bytes) = (number, Some(number), self.bytes + FILE_HEAD as u64);
         Ok(number)
     }
@@ -179,38 +287,53 @@ impl MessageLog {
         })
     }
 
-    pub(super) fn has_more(&self, from: Position) -> bool {
-        self.next_bytes(from).is_some()
-    }
-
     /// The position after all that there is now.
     pub(super) fn end(&self) -> Position {
         self.files.last_key_value().map_or_else(Position::default, |(number, file)| Position { file: *number, offset: file.length })
     }
 
+    /// The next records that are not finished.
     pub(super) fn read(&mut self, from: Position) -> io::Result<Chunk> {
-        match self.next_bytes(from) {
-            Some(from) => self.read_at(from, CHUNK),
-            None => Ok(Chunk { records: Vec::new(), next: from.max(self.end()), damaged: 0 }),
+        // Each round that fails leaves one file less to fail.
+        for _ in 0..=self.files.len() {
+            let Some(at) = self.next_bytes(from) else { break };
+            match self.read_at(at, self.files[&at.file].length, CHUNK) {
+                Err(error) if is_missing(&error) => self.recount(at.file)?,
+                read => {
+                    let (mut chunk, known) = (read?, &self.files[&at.file].damage);
+                    let is_known = |new: &Range<u64>| {
+                        known[..known.partition_point(|it| it.start <= new.start)].last().is_some_and(|it| it.end >= new.end)
+                    };
+                    if !chunk.damage.iter().all(is_known) {
+                        self.recount(at.file)?;
+                    }
+                    chunk.records.retain(|record| !record.is_finished);
+                    return Ok(chunk);
+                }
+            }
+        }
+        Ok(Chunk { records: Vec::new(), next: self.next_bytes(from).unwrap_or(from.max(self.end())), damage: Vec::new() })
+    }
+
+    /// `None` if the record is finished, damaged or gone.
+    pub(super) fn read_one(&mut self, at: Position) -> io::Result<Option<Bytes>> {
+        let Some(length) = self.files.get(&at.file).map(|file| file.length).filter(|length| at.offset < *length) else { return Ok(None) };
+        match self.read_at(at, length, RECORD_HEAD) {
+            Err(error) if is_missing(&error) => Ok(None),
+            read => Ok(read?.records.into_iter().find(|record| record.at == at && !record.is_finished).map(|record| record.message)),
         }
     }
 
-    /// `None` if the record has been damaged.
-    pub(super) fn read_one(&mut self, at: Position) -> io::Result<Option<Bytes>> {
-        Ok(self.read_at(at, RECORD_HEAD)?.records.into_iter().find(|record| record.at == at).map(|record| record.message))
-    }
-
-    fn read_at(&mut self, from: Position, wanted: usize) -> io::Result<Chunk> {
-        let &LogFile { marker, length, .. } = self.files.get(&from.file).ok_or(io::ErrorKind::NotFound)?;
-        let mut bytes = vec![0; (length - from.offset).min(wanted as u64) as usize];
+    fn read_at(&mut self, from: Position, length: u64, wanted: usize) -> io::Result<Chunk> {
+        let (marker, mut bytes) = (self.files[&from.file].marker, vec![0; (length - from.offset).min(wanted as u64) as usize]);
         self.file(from.file)?.read_at(from.offset, &mut bytes)?;
-        let (mut bytes, mut chunk) = (Bytes::from(bytes), Chunk { records: Vec::new(), next: from, damaged: 0 });
+        let (mut bytes, mut chunk) = (Bytes::from(bytes), Chunk { records: Vec::new(), next: from, damage: Vec::new() });
         while !bytes.is_empty() {
             let used = match segment::find(marker, &bytes, length - chunk.next.offset) {
-                Found::Short(needed) if chunk.next == from => return self.read_at(from, needed),
+                Found::Short(needed) if chunk.next == from => return self.read_at(from, length, needed),
                 Found::Short(_) => break,
                 Found::Damage(skipped) => {
-                    chunk.damaged += skipped;
+                    chunk.damage.push(chunk.next.offset..chunk.next.offset + skipped as u64);
                     skipped
                 }
                 Found::Record { message, is_finished, attempts } => {
@@ -226,18 +349,26 @@ impl MessageLog {
 
     /// It is not synced: after a power cut the message may wait again. It counts as finished even if the write fails.
     pub(super) fn finish(&mut self, at: Position) -> io::Result<()> {
-        let Some(file) = self.files.get_mut(&at.file).filter(|file| file.waiting > 0) else { return Ok(()) };
-        (file.waiting, self.waiting) = (file.waiting - 1, self.waiting - 1);
-        self.file(at.file)?.write_at(at.offset + STATE_AT, &[FINISHED])
+        self.held.remove(&at);
+        let Some(file) = self.files.get_mut(&at.file).filter(|file| file.counts.waiting > 0) else { return Ok(()) };
+        (file.counts.waiting, self.counts.waiting) = (file.counts.waiting - 1, self.counts.waiting - 1);
+        self.mark(at, STATE_AT, FINISHED)
     }
 
     pub(super) fn set_attempts(&mut self, at: Position, attempts: u8) -> io::Result<()> {
-        self.file(at.file)?.write_at(at.offset + ATTEMPTS_AT, &[attempts])
+        self.mark(at, ATTEMPTS_AT, attempts)
+    }
+
+    fn mark(&mut self, at: Position, field: u64, value: u8) -> io::Result<()> {
+        match self.files.get(&at.file).filter(|file| at.offset + field < file.length) {
+            Some(_) => self.file(at.file)?.write_at(at.offset + field, &[value]),
+            None => Ok(()),
+        }
     }
 
     /// About how many bytes the waiting messages take.
     pub(super) fn waiting_bytes(&self) -> u64 {
-        self.files.values().map(|file| file.length * file.waiting / file.records.max(1)).sum()
+        self.files.values().map(|file| file.length * file.counts.waiting / file.counts.records.max(1)).sum()
     }
 
     /// The next message begins a new file.
@@ -247,22 +378,71 @@ impl MessageLog {
 
     /// Deletes all files but the last `kept`, with what waits in them.
     pub(super) fn delete_oldest(&mut self, kept: usize) -> io::Result<()> {
-        self.files.values_mut().rev().skip(kept).for_each(|file| self.waiting -= std::mem::take(&mut file.waiting));
-        self.delete_finished(kept)
+        self.files.values_mut().rev().skip(kept).for_each(|file| self.counts.waiting -= std::mem::take(&mut file.counts.waiting));
+        self.give_up_finished(kept);
+        self.free_spare()
     }
 
-    /// Deletes the files without a waiting message, except among the last `kept`.
-    pub(super) fn delete_finished(&mut self, kept: usize) -> io::Result<()> {
-        let finished: Vec<u64> =
-            self.files.iter().rev().skip(kept).filter(|(_, file)| file.waiting == 0).map(|(number, _)| *number).collect();
-        for number in finished {
-            self.open.retain(|(open, _)| *open != number);
-            match self.world.disk().remove(&self.path(number)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => self.bytes -= self.files.remove(&number).map_or(0, |file| file.length),
-            }
+    /// Stops counting the files without a waiting message, except among the last `kept`.
+    pub(super) fn give_up_finished(&mut self, kept: usize) {
+        let finished = self.files.iter().rev().skip(kept).filter(|(_, file)| file.counts.waiting == 0);
+        for number in finished.map(|(number, _)| *number).collect::<Vec<_>>() {
+            let Some(file) = self.files.remove(&number) else { continue };
+            self.open.retain(|(open, ..)| *open != number);
             self.growing.take_if(|growing| *growing == number);
+            self.counts.records -= file.counts.records;
+            self.spare.push((number, file.length));
+        }
+    }
+
+    /// Stops counting the finished messages at the end of one file that has some. Unlike a copy, that needs no room on the disk.
+    pub(super) fn give_up_an_end(&mut self) -> io::Result<()> {
+        let may_have_one = |file: &LogFile| ![file.counts.records, file.trimmed_with, 0].contains(&file.counts.waiting);
+        let candidates = self.files.iter().filter(|(_, file)| may_have_one(file) && file.damage.is_empty());
+        let Some((&number, &LogFile { counts, length, .. })) = candidates.min_by_key(|(_, file)| file.counts.waiting) else {
+            return Ok(());
+        };
+        let (mut end, mut after) = (FILE_HEAD as u64, 0);
+        // Apart, so that held messages are seen, too.
+        let held = std::mem::take(&mut self.held);
+        let counted = self.count(number, length, |record| match record.is_finished {
+            true => after += 1,
+            false => (end, after) = (record.at.offset + (RECORD_HEAD + record.message.len()) as u64, 0),
+        });
+        self.held = held;
+        if !counted?.damage.is_empty() {
+            return self.recount(number);
+        }
+        let file = self.files.get_mut(&number).expect("it was counted");
+        (file.length, file.trimmed_with, file.counts.records) = (end, counts.waiting, counts.records - after);
+        self.counts.records -= after;
+        if after > 0 {
+            // Delivery may have read beyond the new end.
+            self.growing.take_if(|growing| *growing == number);
+            self.spare.push((number, length - end));
         }
         Ok(())
     }
+
+    pub(super) fn has_spare(&self) -> bool {
+        !self.spare.is_empty()
+    }
+
+    /// Takes from the disk what has been given up.
+    pub(super) fn free_spare(&mut self) -> io::Result<()> {
+        while let Some(&(number, bytes)) = self.spare.last() {
+            let freed = match self.files.get(&number).map(|file| file.length) {
+                Some(length) => self.file(number).and_then(|file| file.resize(length)),
+                None => self.world.disk().remove(&self.path(number)),
+            };
+            freed.or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })?;
+            self.bytes -= bytes;
+            self.spare.pop();
+        }
+        Ok(())
+    }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
 }

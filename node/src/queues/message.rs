@@ -28,6 +28,13 @@ pub(crate) struct Envelope {
     pub(crate) fingerprint: Option<NonZeroU32>,
 }
 
+/// The id and the fingerprint that version 0.2.0 gave the same request. Its keys may still be on the disk or in Redis.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct FormerKey {
+    pub(crate) id: MessageId,
+    pub(crate) fingerprint: NonZeroU32,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Message {
     pub(crate) envelope: Envelope,

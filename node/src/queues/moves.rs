@@ -28,6 +28,11 @@ impl Moves {
         self.originals.contains_key(&at)
     }
 
+    /// The position by which delivery knows the message at this one.
+    pub(super) fn known_as(&self, at: Position) -> Position {
+        self.originals.get(&at).copied().unwrap_or(at)
+    }
+
     /// Returns the current position.
     pub(super) fn finish(&mut self, read_at: Position) -> Position {
         self.copies.remove(&read_at).inspect(|copy| _ = self.originals.remove(copy)).unwrap_or(read_at)

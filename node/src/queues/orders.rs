@@ -2,6 +2,8 @@
 
 use super::{
     Queue,
+    files::QueueFiles,
+    jobs::JobCount,
     log::Position,
     message::{Message, MessageId},
 };
@@ -19,6 +21,8 @@ pub struct QueueOrder {
     pub(crate) action: QueueAction,
     /// The one message that is meant, in hexadecimal.
     pub(crate) id: Option<String>,
+    /// With it, the answer may say `running` after a while. The same order then asks for the rest, and begins nothing.
+    pub(crate) job: Option<u64>,
 }
 
 /// What is done with the dead letters in a broker: with all, or with the one that has this id.
@@ -36,12 +40,24 @@ pub(crate) enum QueueAction {
     ListDead,
     Replay,
     Discard,
+    /// Deletes waiting messages.
+    Remove,
+    /// Gives all messages to the queue with this name.
+    Move(String),
+    /// Stops showing what the node with this name has left behind.
+    Forget(String),
+    /// Asks how many messages the node's files have.
+    Count,
     /// Asks for the state of a request, and whether its ticket and caller have this hash.
     State(String),
 }
 
 impl QueueOrder {
-    fn message_id(&self) -> Option<MessageId> {
+    pub(crate) fn new(queue: &str, action: QueueAction) -> Self {
+        Self { queue: queue.into(), action, id: None, job: None }
+    }
+
+    pub(crate) fn message_id(&self) -> Option<MessageId> {
         self.id.as_ref().map(|id| MessageId(u128::from_str_radix(id, 16).unwrap_or_default()))
     }
 
@@ -52,12 +68,41 @@ impl QueueOrder {
             QueueAction::Replay | QueueAction::Discard => {
                 Some(DeadLetterOrder::Take { id: self.message_id(), replays: self.action == QueueAction::Replay })
             }
-            QueueAction::Pause | QueueAction::Resume | QueueAction::State(_) => None,
+            _ => None,
         }
     }
 
-    /// Returns how many dead letters were concerned, and those that are listed.
-    pub(super) async fn carry_out(self, queue: Arc<Queue>) -> io::Result<Value> {
+    /// Returns how many messages were concerned, and the dead letters that are listed.
+    pub(super) async fn carry_out(self, queue: Arc<Queue>) -> Value {
+        if matches!(self.action, QueueAction::Replay | QueueAction::Discard | QueueAction::Remove) {
+            let (job, own) = (self.job, queue.clone());
+            return queue.jobs.run(job, |count| async move { self.take(&own, &count).await.map_err(|error| error.to_string()) }).await;
+        }
+        self.answer(queue).await.unwrap_or_else(|error| json!({ "error": error.to_string() }))
+    }
+
+    /// Goes by chunks, so that new messages are stored in between. Those that come meanwhile stay.
+    async fn take(self, queue: &Arc<Queue>, count: &JobCount) -> io::Result<()> {
+        let (id, removes, replays) = (self.message_id(), self.action == QueueAction::Remove, self.action == QueueAction::Replay);
+        if !queue.has_files() {
+            return Ok(());
+        }
+        let end = queue.with_files(move |files| Ok(files.end(!removes))).await?;
+        let mut from = Some(Position::default());
+        while let Some(at) = from.filter(|at| *at < end) {
+            let taking = move |files: &mut QueueFiles| match removes {
+                true => files.remove_waiting((at, end), id),
+                false => files.take_dead((at, end), id, replays),
+            };
+            let (taken, next) = queue.with_files(taking).await?;
+            from = Some(next).filter(|next| *next > at);
+            count.add(taken);
+            queue.changed.notify_one();
+        }
+        Ok(())
+    }
+
+    async fn answer(self, queue: Arc<Queue>) -> io::Result<Value> {
         let (id, pauses) = (self.message_id(), self.action == QueueAction::Pause);
         let done = match &self.action {
             QueueAction::State(ticket) => {
@@ -72,8 +117,11 @@ impl QueueOrder {
                 Ok(json!({}))
             }
             QueueAction::Pause | QueueAction::Resume => queue.with_files(move |files| files.set_paused(pauses)).await.map(|()| json!({})),
-            QueueAction::ListDead => list_dead(&queue).await,
-            QueueAction::Replay | QueueAction::Discard => take_dead(&queue, id, self.action == QueueAction::Replay).await,
+            QueueAction::ListDead if queue.has_files() => list_dead(&queue).await,
+            QueueAction::Count if queue.has_files() => {
+                queue.with_files(|files| Ok(json!({ "waiting": files.waiting.counts.waiting, "dead": files.dead.counts.waiting }))).await
+            }
+            _ => Ok(json!({})),
         };
         queue.changed.notify_one();
         done
@@ -93,24 +141,12 @@ pub(crate) fn describe_dead(letter: &Message) -> Value {
 }
 
 async fn list_dead(queue: &Arc<Queue>) -> io::Result<Value> {
-    let (end, count) = queue.with_files(|files| Ok((files.dead.end(), files.dead.waiting))).await?;
+    let (end, count) = queue.with_files(|files| Ok((files.dead.end(), files.dead.counts.waiting))).await?;
     let (mut from, mut listed) = (Some(Position::default()), Vec::new());
     while let Some(at) = from.filter(|at| *at < end && listed.len() < LISTED_MAX) {
-        let (letters, next) = queue.with_files(move |files| files.read_dead(at)).await?;
+        let (letters, next) = queue.with_files(move |files| files.look(true, at)).await?;
         listed.extend(letters.iter().take(LISTED_MAX - listed.len()).map(|(_, letter)| describe_dead(letter)));
         from = Some(next).filter(|next| *next > at);
     }
     Ok(json!({ "count": count, "dead": listed }))
-}
-
-/// Goes by chunks, so that new messages are stored in between. Letters that die meanwhile stay.
-async fn take_dead(queue: &Arc<Queue>, id: Option<MessageId>, replays: bool) -> io::Result<Value> {
-    let end = queue.with_files(|files| Ok(files.dead.end())).await?;
-    let (mut from, mut count) = (Some(Position::default()), 0);
-    while let Some(at) = from.filter(|at| *at < end) {
-        let (taken, next) = queue.with_files(move |files| files.take_dead((at, end), id, replays)).await?;
-        (from, count) = (Some(next).filter(|next| *next > at), count + taken);
-        queue.changed.notify_one();
-    }
-    Ok(json!({ "count": count }))
 }

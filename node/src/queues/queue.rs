@@ -1,17 +1,21 @@
 //! One queue as requests, delivery and operators share it. Its files are used by one of them at a time, apart from the workers.
 
 use super::{
+    books::Books,
     broker_link::{BrokerLink, Outgoing},
     broker_message::BrokerMessage,
-    files::{QueueFiles, QueueRefusal, Stored},
+    files::{NewMessage, QueueFiles, QueueRefusal, Stored},
+    jobs::Jobs,
     log::Position,
-    message::{Envelope, Message},
+    message::{FormerKey, Message},
     request_states::{RequestState, RequestStates},
 };
 use crate::telemetry::{
+    Telemetry,
     answer_counts::RouteAnswers,
+    events::{Event, EventKind},
     log,
-    metrics::{Metrics, QUEUE_MESSAGES},
+    metrics::QUEUE_MESSAGES,
 };
 use cluster::{World, offload};
 use config::QueueConfig;
@@ -21,7 +25,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
-use tokio::sync::{Notify, oneshot};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::timeout,
+};
 
 /// No further message is taken while so many bytes wait for the disk.
 const PENDING_BYTES_MAX: usize = 32 << 20;
@@ -29,12 +36,15 @@ const PENDING_BYTES_MAX: usize = 32 << 20;
 /// A queue logs at most one error in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How often the files are checked, and losses reported at most.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+
 const ERROR_LENGTH_MAX: usize = 500;
 
 pub(crate) struct Queue {
     pub(crate) name: Arc<str>,
     world: Arc<dyn World>,
-    metrics: Arc<Metrics>,
+    telemetry: Arc<Telemetry>,
     /// `None` on a node that was started without a `state_dir`.
     folder: Option<PathBuf>,
     /// `None` until they have been opened.
@@ -46,12 +56,13 @@ pub(crate) struct Queue {
     status: Mutex<QueueStatus>,
     pub(crate) broker: BrokerLink,
     states: Mutex<RequestStates>,
+    pub(crate) jobs: Jobs,
 }
 
 /// The messages that wait for the next write.
 #[derive(Default)]
 struct Pending {
-    messages: Vec<((Envelope, Vec<u8>), Reply)>,
+    messages: Vec<(NewMessage, Reply)>,
     bytes: usize,
     /// That of the queue, by the configuration of the latest message.
     size: u64,
@@ -66,6 +77,18 @@ pub(crate) struct QueueStatus {
     pub(crate) waiting: u64,
     pub(crate) dead: u64,
     pub(crate) used: u64,
+    pub(crate) books: Books,
+    /// Whether no earlier run has left books or messages.
+    pub(crate) is_new: bool,
+    /// When messages were last lost in this run.
+    pub(crate) lost_at: Option<Instant>,
+    /// Whether an operator has taken away messages that delivery has.
+    pub(crate) has_withdrawn: bool,
+    needs_upkeep: bool,
+    /// Whether Redis may have messages under its name.
+    pub(crate) has_stream: bool,
+    /// The waiting messages and dead letters there, while it has another type or is not configured.
+    pub(crate) left_in_redis: Option<(u64, u64)>,
     pub(crate) is_paused: bool,
     /// The document whose messages the files have.
     pub(crate) owner: Option<Arc<str>>,
@@ -104,6 +127,11 @@ pub(crate) struct BrokerStatus {
 }
 
 impl QueueStatus {
+    /// Whether the node leaves, and the counts will stay as they are.
+    pub(crate) fn is_final(&self) -> bool {
+        self.is_stopped && self.delivery.in_flight == 0 && !self.delivery.is_recording
+    }
+
     pub(crate) fn delivers(&self) -> bool {
         !self.is_paused && !self.is_stopped
     }
@@ -115,9 +143,9 @@ impl QueueStatus {
 }
 
 impl Queue {
-    pub(super) fn new(name: Arc<str>, folder: Option<PathBuf>, world: Arc<dyn World>, metrics: Arc<Metrics>) -> Self {
-        let (files, pending, has_pending, changed, status, broker, states) = Default::default();
-        Self { name, world, metrics, folder, files, pending, has_pending, changed, status, broker, states }
+    pub(super) fn new(name: Arc<str>, folder: Option<PathBuf>, world: Arc<dyn World>, telemetry: Arc<Telemetry>) -> Self {
+        let (files, pending, has_pending, changed, status, broker, states, jobs) = Default::default();
+        Self { name, world, telemetry, folder, files, pending, has_pending, changed, status, broker, states, jobs }
     }
 
     /// A queue in a broker needs no files. It uses them for its pause and the states of requests.
@@ -166,7 +194,7 @@ impl Queue {
     }
 
     /// Returns once the message is on stable storage. `size` is that of the queue.
-    pub(crate) async fn store(&self, message: Message, size: u64) -> Result<Stored, QueueRefusal> {
+    pub(crate) async fn store(&self, message: Message, former: Option<FormerKey>, size: u64) -> Result<Stored, QueueRefusal> {
         let ((reply, replied), encoded) = (oneshot::channel(), message.encode());
         if encoded.len() as u64 > size / 2 {
             return Err(QueueRefusal::TooLarge);
@@ -177,17 +205,23 @@ impl Queue {
                 return Err(QueueRefusal::Unavailable);
             }
             (pending.bytes, pending.size) = (pending.bytes + encoded.len(), size);
-            pending.messages.push(((message.envelope, encoded), reply));
+            pending.messages.push((NewMessage { envelope: message.envelope, former, encoded }, reply));
         }
         drop(message);
         self.has_pending.notify_one();
         replied.await.unwrap_or(Err(QueueRefusal::Unconfirmed))
     }
 
-    /// Writes all messages that have come during one sync with the next.
+    /// Writes all messages that have come during one sync with the next, and looks after the files.
     pub(crate) async fn write_pending(self: &Arc<Self>) {
+        let mut upkeep_at = self.world.now();
         loop {
-            self.has_pending.notified().await;
+            let _ = timeout(UPKEEP_INTERVAL, self.has_pending.notified()).await;
+            if self.world.now() >= upkeep_at && self.status().needs_upkeep {
+                upkeep_at = self.world.now() + UPKEEP_INTERVAL;
+                // An error is reported.
+                let _ = self.with_files(QueueFiles::upkeep).await;
+            }
             let Pending { messages, size, .. } = std::mem::take(&mut *self.pending());
             let (messages, replies): (Vec<_>, Vec<_>) = messages.into_iter().filter(|(_, reply)| !reply.is_closed()).unzip();
             if messages.is_empty() && self.states().unsaved.is_empty() {
@@ -229,11 +263,29 @@ impl Queue {
     }
 
     fn publish(&self, files: &mut QueueFiles) {
+        files.settle();
         files.trouble.drain(..).for_each(|text| self.report(text));
+        let (lost_at, now) = (self.status().lost_at, self.world.now());
+        if let Some((messages, cause)) = files.untold_loss.take_if(|_| lost_at.is_none_or(|at| now - at >= UPKEEP_INTERVAL)) {
+            self.report_loss(messages, &cause);
+        }
         let mut status = self.status();
         (status.is_open, status.is_paused, status.end) = (true, files.is_paused, files.waiting.end());
         status.owner.clone_from(&files.owner);
-        (status.waiting, status.dead, status.used) = (files.waiting.waiting, files.dead.waiting, files.used());
+        (status.waiting, status.dead, status.used) = (files.waiting.counts.waiting, files.dead.counts.waiting, files.used());
+        (status.books, status.is_new, status.needs_upkeep) = (files.books, files.is_new, files.needs_upkeep());
+        (status.has_withdrawn, status.has_stream) = (!files.withdrawn.is_empty(), status.has_stream || files.has_stream);
+    }
+
+    fn report_loss(&self, messages: u64, cause: &str) {
+        let (wall, are) = (self.world.wall_time(), if messages == 1 { "message is" } else { "messages are" });
+        let text = format!("{messages} confirmed {are} lost: {cause}");
+        self.count("damaged", messages as usize);
+        let event = Event::new(EventKind::Node, "messages_lost", &*self.name, format!("queue {}: {text}", self.name), wall);
+        log::write_line(format_args!("{}", event.text));
+        self.telemetry.events.add(event);
+        let mut status = self.status();
+        (status.lost_at, status.last_error) = (Some(self.world.now()), Some((wall, text)));
     }
 
     /// Makes this the last error.
@@ -250,7 +302,7 @@ impl Queue {
 
     pub(crate) fn count(&self, result: &str, messages: usize) {
         if messages > 0 {
-            self.metrics.counter(&QUEUE_MESSAGES, &[&self.name, result]).add(messages as u64);
+            self.telemetry.metrics.counter(&QUEUE_MESSAGES, &[&self.name, result]).add(messages as u64);
         }
     }
 }

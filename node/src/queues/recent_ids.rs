@@ -12,15 +12,16 @@ const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
 
 #[derive(Default)]
 pub(super) struct RecentIds {
-    fingerprints: HashMap<MessageId, NonZeroU32>,
+    /// Each with the number of its file.
+    fingerprints: HashMap<MessageId, (NonZeroU32, u64)>,
     /// The oldest first.
     order: VecDeque<(MessageId, SystemTime)>,
 }
 
 impl RecentIds {
-    pub(super) fn add(&mut self, envelope: &Envelope) {
+    pub(super) fn add(&mut self, envelope: &Envelope, file: u64) {
         let Some(fingerprint) = envelope.fingerprint else { return };
-        if self.fingerprints.insert(envelope.id, fingerprint).is_none() {
+        if self.fingerprints.insert(envelope.id, (fingerprint, file)).is_none() {
             self.order.push_back((envelope.id, envelope.stored));
         }
         if self.order.len() > IDS_MAX {
@@ -28,13 +29,18 @@ impl RecentIds {
         }
     }
 
-    /// The fingerprint of the earlier message with the id of this one.
-    pub(super) fn find(&mut self, envelope: &Envelope) -> Option<NonZeroU32> {
-        envelope.fingerprint?;
-        while self.order.front().is_some_and(|(_, stored)| envelope.stored.duration_since(*stored).is_ok_and(|age| age > KEPT_FOR)) {
+    /// The fingerprint of the earlier message with this id.
+    pub(super) fn find(&mut self, id: MessageId, wall: SystemTime) -> Option<NonZeroU32> {
+        while self.order.front().is_some_and(|(_, stored)| wall.duration_since(*stored).is_ok_and(|age| age > KEPT_FOR)) {
             self.forget_oldest();
         }
-        self.fingerprints.get(&envelope.id).copied()
+        self.fingerprints.get(&id).map(|(fingerprint, _)| *fingerprint)
+    }
+
+    /// A request whose message may be lost has to be stored again.
+    pub(super) fn forget_file(&mut self, number: u64) {
+        self.fingerprints.retain(|_, (_, file)| *file != number);
+        self.order.retain(|(id, _)| self.fingerprints.contains_key(id));
     }
 
     fn forget_oldest(&mut self) {

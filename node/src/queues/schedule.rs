@@ -13,7 +13,7 @@ use super::{
 use bytes::Bytes;
 use cluster::backoff::backoff;
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     num::NonZeroU64,
     time::{Duration, Instant, SystemTime},
 };
@@ -49,6 +49,10 @@ pub(crate) struct Entry {
     pub(crate) failed_attempts: u8,
     /// How often it was postponed in a row.
     postponed: u32,
+    /// How many messages the service had taken when this one was last postponed.
+    finished_before: u64,
+    /// Of the message, in bytes.
+    pub(crate) length: usize,
     /// `None` if it has to be read.
     pub(crate) message: Option<Bytes>,
     /// Such a message cannot be read again.
@@ -61,6 +65,8 @@ pub(crate) enum Outcome {
     Finished,
     /// Its end is recorded already: it is a dead letter, or back in its broker.
     Gone,
+    /// Its record cannot be read any more.
+    Lost,
     /// It has used up an attempt.
     Failed,
     /// The service takes nothing now. With its `Retry-After`.
@@ -76,7 +82,12 @@ pub(crate) struct Schedule {
     /// When each message that is known here was stored.
     stored: BTreeMap<Position, SystemTime>,
     kept_bytes: usize,
+    /// The length of the largest recent message of a broker.
+    largest: usize,
     taken: usize,
+    /// Those that are taken, and not to be tried again.
+    withdrawn: BTreeSet<Position>,
+    finished: u64,
     hold: Option<Hold>,
 }
 
@@ -85,6 +96,16 @@ pub(crate) struct Schedule {
 struct Hold {
     until: Instant,
     trials: u32,
+    /// The one message that has been postponed. `None` once it is known that the service refuses others, too.
+    only: Option<Position>,
+    /// The latest end of a wait that the service has asked for.
+    asked_until: Instant,
+}
+
+impl Entry {
+    fn new(at: Position, envelope: Envelope, length: usize) -> Self {
+        Self { at, envelope, failed_attempts: 0, postponed: 0, finished_before: 0, length, message: None, is_of_broker: false }
+    }
 }
 
 impl Schedule {
@@ -96,19 +117,48 @@ impl Schedule {
         let Some(envelope) = Envelope::read(&mut &record.message[..]) else { return };
         // Copied, because a slice would keep its whole chunk.
         let message = (self.kept_bytes + record.message.len() <= KEPT_BYTES_MAX).then(|| Bytes::copy_from_slice(&record.message));
-        self.insert(Entry { at: record.at, envelope, failed_attempts: record.attempts, postponed: 0, message, is_of_broker: false });
+        self.insert(Entry { failed_attempts: record.attempts, message, ..Entry::new(record.at, envelope, record.message.len()) });
     }
 
     /// How many more messages to take from a broker, where they are locked for others while this node has them.
     pub(crate) fn wanted_of_broker(&self, at_once: usize) -> usize {
         let (ready_max, held_max) = if self.is_held() { (1, at_once + TRIALS_MAX) } else { (at_once.min(ASKED_MAX), at_once + HELD_MAX) };
-        let room = if self.kept_bytes < HELD_BYTES_MAX { held_max.saturating_sub(self.stored.len()) } else { 0 };
+        // The first message shows how large they are.
+        let fitting =
+            HELD_BYTES_MAX.saturating_sub(self.kept_bytes).div_ceil(if self.largest == 0 { HELD_BYTES_MAX } else { self.largest });
+        let room = held_max.saturating_sub(self.stored.len()).min(fitting);
         ready_max.saturating_sub(self.ready.len()).min(room)
     }
 
     pub(crate) fn add_of_broker(&mut self, at: Position, message: &Message) {
-        let (envelope, message) = (message.envelope, Some(message.encode().into()));
-        self.insert(Entry { at, envelope, failed_attempts: 0, postponed: 0, message, is_of_broker: true });
+        let encoded = Bytes::from(message.encode());
+        self.largest = encoded.len().max(self.largest - self.largest / 16);
+        self.insert(Entry { message: Some(encoded.clone()), is_of_broker: true, ..Entry::new(at, message.envelope, encoded.len()) });
+    }
+
+    /// Forgets messages that an operator has taken away.
+    pub(crate) fn withdraw(&mut self, positions: Vec<Position>) {
+        self.withdrawn.extend(positions.into_iter().filter(|at| self.stored.contains_key(at)));
+        if self.withdrawn.is_empty() {
+            return;
+        }
+        let (withdrawn, mut behind) = (&self.withdrawn, Vec::new());
+        for group in self.groups.values_mut() {
+            let (gone, staying): (VecDeque<_>, _) = std::mem::take(group).into_iter().partition(|entry| withdrawn.contains(&entry.at));
+            behind.extend(gone);
+            *group = staying;
+        }
+        let mut first: Vec<Entry> = withdrawn.iter().filter_map(|at| self.ready.remove(at)).collect();
+        let (gone, staying): (BTreeMap<_, _>, _) =
+            std::mem::take(&mut self.delayed).into_iter().partition(|((_, at), _)| withdrawn.contains(at));
+        first.extend(gone.into_values());
+        self.delayed = staying;
+        first.iter().filter_map(|entry| entry.envelope.group).for_each(|group| self.release(group));
+        for entry in first.into_iter().chain(behind) {
+            self.kept_bytes -= entry.message.map_or(0, |message| message.len());
+            self.stored.remove(&entry.at);
+            self.withdrawn.remove(&entry.at);
+        }
     }
 
     /// Forgets all messages that are not taken.
@@ -162,11 +212,12 @@ impl Schedule {
         entry.message.take_if(|_| !entry.is_of_broker);
         // A request that began before the hold says nothing about its end.
         let ended = self.hold.take_if(|hold| hold.until <= now);
-        let (due, progress) = match outcome {
-            Outcome::Finished | Outcome::Gone => {
+        let (due, progress) = match if self.withdrawn.remove(&entry.at) { Outcome::Gone } else { outcome } {
+            outcome @ (Outcome::Finished | Outcome::Lost | Outcome::Gone) => {
+                self.finished += u64::from(outcome == Outcome::Finished);
                 self.stored.remove(&entry.at);
                 entry.envelope.group.into_iter().for_each(|group| self.release(group));
-                return (outcome == Outcome::Finished).then_some(Progress::Finished);
+                return (outcome != Outcome::Gone).then_some(if outcome == Outcome::Lost { Progress::Lost } else { Progress::Finished });
             }
             Outcome::Failed => {
                 (entry.failed_attempts, entry.postponed) = (entry.failed_attempts.saturating_add(1), 0);
@@ -174,13 +225,17 @@ impl Schedule {
                 (now + delay, Some(Progress::FailedAttempts(entry.failed_attempts)))
             }
             Outcome::Postponed(retry_after) => {
-                let trials = self.hold.map(|hold| hold.trials).or(ended.map(|hold| hold.trials + 1)).unwrap_or_default();
+                let before = self.hold.or(ended.map(|hold| Hold { trials: hold.trials + 1, ..hold }));
+                let (trials, only) = before.map_or((0, Some(entry.at)), |hold| (hold.trials, hold.only.filter(|only| *only == entry.at)));
                 let wait = retry_after.unwrap_or_else(|| backoff(trials, chance, HOLD_MIN, HOLD_MAX)).clamp(HOLD_MIN, RETRY_AFTER_MAX);
-                let until = self.hold.map_or(now, |hold| hold.until).max(now + wait);
-                self.hold = Some(Hold { until, trials });
+                let is_alone = before.is_none() && retry_after.is_some() && entry.postponed > 0 && entry.finished_before < self.finished;
+                let asked_until = before.map_or(now, |hold| hold.asked_until).max(now + wait);
+                // One answer may be about its message alone, so all wait for `Retry-After` only when a second one is postponed.
+                let until = if only.is_some() && retry_after.is_some() { now + HOLD_MIN } else { asked_until };
+                self.hold = (!is_alone).then_some(Hold { until, trials, only, asked_until });
+                (entry.postponed, entry.finished_before) = (entry.postponed + 1, self.finished);
                 // Later than the others, so that a message that alone is refused does not hold up the queue.
-                entry.postponed += 1;
-                (until + backoff(entry.postponed, chance, HOLD_MIN, HOLD_MAX), None)
+                (asked_until + backoff(entry.postponed, chance, HOLD_MIN, HOLD_MAX), None)
             }
         };
         self.kept_bytes += entry.message.as_ref().map_or(0, Bytes::len);

@@ -40,13 +40,16 @@ pub(super) fn file_head(marker: Marker) -> Vec<u8> {
     head
 }
 
-/// The error is a sentence about the file.
-pub(super) fn marker_of(head: &[u8; FILE_HEAD]) -> Result<Marker, String> {
-    let (version, marker) = (u16::from_le_bytes([head[6], head[7]]), std::array::from_fn(|at| head[8 + at]));
-    match file_head(marker) == head {
-        true => Ok(marker),
+/// The marker of a file that begins with these bytes. If its head is damaged, either that of the head or that of the first record may be
+/// right. Any later place might be in a body. The error is a sentence about the file.
+pub(super) fn markers_of(start: &[u8; FILE_HEAD + size_of::<Marker>()]) -> Result<Vec<Marker>, String> {
+    let [of_head, of_record] = [8, FILE_HEAD].map(|from| std::array::from_fn(|at| start[from + at]));
+    let (head, version) = (&start[..FILE_HEAD], u16::from_le_bytes([start[6], start[7]]));
+    match file_head(of_head) == head {
+        true => Ok(vec![of_head]),
         false if head.starts_with(MAGIC) && version > VERSION => Err(format!("it has format {version}, which needs a later release")),
-        false => Err("its beginning is damaged; move it away to go on without its messages".to_string()),
+        // Damage often leaves one byte many times, and a caller could have put that into a body.
+        false => Ok([of_head, of_record].into_iter().filter(|marker: &Marker| marker.iter().any(|byte| *byte != marker[0])).collect()),
     }
 }
 

@@ -36,6 +36,12 @@ pub(crate) struct StoredAccount {
     pub(crate) url: String,
     /// As the authority was last told.
     pub(crate) contact: Vec<String>,
+    /// The id of its `external_account`, or an empty text. `None` if version 0.2.0 has stored it.
+    #[serde(default)]
+    pub(crate) external: Option<String>,
+    /// When it was made in place of one that the authority had closed, in seconds since 1970.
+    #[serde(default)]
+    pub(crate) replaced_at: u64,
     #[serde(flatten)]
     pub(crate) key: SealedKey,
 }
@@ -69,6 +75,20 @@ pub(crate) struct OrderAttempt {
     pub(crate) error: Option<String>,
     /// Whether an operator wants a new certificate although none is due.
     pub(crate) is_requested: bool,
+    /// Hashes of the last settings of `[acme]` with which attempts have failed.
+    pub(crate) failed_with: Vec<u64>,
+}
+
+/// An order that the authority has taken and not finished. Later attempts go on with it, on any node. Its `url` is empty once it has ended.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct OpenOrder {
+    pub(crate) url: String,
+    pub(crate) account: String,
+    /// In seconds since 1970.
+    pub(crate) placed: u64,
+    /// That of the certificate, from before the authority is asked to issue it.
+    #[serde(flatten)]
+    pub(crate) key: Option<SealedKey>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -101,6 +121,10 @@ impl AcmeGroup for PendingChallenge {
 
 impl AcmeGroup for AuthorityPause {
     const NUMBER: u32 = 15;
+}
+
+impl AcmeGroup for OpenOrder {
+    const NUMBER: u32 = 16;
 }
 
 pub(crate) fn account_id(directory: &str) -> RecordId {

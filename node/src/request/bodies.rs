@@ -111,6 +111,7 @@ async fn check_and_change(
     shadow = shadow.or(worked.shadow.map(|fault| fault.operator_text()));
     if let Some(changed) = &worked.body {
         content_head::describe(&mut request.headers, Some(changed.len()), worked.content_type);
+        forward.sent_body = admitted.live_route.route.enqueue.as_ref().map(|_| Box::new(body.clone()));
     }
     // The caller has been told to go on.
     request.headers.remove(header::EXPECT);

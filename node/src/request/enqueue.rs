@@ -1,31 +1,28 @@
 //! Stores a request in the queue of its route, and answers 202 once the disk or the broker has confirmed it. `delivery` sends it later.
 
+mod message_key;
 mod status_page;
 
 use super::{
-    AdmittedRequest, Rejection, RequestContext, ResponseBody, bodies, cache,
+    AdmittedRequest, Rejection, RequestContext, ResponseBody, bodies,
+    environment::RequestEnvironment,
     prepare::{PreparedAction, PreparedForward},
 };
 use crate::{
-    bodies::fault::BodyFault,
-    cache::key::KeyWriter,
+    bodies::{fault::BodyFault, json_field},
     live::snapshot::LiveRoute,
     outbound::{added_headers::added_names, redis::RedisQueue},
-    queues::{BrokerMessage, Envelope, Message, MessageId, Queue, QueueRefusal, Stored},
+    queues::{BrokerMessage, Envelope, FormerKey, Message, MessageId, Queue, QueueRefusal, Stored},
 };
-use aws_lc_rs::digest;
-use config::{CacheSharing, Enqueue, QueueConfig, QueueStore, WHOLE_BODY_MAX, is_identity_header};
+use config::{AuthMethod, Enqueue, QueueConfig, QueueStore, WHOLE_BODY_MAX, WebhookSender, is_identity_header};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
-use std::{
-    num::{NonZeroU32, NonZeroU64},
-    sync::Arc,
-};
+use std::{num::NonZeroU64, sync::Arc};
 
 pub(super) const X_SHOAL_MESSAGE_ID: HeaderName = HeaderName::from_static("x-shoal-message-id");
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// The caller's headers that every message keeps.
-const KEPT: [&str; 6] = ["content-type", "content-encoding", "idempotency-key", "traceparent", "tracestate", "via"];
+/// The caller's headers that every message keeps: those about its body, its conditions and its trace.
+const KEPT: &str = "content-type content-encoding content-language content-range idempotency-key if if-match if-none-match \
+                    if-unmodified-since via traceparent tracestate b3 x-b3-traceid x-b3-spanid x-b3-parentspanid x-b3-sampled x-b3-flags";
 
 /// What pages of other sites may read of a 202, a 503 and a status page.
 pub(super) const EXPOSED: [HeaderName; 3] = [header::LOCATION, header::RETRY_AFTER, X_SHOAL_MESSAGE_ID];
@@ -70,39 +67,57 @@ async fn store_request(
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let (mut message, group) = message_of(forward, enqueue, admitted, context).await?;
-    let (id, queue) = (message.envelope.id, context.connection.environment.queues.get_or_add(&enqueue.queue.name));
-    let page = enqueue.status_path.as_ref().map(|path| status_page::open(path, id, &queue, admitted, context));
+    let (mut message, former, group) = message_of(forward, enqueue, admitted, context).await?;
+    if let Some(challenge) = slack_challenge(forward.sent_body.as_deref().unwrap_or(&message.body), admitted, context) {
+        return Ok(with_body(Response::builder(), format!("{}\n", serde_json::json!({ "challenge": challenge }))));
+    }
+    let environment = &context.connection.environment;
+    let (id, queue) = (message.envelope.id, environment.queues.get_or_add(&enqueue.queue.name));
+    let open_page = |id| enqueue.status_path.as_ref().map(|path| status_page::open(path, id, &queue, admitted, context));
+    let page = open_page(id);
     message.headers.extend(page.as_ref().map(|_| (X_SHOAL_HAS_PAGE, HeaderValue::from_static("1"))));
-    let storing = store_message(message, group.as_deref(), &queue, &enqueue.queue, context);
-    let stored = tokio::time::timeout(enqueue.queue.wait, storing).await.unwrap_or(Err(QueueRefusal::Unconfirmed));
+    let stored = store_message((message, former), group.as_deref(), &queue, &enqueue.queue, environment).await;
     match stored {
         Ok(Stored::Now) => queue.count("stored", 1),
-        Ok(Stored::Earlier) => queue.count("repeated", 1),
+        Ok(Stored::Earlier(_)) => queue.count("repeated", 1),
         Err(QueueRefusal::TooLarge | QueueRefusal::IdTaken) => {}
         Err(_) => queue.count("refused", 1),
     }
-    Ok(accepted(id, stored.map_err(Rejection::Queue)?, enqueue.is_on_request, page))
+    Ok(match stored.map_err(Rejection::Queue)? {
+        Stored::Earlier(earlier) => accepted(earlier, true, enqueue, if earlier == id { page } else { open_page(earlier) }),
+        Stored::Now => accepted(id, false, enqueue, page),
+    })
 }
 
-async fn store_message(
-    message: Message,
+/// Slack takes a URL for its events only if that sends back a text of its first request.
+fn slack_challenge(body: &[u8], admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Option<String> {
+    let provider = admitted.live_route.providers.iter().find(|provider| Some(provider.index) == context.accepted_by)?;
+    let is_slack = matches!(&provider.provider.method, AuthMethod::Webhook(policy) if policy.sender == WebhookSender::Slack);
+    (is_slack && json_field::text(body, "type")? == "url_verification").then(|| json_field::text(body, "challenge"))?
+}
+
+/// Waits for the confirmation for as long as the queue says.
+pub(super) async fn store_message(
+    (message, former): (Message, Option<FormerKey>),
     group: Option<&[u8]>,
     queue: &Arc<Queue>,
     config: &QueueConfig,
-    context: &RequestContext,
+    environment: &RequestEnvironment,
 ) -> Result<Stored, QueueRefusal> {
-    let (environment, fingerprint) = (&context.connection.environment, message.envelope.fingerprint);
+    let key = message.envelope.fingerprint.zip(former);
     let for_broker = |message| BrokerMessage::of(message, group, &environment.signing_keys(config));
-    match config.store {
-        QueueStore::Disk { .. } if !queue.claim(config).await.unwrap_or(false) => Err(QueueRefusal::Unavailable),
-        QueueStore::Disk { size } => queue.store(message, size.0).await,
-        QueueStore::Amqp(_) | QueueStore::Servicebus(_) => queue.send(for_broker(message)).await,
-        QueueStore::Redis { length } => {
-            let stream = RedisQueue { store: &environment.redis_queues, queue, world: &*environment.world };
-            stream.add(for_broker(message), fingerprint, length).await.inspect(|_| queue.broker.changed.notify_one())
+    let storing = async {
+        match config.store {
+            QueueStore::Disk { .. } if !queue.claim(config).await.unwrap_or(false) => Err(QueueRefusal::Unavailable),
+            QueueStore::Disk { size } => queue.store(message, former, size.0).await,
+            QueueStore::Amqp(_) | QueueStore::Servicebus(_) => queue.send(for_broker(message)).await,
+            QueueStore::Redis { length } => {
+                let stream = RedisQueue { store: &environment.redis_queues, queue, world: &*environment.world };
+                stream.add(for_broker(message), key, length).await.inspect(|_| queue.broker.changed.notify_one())
+            }
         }
-    }
+    };
+    tokio::time::timeout(config.wait, storing).await.unwrap_or(Err(QueueRefusal::Unconfirmed))
 }
 
 /// Reads the body. Also returns the value of `group`.
@@ -111,7 +126,7 @@ async fn message_of(
     enqueue: &Enqueue,
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
-) -> Result<(Message, Option<Vec<u8>>), Rejection> {
+) -> Result<(Message, Option<FormerKey>, Option<Vec<u8>>), Rejection> {
     let (route, request) = (&admitted.live_route.route, &mut forward.request);
     if context.is_grpc {
         return Err(BodyFault::MediaType("anything but gRPC, which has no answer that says `accepted`".into()).into());
@@ -120,51 +135,22 @@ async fn message_of(
     // A body that the route has changed may be larger than `max_body`.
     let size_max = if route.request.body.is_empty() { size_max } else { WHOLE_BODY_MAX };
     let body = bodies::read_request(request, size_max as usize, BodyFault::TooLarge, context).await?;
-    let chosen = chosen_id(&request.headers, enqueue, admitted, context);
+    let key = message_key::of((request, forward.sent_body.as_deref().unwrap_or(&body)), enqueue, admitted, context);
     let random = || MessageId(u128::from(context.world().random_u64()) << 64 | u128::from(context.world().random_u64()));
-    let fingerprint = |_| {
-        let mut checksum = crc32fast::Hasher::new();
-        // A changed body may have the request's id, which differs each time.
-        let compared = if route.request.body.is_empty() { &body[..] } else { &[] };
-        [request.method.as_str(), &admitted.checked.path.text, &admitted.checked.query]
-            .iter()
-            .for_each(|text| checksum.update(text.as_bytes()));
-        checksum.update(compared);
-        NonZeroU32::MIN | checksum.finalize()
-    };
     let keys = admitted.checked.key_inputs(&request.headers, route, admitted.identity.as_deref());
     let mut group = None;
     enqueue.group.iter().for_each(|part| _ = keys.read_part(part, &mut |value| group = Some(value.to_vec())));
     let envelope = Envelope {
-        id: chosen.unwrap_or_else(random),
+        id: key.as_ref().map_or_else(random, |key| key.id),
         stored: context.wall_time(),
         group: enqueue.group.as_ref().and_then(|part| keys.hash_part(part)).map(|hash| NonZeroU64::MIN | hash),
         affinity: forward.to.affinity.and_then(NonZeroU64::new),
-        fingerprint: chosen.map(fingerprint),
+        fingerprint: key.as_ref().map(|key| key.fingerprint),
     };
     let mut headers = kept_headers(&request.headers, enqueue, admitted, context);
     request.identity.iter().flat_map(|identity| identity.header_fields()).for_each(|(name, value)| _ = headers.append(name, value.clone()));
     let (method, target, raw_query) = (request.method.clone(), request.path.clone(), request.query.clone());
-    Ok((Message { envelope, failure: String::new(), method, target, raw_query, headers, body }, group))
-}
-
-/// The same on every node and in every run. `None` without a key, and for the `Idempotency-Key` of a caller that is not known, which
-/// could otherwise suppress the messages of others.
-fn chosen_id(headers: &HeaderMap, enqueue: &Enqueue, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Option<MessageId> {
-    let (route, mut key) = (&admitted.live_route.route, Vec::new());
-    match &enqueue.id {
-        Some(part) => {
-            _ = admitted.checked.key_inputs(headers, route, admitted.identity.as_deref()).read_part(part, &mut |it| key = it.to_vec())
-        }
-        None => key = headers.get(IDEMPOTENCY_KEY)?.as_bytes().to_vec(),
-    }
-    let mut scope = KeyWriter::without_secret();
-    let is_known = cache::write_caller(admitted, &context.accepted_callers, &CacheSharing::Caller, scope.add(route.id.as_str()));
-    if key.is_empty() || !is_known && enqueue.id.is_none() {
-        return None;
-    }
-    let hash = digest::digest(&digest::SHA256, &[&scope.finish().to_le_bytes()[..], &key].concat());
-    Some(MessageId(u128::from_le_bytes(std::array::from_fn(|at| hash.as_ref()[at]))))
+    Ok((Message { envelope, failure: String::new(), method, target, raw_query, headers, body }, key.map(|key| key.former), group))
 }
 
 /// What describes the body, the trace and the caller, and what the route names or sets. Credentials are never stored.
@@ -172,7 +158,7 @@ fn kept_headers(all: &HeaderMap, enqueue: &Enqueue, admitted: &AdmittedRequest<'
     let (live, gateway) = (admitted.live_route, &context.snapshot.gateway);
     let edits = &live.route.request.headers;
     let is_named = |name: &HeaderName| {
-        KEPT.contains(&name.as_str())
+        KEPT.split(' ').any(|kept| name == kept)
             || is_identity_header(name.as_str())
             || [&enqueue.headers[..], &live.places.service_headers, &added_names()].iter().any(|names| names.contains(name))
             || edits.set.iter().chain(&edits.add).any(|(set, _)| set == name)
@@ -190,17 +176,22 @@ fn kept_headers(all: &HeaderMap, enqueue: &Enqueue, admitted: &AdmittedRequest<'
     headers
 }
 
-fn accepted(id: MessageId, stored: Stored, is_preferred: bool, page: Option<String>) -> Response<ResponseBody> {
-    let body = format!("{{\"id\":\"{id}\"}}\n");
-    let response = Response::builder()
-        .status(StatusCode::ACCEPTED)
-        .header(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))
-        .header(header::CONTENT_LENGTH, body.len())
-        .header(X_SHOAL_MESSAGE_ID, id.to_string());
-    let response = if stored == Stored::Earlier { response.header("idempotent-replayed", "true") } else { response };
-    let response = if is_preferred { response.header("preference-applied", "respond-async") } else { response };
+fn accepted(id: MessageId, is_repeated: bool, enqueue: &Enqueue, page: Option<String>) -> Response<ResponseBody> {
+    let response = Response::builder().header(X_SHOAL_MESSAGE_ID, id.to_string());
+    let response = if is_repeated { response.header("idempotent-replayed", "true") } else { response };
+    let response = if enqueue.is_on_request { response.header("preference-applied", "respond-async") } else { response };
     let response = page.into_iter().fold(response, |response, path| response.header(header::LOCATION, path));
-    response.body(ResponseBody::whole(body.into())).expect("its parts are valid")
+    match enqueue.status == StatusCode::OK.as_u16() {
+        // Slack would show a body to the person who has typed a command.
+        true => with_body(response, String::new()),
+        false => with_body(response.status(StatusCode::ACCEPTED), format!("{{\"id\":\"{id}\"}}\n")),
+    }
+}
+
+fn with_body(response: http::response::Builder, json: String) -> Response<ResponseBody> {
+    let response =
+        if json.is_empty() { response } else { response.header(header::CONTENT_TYPE, HeaderValue::from_static("application/json")) };
+    response.header(header::CONTENT_LENGTH, json.len()).body(ResponseBody::whole(json.into())).expect("its parts are valid")
 }
 
 #[cfg(test)]

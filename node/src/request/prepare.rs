@@ -40,6 +40,8 @@ pub(super) struct PreparedForward<'a> {
     pub(super) request: UpstreamRequest,
     /// Set once the request has been made a call of gRPC, whose answer the caller gets in another form.
     pub(super) call: Option<Box<PendingCall>>,
+    /// The body as the caller has sent it, if a route with a queue has changed it.
+    pub(super) sent_body: Option<Box<bytes::Bytes>>,
 }
 
 impl PreparedForward<'_> {
@@ -64,6 +66,7 @@ pub(super) fn action<'a>(
         ResolvedAction::Respond(respond) => PreparedAction::Respond(respond),
         ResolvedAction::Redirect(redirect, location) => PreparedAction::Redirect(redirect.status, location.clone()),
         ResolvedAction::Forward(target) => PreparedAction::Forward(PreparedForward {
+            sent_body: None,
             to: Destination { route: live, service: &target.to.service, load: &target.to.load, affinity: target.affinity },
             request: upstream_request(parts, body, target, checked, live, identity.as_ref(), context),
             call: None,

@@ -5,7 +5,7 @@ use prost::Message;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct UsageQuestion {
-    #[prost(oneof = "Question", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "Question", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub(super) question: Option<Question>,
 }
 
@@ -20,10 +20,12 @@ pub(super) enum Question {
     #[prost(message, tag = "4")]
     Scan(Scan),
     #[prost(message, tag = "5")]
-    KeyUses(KeyUsePosition),
-    /// This member is about to leave, so its last uses of keys are fetched now.
+    KeyUses(ChangePosition),
+    /// This member is about to leave, so its last uses of keys and its catalog are fetched now.
     #[prost(string, tag = "6")]
     Leaving(String),
+    #[prost(message, tag = "7")]
+    Catalog(ChangePosition),
 }
 
 /// Files that the asked member should keep. It fetches those that it lacks.
@@ -106,6 +108,15 @@ pub(super) struct ListReply {
     /// Files that begin before this were removed.
     #[prost(uint64, tag = "2")]
     pub(super) dropped_before: u64,
+    /// Why the member cannot read its folder.
+    #[prost(string, optional, tag = "3")]
+    pub(super) unopened: Option<String>,
+    /// Its time. Version 0.2.0 sends none.
+    #[prost(uint64, optional, tag = "4")]
+    pub(super) now: Option<u64>,
+    /// Its doubts about this time, as JSON.
+    #[prost(string, repeated, tag = "5")]
+    pub(super) doubts: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -166,7 +177,7 @@ pub(super) struct ScanReply {
 
 /// How far one member has read the changes of another.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(super) struct KeyUsePosition {
+pub(super) struct ChangePosition {
     /// Changes are numbered anew in each run.
     #[prost(fixed64, tag = "1")]
     pub(super) run: u64,
@@ -175,12 +186,17 @@ pub(super) struct KeyUsePosition {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct KeyUseChanges {
-    /// For each key its id, and its last use in minutes since 1970 in four bytes.
+pub(super) struct ChangedValues {
+    /// For each key its twelve bytes, and its number in four.
     #[prost(bytes, tag = "1")]
-    pub(super) uses: Vec<u8>,
+    pub(super) entries: Vec<u8>,
     #[prost(message, required, tag = "2")]
-    pub(super) position: KeyUsePosition,
+    pub(super) position: ChangePosition,
     #[prost(bool, tag = "3")]
     pub(super) has_more: bool,
+    /// With the catalog: the member's history as JSON, and its time.
+    #[prost(string, tag = "4")]
+    pub(super) history: String,
+    #[prost(uint64, tag = "5")]
+    pub(super) now: u64,
 }

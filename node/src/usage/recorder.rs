@@ -109,7 +109,7 @@ impl Recorder {
         changed.for_each(|file| file.write(store, now, false));
     }
 
-    fn has_files(&self) -> bool {
+    pub(super) fn has_files(&self) -> bool {
         self.open.iter().any(Option::is_some)
     }
 

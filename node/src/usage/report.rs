@@ -154,7 +154,14 @@ impl Usage {
             is_open: file.is_open,
             is_damaged: file.is_damaged,
         });
-        ListReply { files: files.collect(), dropped_before: state.store.dropped_before[resolution as usize] }
+        let doubts = state.catalog.history.doubts.iter().filter(|doubt| doubt.overlaps(list.from, list.until));
+        ListReply {
+            files: files.collect(),
+            dropped_before: state.store.dropped_before[resolution as usize],
+            unopened: state.store.unopened.clone(),
+            now: Some(self.now()),
+            doubts: doubts.map(|doubt| serde_json::json!(doubt).to_string()).collect(),
+        }
     }
 
     async fn begin_reading(self: &Arc<Self>, list: List, is_for_cluster: bool) -> Reading {
@@ -163,6 +170,8 @@ impl Usage {
             members.extend(peers.members().into_iter().map(|member| member.name).filter(|name| *name != self.environment.node));
             silent.extend(peers.gone().into_iter().map(|(name, why)| (name, AskFailure::Unreachable(why))));
         }
+        // First, so that no file is known that the lists cannot have yet.
+        let known: Vec<_> = self.with_state(move |_, state| state.catalog.files_since(list.resolution(), list.from).collect()).await;
         let mut lists = Vec::new();
         let questions = members.into_iter().map(|member| (member, Question::List(list))).collect();
         self.ask_each(questions, LIST_TIMEOUT, |member, answer| match answer {
@@ -170,7 +179,10 @@ impl Usage {
             Err(why) => silent.push((member, why)),
         })
         .await;
-        Reading { plan: report_plan::plan(&list, lists), silent }
+        let doubts = report_plan::doubts(&list, &lists, &known, self.now());
+        let mut plan = report_plan::plan(&list, lists);
+        plan.missing.extend(doubts);
+        Reading { plan, silent }
     }
 
     async fn read_all(self: &Arc<Self>, reading: &mut Reading, scan: Scan, mut visit: impl FnMut(&[u8], &[u64])) {

@@ -1,6 +1,7 @@
 //! A report of usage as JSON.
 
 use super::{
+    history::{Doubt, DoubtCause},
     query::{Column, Dimension, UsageQuery},
     report::{UsageReport, UsageRow},
     report_plan::MissingUsage,
@@ -69,9 +70,18 @@ fn missing_json(missing: &MissingUsage, until: u64) -> Value {
     let (kind, node, time) = match missing {
         MissingUsage::Expired { before } => ("expired", None, before),
         MissingUsage::Widened { since } => ("widened", None, since),
-        MissingUsage::Dropped { node, before } => ("dropped", Some(node), before),
-        MissingUsage::Unfinished { node, after } => ("unfinished", Some(node), after),
-        MissingUsage::Unreadable { node, begins } => ("unreadable", Some(node), begins),
+        MissingUsage::Dropped { node, before } => ("dropped", Some(&**node), before),
+        MissingUsage::Unfinished { node, after } => ("unfinished", Some(&**node), after),
+        MissingUsage::Unreadable { node, begins } => ("unreadable", Some(&**node), begins),
+        MissingUsage::Unopened { node, .. } => ("unreadable", Some(&**node), &0),
+        MissingUsage::Lost { begins } => ("lost", None, begins),
+        MissingUsage::Early { begins } => ("clock", None, begins),
+        MissingUsage::Doubted(Doubt { from, until, node, cause }) => match cause {
+            DoubtCause::Restored(made) => ("restored", Some(&**node), made),
+            DoubtCause::Unheard(_) => ("unheard", Some(&**node), until),
+            DoubtCause::Clock => ("clock", Some(&**node), from),
+            DoubtCause::Off => ("off", Some(&**node), from),
+        },
     };
     let at = time_text(*time).replace(".000", "");
     let text = match missing {
@@ -91,6 +101,20 @@ fn missing_json(missing: &MissingUsage, until: u64) -> Value {
         MissingUsage::Unreadable { node, .. } => {
             format!("what {node} counted in the day or hour from {at} cannot be read, or only in part")
         }
+        MissingUsage::Unopened { node, why } => format!("{node} cannot read its folder `usage`: {why}"),
+        MissingUsage::Lost { .. } => {
+            format!("counts of the day or hour from {at} are at no member that answers: their nodes are away or lost")
+        }
+        MissingUsage::Early { .. } => format!("there are counts for the time from {at}, so a node's clock is or was wrong"),
+        MissingUsage::Doubted(Doubt { from, node, cause, .. }) => match cause {
+            DoubtCause::Restored(_) if *from == 0 => format!("{node} was restored from a backup of {at} that has no usage"),
+            DoubtCause::Restored(_) => format!("{node} was restored from a backup of {at}, and no member has what was counted after that"),
+            DoubtCause::Unheard(_) => format!("{node} went away before a new node had learnt from it what was counted before {at}"),
+            DoubtCause::Clock => {
+                format!("the clocks of {node} and another member were far apart, so the day from {at} may have wrong counts")
+            }
+            DoubtCause::Off => format!("usage was turned off at {node} on the day from {at}"),
+        },
     };
     json!({ "kind": kind, "node": node, "time": time_text(*time), "text": text })
 }

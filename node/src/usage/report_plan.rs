@@ -1,21 +1,52 @@
 //! Decides from the members' lists which member reads which file for a report, and what the report lacks.
 
-use super::messages::{List, ListReply, ListedFile};
+use super::{
+    catalog::{CLOCKS_APART_MAX, KnownFile},
+    history::{Doubt, DoubtCause},
+    messages::{List, ListReply, ListedFile},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Counts that a report may lack. Times are in seconds since 1970.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum MissingUsage {
     /// The time before this is older than what is kept.
-    Expired { before: u64 },
+    Expired {
+        before: u64,
+    },
     /// The report has more than was asked for, from this time on, because finer counts are not kept.
-    Widened { since: u64 },
+    Widened {
+        since: u64,
+    },
     /// The node has removed older files, for lack of room or by its clock.
-    Dropped { node: Arc<str>, before: u64 },
+    Dropped {
+        node: Arc<str>,
+        before: u64,
+    },
     /// The node was killed, or cannot be reached, and no member has what it has counted after this.
-    Unfinished { node: Arc<str>, after: u64 },
+    Unfinished {
+        node: Arc<str>,
+        after: u64,
+    },
     /// A file of this node, for the day or hour that begins then, is damaged or could not be read.
-    Unreadable { node: Arc<str>, begins: u64 },
+    Unreadable {
+        node: Arc<str>,
+        begins: u64,
+    },
+    /// The node cannot read its folder.
+    Unopened {
+        node: Arc<str>,
+        why: String,
+    },
+    /// No member that answers has a file of the day or hour that begins then, or none has its later counts.
+    Lost {
+        begins: u64,
+    },
+    /// A file begins then, which is still to come.
+    Early {
+        begins: u64,
+    },
+    Doubted(Doubt),
 }
 
 #[derive(Debug, Default)]
@@ -23,6 +54,29 @@ pub(super) struct ReportPlan {
     /// By the member that reads them.
     pub(super) files: BTreeMap<Arc<str>, Vec<ListedFile>>,
     pub(super) missing: Vec<MissingUsage>,
+}
+
+/// What the members' lists lack of the files that there have been, and what speaks against their times.
+pub(super) fn doubts(asked: &List, lists: &[(Arc<str>, ListReply)], known: &[KnownFile], now: u64) -> Vec<MissingUsage> {
+    let (mut missing, mut held) = (Vec::new(), BTreeMap::<u64, u64>::new());
+    for (node, list) in lists {
+        list.files
+            .iter()
+            .for_each(|file| _ = held.insert(file.id, file.version.number.max(held.get(&file.id).copied().unwrap_or_default())));
+        missing.extend(list.unopened.clone().map(|why| MissingUsage::Unopened { node: node.clone(), why }));
+        missing.extend(list.doubts.iter().filter_map(|doubt| serde_json::from_str(doubt).ok()).map(MissingUsage::Doubted));
+        let times = list.now.filter(|own| own.abs_diff(now) > CLOCKS_APART_MAX).into_iter().flat_map(|own| [own, now]);
+        let days = times.map(|time| Doubt::of_day(node, DoubtCause::Clock, time)).filter(|day| day.overlaps(asked.from, asked.until));
+        missing.extend(days.map(MissingUsage::Doubted));
+    }
+    let dropped_before = lists.iter().map(|(_, list)| list.dropped_before).max().unwrap_or_default();
+    // The copies of a killed node's file may lack its last version.
+    let is_lost = |file: &&KnownFile| held.get(&file.id).is_none_or(|version| version + 1 < file.version);
+    let of_report = known.iter().filter(|file| (dropped_before..asked.until).contains(&file.begins));
+    missing.extend(of_report.filter(is_lost).map(|file| MissingUsage::Lost { begins: file.begins }));
+    let early = known.iter().find(|file| file.begins > now + CLOCKS_APART_MAX).filter(|_| asked.until + asked.resolution().span() > now);
+    missing.extend(early.map(|file| MissingUsage::Early { begins: file.begins }));
+    missing
 }
 
 /// Each file is read once: where its newest intact copy is, and among such members by the one with the fewest to read.

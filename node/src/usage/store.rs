@@ -40,6 +40,8 @@ pub(super) struct UsageStore {
     disk: Arc<dyn Disk>,
     folder: Option<PathBuf>,
     is_opened: bool,
+    /// Why the folder cannot be read.
+    pub(super) unopened: Option<String>,
     pub(super) files: BTreeMap<u64, StoredFile>,
     /// By resolution: files that begin earlier were removed, for their age or for lack of room.
     pub(super) dropped_before: [u64; 3],
@@ -88,27 +90,31 @@ impl StoredFile {
 
 impl UsageStore {
     pub(super) fn new(disk: Arc<dyn Disk>, folder: Option<PathBuf>) -> Self {
-        Self { disk, folder, is_opened: false, files: BTreeMap::new(), dropped_before: [0; 3], rounds: 0, trouble: None }
+        Self { disk, folder, is_opened: false, unopened: None, files: BTreeMap::new(), dropped_before: [0; 3], rounds: 0, trouble: None }
     }
 
-    /// Finds the files of earlier runs. Returns `false` if it has been called before.
+    /// Finds the files of earlier runs. Returns `false` if it has done so before, or cannot yet.
     pub(super) fn open(&mut self) -> bool {
-        if std::mem::replace(&mut self.is_opened, true) {
+        if self.is_opened {
             return false;
         }
-        let Some(folder) = self.folder.clone() else { return true };
-        for path in self.disk.list(&folder).unwrap_or_default() {
+        let listed = self.folder.as_ref().map_or(Ok(Vec::new()), |folder| self.disk.list(folder).or_else(cluster::unless_missing));
+        (self.is_opened, self.unopened) = (listed.is_ok(), listed.as_ref().err().map(ToString::to_string));
+        for path in listed.into_iter().flatten() {
             let text = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if text == DROPPED_FILE {
+                // Without it, the catalog still names the files that are missing.
                 self.dropped_before = self.disk.read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
             } else if let Some(name) = FileName::parse(text) {
-                self.open_file(&path, name);
+                if !self.files.contains_key(&name.id) {
+                    self.open_file(&path, name);
+                }
             } else if text.strip_suffix(".new").and_then(FileName::parse).is_some() {
                 // A replacement that a crash has cut short. If it stays, it only takes room.
                 let _ = self.disk.remove(&path);
             }
         }
-        true
+        self.is_opened
     }
 
     /// A version that a crash has cut short is left out.
@@ -190,7 +196,7 @@ impl UsageStore {
 
     fn replace_on_disk(&mut self, name: &FileName, bytes: &[u8]) -> io::Result<()> {
         let path = self.path(name)?;
-        let written = replace_file(&*self.disk, &path, bytes);
+        let written = cluster::replace_in_folder(&*self.disk, &path, bytes);
         self.trouble = written.as_ref().err().map(ToString::to_string);
         written
     }
@@ -237,7 +243,11 @@ impl UsageStore {
         self.make_room(size);
         if let Some(folder) = self.folder.as_ref().filter(|_| dropped_before != self.dropped_before) {
             // Without it, reports after a restart do not say that these times are missing.
-            let _ = replace_file(&*self.disk, &folder.join(DROPPED_FILE), serde_json::json!(self.dropped_before).to_string().as_bytes());
+            let _ = cluster::replace_in_folder(
+                &*self.disk,
+                &folder.join(DROPPED_FILE),
+                serde_json::json!(self.dropped_before).to_string().as_bytes(),
+            );
         }
     }
 
@@ -316,15 +326,6 @@ impl UsageStore {
             *dropped = name.ends().max(*dropped);
         }
         self.remove(id);
-    }
-}
-
-/// Only the node's user may read it, because it has the names of clients.
-pub(super) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    match disk.replace_secret(path, bytes) {
-        // Opening a file creates its folder.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(path).map(drop).and_then(|()| disk.replace_secret(path, bytes)),
-        written => written,
     }
 }
 

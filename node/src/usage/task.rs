@@ -3,6 +3,7 @@
 use super::{
     Usage, UsageState,
     copy_plan::{COPIES, CopyPlan, CopyState},
+    history::{Doubt, DoubtCause},
     lock,
     messages::Question,
     recorder::Counted,
@@ -24,9 +25,12 @@ use tokio::{
 /// How often counts are stored. It divides a minute, and the times are multiples of it.
 const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often the last uses of keys are fetched from a member, and how many such rounds pass until they are saved.
+/// How often the last uses of keys are fetched from a member.
 const KEY_USE_INTERVAL: Duration = Duration::from_secs(10);
-const KEY_USE_SAVE_ROUNDS: u64 = 3;
+
+/// The catalog is saved in every so many rounds of recording. So are the uses of keys, and those of a few keys in each round.
+const SAVE_ROUNDS: u64 = 6;
+const FEW_KEYS: usize = 10_000;
 
 /// How long a node that leaves waits for its disk, and for other members to take its files.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,8 +41,10 @@ impl BackgroundTask for Usage {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         Box::pin(async move {
             let recorded = Notify::new();
-            tokio::join!(biased; self.keep_recording(&recorded), self.keep_offering(&recorded), self.keep_fetching(), self.keep_key_uses())
-                .0
+            let sharing = async {
+                tokio::join!(biased; self.keep_offering(&recorded), self.keep_fetching(), self.keep_key_uses(), self.keep_catalog())
+            };
+            tokio::join!(biased; self.keep_recording(&recorded), sharing).0
         })
     }
 
@@ -52,8 +58,7 @@ impl Usage {
     pub(crate) async fn store_last(self: &Arc<Self>) -> bool {
         let stored = self.with_state(|usage, state| {
             usage.record(state, true);
-            state.key_uses.exchange(&usage.environment.keys);
-            state.key_uses.save(&*usage.environment.world);
+            usage.save_lists(state, true);
         });
         timeout(STORE_TIMEOUT, stored).await.is_ok()
     }
@@ -68,15 +73,18 @@ impl Usage {
             let mut plan = CopyPlan::default();
             loop {
                 copies = self.offer_files(&mut plan, true).await;
-                if matches!(copies, CopyState::Complete | CopyState::NoKeeper) {
+                // A node that has just connected is not among the members yet.
+                let members = self.members();
+                let is_joining = |name: &Arc<str>| members.iter().all(|member| member.name != *name);
+                let awaits_one = self.environment.peers.iter().any(|peers| peers.linked().iter().any(is_joining));
+                if copies == CopyState::Complete || copies == CopyState::NoKeeper && !awaits_one {
                     break;
                 }
                 sleep(HANDOVER_INTERVAL).await;
             }
         };
         let me = &self.environment.node;
-        let staying =
-            self.members().into_iter().filter(|member| member.name != *me && !member.is_leaving && !self.environment.keys.is_empty());
+        let staying = self.members().into_iter().filter(|member| member.name != *me && !member.is_leaving);
         let questions = staying.take(COPIES).map(|member| (member.name, Question::Leaving(me.to_string()))).collect();
         let key_uses = self.ask_each::<()>(questions, STORE_TIMEOUT, |_, _| {});
         let _ = timeout(HANDOVER_TIMEOUT, async { tokio::join!(biased; files, key_uses) }).await;
@@ -88,18 +96,43 @@ impl Usage {
     /// Moves what the workers have counted into the files. Blocks.
     pub(super) fn record(&self, state: &mut UsageState, is_last: bool) {
         let (telemetry, world) = (&self.environment.telemetry, &self.environment.world);
-        let counted = Counted { pairs: telemetry.usage.take(), calls: telemetry.version_calls.take(), now: self.now(), is_last };
+        let ((_, is_on), now) = ((self.environment.settings)(), self.now());
+        let (pairs, calls) = (telemetry.usage.take().filter(|_| is_on), Some(telemetry.version_calls.take()).filter(|_| is_on));
+        let counted = Counted { pairs, calls: calls.unwrap_or_default(), now, is_last: is_last || !is_on };
         state.recorder.record(counted, &mut state.store, || world.random_u64());
+        if !is_on {
+            state.catalog.history.add(Doubt::of_day(&self.environment.node, DoubtCause::Off, now));
+        }
+    }
+
+    /// Saves the catalog and the last uses of keys, as far as they have changed. Blocks.
+    fn save_lists(&self, state: &mut UsageState, is_whole: bool) {
+        let (world, keys) = (&*self.environment.world, &self.environment.keys);
+        // They would replace what could not be read.
+        if state.store.unopened.is_some() {
+            return;
+        }
+        if is_whole {
+            state.catalog.update(&state.store, self.now());
+        }
+        state.catalog.save(world, is_whole);
+        if !keys.is_empty() && (is_whole || keys.len() <= FEW_KEYS) {
+            self.exchange_key_uses(state);
+            state.key_uses.save(world);
+        }
     }
 
     async fn keep_recording(self: &Arc<Self>, recorded: &Notify) -> String {
+        let mut round = 0;
         loop {
-            self.with_state(|usage, state| {
+            round += 1;
+            self.with_state(move |usage, state| {
                 yielding::run(|| {
                     // First, so that members which have the version before the next one need not fetch a compacted file whole.
-                    state.store.maintain((usage.environment.size)(), usage.now());
+                    state.store.maintain((usage.environment.settings)().0, usage.now());
                     usage.record(state, false);
                 });
+                usage.save_lists(state, round % SAVE_ROUNDS == 0);
                 usage.update_status(state);
             })
             .await;
@@ -112,11 +145,13 @@ impl Usage {
 
     fn update_status(&self, UsageState { store, recorder, .. }: &UsageState) {
         let mut status = lock(&self.status);
-        if let Some(why) = store.trouble.as_ref().filter(|_| status.trouble.is_none()) {
-            log::write_line(format_args!("usage: its files cannot be written: {why}; up to 32 MiB are kept in memory until they can"));
+        let trouble = store.unopened.as_ref().or(store.trouble.as_ref());
+        if let Some(why) = trouble.filter(|_| status.trouble.is_none()) {
+            let used = if store.unopened.is_some() { "read" } else { "written" };
+            log::write_line(format_args!("usage: its files cannot be {used}: {why}; up to 32 MiB are kept in memory until they can"));
         }
         (status.files, status.bytes) = (store.files.len(), store.files.values().map(StoredFile::size).sum());
-        (status.counted_together, status.trouble) = (recorder.counted_together, store.trouble.clone());
+        (status.counted_together, status.trouble) = (recorder.counted_together, trouble.cloned());
     }
 
     async fn keep_offering(self: &Arc<Self>, recorded: &Notify) {
@@ -131,13 +166,7 @@ impl Usage {
     async fn keep_key_uses(self: &Arc<Self>) {
         for round in 0_u64.. {
             if !self.environment.keys.is_empty() {
-                self.with_state(move |usage, state| {
-                    state.key_uses.exchange(&usage.environment.keys);
-                    if round % KEY_USE_SAVE_ROUNDS == 0 {
-                        state.key_uses.save(&*usage.environment.world);
-                    }
-                })
-                .await;
+                self.with_state(Self::exchange_key_uses).await;
                 let members = self.members();
                 let me = members.iter().position(|member| member.name == self.environment.node).unwrap_or_default();
                 if members.len() > 1 {

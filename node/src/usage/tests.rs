@@ -333,7 +333,7 @@ fn a_report_reads_the_newest_copy_once_and_names_what_has_no_end() {
         let version = FileVersion { number, counted_until: 100 + number, is_final, is_base: false };
         ListedFile { id, node: "c".into(), begins: 0, version, is_open, is_damaged: false }
     };
-    let list = |member: &str, files| (Arc::from(member), ListReply { files, dropped_before: 0 });
+    let list = |member: &str, files| (Arc::from(member), ListReply { files, ..ListReply::default() });
     let lists = vec![
         list("a", vec![file(1, 7, false, false), file(2, 3, true, false), file(3, 1, false, false)]),
         list("b", vec![file(1, 9, false, false), file(2, 3, true, false), file(3, 2, false, true)]),
@@ -342,6 +342,20 @@ fn a_report_reads_the_newest_copy_once_and_names_what_has_no_end() {
     let read: Vec<_> = plan.files.iter().flat_map(|(member, files)| files.iter().map(move |file| (&**member, file.id))).collect();
     assert_eq!(read, [("a", 2), ("b", 1), ("b", 3)]);
     assert_eq!(plan.missing, [MissingUsage::Unfinished { node: "c".into(), after: 109 }]);
+}
+
+#[test]
+fn a_report_names_files_that_no_member_has_and_clocks_that_are_wrong() {
+    let held = |id, number| ListedFile { id, version: FileVersion { number, ..FileVersion::default() }, ..ListedFile::default() };
+    let known = |id, begins, version| super::catalog::KnownFile { id, begins, version };
+    let doubts = |known: &[_], now, until| {
+        let list = ListReply { files: vec![held(1, 7)], now: Some(now), ..ListReply::default() };
+        report_plan::doubts(&List { resolution: 0, from: 0, until, may_lag: false }, &[("a".into(), list)], known, TODAY)
+    };
+    assert_eq!(doubts(&[known(1, DAY, 8), known(2, 9 * DAY, 1)], TODAY + 60, 9 * DAY), []);
+    assert_eq!(doubts(&[known(1, DAY, 9), known(2, 0, 1)], TODAY, 9 * DAY), [DAY, 0].map(|begins| MissingUsage::Lost { begins }));
+    assert_eq!(doubts(&[known(1, TODAY + DAY, 7)], TODAY, TODAY + 1), [MissingUsage::Early { begins: TODAY + DAY }]);
+    assert_eq!([TODAY - 9 * DAY, TODAY + 1, TODAY + 9 * DAY].map(|until| doubts(&[], TODAY + 3 * DAY, until).len()), [0, 1, 2]);
 }
 
 #[test]

@@ -159,7 +159,8 @@ async fn call(authority: SimAuthority, seen: Arc<Mutex<Handshakes>>) -> turmoil:
     let mut settings = settings.with_root_certificates(roots).with_no_client_auth();
     settings.resumption = tokio_rustls::rustls::client::Resumption::disabled();
     let connector = TlsConnector::from(Arc::new(settings));
-    sleep(SERVED_FROM).await;
+    let is_slow = authority.lock().is_slow;
+    sleep(if is_slow { SERVED_FROM + authority::ISSUING } else { SERVED_FROM }).await;
     while shim::elapsed() < ENDS {
         let mut shown = Vec::new();
         for node in NODES {

@@ -169,6 +169,12 @@ impl MemoryDisk {
         files
     }
 
+    /// Changes a file behind the back of a process that has it open.
+    pub(super) fn overwrite(&self, path: &Path, content: &[u8]) {
+        self.files().by_path.entry(path.into()).and_modify(|file| (file.content, file.unsynced) = (content.to_vec(), None));
+        self.trace(path, "overwritten with", content);
+    }
+
     pub(super) fn restore(&self, left: DiskFiles) {
         *self.files() = left;
         *self.at_crash() = None;

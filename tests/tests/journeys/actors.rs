@@ -140,15 +140,15 @@ async fn killing_every_actor_costs_no_request() {
     settled(&gateway, &expected).await;
     assert_eq!(
         expected.len(),
-        64 + 13,
-        "root, limits, its shards, quotas, usage, records, issuers, documents, overload, services, up, its actor, two pools: {expected:?}"
+        64 + 14 + 15,
+        "root, limits, its shards, node, its tasks, queues, quotas, usage, records, issuers, documents, overload, services, up, its actor, two pools: {expected:?}"
     );
 
     let trickle = Trickle::start(&gateway);
     // Children before their parents. A quarter of the shards, because more that fail at a time make their supervisor give
-    // up, as it should. For the same reason three children of the root are left to the journeys of overload, documents and usage.
-    let all: Vec<String> =
-        expected.keys().rev().filter(|id| !["root/overload", "root/documents", "root/usage"].contains(&id.as_str())).cloned().collect();
+    // up, as it should. For the same reason five children of the root are left to other journeys.
+    let others = ["root/overload", "root/documents", "root/usage", "root/node", "root/queues"];
+    let all: Vec<String> = expected.keys().rev().filter(|id| !others.iter().any(|other| id.starts_with(other))).cloned().collect();
     let kept = |id: &&String| id.split_once("shard:").is_none_or(|(_, number)| number.parse::<u64>().is_ok_and(|number| number % 4 == 0));
     for victim in all.iter().filter(kept) {
         assert_eq!(drill(&gateway, json!({ "actor": victim, "do": "kill" })).await.status, 202, "{victim}");
@@ -171,6 +171,24 @@ async fn killing_every_actor_costs_no_request() {
         metrics.lines().find_map(|line| line.strip_prefix(&start)?.parse::<u64>().ok())
     };
     assert_eq!((line("shard"), line("pool"), line("supervisor")), (Some(16), Some(2), Some(4)), "{metrics}");
+}
+
+#[tokio::test]
+async fn the_tasks_of_the_node_are_restarted_and_the_access_log_goes_on() {
+    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let log = folder.path().join("access.log");
+    let text = format!("{ADMIN}{DRILLS}[telemetry]\naccess_log.to.file = {log:?}\n") + &in_front_of(&origin.url(), "");
+    let gateway = Gateway::start(&text).await;
+    let mut expected = restarts(&actors(&gateway).await);
+    settled(&gateway, &expected).await;
+    for victim in ["root/node/access-log", "root/node/pressure", "root/node", "root/queues"] {
+        assert_eq!(drill(&gateway, json!({ "actor": victim, "do": "kill" })).await.status, 202, "{victim}");
+        expected.iter_mut().filter(|(id, _)| id.starts_with(victim)).for_each(|(_, restarts)| *restarts += 1);
+        assert_eq!(get(gateway.main(), "/").await.status, 200);
+        settled(&gateway, &expected).await;
+    }
+    get(gateway.main(), "/afterwards").await;
+    until("its line", || std::fs::read_to_string(&log).is_ok_and(|lines| lines.contains("/afterwards"))).await;
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Routes store requests and answer 202; each is delivered or becomes a dead letter.
 
+mod accidents;
 mod brokers;
 mod status_pages;
 
@@ -193,6 +194,17 @@ async fn callers_do_not_wait_for_an_endpoint_which_never_has_more_than_at_once_f
 }
 
 #[test]
+fn a_queue_in_the_redis_of_the_cache_is_worth_a_warning() {
+    let text =
+        "node.name = 'a'\ncluster = { name = 'c', bind = '127.0.0.1:7900' }\nredis.address = '127.0.0.1:6379'\nqueue.q.type = 'redis'\n";
+    let warns = |region| {
+        let loaded = config::load_text("a.toml".as_ref(), &format!("{text}cache.region = '{region}'"), &config::OsSource::default());
+        loaded.problems.iter().any(|problem| problem.code == "W4032")
+    };
+    assert_eq!(["redis", "peers"].map(warns), [true, false]);
+}
+
+#[test]
 fn what_a_queue_cannot_do_is_an_error() {
     let start =
         "node.state_dir = '/var/lib/shoal'\nservice.up.endpoints = ['http://a']\nqueue.q.deliver.service = 'up'\n[[route]]\nmatch = '/'\n";
@@ -210,6 +222,8 @@ fn what_a_queue_cannot_do_is_an_error() {
         ("queue.q = { type = 'servicebus', url = 'amqps://a/b' }".into(), "`credentials` is missing"),
         ("queue.q = { type = 'servicebus', connection_string = { env = 'TOKEN' } }".into(), "has no `Endpoint`"),
         (format!("{start}enqueue = {{ queue = 'q', group = 'path:a' }}"), "no capture `a`"),
+        (format!("{start}enqueue = {{ queue = 'q', id = 'body:items[].id' }}"), "does not lead to one field"),
+        (format!("{start}enqueue = {{ queue = 'q', status = 201 }}"), "write 200 or 202"),
         (format!("{start}enqueue = {{ queue = 'q', headers = 'Cookie' }}"), "credentials are not stored"),
         (format!("{start}enqueue = 'q'\nrequest.set.x-key = {{ env = 'TOKEN' }}"), "has a credential"),
     ] {

@@ -166,3 +166,49 @@ async fn pages_and_rankings_add_up_the_rows_of_all_nodes() {
         assert_eq!(nodes[0].get(&format!("/v1/usage?{wrong}")).await.status, 400, "{wrong}");
     }
 }
+
+fn kinds(page: &Value) -> Vec<&str> {
+    page["missing"].as_array().expect("a list").iter().filter_map(|missing| missing["kind"].as_str()).collect()
+}
+
+#[tokio::test]
+async fn a_report_names_a_folder_that_cannot_be_read_and_a_file_that_no_member_has() {
+    let cluster = Cluster::new();
+    let seat = cluster.founder("a", "eu").with(TEXT);
+    let node = seat.start().await;
+    assert_eq!(call(&node, "/free", &key_of(&node, "acme").await).await, 200);
+    until_requests(&node, 1).await;
+    stop(node).await;
+
+    let (folder, aside) = (seat.state_dir().join("usage"), seat.state_dir().join("aside"));
+    std::fs::rename(&folder, &aside).and_then(|()| std::fs::write(&folder, "")).expect("a file in its place");
+    let node = seat.start().await;
+    assert_eq!(kinds(&node.get(PAGE).await.json()), ["unreadable"]);
+    std::fs::remove_file(&folder).and_then(|()| std::fs::rename(&aside, &folder)).expect("it is back");
+    stop(node).await;
+
+    let files = std::fs::read_dir(&folder).expect("a folder").flatten();
+    files
+        .filter(|file| file.file_name().to_string_lossy().starts_with("day-"))
+        .try_for_each(|file| std::fs::remove_file(file.path()))
+        .expect("gone");
+    assert_eq!(kinds(&seat.start().await.get(PAGE).await.json()), ["lost"]);
+}
+
+#[tokio::test]
+async fn usage_and_the_addresses_in_it_can_be_turned_off() {
+    let cluster = Cluster::new();
+    let open = TEXT.replace("[auth.keys]\ntype = \"api_key\"\n", "").replace("per client", "per route");
+    for (name, keys, requests, missing) in
+        [("a", "addresses = false", json!([[1]]), &[][..]), ("b", "enabled = false", json!([]), &["off"])]
+    {
+        let seat = cluster.founder(name, "eu").with(&format!("[telemetry.usage]\n{keys}\n{open}"));
+        let node = seat.start().await;
+        assert_eq!(call(&node, "/stock?v=v1", &Value::Null).await, 502);
+        stop(node).await;
+        let node = seat.start().await;
+        let page = node.get(PAGE).await.json();
+        assert_eq!((columns(&page, &["requests"]), &kinds(&page)[..]), (requests, missing));
+        assert!(!node.get("/v1/cluster/versions").await.text().contains("127.0.0.1"));
+    }
+}

@@ -246,3 +246,29 @@ fn what_cannot_work_is_an_error_that_does_not_show_the_secret() {
         assert!(problems.contains(expected) && !problems.contains(secret), "{problems}");
     }
 }
+
+#[tokio::test]
+async fn slack_gets_its_challenge_and_200_and_an_event_that_it_sends_again_is_stored_once() {
+    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let rest = format!(
+        "[node]\nstate_dir = {:?}\n[service.up]\nendpoints = ['{}']\n[queue.q]\ndeliver.service = 'up'\n\
+         [[route]]\nmatch = '/'\nenqueue = {{ queue = 'q', id = 'body:event.id', status = 200 }}",
+        folder.path(),
+        origin.url()
+    );
+    let gateway = Gateway::start(&(provider("hook", "slack", "") + &rest)).await;
+    let send = async |body: &str| {
+        let time = now();
+        let signature = format!("x-slack-signature: v0={}", hex_hmac(TOKEN, &format!("v0:{time}:{body}")));
+        post(&gateway, &[&format!("x-slack-request-timestamp: {time}"), &signature], body).await
+    };
+    assert_eq!(send(r#"{"type":"url_verification","challenge":"a\"b"}"#).await.json(), json!({ "challenge": "a\"b" }));
+    for (body, is_repeated) in
+        [(r#"{"event":{"id":7},"try":1}"#, false), (r#"{"event":{"id":7},"try":2}"#, true), ("a=b", false), ("a=b", false)]
+    {
+        let answer = send(body).await;
+        assert_eq!((answer.status, answer.text(), answer.fields.get("idempotent-replayed").is_some()), (200, String::new(), is_repeated));
+    }
+    gateway.drain(std::time::Duration::ZERO, std::time::Duration::from_secs(60)).await;
+    assert_eq!(origin.count(), 3);
+}

@@ -1,5 +1,5 @@
 use super::*;
-use WebhookSender::{GitHub, Standard, Stripe};
+use WebhookSender::{GitHub, Shopify, Slack, Standard, Stripe};
 
 /// The example of GitHub's manual.
 const BY_GITHUB: &str = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
@@ -13,13 +13,18 @@ const BY_STANDARD: &str = "g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
 /// What Stripe's library for Python makes of the same secret, time and body.
 const BY_STRIPE: &str = "2e37df5d4a028c51a7f3133d64ae1e300d2c2c900f1b1d49d4369ad2530f8964";
 
+/// The same of Slack's library for Python.
+const BY_SLACK: &str = "v0=96edad161050f28f0a39cbd346f82bb60109749ea109ecb1c21c73f68ca8ebbe";
+
+const BY_SHOPIFY: &str = "XuDo49Vkz5y+6oB+l87MbMzwsOIKooBzzCZ6KIGoOfw=";
+
 /// The right secret is the second of two. Whatever is accepted is refused with one more byte in the body.
 #[track_caller]
 fn check(sender: WebhookSender, lines: &str, now: u64, expected: &str) {
     let (secret, body) = match sender {
         GitHub => ("It's a Secret to Everybody".to_string(), "Hello, World!"),
         Stripe => (format!("whsec_{SECRET}"), r#"{"test": 2432232314}"#),
-        Standard => (SECRET.to_string(), r#"{"test": 2432232314}"#),
+        Standard | Slack | Shopify => (SECRET.to_string(), r#"{"test": 2432232314}"#),
     };
     let secrets = vec![Secret::new("b3RoZXI"), Secret::new(secret)];
     let policy = WebhookPolicy { sender, secrets, is_base64: sender == Standard, tolerance: Duration::from_secs(300) };
@@ -53,6 +58,18 @@ fn github_signs_the_body_alone_and_only_with_sha256() {
         (String::new(), "nothing_shown"),
     ] {
         check(GitHub, &format!("x-hub-signature-256: {value}"), 0, expected);
+    }
+}
+
+#[test]
+fn slack_signs_the_time_with_the_body_and_shopify_the_body_alone() {
+    let of_slack = |time: u64| format!("x-slack-request-timestamp: {time}\nx-slack-signature: {BY_SLACK}");
+    check(Slack, &of_slack(TIME), TIME, "granted");
+    check(Slack, &of_slack(TIME + 1), TIME, "wrong_signature");
+    check(Slack, &of_slack(TIME), TIME + 301, "too_old");
+    check(Slack, &format!("x-slack-signature: {BY_SLACK}"), TIME, "malformed");
+    for (value, expected) in [(BY_SHOPIFY, "granted"), (BY_STANDARD, "wrong_signature"), (BY_GITHUB, "malformed")] {
+        check(Shopify, &format!("x-shopify-hmac-sha256: {value}"), 0, expected);
     }
 }
 

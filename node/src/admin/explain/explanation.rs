@@ -199,6 +199,9 @@ pub struct ChosenService {
     /// The queue in which the request waits for the service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<String>,
+    /// The answer to a request that is stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue_status: Option<u16>,
 }
 
 /// An endpoint that gets no requests while there are others.

@@ -55,11 +55,14 @@ impl fmt::Display for Explanation {
         };
         let is_stored = self.cache.as_ref().is_some_and(|cache| matches!(cache.result.as_deref(), Some("hit" | "stale")));
         let is_queued = self.service.as_ref().is_some_and(|service| service.queue.is_some());
+        let status = self.service.as_ref().and_then(|service| service.queue_status).unwrap_or(202);
         let verdict: &dyn fmt::Display = match self.verdict {
             _ if is_stored => &"would answer from the cache",
-            ExplainVerdict::Forward if self.service.iter().any(ChosenService::is_only_queue) => &"would store it and respond 202",
+            ExplainVerdict::Forward if self.service.iter().any(ChosenService::is_only_queue) => {
+                &format!("would store it and respond {status}")
+            }
             ExplainVerdict::Forward if self.answer.iter().any(|answer| answer.key == "files") => &"would forward, unless a file answers",
-            ExplainVerdict::Forward if is_queued => &"would store it and respond 202, and forward it later",
+            ExplainVerdict::Forward if is_queued => &format!("would store it and respond {status}, and forward it later"),
             _ => &self.verdict,
         };
         writeln!(f, "{:<LABEL$}{verdict}", "verdict")?;
@@ -274,6 +277,7 @@ mod tests {
             service: Some(ChosenService {
                 calls: None,
                 queue: None,
+                queue_status: None,
                 importance: None,
                 name: "inventory".into(),
                 by: ServiceChoiceReason::Sticky,

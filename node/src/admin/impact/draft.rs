@@ -51,6 +51,7 @@ impl PreparedDraft {
 /// Asks as a reload does, which keeps what verifies credentials only if its file has the same content.
 fn has_new_file(served: &LiveProvider, draft: &GatewayConfig, shared: &SharedState<'_>, read: ReadFile<'_>) -> bool {
     let Some(same) = draft.providers.iter().find(|provider| provider.method == served.provider.method) else { return false };
+    let read = &|path: &Path| draft.kept_file(&same.place, path).unwrap_or_else(|| read(path));
     let prepare = || LiveAuthMethod::prepare(same, Some(served), shared, None, read, shared.world.wall_time());
     match &served.method {
         LiveAuthMethod::Token(before) => !matches!(prepare(), Ok(LiveAuthMethod::Token(after)) if Arc::ptr_eq(before, &after)),

@@ -47,4 +47,25 @@ pub(super) static PAGES: &[AdminPage] = &[
             .body("DeadLetters")],
         ..CLUSTER
     },
+    AdminPage {
+        path: "/v1/queues/{name}/remove",
+        operations: &[post("removeMessages", "Deletes waiting messages.", |request, at| request.order_queue(&at[0], QueueAction::Remove))
+            .body("DeadLetters")],
+        ..CLUSTER
+    },
+    AdminPage {
+        path: "/v1/queues/{name}/move",
+        operations: &[
+            post("moveMessages", "Gives all messages to another queue.", |request, at| request.move_queue(&at[0])).body("QueueMove")
+        ],
+        ..CLUSTER
+    },
+    AdminPage {
+        path: "/v1/queues/{name}/forget",
+        operations: &[post("forgetMessages", "Stops showing what an absent node has left behind.", |request, at| {
+            request.forget_queue(&at[0])
+        })
+        .body("AbsentNode")],
+        ..CLUSTER
+    },
 ];

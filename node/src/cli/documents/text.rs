@@ -51,7 +51,7 @@ pub(super) fn draft(draft: &Value) -> String {
         }
         (false, summary) => writeln!(out, "{about}: {summary}"),
     };
-    for (kind, key) in [("service", "services"), ("route", "routes"), ("limit", "limits"), ("auth", "auth")] {
+    for (kind, key) in [("service", "services"), ("route", "routes"), ("limit", "limits"), ("auth", "auth"), ("queue", "queues")] {
         for (sign, change) in [('+', "added"), ('-', "removed"), ('~', "changed")] {
             if !items(&draft["diff"][key][change]).is_empty() {
                 let _ = writeln!(out, "  {sign} {kind} {}", names(&draft["diff"][key][change]));
@@ -61,7 +61,7 @@ pub(super) fn draft(draft: &Value) -> String {
     if !items(&draft["diff"]["opened"]).is_empty() {
         let _ = writeln!(out, "protected now, and then open to every caller: {}", names(&draft["diff"]["opened"]));
     }
-    out += &member_notes(draft);
+    out += &(left_behind(draft) + &member_notes(draft));
     if !items(&draft["settles"]).is_empty() {
         let _ = writeln!(out, "this ends the conflict with {}, which stays in the history", names(&draft["settles"]));
     }
@@ -117,7 +117,11 @@ pub(super) fn report(report: &Value) -> String {
     for member in items(&report["missing"]) {
         let _ = writeln!(out, "not by {}: {}", word(&member["name"]), word(&member["why"]));
     }
-    printable(&out)
+    printable(&(out + &left_behind(report)))
+}
+
+fn left_behind(report: &Value) -> String {
+    items(&report["left_behind"]).iter().map(|sentence| format!("warning: {}\n", word(sentence))).collect()
 }
 
 pub(super) fn history(revisions: &Value) -> String {

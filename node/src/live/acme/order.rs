@@ -1,17 +1,21 @@
 //! Takes one order through its steps: account, order, challenge, key, certificate (RFC 8555 7).
 
-use super::{Acme, authority::Authority, schedule::OrderFailure};
+use super::{
+    Acme,
+    authority::Authority,
+    schedule::{self, ATTEMPT_MAX, OrderFailure},
+};
 use crate::{
     protocol::tls::IssuedCertificate,
-    records::acme::{AcmeGroup as _, PendingChallenge, SealedKey, StoredAccount, StoredCertificate, account_id, name_id},
+    records::acme::{AcmeGroup as _, OpenOrder, PendingChallenge, SealedKey, StoredAccount, StoredCertificate, account_id, name_id},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use cluster::backoff::Backoff;
 use config::AcmeConfig;
 use http::StatusCode;
 use instant_acme::{
-    Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Error, ExternalAccountKey, Identifier, NewAccount, NewOrder, Order,
-    OrderStatus, Problem,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error, ExternalAccountKey, Identifier, NewAccount,
+    NewOrder, Order, OrderStatus, Problem,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use std::{sync::Arc, time::Duration};
@@ -25,6 +29,12 @@ const POLL_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How often one order repeats a step after an error that may pass.
 const REPEATS_MAX: u32 = 8;
 
+/// An order that the authority does not find is given up after so many attempts. One of its servers may lag behind the others.
+const MISSES_MAX: u32 = 3;
+
+/// A closed account is replaced at most once in so many seconds. The authority may close or refuse each one.
+const ACCOUNT_INTERVAL: u64 = 24 * 3_600;
+
 /// The longest token of a challenge. They have 43 characters or so.
 const TOKEN_MAX: usize = 256;
 
@@ -35,40 +45,90 @@ pub(super) struct Ordering<'a> {
     pub(super) name: &'a Arc<str>,
     /// The certificate that the authority has advised to renew. Such orders may be exempt from its limits.
     pub(super) replaces: Option<(String, String)>,
-    /// Whether the authority has taken an order.
-    pub(super) is_placed: bool,
+    /// Attempts in a row that have failed before this one.
+    pub(super) failures: u32,
+    /// The order that the authority has taken, and whether it cannot bring a certificate any more.
+    pub(super) open: Option<OpenOrder>,
+    pub(super) is_hopeless: bool,
 }
 
 impl Ordering<'_> {
-    pub(super) async fn run(&mut self) -> Result<(StoredCertificate, IssuedCertificate), Error> {
-        let mut order = match self.stored_account().await? {
-            Some(account) => match self.place(&account).await {
-                // The authority has lost or closed the account.
-                Err(error) if is_problem(&error, "accountDoesNotExist") || is_problem(&error, "unauthorized") => {
-                    self.place(&self.new_account().await?).await?
+    /// Goes on with the order of an earlier attempt, or places one.
+    async fn begin(&mut self, repeats: &mut u32) -> Result<Order, Error> {
+        let (id, now) = (name_id(&self.config.directory, self.name), self.acme.wall_seconds());
+        let (account, order) = match self.stored_account().await? {
+            Some((account, replaced_at)) => {
+                let earlier = self.acme.records.acme_group::<OpenOrder>(id);
+                self.open = earlier.filter(|open| !open.url.is_empty() && open.account == account.id());
+                while let Some(open) = &self.open {
+                    match account.order(open.url.clone()).await {
+                        Ok(order) => return Ok(order),
+                        Err(error) => self.wait_to_repeat(error, repeats).await?,
+                    }
                 }
-                placed => placed?,
-            },
-            None => self.place(&self.new_account().await?).await?,
+                match self.place(&account).await {
+                    Err(error) if self.is_gone(&account, &error, replaced_at).await => self.place_with_new_account(now).await?,
+                    placed => (account, placed?),
+                }
+            }
+            None => self.place_with_new_account(0).await?,
         };
-        self.is_placed = true;
+        self.keep(OpenOrder { url: order.url().into(), account: account.id().into(), placed: now, key: None }).await.map(|()| order)
+    }
+
+    async fn place_with_new_account(&self, replaced_at: u64) -> Result<(Account, Order), Error> {
+        let account = self.new_account(replaced_at).await?;
+        self.place(&account).await.map(|order| (account, order))
+    }
+
+    /// Whether the authority has lost or closed the account. It also says `unauthorized` for a name that it will not issue for.
+    async fn is_gone(&self, account: &Account, error: &Error, replaced_at: u64) -> bool {
+        if !is_problem(error, "unauthorized") || self.acme.wall_seconds() < replaced_at + ACCOUNT_INTERVAL {
+            return is_problem(error, "accountDoesNotExist");
+        }
+        let asked = account.update_contacts(&texts(&self.contact())).await;
+        asked.is_err_and(|error| is_problem(&error, "unauthorized") || is_problem(&error, "accountDoesNotExist"))
+    }
+
+    async fn keep(&mut self, open: OpenOrder) -> Result<(), Error> {
+        let stored = self.acme.store(name_id(&self.config.directory, self.name), vec![self.open.insert(open).encoded()]).await;
+        self.is_hopeless = stored.is_err();
+        stored.map_err(other)
+    }
+
+    /// That of an earlier attempt, or a new one, which is stored first.
+    async fn key(&mut self) -> Result<(KeyPair, SealedKey), Error> {
+        let open = self.open.clone().unwrap_or_default();
+        if let Some(sealed) = open.key {
+            let key = self.acme.records.unseal(&sealed).and_then(|der| KeyPair::try_from(der).ok());
+            self.is_hopeless = key.is_none();
+            return Ok((key.ok_or_else(|| other("the key of the order cannot be read"))?, sealed));
+        }
+        let key = KeyPair::generate().map_err(other)?;
+        let sealed = self.seal(key.serialized_der())?;
+        self.keep(OpenOrder { key: Some(sealed.clone()), ..open }).await.map(|()| (key, sealed))
+    }
+
+    pub(super) async fn run(&mut self) -> Result<(StoredCertificate, IssuedCertificate), Error> {
         let mut repeats = 0;
-        while let Err(error) = self.prove(&mut order).await {
+        let mut order = self.begin(&mut repeats).await?;
+        while order.state().status == OrderStatus::Pending
+            && let Err(error) = self.prove(&mut order).await
+        {
             self.wait_to_repeat(error, &mut repeats).await?;
         }
         self.wait_while(&mut order, OrderStatus::Pending, &mut repeats).await?;
 
-        let key = KeyPair::generate().map_err(other)?;
-        let sealed = self.seal(key.serialized_der())?;
+        let (key, sealed) = self.key().await?;
         let mut wanted = CertificateParams::new([self.name.to_string()]).map_err(other)?;
         wanted.distinguished_name = DistinguishedName::new();
         let request = wanted.serialize_request(&key).map_err(other)?;
-        while let Err(error) = order.finalize_csr(request.der()).await {
+        while order.state().status == OrderStatus::Ready
+            && let Err(error) = order.finalize_csr(request.der()).await
+        {
             self.wait_to_repeat(error, &mut repeats).await?;
             // The authority may have issued the certificate, and only its answer be lost.
-            if order.refresh().await.is_ok_and(|state| state.status != OrderStatus::Ready) {
-                break;
-            }
+            let _ = order.refresh().await;
         }
         self.wait_while(&mut order, OrderStatus::Processing, &mut repeats).await?;
         let chain = loop {
@@ -77,8 +137,9 @@ impl Ordering<'_> {
                 Err(error) => self.wait_to_repeat(error, &mut repeats).await?,
             }
         };
-        let issued = IssuedCertificate::new(self.name, &chain, key.serialize_der())
-            .map_err(|error| other(format!("what the authority has issued cannot be used: {error}")))?;
+        let issued = IssuedCertificate::new(self.name, &chain, key.serialize_der());
+        self.is_hopeless = issued.is_err();
+        let issued = issued.map_err(|error| other(format!("what the authority has issued cannot be used: {error}")))?;
         let (host, directory, ordered_by) = (self.name.clone(), self.config.directory.clone(), self.acme.records.origin.clone());
         Ok((StoredCertificate { host, directory, ordered_by, chain, key: sealed }, issued))
     }
@@ -93,8 +154,31 @@ impl Ordering<'_> {
             Error::Json(error) => format!("the answer is not one of ACME ({error}); is `directory` the URL of the directory?"),
             other => other.to_string(),
         };
-        let is_counted = self.is_placed || is_refused && !is_problem(error, "badNonce");
-        OrderFailure { text, is_counted, is_rate_limited, retry_after: refusal.and_then(|(_, seconds)| seconds) }
+        let is_final = is_refused && !is_problem(error, "badNonce");
+        let is_counted = match &self.open {
+            Some(_) if refusal.is_some_and(|(status, _)| status == StatusCode::NOT_FOUND) => {
+                self.failures >= MISSES_MAX || self.is_given_up()
+            }
+            Some(_) => is_final && !is_rate_limited || self.is_given_up(),
+            None => is_final,
+        };
+        OrderFailure { text, is_counted, is_waiting: false, is_rate_limited, retry_after: refusal.and_then(|(_, seconds)| seconds) }
+    }
+
+    fn is_given_up(&self) -> bool {
+        self.is_hopeless || self.open.iter().any(|open| schedule::is_too_old(open.placed, open.key.is_some(), self.acme.wall_seconds()))
+    }
+
+    /// For an attempt that has run out of time.
+    pub(super) fn unfinished(&self) -> OrderFailure {
+        let is_answering = self.authority.latest().is_some_and(|(status, _)| status.is_success());
+        let (is_counted, is_waiting) = (self.is_given_up(), self.open.is_some() && is_answering && !self.is_given_up());
+        let text = match is_waiting {
+            true => "the authority is still at work on the order".into(),
+            false if is_counted => "the authority has not finished the order, which is given up".into(),
+            false => format!("the authority has not finished within {} s", ATTEMPT_MAX.as_secs()),
+        };
+        OrderFailure { text, is_counted, is_waiting, ..OrderFailure::default() }
     }
 
     /// Returns the error unless it may pass soon. A new order would count against the authority's limits once more.
@@ -106,22 +190,30 @@ impl Ordering<'_> {
         Ok(())
     }
 
-    /// `None` if there is none whose key this node can read.
-    async fn stored_account(&self) -> Result<Option<Account>, Error> {
+    /// With when it has replaced another. `None` if there is none of this `external_account` whose key this node can read.
+    async fn stored_account(&self) -> Result<Option<(Account, u64)>, Error> {
         let (records, id) = (&self.acme.records, account_id(&self.config.directory));
-        let Some(stored) = records.acme_group::<StoredAccount>(id) else { return Ok(None) };
+        // The account stays if `external_account` is taken away, because its key may be good for one use only.
+        let is_wanted =
+            |stored: &StoredAccount| self.external_id().is_empty() || stored.external.iter().all(|id| *id == self.external_id());
+        let Some(stored) = records.acme_group::<StoredAccount>(id).filter(is_wanted) else { return Ok(None) };
         let Some(key) = records.unseal(&stored.key) else { return Ok(None) };
         let (builder, contact) = (Account::builder_with_http(Box::new(self.authority.clone())), self.contact());
         let account = builder.from_parts(stored.url.clone(), key.clone().into(), self.config.directory.to_string()).await?;
         // A refused address is no reason to let a certificate end.
         let is_told = stored.contact == contact || account.update_contacts(&texts(&contact)).await.is_ok();
         // Sealed anew, so that the account outlasts a change of the pepper.
-        let stored = StoredAccount { contact: if is_told { contact } else { stored.contact }, key: self.seal(&key)?, url: stored.url };
+        let (contact, external) = (if is_told { contact } else { stored.contact }, stored.external.or_else(|| Some(self.external_id())));
+        let stored = StoredAccount { contact, external, key: self.seal(&key)?, ..stored };
         self.acme.store(id, vec![stored.encoded()]).await.map_err(other)?;
-        Ok(Some(account))
+        Ok(Some((account, stored.replaced_at)))
     }
 
-    async fn new_account(&self) -> Result<Account, Error> {
+    fn external_id(&self) -> String {
+        self.config.external_account.as_ref().map_or(String::new(), |external| external.id.to_string())
+    }
+
+    async fn new_account(&self, replaced_at: u64) -> Result<Account, Error> {
         let contact = self.contact();
         let wanted = NewAccount { contact: &texts(&contact), terms_of_service_agreed: true, only_return_existing: false };
         let external = self.config.external_account.as_ref().map(|external| {
@@ -132,7 +224,8 @@ impl Ordering<'_> {
         let builder = Account::builder_with_http(Box::new(self.authority.clone()));
         let (account, credentials) = builder.create(&wanted, self.config.directory.to_string(), external.transpose()?.as_ref()).await?;
         let key = self.seal(credentials.private_key().secret_pkcs8_der())?;
-        let stored = StoredAccount { url: account.id().to_string(), contact: contact.clone(), key };
+        let stored =
+            StoredAccount { url: account.id().to_string(), contact: contact.clone(), external: Some(self.external_id()), replaced_at, key };
         self.acme.store(account_id(&self.config.directory), vec![stored.encoded()]).await.map_err(other)?;
         Ok(account)
     }
@@ -151,18 +244,22 @@ impl Ordering<'_> {
     }
 
     /// The authority is told of a challenge only when the other nodes can answer it. It asks for none if it remembers an earlier one.
-    async fn prove(&self, order: &mut Order) -> Result<(), Error> {
+    async fn prove(&mut self, order: &mut Order) -> Result<(), Error> {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let mut challenge = authorization
-                .challenge(ChallengeType::Http01)
-                .ok_or_else(|| other("the authority does not offer the HTTP-01 challenge"))?;
-            if challenge.token.len() > TOKEN_MAX {
+            let challenge = authorization.challenge(ChallengeType::Http01);
+            self.is_hopeless = challenge.as_ref().is_none_or(|challenge| challenge.token.len() > TOKEN_MAX);
+            let mut challenge = challenge.ok_or_else(|| other("the authority does not offer the HTTP-01 challenge"))?;
+            if self.is_hopeless {
                 return Err(other("the token of the authority's challenge is too long"));
+            }
+            // An earlier attempt has asked for it.
+            if challenge.status != ChallengeStatus::Pending {
+                continue;
             }
             let pending = PendingChallenge { token: challenge.token.clone(), answer: challenge.key_authorization().as_str().to_string() };
             self.acme.store(name_id(&self.config.directory, self.name), vec![pending.encoded()]).await.map_err(other)?;
@@ -172,7 +269,7 @@ impl Ordering<'_> {
     }
 
     /// The caller bounds the time.
-    async fn wait_while(&self, order: &mut Order, status: OrderStatus, repeats: &mut u32) -> Result<(), Error> {
+    async fn wait_while(&mut self, order: &mut Order, status: OrderStatus, repeats: &mut u32) -> Result<(), Error> {
         let mut polls = POLLS;
         while order.state().status == status {
             let asked = self.authority.latest().and_then(|(_, seconds)| seconds).map(Duration::from_secs);
@@ -185,6 +282,7 @@ impl Ordering<'_> {
         if order.state().status != OrderStatus::Invalid {
             return Ok(());
         }
+        self.is_hopeless = true;
         // The challenge says more than the order.
         let mut problem = order.state().error.clone();
         let mut authorizations = order.authorizations();
@@ -208,7 +306,7 @@ impl Ordering<'_> {
 fn repeat_wait(answer: Option<(StatusCode, Option<u64>)>) -> Option<Duration> {
     let seconds = match answer {
         None => Some(1),
-        Some((status, seconds)) if status.is_server_error() => seconds.or(Some(1)),
+        Some((status, seconds)) if status.is_server_error() || status == StatusCode::NOT_FOUND => seconds.or(Some(1)),
         Some((status, seconds)) => seconds.filter(|_| status == StatusCode::TOO_MANY_REQUESTS),
     };
     seconds.map(Duration::from_secs).filter(|wait| *wait <= POLL_WAIT_MAX)
@@ -246,6 +344,7 @@ mod tests {
             (503, None, Some(1)),
             (503, Some(600), None),
             (429, Some(2), Some(2)),
+            (404, None, Some(1)),
             (429, None, None),
             (403, Some(2), None),
             (200, None, None),

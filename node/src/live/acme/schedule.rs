@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 
-/// An attempt that takes longer is given up.
+/// An attempt that takes longer ends, and the next one goes on with its order.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(100);
 
 /// The first and the longest wait after an order. Let's Encrypt allows five failed validations an hour; the sixth attempt is after 62 minutes.
@@ -19,6 +19,12 @@ const AFTER_OUTAGE: (u64, u64) = (5, 15 * MINUTE);
 /// The wait if the authority names a limit and no time, and the longest that it can ask for.
 const PAUSE: (u64, u64) = (HOUR, 8 * 24 * HOUR);
 
+/// An order is given up after so long: while the name is not proved, and after that.
+const ORDER_MAX: (u64, u64) = (HOUR, 24 * HOUR);
+
+/// So many settings that have failed are remembered. Nodes with different files must not take turns without a wait.
+const SETTINGS_MAX: usize = 8;
+
 /// The most characters of an error that are stored.
 const ERROR_MAX: usize = 500;
 
@@ -26,8 +32,10 @@ const ERROR_MAX: usize = 500;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct OrderFailure {
     pub(super) text: String,
-    /// Whether the authority has taken or refused an order.
+    /// Whether the authority has refused an order, or one that it had taken is given up.
     pub(super) is_counted: bool,
+    /// Whether the authority is still at work on the order, which is no failure yet.
+    pub(super) is_waiting: bool,
     pub(super) is_rate_limited: bool,
     /// The seconds of the authority's `Retry-After`.
     pub(super) retry_after: Option<u64>,
@@ -39,13 +47,23 @@ pub(super) fn renewal_time(not_before: u64, not_after: u64, advised: Option<u64>
     advised.map_or(not_after - lifetime / 3, |advised| advised.min(not_after - lifetime / 10))
 }
 
-/// When the next attempt may begin. `renewal` is `None` without a certificate.
-pub(super) fn next_attempt(renewal: Option<u64>, attempt: &OrderAttempt, paused_until: u64) -> u64 {
-    renewal.filter(|_| !attempt.is_requested).unwrap_or(0).max(attempt.next).max(paused_until)
+/// When the next attempt may begin. `renewal` is `None` without a certificate. Settings that have not failed yet end shoal's own wait.
+pub(super) fn next_attempt(renewal: Option<u64>, attempt: &OrderAttempt, paused_until: u64, settings: u64) -> u64 {
+    let is_corrected = !attempt.failed_with.is_empty() && !attempt.failed_with.contains(&settings);
+    renewal
+        .filter(|_| !attempt.is_requested)
+        .unwrap_or(0)
+        .max(if is_corrected { attempt.running_until } else { attempt.next })
+        .max(paused_until)
+}
+
+pub(super) fn is_too_old(placed: u64, is_proved: bool, now: u64) -> bool {
+    now >= placed + if is_proved { ORDER_MAX.1 } else { ORDER_MAX.0 }
 }
 
 /// What is stored before the authority is asked. It stays if the node ends meanwhile, so it counts as an order that has failed.
-pub(super) fn begun(before: &OrderAttempt, by: Arc<str>, now: u64) -> OrderAttempt {
+pub(super) fn begun(before: &OrderAttempt, by: Arc<str>, settings: u64, now: u64) -> OrderAttempt {
+    let others = before.failed_with.iter().copied().filter(|failed| *failed != settings);
     let (failures, error) = match before.running_until {
         0 => (before.failures, before.error.clone()),
         _ => (before.failures.saturating_add(1), Some(format!("the attempt of {} did not come to an end", before.by))),
@@ -58,6 +76,7 @@ pub(super) fn begun(before: &OrderAttempt, by: Arc<str>, now: u64) -> OrderAttem
         orders: before.orders.saturating_add(1),
         error,
         is_requested: before.is_requested,
+        failed_with: [settings].into_iter().chain(others).take(SETTINGS_MAX).collect(),
     }
 }
 
@@ -66,10 +85,10 @@ pub(super) fn failed(begun: &OrderAttempt, failure: &OrderFailure, now: u64) -> 
     let earlier_orders = begun.orders.saturating_sub(1);
     let (orders, wait) = match failure.is_counted {
         true => (begun.orders, wait(AFTER_ORDER, earlier_orders)),
-        false => (earlier_orders, wait(AFTER_OUTAGE, begun.failures)),
+        false => (earlier_orders, wait(AFTER_OUTAGE, if failure.is_waiting { 0 } else { begun.failures })),
     };
     let error = failure.text.chars().map(|it| if it.is_control() { ' ' } else { it }).take(ERROR_MAX).collect();
-    let failures = begun.failures.saturating_add(1);
+    let failures = begun.failures.saturating_add((!failure.is_waiting).into());
     let pause = failure.retry_after.or(failure.is_rate_limited.then_some(PAUSE.0));
     let attempt = OrderAttempt { running_until: 0, next: now + wait, failures, orders, error: Some(error), ..begun.clone() };
     (attempt, pause.map(|pause| now + pause.min(PAUSE.1)))
@@ -97,8 +116,8 @@ mod tests {
     fn attempts(failure: Option<&OrderFailure>) -> Vec<u64> {
         let (mut attempt, mut paused_until) = (OrderAttempt::default(), None);
         let one = |_| {
-            let now = next_attempt(None, &attempt, paused_until.unwrap_or(0));
-            attempt = begun(&attempt, "a".into(), now);
+            let now = next_attempt(None, &attempt, paused_until.unwrap_or(0), 1);
+            attempt = begun(&attempt, "a".into(), 1, now);
             if let Some(failure) = failure {
                 (attempt, paused_until) = failed(&attempt, failure, now);
             }
@@ -122,7 +141,23 @@ mod tests {
             assert_eq!(attempts(Some(&failure))[1], expected);
         }
         let waiting = OrderAttempt { next: 900, ..OrderAttempt::default() };
-        assert_eq!([0, 500].map(|paused_until| next_attempt(Some(700), &requested(&waiting), paused_until)), [0, 500]);
+        assert_eq!([0, 500].map(|paused_until| next_attempt(Some(700), &requested(&waiting), paused_until, 1)), [0, 500]);
+    }
+
+    #[test]
+    fn corrected_settings_are_tried_at_once_and_only_once() {
+        let refused = OrderFailure { is_counted: true, ..OrderFailure::default() };
+        let after = |before: &OrderAttempt, settings| failed(&begun(before, "a".into(), settings, 0), &refused, 0).0;
+        let first = after(&OrderAttempt::default(), 1);
+        assert_eq!([1, 2].map(|settings| next_attempt(None, &first, 0, settings)), [2 * MINUTE, 0]);
+        assert_eq!([1, 2].map(|settings| next_attempt(None, &after(&first, 2), 0, settings)), [4 * MINUTE; 2]);
+        assert_eq!(next_attempt(None, &first, 50, 2), 50, "the authority's own pause stays");
+    }
+
+    #[test]
+    fn an_order_that_takes_long_is_asked_for_within_seconds_and_is_no_failure() {
+        let waiting = OrderFailure { is_waiting: true, ..OrderFailure::default() };
+        assert_eq!(attempts(Some(&waiting)), [0, 5, 10, 15, 20, 25]);
     }
 
     #[test]

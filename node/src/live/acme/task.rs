@@ -7,24 +7,22 @@
 use super::{
     Acme, CertificateAdvice,
     authority::Authority,
-    order::{Ordering, other},
+    order::Ordering,
     schedule::{self, ATTEMPT_MAX, OrderFailure},
-    seconds, time_of,
+    seconds, settings_hash, time_of,
 };
 use crate::{
     protocol::tls::IssuedCertificate,
     records::{
-        acme::{AcmeGroup as _, AuthorityPause, StoredCertificate, name_id},
+        acme::{AcmeGroup as _, AuthorityPause, OpenOrder, StoredCertificate, name_id},
         clients::format_date,
     },
     telemetry::events::{Event, EventKind},
 };
 use cluster::offload;
 use config::AcmeConfig;
-use futures_util::FutureExt as _;
 use std::{
     hash::Hasher as _,
-    panic::AssertUnwindSafe,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -43,7 +41,7 @@ const TURNS_ALONE: usize = 2;
 /// How long an attempt that another member has stored at the same time may take to arrive.
 const RIVAL_WAIT: Duration = Duration::from_millis(500);
 
-/// How long a node waits that could not store its attempt, or after a panic.
+/// How long a node waits that could not store its attempt.
 const TROUBLE_WAIT: Duration = Duration::from_secs(10);
 
 /// How long the authority's advice on a certificate is kept if it does not say, and the least and the most, in seconds.
@@ -51,7 +49,7 @@ const ADVICE_KEPT: u64 = 6 * 3_600;
 const ADVICE_KEPT_BOUNDS: (u64, u64) = (60, 24 * 3_600);
 
 impl Acme {
-    /// Runs until the future is dropped. A panic costs one attempt, and not the renewals after it.
+    /// Runs until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut revisions = self.snapshot.changes();
         while self.config().is_none() {
@@ -59,12 +57,7 @@ impl Acme {
                 return;
             }
         }
-        loop {
-            let all = async { tokio::join!(biased; self.follow_records(), self.order_when_due(), self.follow_advice()) };
-            // The panic has been logged.
-            let _ = AssertUnwindSafe(all).catch_unwind().await;
-            sleep(TROUBLE_WAIT).await;
-        }
+        tokio::join!(biased; self.follow_records(), self.order_when_due(), self.follow_advice());
     }
 
     async fn follow_records(self: &Arc<Self>) {
@@ -117,7 +110,7 @@ impl Acme {
 
     async fn attempt(self: &Arc<Self>, config: &AcmeConfig, name: &Arc<str>) {
         let (id, before) = (name_id(&config.directory, name), self.latest_attempt(config, name));
-        let begun = schedule::begun(&before, self.records.origin.clone(), self.wall_seconds());
+        let begun = schedule::begun(&before, self.records.origin.clone(), settings_hash(config), self.wall_seconds());
         let stored = self.store(id, vec![begun.encoded()]).await;
         self.state().store_error = stored.as_ref().err().map(|why| format!("this node cannot store an attempt, and orders nothing: {why}"));
         if stored.is_err() {
@@ -138,29 +131,35 @@ impl Acme {
             Ok((certificate, issued)) => {
                 let lifetime = seconds(issued.not_after).saturating_sub(seconds(issued.not_before));
                 let done = schedule::succeeded(begun.by.clone(), lifetime, self.wall_seconds());
-                match self.store(id, vec![certificate.encoded(), done.encoded()]).await {
+                match self.store(id, vec![certificate.encoded(), done.encoded(), OpenOrder::default().encoded()]).await {
                     Ok(()) => return self.report("issued", name, format!("is issued, and valid until {}", format_date(issued.not_after))),
-                    Err(why) => OrderFailure { text: format!("it cannot be stored: {why}"), is_counted: true, ..OrderFailure::default() },
+                    Err(why) => OrderFailure { text: format!("it cannot be stored: {why}"), ..OrderFailure::default() },
                 }
             }
             Err(failure) => failure,
         };
         let (failed, pause) = schedule::failed(&begun, &failure, self.wall_seconds());
         let next = format_date(time_of(failed.next.max(pause.unwrap_or(0))));
-        self.report("not_issued", name, format!("is not issued: {}; next attempt at {next}", failed.error.as_deref().unwrap_or_default()));
+        let error = failed.error.as_deref().unwrap_or_default();
+        if !failure.is_waiting || before.error != failed.error {
+            self.report("not_issued", name, format!("is not issued: {error}; next attempt at {next}"));
+        }
         // An attempt that another member has made meanwhile stays.
         let failed = Some(failed.encoded()).filter(|_| self.latest_attempt(config, name).by == begun.by);
-        let groups: Vec<_> = failed.into_iter().chain(pause.map(|paused_until| AuthorityPause { paused_until }.encoded())).collect();
+        let ended = failed.as_ref().filter(|_| failure.is_counted).map(|_| OpenOrder::default().encoded());
+        let groups = failed.into_iter().chain(ended).chain(pause.map(|paused_until| AuthorityPause { paused_until }.encoded())).collect();
         let _ = self.store(id, groups).await;
     }
 
     async fn order(&self, config: &AcmeConfig, name: &Arc<str>) -> Result<(StoredCertificate, IssuedCertificate), OrderFailure> {
         let authority = self.authority(config).await.map_err(|text| OrderFailure { text, ..OrderFailure::default() })?;
         let replaces = self.state().advice.get(name).filter(|advice| advice.renewal.is_some()).map(|advice| advice.id.clone());
-        let mut ordering = Ordering { acme: self, config, authority, name, replaces, is_placed: false };
-        let ended = timeout(ATTEMPT_MAX, ordering.run()).await;
-        let ended = ended.unwrap_or_else(|_| Err(other(format!("the authority has not finished within {} s", ATTEMPT_MAX.as_secs()))));
-        ended.map_err(|error| ordering.failure(&error))
+        let failures = self.latest_attempt(config, name).failures;
+        let mut ordering = Ordering { acme: self, config, authority, name, replaces, failures, open: None, is_hopeless: false };
+        match timeout(ATTEMPT_MAX, ordering.run()).await {
+            Ok(ended) => ended.map_err(|error| ordering.failure(&error)),
+            Err(_) => Err(ordering.unfinished()),
+        }
     }
 
     async fn authority(&self, config: &AcmeConfig) -> Result<Authority, String> {

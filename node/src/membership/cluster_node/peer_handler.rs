@@ -216,7 +216,7 @@ impl ClusterNode {
             return reply_with(Some(self.purge_page(&ask.query).await));
         }
         if ask.path == queue_orders::PAGE_PATH {
-            return reply_with(queue_orders::page(&environment.queues, &ask.query).await);
+            return reply_with(queue_orders::page(&environment.queue_orders, &ask.query).await);
         }
         if ask.path == usage_peers::PAGE_PATH {
             let Some(usage) = environment.usage.upgrade() else { return unreachable("the node ends") };

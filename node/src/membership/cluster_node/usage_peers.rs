@@ -20,6 +20,10 @@ impl UsagePeers for ClusterNode {
         members.collect()
     }
 
+    fn linked(&self) -> Vec<Arc<str>> {
+        self.peers.links().into_iter().map(|link| link.peer.node.clone()).collect()
+    }
+
     fn gone(&self) -> Vec<(Arc<str>, String)> {
         self.gone_members(self.world.now()).into_iter().filter_map(|answer| Some((answer.member, answer.page.err()?))).collect()
     }

@@ -25,10 +25,14 @@ const BUFFER: usize = 64 << 10;
 
 /// Dropping it closes the socket, also if the broker hangs.
 pub(super) struct Connection {
+    pub(super) transport: Transport,
+    pub(super) session: SessionHandle<()>,
+}
+
+pub(super) struct Transport {
     /// Copies between the socket and the library, whose tasks would otherwise keep the socket.
     copying: JoinSet<()>,
     handle: ConnectionHandle<()>,
-    pub(super) session: SessionHandle<()>,
     authorization: Option<Authorization>,
 }
 
@@ -54,7 +58,7 @@ impl AmqpClient<'_> {
             step("signing in", builder.idle_time_out(SILENCE_MAX).max_frame_size(BUFFER as u32).open_with_stream(near)).await?;
         let mut session = step("beginning a session", Session::begin(&mut handle)).await?;
         let authorization = if self.is_service_bus { Some(self.authorize(&mut session).await?) } else { None };
-        Ok(Connection { copying, handle, session, authorization })
+        Ok(Connection { transport: Transport { copying, handle, authorization }, session })
     }
 
     pub(super) async fn attach_sender(&self, connection: &mut Connection) -> Result<Sender, String> {
@@ -73,7 +77,7 @@ impl AmqpClient<'_> {
     }
 
     /// Renews the token, and returns why the connection has ended.
-    pub(super) async fn maintain(&self, connection: &mut Connection) -> String {
+    pub(super) async fn maintain(&self, connection: &mut Transport) -> String {
         let renewing = async {
             match &mut connection.authorization {
                 Some(authorization) => self.stay_authorized(authorization).await,
@@ -95,7 +99,7 @@ impl Connection {
     /// Returns once the broker has all that was sent.
     pub(super) async fn close(mut self) -> Result<(), String> {
         step("closing", self.session.end()).await?;
-        step("closing", self.handle.close()).await
+        step("closing", self.transport.handle.close()).await
     }
 }
 

@@ -9,39 +9,59 @@ use super::{
     sending::verdict,
     service_bus::{DEAD_LETTER_DESCRIPTION, DEAD_LETTER_REASON},
 };
-use crate::queues::{DeadLetterOrder, LISTED_MAX, describe_dead};
+use crate::queues::{DeadLetterOrder, JobCount, LISTED_MAX, describe_dead};
 use fe2o3_amqp::types::messaging::{Header, Message, MessageId};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::{collections::HashSet, time::Duration};
 use tokio::time::timeout;
 
 /// The most dead letters that one order looks at.
-const VISITED_MAX: usize = 5_000;
+const VISITED_MAX: usize = 50_000;
 
-/// There is no further letter if none comes in this time.
-const SILENCE: Duration = Duration::from_secs(1);
+/// After so long without a letter, the broker is asked whether there are more. A busy namespace hands out nothing for two seconds.
+const SILENCE: Duration = Duration::from_secs(3);
+
+/// How many such silences in a row a list waits for letters that are there, and any other order.
+const SILENCES_MAX: (usize, usize) = (2, 20);
 
 impl AmqpClient<'_> {
-    pub(crate) async fn order_dead_letters(&self, order: DeadLetterOrder) -> Result<Value, String> {
+    /// Returns the letters that are listed.
+    pub(crate) async fn order_dead_letters(&self, order: DeadLetterOrder, count: &JobCount) -> Result<Vec<Value>, String> {
         if !self.is_service_bus {
             return Err("the broker has the dead letters of this queue, where it is set up to keep them; use its own tools".into());
         }
         tokio::select! {
             biased;
             never = self.fetch_tokens() => match never {},
-            done = self.visit_dead_letters(order) => done.map_err(|why| super::plain(&why)),
+            done = self.visit_dead_letters(order, count) => done.map_err(|why| super::plain(&why)),
         }
     }
 
     /// Letters that stay are held until the end, so that none comes twice.
-    async fn visit_dead_letters(&self, order: DeadLetterOrder) -> Result<Value, String> {
+    async fn visit_dead_letters(&self, order: DeadLetterOrder, count: &JobCount) -> Result<Vec<Value>, String> {
         let (mut connection, world) = (self.connect().await?, &self.outbound.world);
-        let mut receiver = self.attach_receiver(&mut connection, &format!("{}/$deadletterqueue", self.settings.address)).await?;
+        let address = format!("{}/$deadletterqueue", self.settings.address);
+        let mut receiver = self.attach_receiver(&mut connection, &address).await?;
         let mut sender = self.attach_sender(&mut connection).await?;
         let (mut staying, mut listed, mut taken) = (Vec::new(), Vec::new(), HashSet::new());
-        for _ in 0..if order == DeadLetterOrder::List { LISTED_MAX } else { VISITED_MAX } {
+        let (most, silences_max) =
+            if order == DeadLetterOrder::List { (LISTED_MAX, SILENCES_MAX.0) } else { (VISITED_MAX, SILENCES_MAX.1) };
+        let mut left = (order != DeadLetterOrder::List).then(|| format!("one order looks at {VISITED_MAX}"));
+        'letters: for _ in 0..most {
             step("giving credit", receiver.set_credit(1)).await?;
-            let Ok(received) = timeout(SILENCE, receiver.recv::<AnyBody>()).await else { break };
+            let mut silences = 0;
+            let received = loop {
+                if let Ok(received) = timeout(SILENCE, receiver.recv::<AnyBody>()).await {
+                    break received;
+                }
+                silences += 1;
+                left = match self.has_more_than(staying.len(), &address, &mut connection.session).await {
+                    Ok(true) if silences < silences_max => continue,
+                    Ok(has_more) => has_more.then(|| "the broker is busy, or another program holds them".into()),
+                    Err(why) => Some(why),
+                };
+                break 'letters;
+            };
             let (delivery, message) = received.map_err(|error| format!("receiving a dead letter: {error}"))?.into_parts();
             let letter = messages::from_amqp(message.clone(), || world.random_u64()).unwrap_or_default();
             let own_id = letter.message_id();
@@ -54,6 +74,7 @@ impl AmqpClient<'_> {
                         verdict(&step("replaying", sender.send(anew)).await?).map_err(|(_, why)| format!("the broker {why}"))?;
                     }
                     step("settling", receiver.accept(delivery)).await?;
+                    count.add(1);
                 }
                 DeadLetterOrder::Take { .. } => staying.push(delivery),
                 DeadLetterOrder::List => {
@@ -61,16 +82,20 @@ impl AmqpClient<'_> {
                     let failure = String::from_utf8_lossy(failure.map_or(&[][..], |text| text)).into();
                     listed.push(describe_dead(&letter.into_dead_letter(failure, world.wall_time())));
                     staying.push(delivery);
+                    count.add(1);
                 }
             }
         }
-        for delivery in staying {
-            step("settling", receiver.release(delivery)).await?;
-        }
-        step("closing", receiver.close()).await?;
-        step("closing", sender.close()).await?;
-        connection.close().await?;
-        Ok(if order == DeadLetterOrder::List { json!({ "count": listed.len(), "dead": listed }) } else { json!({ "count": taken.len() }) })
+        let closing = async {
+            for delivery in staying {
+                step("settling", receiver.release(delivery)).await?;
+            }
+            step("closing", receiver.close()).await?;
+            step("closing", sender.close()).await?;
+            connection.close().await
+        };
+        let closed = closing.await;
+        left.map_or(closed.map(|()| listed), |why| Err(format!("more dead letters may be left, so run this again: {why}")))
     }
 }
 

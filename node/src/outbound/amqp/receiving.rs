@@ -10,6 +10,7 @@ use crate::queues::Position;
 use fe2o3_amqp::{
     Receiver,
     link::{RecvError, delivery::DeliveryInfo},
+    session::SessionHandle,
 };
 use futures_util::future::OptionFuture;
 use std::{collections::BTreeMap, convert::Infallible};
@@ -30,15 +31,20 @@ impl AmqpClient<'_> {
         self.queue.update_broker(|status| status.cannot_receive = false);
         let why = tokio::select! {
             biased;
-            Err(why) = self.receive_on(&mut receiver, locks) => why,
-            why = self.maintain(&mut connection) => why,
+            Err(why) = self.receive_on(&mut receiver, locks, &mut connection.session) => why,
+            why = self.maintain(&mut connection.transport) => why,
         };
         self.queue.broker.inbox().give_all_back();
         self.queue.changed.notify_one();
         Ended { attached, why }
     }
 
-    async fn receive_on(&self, receiver: &mut Receiver, mut locks: Option<Locks>) -> Result<Infallible, String> {
+    async fn receive_on(
+        &self,
+        receiver: &mut Receiver,
+        mut locks: Option<Locks>,
+        session: &mut SessionHandle<()>,
+    ) -> Result<Infallible, String> {
         let (link, world) = (&self.queue.broker, &self.outbound.world);
         let mut held = BTreeMap::<Position, DeliveryInfo>::new();
         loop {
@@ -65,7 +71,7 @@ impl AmqpClient<'_> {
                 biased;
                 Some(()) = OptionFuture::from(renewal.map(sleep)) => {
                     let (name, deliveries) = (receiver.name().to_string(), held.values());
-                    locks.as_mut().expect("a renewal is due").renew(name, deliveries, world.now()).await?;
+                    self.renew_locks(locks.as_mut().expect("a renewal is due"), session, name, deliveries).await?;
                 }
                 () = link.changed.notified() => {}
                 received = receiver.recv::<AnyBody>() => {

@@ -21,7 +21,7 @@ impl AmqpClient<'_> {
         let why = tokio::select! {
             biased;
             why = self.send_on(&mut sender) => why,
-            why = self.maintain(&mut connection) => why,
+            why = self.maintain(&mut connection.transport) => why,
         };
         Ended { attached, why }
     }

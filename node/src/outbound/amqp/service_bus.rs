@@ -15,7 +15,7 @@ use fe2o3_amqp::{
     session::SessionHandle,
     types::{
         definitions::{self, ErrorCondition, Fields},
-        messaging::{ApplicationProperties, Message},
+        messaging::{AmqpValue, ApplicationProperties, Body, Message},
         primitives::{Array, OrderedMap, SimpleValue, Uuid, Value},
     },
 };
@@ -30,6 +30,11 @@ const KEY_TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 const RENEWAL_MIN: Duration = Duration::from_millis(500);
 const RENEWAL_MAX: Duration = Duration::from_secs(20);
 
+/// Statuses of the management link.
+const NOTHING_THERE: u16 = 204;
+const LOCK_LOST: u16 = 410;
+const BUSY: u16 = 503;
+
 pub(super) const DEAD_LETTER_REASON: &str = "DeadLetterReason";
 pub(super) const DEAD_LETTER_DESCRIPTION: &str = "DeadLetterErrorDescription";
 
@@ -41,8 +46,11 @@ pub(super) struct Authorization {
 
 /// Renews the locks of all messages that one link holds.
 pub(super) struct Locks {
-    client: MgmtClient,
-    interval: Duration,
+    /// `None` after its link has failed.
+    client: Option<MgmtClient>,
+    /// How long a lock lasts, and when the oldest one has begun.
+    lasts: Duration,
+    since: Instant,
     pub(super) due: Instant,
 }
 
@@ -52,7 +60,7 @@ impl AmqpClient<'_> {
             let why = self.tokens.as_ref().and_then(|tokens| tokens.last_error());
             format!("there is no token to sign in with: {}", why.as_deref().unwrap_or("its endpoint does not answer"))
         })?;
-        let mut authorization = Authorization { client: attach("$cbs", session).await?, token };
+        let mut authorization = Authorization { client: attach("$cbs", session, self.outbound.world.random_u64()).await?, token };
         self.put_token(&mut authorization).await.map(|()| authorization)
     }
 
@@ -92,8 +100,58 @@ impl AmqpClient<'_> {
     }
 
     pub(super) async fn attach_locks(&self, session: &mut SessionHandle<()>) -> Result<Locks, String> {
-        let client = attach(&format!("{}/$management", self.settings.address), session).await?;
-        Ok(Locks { client, interval: RENEWAL_MAX, due: self.outbound.world.now() })
+        let now = self.outbound.world.now();
+        Ok(Locks { client: Some(self.attach_management(session).await?), lasts: 3 * RENEWAL_MAX, since: now, due: now })
+    }
+
+    async fn attach_management(&self, session: &mut SessionHandle<()>) -> Result<MgmtClient, String> {
+        attach(&format!("{}/$management", self.settings.address), session, self.outbound.world.random_u64()).await
+    }
+
+    /// Fails only when the locks are lost. A busy namespace refuses a renewal, and a link that was idle has been closed.
+    pub(super) async fn renew_locks(
+        &self,
+        locks: &mut Locks,
+        session: &mut SessionHandle<()>,
+        link: String,
+        held: impl Iterator<Item = &DeliveryInfo>,
+    ) -> Result<(), String> {
+        let (world, tokens) = (&self.outbound.world, held.filter_map(|delivery| lock_token(delivery.delivery_tag())).collect());
+        let asked = world.now();
+        let renewing = async {
+            let mut client = match locks.client.take() {
+                Some(client) => client,
+                None => self.attach_management(session).await.map_err(|why| (why, false))?,
+            };
+            let called = step("renewing locks", async { Ok::<_, String>(client.call(RenewLocks { link, tokens }).await) }).await;
+            let called = called.map_err(|why| (why, false))?;
+            let status = if let Err(ManagementError::Status(refusal)) = &called { Some(refusal.code.0.get()) } else { None };
+            locks.client = (called.is_ok() || status.is_some()).then_some(client);
+            called.map(drop).map_err(|error| (format!("renewing locks: {error}"), status == Some(LOCK_LOST)))
+        };
+        match renewing.await {
+            Ok(()) => (locks.since, locks.due) = (asked, asked + locks.interval()),
+            Err((why, is_lost)) if is_lost || world.now() + RENEWAL_MIN >= locks.since + locks.lasts => return Err(why),
+            Err((why, _)) => {
+                self.queue.report(format!("{}; it is tried again", super::plain(&why)));
+                locks.due = world.now() + RENEWAL_MIN;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether there are more messages at the address, locked or not. A namespace that is too busy to tell may have.
+    pub(super) async fn has_more_than(&self, count: usize, address: &str, session: &mut SessionHandle<()>) -> Result<bool, String> {
+        let mut client = attach(&format!("{address}/$management"), session, self.outbound.world.random_u64()).await?;
+        let peeking = async {
+            match client.call(Peek { count: count.saturating_add(1).try_into().unwrap_or(i32::MAX) }).await {
+                Err(ManagementError::Status(refusal)) if refusal.code.0.get() == NOTHING_THERE => Ok(false),
+                Err(ManagementError::Status(refusal)) if refusal.code.0.get() == BUSY => Ok(true),
+                peeked => peeked.map(|Peeked(found)| found > count),
+            }
+        };
+        let has_more = step("looking for more", peeking).await?;
+        step("closing", client.close()).await.map(|()| has_more)
     }
 
     /// Other brokers take it as any error.
@@ -105,8 +163,10 @@ impl AmqpClient<'_> {
     }
 }
 
-async fn attach(node: &str, session: &mut SessionHandle<()>) -> Result<MgmtClient, String> {
-    let builder = MgmtClient::builder().management_node_address(node).client_node_addr(format!("shoal-{}", node.replace(['$', '/'], "")));
+/// `number` makes the names of its links differ from those of earlier ones.
+async fn attach(node: &str, session: &mut SessionHandle<()>, number: u64) -> Result<MgmtClient, String> {
+    let own = format!("shoal-{}-{number:016x}", node.replace(['$', '/'], ""));
+    let builder = MgmtClient::builder().management_node_address(node).client_node_addr(own);
     step(format!("attaching to `{node}`"), builder.attach(session)).await
 }
 
@@ -119,20 +179,19 @@ fn shared_access_signature(audience: &str, name: &str, key: &Secret, ends: Syste
 }
 
 impl Locks {
-    /// Learns from a message how long locks last. Its two times may come from different clocks, so a third of the difference is used.
+    /// Learns from a message how long locks last.
     pub(super) fn note(&mut self, message: &Message<AnyBody>, is_first: bool, world: &dyn World) {
         if let Some(until) = messages::annotated_time(message, "x-opt-locked-until") {
-            self.interval = (until.duration_since(world.wall_time()).unwrap_or_default() / 3).clamp(RENEWAL_MIN, RENEWAL_MAX);
+            self.lasts = until.duration_since(world.wall_time()).unwrap_or_default();
         }
         if is_first {
-            self.due = world.now() + self.interval;
+            (self.since, self.due) = (world.now(), world.now() + self.interval());
         }
     }
 
-    pub(super) async fn renew(&mut self, link: String, held: impl Iterator<Item = &DeliveryInfo>, now: Instant) -> Result<(), String> {
-        self.due = now + self.interval;
-        let tokens = held.filter_map(|delivery| lock_token(delivery.delivery_tag())).collect();
-        step("renewing locks", self.client.call(RenewLocks { link, tokens })).await.map(drop)
+    /// `lasts` comes from two clocks, so only a third of it is used.
+    fn interval(&self) -> Duration {
+        (self.lasts / 3).clamp(RENEWAL_MIN, RENEWAL_MAX)
     }
 }
 
@@ -152,6 +211,35 @@ struct PutToken {
 struct RenewLocks {
     link: String,
     tokens: Vec<Uuid>,
+}
+
+/// Looks at the first messages without taking them.
+struct Peek {
+    count: i32,
+}
+
+/// How many messages it has.
+struct Peeked(usize);
+
+impl Request for Peek {
+    const OPERATION: &'static str = "com.microsoft:peek-message";
+    type Response = Peeked;
+    type Body = OrderedMap<String, Value>;
+
+    fn encode_body(self) -> Self::Body {
+        [("from-sequence-number".to_string(), Value::Long(0)), ("message-count".to_string(), Value::Int(self.count))].into_iter().collect()
+    }
+}
+
+impl Response for Peeked {
+    const STATUS_CODE: u16 = 200;
+    type Body = AnyBody;
+    type Error = ManagementError;
+
+    fn decode_message(message: Message<AnyBody>) -> Result<Self, ManagementError> {
+        let Body::Value(AmqpValue(Value::Map(fields))) = message.body else { return Ok(Self(0)) };
+        Ok(Self(if let Some(Value::List(messages)) = fields.get(&Value::from("messages")) { messages.len() } else { 0 }))
+    }
 }
 
 /// A response with this status.

@@ -3,12 +3,13 @@
 //! Nodes read as one consumer group. A delivered entry is deleted, so the length of the stream is the backlog. A node claims the entries
 //! that it holds again and again; those of a node that has stopped doing so go to another.
 
+mod orders;
+
 use super::{RedisStore, redis_key};
-use crate::queues::{BrokerMessage, DeadLetterOrder, LISTED_MAX, Position, Queue, QueueRefusal, Stored, describe_dead};
+use crate::queues::{BrokerMessage, FormerKey, Position, Queue, QueueRefusal, Stored};
 use bytes::Bytes;
 use cluster::World;
 use redis::{Cmd, FromRedisValue, RedisResult, Script, aio::MultiplexedConnection, cmd};
-use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     convert::Infallible,
@@ -18,14 +19,44 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// The keys are the stream, its dead letters, and the id. The arguments: the most entries, a fingerprint or nothing, and the fields.
+/// The keys are the stream, its dead letters, the id and the former id. The arguments: the most entries, a fingerprint or nothing, the
+/// former fingerprint, and the fields.
 const ADD: &str = r"
-local earlier = ARGV[2] ~= '' and redis.call('GET', KEYS[3])
-if earlier then return earlier == ARGV[2] and 'earlier' or 'taken' end
+for i = 3, 4 do
+  local earlier = ARGV[2] ~= '' and redis.call('GET', KEYS[i])
+  if earlier and earlier ~= ARGV[2] and earlier ~= ARGV[3] then return 'taken' end
+  if earlier then return i == 3 and 'earlier' or 'former' end
+end
 if redis.call('XLEN', KEYS[1]) + redis.call('XLEN', KEYS[2]) >= ARGV[1] + 0 then return 'full' end
-redis.call('XADD', KEYS[1], '*', unpack(ARGV, 3))
+redis.call('XADD', KEYS[1], '*', unpack(ARGV, 4))
 if ARGV[2] ~= '' then redis.call('SET', KEYS[3], ARGV[2], 'EX', 86400) end
 return 'stored'
+";
+
+/// Reads entries one by one until they have 256 KiB, so that a reply passes a slow line as its largest message has done. The key is a
+/// stream. The arguments: a [`Source`], the consumer, where to begin, and the most entries. Returns where to go on, or nothing at the end.
+const READ: &str = r"
+local how, at, entries, bytes = ARGV[1], ARGV[3], {}, 0
+for _ = 1, ARGV[4] + 0 do
+  local entry
+  if how == 'abandoned' then
+    local found = redis.call('XAUTOCLAIM', KEYS[1], 'shoal', ARGV[2], ARGV[5], at, 'COUNT', 1)
+    at, entry = found[1] ~= '0-0' and found[1], found[2][1]
+  elseif how == 'all' then
+    entry = redis.call('XRANGE', KEYS[1], at, '+', 'COUNT', 1)[1]
+    at = entry and '(' .. entry[1]
+  else
+    local found = redis.call('XREADGROUP', 'GROUP', 'shoal', ARGV[2], 'COUNT', 1, 'STREAMS', KEYS[1], at)
+    entry = found and found[1][2][1]
+    at = entry and (at == '>' and at or entry[1])
+  end
+  if entry and entry[2] then
+    entries[#entries + 1] = entry
+    for _, field in ipairs(entry[2]) do bytes = bytes + #field end
+  end
+  if not at or bytes >= 262144 then break end
+end
+return {at or '', entries}
 ";
 
 /// The keys are the stream and its dead letters. The arguments: for each entry its id, and its failure or nothing. `XACK` comes first,
@@ -50,11 +81,11 @@ end
 return taken
 ";
 
-static SCRIPTS: LazyLock<[Script; 3]> = LazyLock::new(|| [ADD, SETTLE, TAKE_DEAD].map(Script::new));
+static SCRIPTS: LazyLock<[Script; 4]> = LazyLock::new(|| [ADD, SETTLE, TAKE_DEAD, READ].map(Script::new));
 
 const GROUP: &str = "shoal";
 
-/// So many entries of this size are read at once. Together they fit into what a connection may be sent.
+/// At most so many entries are read at once.
 const READ_MAX: usize = 25;
 const BODY_MAX: usize = 4 << 20;
 
@@ -67,8 +98,17 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 
 const NO_CONNECTION: &str = "there is no connection to Redis";
 
-/// An id with its fields, or without them if the entry has been deleted.
-type StreamEntry = (String, Option<Vec<Vec<u8>>>);
+/// An id with its fields.
+type StreamEntry = (String, Vec<Vec<u8>>);
+
+/// Which entries are read.
+#[derive(Clone, Copy)]
+enum Source {
+    /// From `>` on the new ones, and from an id on those that this consumer has read before.
+    Group,
+    Abandoned,
+    All,
+}
 
 pub(crate) struct RedisQueue<'a> {
     pub(crate) store: &'a RedisStore,
@@ -90,6 +130,8 @@ struct Reader<'a> {
     upkeep_at: Instant,
     /// Where the search for abandoned entries goes on; `None` until the next upkeep.
     cursor: Option<String>,
+    /// Where the search goes on for entries that this node has read in an earlier run, or in a reply that it has not got.
+    own: Option<String>,
     has_group: bool,
 }
 
@@ -106,7 +148,12 @@ impl RedisQueue<'_> {
         !self.store.is_connected() && self.store.last_failure.load().is_none()
     }
 
-    pub(crate) async fn add(&self, message: BrokerMessage, fingerprint: Option<NonZeroU32>, length: u64) -> Result<Stored, QueueRefusal> {
+    pub(crate) async fn add(
+        &self,
+        message: BrokerMessage,
+        key: Option<(NonZeroU32, FormerKey)>,
+        length: u64,
+    ) -> Result<Stored, QueueRefusal> {
         if message.body.len() > BODY_MAX {
             return Err(QueueRefusal::TooLarge);
         }
@@ -116,17 +163,16 @@ impl RedisQueue<'_> {
         }
         let Streams { mut link, keys } = self.streams().map_err(|_| QueueRefusal::Unavailable)?;
         let mut script = SCRIPTS[0].prepare_invoke();
-        script
-            .key(&keys)
-            .key(format!("{}:id:{}", keys[0], message.id))
-            .arg(length)
-            .arg(fingerprint.map_or(String::new(), |it| it.to_string()));
+        let (id, former) = (message.message_id(), key.map_or(message.message_id(), |(_, former)| former.id));
+        let fingerprints = key.map(|(own, former)| [own, former.fingerprint].map(|it| it.to_string())).unwrap_or_default();
+        script.key(&keys).key(&[id, former].map(|id| format!("{}:id:{id}", keys[0]))).arg(length).arg(&fingerprints);
         let texts = [("id", Some(&message.id)), ("group", message.group.as_ref()), ("content-type", message.content_type.as_ref())];
         texts.into_iter().filter_map(|(name, text)| Some((name, text?))).for_each(|field| _ = script.arg(field));
         message.properties.iter().for_each(|(name, value)| _ = script.arg(name).arg(&value[..]));
         match script.arg("body").arg(&message.body[..]).invoke_async::<String>(&mut link).await.as_deref() {
             Ok("stored") => Ok(Stored::Now),
-            Ok("earlier") => Ok(Stored::Earlier),
+            Ok("earlier") => Ok(Stored::Earlier(id)),
+            Ok("former") => Ok(Stored::Earlier(former)),
             Ok("taken") => Err(QueueRefusal::IdTaken),
             Ok(_) => Err(QueueRefusal::Full),
             Err(error) => {
@@ -144,7 +190,7 @@ impl RedisQueue<'_> {
     /// Follows the length of the stream, and reads from it if `receives`. `consumer` is the name of the node.
     pub(crate) async fn run(&self, consumer: &str, receives: bool) -> Infallible {
         let (held, settled) = Default::default();
-        let mut reader = Reader { consumer, held, settled, upkeep_at: self.world.now(), cursor: None, has_group: false };
+        let mut reader = Reader { consumer, held, settled, upkeep_at: self.world.now(), cursor: None, own: None, has_group: false };
         loop {
             let done = match self.streams() {
                 Ok(mut streams) => self.exchange(&mut streams, &mut reader, receives).await.map_err(|error| format!("redis: {error}")),
@@ -166,12 +212,12 @@ impl RedisQueue<'_> {
         }
     }
 
-    /// Returns whether entries have come.
+    /// Returns whether there may be more to read at once.
     async fn exchange(&self, streams: &mut Streams, reader: &mut Reader<'_>, receives: bool) -> RedisResult<bool> {
         let ([stream, dead], link) = (streams.keys.clone(), &self.queue.broker);
         if !reader.has_group {
             self.prepare(streams, receives).await?;
-            reader.has_group = true;
+            (reader.has_group, reader.own) = (true, Some("0".into()));
         }
         let settled = link.inbox().take_settled();
         reader.settled.extend(settled.into_iter().filter_map(|(at, why)| Some((reader.held.remove(&at)?, why.unwrap_or_default()))));
@@ -192,30 +238,25 @@ impl RedisQueue<'_> {
             reader.cursor.get_or_insert_with(|| "0".into());
         }
         let wanted = link.inbox().wanted.min(READ_MAX);
-        let entries: Vec<Option<StreamEntry>> = match reader.cursor.take_if(|_| wanted > 0) {
-            _ if wanted == 0 || !receives => return Ok(false),
-            Some(cursor) => {
-                let claim = (&stream, GROUP, reader.consumer, ABANDONED_AFTER.as_millis() as u64, cursor, "COUNT", wanted);
-                // Redis 7 adds a third part.
-                let mut parts = streams.ask::<Vec<redis::Value>>(cmd("XAUTOCLAIM").arg(claim)).await?.into_iter();
-                let mut next = || parts.next().unwrap_or(redis::Value::Nil);
-                reader.cursor = Some(String::from_redis_value(next())?).filter(|cursor| cursor != "0-0");
-                Vec::from_redis_value(next())?
-            }
-            None => {
-                let read = ("GROUP", GROUP, reader.consumer, "COUNT", wanted, "STREAMS", &stream, ">");
-                let read: Option<((String, Vec<Option<StreamEntry>>),)> = streams.ask(cmd("XREADGROUP").arg(read)).await?;
-                read.map(|((_, entries),)| entries).unwrap_or_default()
-            }
+        if wanted == 0 || !receives {
+            return Ok(false);
+        }
+        // The oldest first, so that a group keeps its order.
+        let (source, from, mut new) = match (&mut reader.own, &mut reader.cursor) {
+            (own @ Some(_), _) => (Source::Group, own.clone(), Some(own)),
+            (_, cursor @ Some(_)) => (Source::Abandoned, cursor.clone(), Some(cursor)),
+            _ => (Source::Group, None, None),
         };
-        let has_come = !entries.is_empty();
-        for (id, fields) in entries.into_iter().flatten() {
-            if let Some(fields) = fields.filter(|_| !reader.held.values().any(|held| *held == id)) {
+        let (next, entries) = streams.read(&stream, (source, reader.consumer), from.as_deref().unwrap_or(">"), wanted).await?;
+        new.iter_mut().for_each(|place| (**place).clone_from(&next));
+        let has_more = from.is_some() || !entries.is_empty();
+        for (id, fields) in entries {
+            if !reader.held.values().any(|held| *held == id) {
                 reader.held.insert(link.inbox().add(message_of(&id, fields)), id);
                 self.queue.changed.notify_one();
             }
         }
-        Ok(has_come)
+        Ok(has_more)
     }
 
     async fn prepare(&self, streams: &mut Streams, receives: bool) -> RedisResult<()> {
@@ -230,6 +271,7 @@ impl RedisQueue<'_> {
         let risks = [
             ("aof_enabled:0", "`appendonly no`, and loses confirmed messages when it restarts"),
             ("maxmemory_policy:allkeys", "a `maxmemory-policy` by which it may evict the whole queue"),
+            ("maxmemory_policy:volatile", "a `maxmemory-policy` by which it may evict the ids of requests, which are then stored again"),
         ];
         let found: Vec<_> = risks.into_iter().filter(|(line, _)| info.contains(line)).map(|(_, risk)| risk).collect();
         if !found.is_empty() {
@@ -237,56 +279,22 @@ impl RedisQueue<'_> {
         }
         Ok(())
     }
-
-    /// How many messages and dead letters there are.
-    pub(crate) async fn length(&self) -> Result<u64, String> {
-        let mut streams = self.streams()?;
-        let mut length = 0;
-        for key in streams.keys.clone() {
-            length += streams.ask::<u64>(cmd("XLEN").arg(&key)).await.map_err(|error| error.to_string())?;
-        }
-        Ok(length)
-    }
-
-    /// Letters that die meanwhile stay.
-    pub(crate) async fn order_dead_letters(&self, order: DeadLetterOrder) -> Result<Value, String> {
-        let mut streams = self.streams()?;
-        let visiting = async {
-            let dead = streams.keys[1].clone();
-            let total: usize = streams.ask(cmd("XLEN").arg(&dead)).await?;
-            let most = if order == DeadLetterOrder::List { total.min(LISTED_MAX) } else { total };
-            let (mut from, mut listed, mut taken) = ("-".to_string(), Vec::new(), 0);
-            for visited in (0..most).step_by(READ_MAX) {
-                let count = READ_MAX.min(most - visited);
-                let entries: Vec<Option<StreamEntry>> = streams.ask(cmd("XRANGE").arg((&dead, &from, "+", "COUNT", count))).await?;
-                let mut chosen = Vec::new();
-                for (entry, fields) in entries.into_iter().flatten() {
-                    let mut fields = fields.unwrap_or_default();
-                    let texts: Vec<_> = fields.drain(..fields.len().min(4)).map(|it| String::from_utf8_lossy(&it).into_owned()).collect();
-                    let (failure, letter) = (texts.get(1).cloned(), message_of(texts.get(3).unwrap_or(&entry), fields));
-                    from = format!("({entry}");
-                    match order {
-                        DeadLetterOrder::Take { id, .. } => chosen.extend(id.is_none_or(|id| id == letter.message_id()).then_some(entry)),
-                        DeadLetterOrder::List => {
-                            listed.push(describe_dead(&letter.into_dead_letter(failure.unwrap_or_default(), self.world.wall_time())));
-                        }
-                    }
-                }
-                if let DeadLetterOrder::Take { replays, .. } = order {
-                    taken += SCRIPTS[2].key(&streams.keys).arg(replays).arg(chosen).invoke_async::<u64>(&mut streams.link).await?;
-                }
-            }
-            RedisResult::Ok(if order == DeadLetterOrder::List {
-                json!({ "count": total, "dead": listed })
-            } else {
-                json!({ "count": taken })
-            })
-        };
-        visiting.await.map_err(|error| format!("redis: {error}"))
-    }
 }
 
 impl Streams {
+    /// Also returns where to go on, unless there are no more.
+    async fn read(
+        &mut self,
+        key: &str,
+        (source, consumer): (Source, &str),
+        from: &str,
+        most: usize,
+    ) -> RedisResult<(Option<String>, Vec<StreamEntry>)> {
+        let arguments = (["group", "abandoned", "all"][source as usize], consumer, from, most, ABANDONED_AFTER.as_millis() as u64);
+        let (next, entries): (String, Vec<Option<StreamEntry>>) = SCRIPTS[3].key(key).arg(arguments).invoke_async(&mut self.link).await?;
+        Ok((Some(next).filter(|next| !next.is_empty()), entries.into_iter().flatten().collect()))
+    }
+
     async fn ask<T: FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
         command.query_async(&mut self.link).await
     }

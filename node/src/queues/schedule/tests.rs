@@ -60,3 +60,40 @@ fn memory_does_not_follow_the_backlog() {
     assert_eq!((free.stored.len(), grouped.stored.len()), (READY_MIN, KNOWN_MAX));
     assert!(grouped.kept_bytes <= KEPT_BYTES_MAX);
 }
+
+#[test]
+fn a_message_that_alone_gets_retry_after_holds_up_only_its_group() {
+    let (mut schedule, now) = schedule_of([1, 1, 2, 2, 2]);
+    let (refused, soon) = (Outcome::Postponed(Some(6 * RETRY)), now + HOLD_MIN);
+    let mut taken = take_all(&mut schedule, now);
+    schedule.settle(taken.remove(0), refused, RETRY, now, 0);
+    schedule.settle(taken.remove(0), Outcome::Finished, RETRY, now, 0);
+    let mut other = take_all(&mut schedule, soon);
+    assert_eq!(ids(&other), [3]);
+    schedule.settle(other.remove(0), Outcome::Finished, RETRY, soon, 0);
+    let later = now + 7 * RETRY;
+    assert_eq!(schedule.peek(later).map(|entry| entry.envelope.id.0), Some(0));
+    let again = schedule.take().expect("it is due");
+    schedule.settle(again, refused, RETRY, later, 0);
+    assert_eq!((schedule.is_held(), ids(&take_all(&mut schedule, later))), (false, vec![4]));
+}
+
+#[test]
+fn a_message_that_is_taken_away_frees_its_group_wherever_it_is() {
+    let (mut schedule, now) = schedule_of([1, 1, 1, 2, 2, 3, 3]);
+    let mut taken = take_all(&mut schedule, now);
+    schedule.settle(taken.remove(0), Outcome::Failed, RETRY, now, 0);
+    schedule.withdraw([0, 1, 3, 9].map(|offset| Position { file: 1, offset }).into());
+    assert_eq!(schedule.settle(taken.remove(0), Outcome::Failed, RETRY, now, 0), None);
+    assert_eq!((ids(&take_all(&mut schedule, now + RETRY)), schedule.stored.len()), (vec![2, 4], 4));
+}
+
+#[test]
+fn a_broker_is_asked_for_no_more_than_fits_into_memory() {
+    let mut schedule = Schedule::default();
+    assert_eq!(schedule.wanted_of_broker(100), 1);
+    schedule.add_of_broker(Position { file: 0, offset: 0 }, &message(0, 1_000));
+    assert_eq!(schedule.wanted_of_broker(100), 99);
+    schedule.add_of_broker(Position { file: 0, offset: 1 }, &message(1, HELD_BYTES_MAX / 4));
+    assert_eq!(schedule.wanted_of_broker(100), 3);
+}

@@ -127,6 +127,7 @@ pub(crate) fn record_json(record: &Record) -> Value {
         RecordKind::REVOKED_TOKEN => json!("revoked_token"),
         RecordKind::DOCUMENT => json!("document"),
         RecordKind::ACME => json!("acme"),
+        RecordKind::BACKLOG => json!("backlog"),
         RecordKind(other) => json!(other),
     };
     let key = ApiKeyId::from_record_id(record.id).filter(|_| record.kind == RecordKind::API_KEY);

@@ -169,7 +169,8 @@ impl RequestReport {
         }
         connection.listener.metrics.active_requests.sub(1);
         if let Some(version) = self.route.as_ref().and_then(|live| live.version.as_deref()) {
-            let caller = self.identity.as_ref().map_or_else(|| self.client_ip.to_string().into(), |identity| identity.client.name.clone());
+            let anonymous = || if ended.settings.keeps_addresses { self.client_ip.to_string().into() } else { "(anonymous)".into() };
+            let caller = self.identity.as_ref().map_or_else(anonymous, |identity| identity.client.name.clone());
             environment.telemetry.version_calls.record(version, caller, self.wall_time);
         }
         self.count_usage(ended, status, bytes_in, latency);
@@ -256,6 +257,7 @@ impl RequestReport {
             sni: connection.tls.as_ref().and_then(|tls| tls.server_name.as_deref()),
             headers: &self.logged,
             identity: self.identity.as_deref(),
+            delivery: None,
         };
         if is_logged {
             environment.telemetry.access_log.write(policy, &line);

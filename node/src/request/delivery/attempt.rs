@@ -1,6 +1,8 @@
 //! Sends one message to the service of its queue, and decides by the answer whether it is done, tried again, or a dead letter.
 
+use super::log_line::EndedAttempt;
 use crate::{
+    bodies::memory::ReservedMemory,
     live::snapshot::{LiveQueue, Snapshot},
     outbound::request_body::ReplayBuffer,
     queues::{Entry, Message, Outcome, Queue, RequestState},
@@ -13,7 +15,7 @@ use crate::{
     },
     telemetry::request_id::RequestId,
 };
-use actors::limiter::Place;
+use actors::{limiter::Place, service::EndpointVerdict};
 use config::{QueueDelivery, format_duration};
 use http::{Extensions, HeaderMap, HeaderValue, Method, Response, header};
 use http_body_util::BodyExt as _;
@@ -22,6 +24,7 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
+use tokio::sync::OwnedSemaphorePermit;
 
 /// How much of an answer is read so that its connection can be used again, and for how long.
 const ANSWER_MAX: usize = 64 << 10;
@@ -35,6 +38,8 @@ pub(super) struct Delivery {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) live: Arc<LiveQueue>,
     pub(super) queue: Arc<Queue>,
+    /// What its message takes of the memory for bodies, and of the share of deliveries in that.
+    pub(super) _memory: (ReservedMemory, OwnedSemaphorePermit),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,16 +71,13 @@ impl Delivery {
             None => queue.with_files(move |files| files.read_one(at)).await,
         };
         let Ok(read) = read else { return Outcome::Postponed(None) };
-        let Some(message) = read.as_ref().and_then(Message::decode) else {
-            queue.report(format!("message {} is lost: the disk has damaged it", entry.envelope.id));
-            queue.count("damaged", 1);
-            return Outcome::Finished;
-        };
+        let Some(message) = read.as_ref().and_then(Message::decode) else { return Outcome::Lost };
         let attempt = u32::from(entry.failed_attempts) + 1;
-        let (answer, status, text) = match place {
+        let (answer, ended, text) = match place {
             Some(_place) => self.send(&message, attempt).await,
             None => (Answer::Refused, None, format!("not delivered within {}", format_duration(settings.expires))),
         };
+        let status = ended.as_ref().map(|ended| ended.status.as_u16());
         let has_page = message.headers.contains_key(X_SHOAL_HAS_PAGE);
         let show = |state| has_page.then(|| queue.set_state(entry.envelope.id.0, state));
         let (outcome, result) = match answer {
@@ -88,15 +90,20 @@ impl Delivery {
             Answer::Failed | Answer::Refused => {
                 let failure = if answer == Answer::Failed { format!("attempt {attempt}: {text}") } else { text.clone() };
                 show(RequestState::Failed(status));
+                let letter = Message { failure, ..message.clone() };
                 if entry.is_of_broker {
-                    queue.broker.settle(at, Some(failure));
-                } else if queue.with_files(move |files| files.bury(at, &Message { failure, ..message })).await.is_err() {
-                    return Outcome::Failed;
+                    queue.broker.settle(at, Some(letter.failure));
+                    (Outcome::Gone, "dead")
+                } else {
+                    queue
+                        .with_files(move |files| files.bury(at, letter))
+                        .await
+                        .map_or((Outcome::Failed, "failed"), |()| (Outcome::Gone, "dead"))
                 }
-                (Outcome::Gone, "dead")
             }
         };
         queue.count(result, 1);
+        ended.iter().for_each(|ended| self.log(&message, (attempt, result), ended));
         if answer != Answer::Done {
             // The log gets nothing of the body.
             queue.report(format!("message {} {result}: {}", entry.envelope.id, text.split(": ").next().unwrap_or_default()));
@@ -104,13 +111,14 @@ impl Delivery {
         outcome
     }
 
-    /// The status is that of the answer, or the one that a caller would have got. The text says what has happened, and after a colon how the body began.
-    async fn send(&self, message: &Message, attempt: u32) -> (Answer, Option<u16>, String) {
-        let (world, mut attempts) = (&self.environment.world, Attempts::default());
+    /// The text says what has happened, and after a colon how the body began.
+    async fn send(&self, message: &Message, attempt: u32) -> (Answer, Option<EndedAttempt>, String) {
+        let (world, mut attempts, retried) = (&self.environment.world, Attempts::default(), self.settings().statuses.as_deref());
+        let (started, mut error_code, mut length) = (world.now(), None, 0);
         let (answer, status, text) = match self.forward(message, attempt, &mut attempts).await {
             Ok(response) => {
                 let (head, mut body) = response.into_parts();
-                let (mut start, mut length) = (Vec::new(), 0);
+                let mut start = Vec::new();
                 let reading = async {
                     while length <= ANSWER_MAX
                         && let Some(Ok(frame)) = body.frame().await
@@ -124,20 +132,32 @@ impl Delivery {
                 let _ = tokio::time::timeout(ANSWER_TIMEOUT, reading).await;
                 let excerpt = String::from_utf8_lossy(&start).replace(char::is_control, " ");
                 let text = format!("status {}{}{}", head.status.as_u16(), if excerpt.is_empty() { "" } else { ": " }, excerpt.trim());
-                (Answer::of(head.status.as_u16(), retry_after(&head.headers, world.wall_time())), head.status.as_u16(), text)
+                (Answer::of(head.status.as_u16(), retry_after(&head.headers, world.wall_time()), retried), head.status, text)
             }
             Err(rejection) => {
-                let status = rejection.status().as_u16();
-                let answer = if matches!(rejection, Rejection::Unreachable) { Answer::Busy(None) } else { Answer::of(status, None) };
+                let status = rejection.status();
+                error_code = Some(rejection.code());
+                let answer =
+                    if matches!(rejection, Rejection::Unreachable) { Answer::Busy(None) } else { Answer::of(status.as_u16(), None, None) };
                 (answer, status, format!("{} {}", rejection.code(), rejection.title()))
             }
         };
         attempts.end(world.now(), answer != Answer::Done, None);
         // A trial judges these. It is no fault of a change that a service asks for patience, or that an earlier delivery ends badly.
-        if status != 429 && Arc::ptr_eq(&self.snapshot.gateway, &self.environment.snapshot.load().gateway) {
-            self.queue.status().answers.add(status, 1);
+        if status.as_u16() != 429 && Arc::ptr_eq(&self.snapshot.gateway, &self.environment.snapshot.load().gateway) {
+            self.queue.status().answers.add(status.as_u16(), 1);
         }
-        (answer, Some(status), text)
+        // When all endpoints fail their probes they still get requests, and what they answer says nothing about the message.
+        let answer = if answer != Answer::Done && status.is_server_error() && self.fails_probes() { answer.or_busy() } else { answer };
+        (answer, Some(EndedAttempt { status, error_code, bytes_out: length as u64, duration: world.now() - started, attempts }), text)
+    }
+
+    fn fails_probes(&self) -> bool {
+        let service = &self.live.service().service;
+        service.service.health.is_some() && {
+            let verdicts: Vec<_> = service.state.report(self.environment.world.now()).endpoints.into_iter().map(|it| it.verdict).collect();
+            verdicts.iter().all(|verdict| matches!(verdict, EndpointVerdict::Unhealthy | EndpointVerdict::Draining))
+        }
     }
 
     async fn forward(&self, message: &Message, attempt: u32, attempts: &mut Attempts) -> Result<Response<ResponseBody>, Rejection> {
@@ -168,13 +188,19 @@ impl Delivery {
 }
 
 impl Answer {
-    fn of(status: u16, retry_after: Option<Duration>) -> Self {
+    /// `retried` are the statuses that the queue has chosen.
+    fn of(status: u16, retry_after: Option<Duration>, retried: Option<&[u16]>) -> Self {
         match status {
             200..300 => Self::Done,
+            _ if retried.is_some_and(|statuses| statuses.contains(&status)) => Self::Failed,
             429 | 503 => Self::Busy(retry_after),
-            408 | 409 | 425 | 500.. => Self::Failed,
+            408 | 409 | 425 | 500.. if retried.is_none() => Self::Failed,
             _ => Self::Refused,
         }
+    }
+
+    fn or_busy(self) -> Self {
+        if matches!(self, Self::Busy(_)) { self } else { Self::Busy(None) }
     }
 }
 

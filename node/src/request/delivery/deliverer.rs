@@ -3,17 +3,16 @@
 use super::{RECOVERY, attempt::Delivery};
 use crate::{
     live::snapshot::{LiveLimit, LiveQueue},
-    queues::{Chunk, DeliveryStatus, Entry, MessageReader, Outcome, Position, Progress, Queue, Schedule},
-    request::{enqueue::X_SHOAL_HAS_PAGE, environment::RequestEnvironment},
+    queues::{Chunk, DELIVERED_BYTES_MAX, DeliveryStatus, Entry, Outcome, Position, Progress, Queue, Schedule},
+    request::environment::RequestEnvironment,
 };
 use actors::{
     limiter::{LimitCheck, Place},
     overload::Verdict,
 };
 use cluster::BoxFuture;
-use config::{AuthMethod, Importance, LimitMode, is_identity_header};
+use config::{Importance, LimitMode};
 use futures_util::future::OptionFuture;
-use http::HeaderName;
 use std::{
     io,
     sync::Arc,
@@ -21,7 +20,7 @@ use std::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-/// How soon delivery asks again when other nodes have all places, or the service is overloaded.
+/// How soon delivery asks again when other nodes have all places, the service is overloaded, or there is no memory for a message.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
 pub(super) struct Deliverer {
@@ -37,8 +36,8 @@ pub(super) struct Deliverer {
     first_held: Option<Position>,
 }
 
-/// Records outcomes, and perhaps reads messages.
-type DiskWork = BoxFuture<'static, io::Result<Option<Chunk>>>;
+/// Records outcomes, and perhaps reads messages. Also returns the messages that operators have taken away.
+type DiskWork = BoxFuture<'static, io::Result<(Option<Chunk>, Vec<Position>)>>;
 
 impl Deliverer {
     pub(super) fn new(queue: Arc<Queue>, environment: Arc<RequestEnvironment>, is_in_broker: bool) -> Self {
@@ -65,7 +64,9 @@ impl Deliverer {
                 biased;
                 Some(read) = OptionFuture::from(disk.as_mut()) => {
                     disk = None;
-                    if let Ok(Some(chunk)) = read {
+                    let (chunk, withdrawn) = read.unwrap_or_default();
+                    self.schedule.withdraw(withdrawn);
+                    if let Some(chunk) = chunk {
                         chunk.records.iter().for_each(|record| self.schedule.add(record));
                         self.read_up_to = Some(chunk.next);
                     }
@@ -95,18 +96,8 @@ impl Deliverer {
         }
         let snapshot = self.environment.snapshot.load();
         let Some(config) = snapshot.queue(&self.queue.name).map(|live| &live.config).filter(|_| !arrived.is_empty()) else { return };
-        let is_of_provider = |name: &HeaderName| {
-            let mut methods = snapshot.gateway.providers.iter().map(|provider| &provider.method);
-            methods.any(|method| matches!(method, AuthMethod::External(policy) if policy.endpoint_headers.contains(name)))
-        };
-        let reader = MessageReader {
-            keys: &self.environment.signing_keys(config),
-            path: config.deliver.as_ref().map_or("/", |deliver| &deliver.path),
-            names_caller: &|name| is_identity_header(name.as_str()) && name != X_SHOAL_HAS_PAGE || is_of_provider(name),
-            wall: self.environment.world.wall_time(),
-        };
         for (at, message) in arrived {
-            let (message, is_forged) = message.read(&reader);
+            let (message, is_forged) = self.environment.read_of_broker(message, config);
             if is_forged {
                 let id = message.envelope.id;
                 self.queue.report(format!("message {id} is delivered without its caller: its signature fits no `secret` of the queue"));
@@ -140,8 +131,9 @@ impl Deliverer {
             snapshot.queue(&self.queue.name).and_then(|live| status.claimant(&live.config)).filter(|_| is_free).map(String::from);
         let has_unread = self.read_up_to.is_none_or(|position| position < status.end && status.waiting > 0);
         let from = (has_unread && self.schedule.wants_more() && !status.is_stopped).then(|| self.read_up_to.unwrap_or_default());
+        let has_withdrawn = status.has_withdrawn;
         drop(status);
-        if from.is_none() && self.unrecorded.is_empty() && claimant.is_none() {
+        if from.is_none() && self.unrecorded.is_empty() && claimant.is_none() && !has_withdrawn {
             return None;
         }
         let (queue, progress) = (self.queue.clone(), std::mem::take(&mut self.unrecorded));
@@ -150,7 +142,8 @@ impl Deliverer {
                 files.record(&progress);
                 let claimed = claimant.map(|document| files.claim(&document)).transpose();
                 // On a full disk the name cannot be written, and delivery is what makes room.
-                from.map_or(claimed.map(|_| None), |from| files.read(from).map(Some))
+                let chunk = from.map_or(claimed.map(|_| None), |from| files.read(from).map(Some))?;
+                Ok((chunk, std::mem::take(&mut files.withdrawn)))
             });
             let read = read.await;
             OptionFuture::from(read.is_err().then(|| sleep(RECOVERY))).await;
@@ -164,19 +157,23 @@ impl Deliverer {
         let live = snapshot.queue(&self.queue.name).filter(|_| self.queue.status().delivers())?;
         let deliver = live.config.deliver.as_ref().filter(|_| live.config.store.is_broker() == self.first_held.is_some())?;
         let status = self.queue.status();
-        if self.first_held.is_none() && status.owner.is_some() && status.claimant(&live.config).is_some() {
+        if self.first_held.is_none() && (status.has_withdrawn || status.owner.is_some() && status.claimant(&live.config).is_some()) {
             return None;
         }
         drop(status);
         while (self.schedule.taken() as u64) < deliver.at_once {
             let Some(next) = self.schedule.peek(now) else { return self.schedule.next_time(now).map(|time| time - now) };
             let is_expired = next.envelope.age(self.environment.world.wall_time()) > deliver.expires;
+            let share = self.environment.queues.delivered_bytes.clone().try_acquire_many_owned(next.length.min(DELIVERED_BYTES_MAX) as u32);
+            let Some(memory) = self.environment.bodies.memory.reserve_for_body(next.length, next.length).zip(share.ok()) else {
+                return Some(ASK_AGAIN);
+            };
             let place = match (!is_expired).then(|| admit(live, &self.environment, now)).transpose() {
                 Ok(place) => place,
                 Err(wait) => return Some(wait),
             };
             let (environment, queue, entry) = (self.environment.clone(), self.queue.clone(), self.schedule.take()?);
-            let delivery = Delivery { environment, snapshot: snapshot.clone(), live: live.clone(), queue };
+            let delivery = Delivery { environment, snapshot: snapshot.clone(), live: live.clone(), queue, _memory: memory };
             self.deliveries.spawn(delivery.run(entry, place));
         }
         None

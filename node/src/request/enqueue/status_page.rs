@@ -47,7 +47,7 @@ pub(super) async fn respond(
         return Err(Rejection::Queue(QueueRefusal::UnknownTicket));
     }
     let (id, action) = (&ticket[..32], QueueAction::State(format!("{:032x}", key_of(ticket, admitted, context))));
-    let order = QueueOrder { queue: enqueue.queue.name.to_string(), action, id: Some(id.into()) };
+    let order = QueueOrder { id: Some(id.into()), ..QueueOrder::new(&enqueue.queue.name, action) };
     let state = find_state(order, &ticket[64..], enqueue.queue.store.is_broker(), context).await.map_err(Rejection::Queue)?;
     let (word, status) = match state {
         RequestState::Waiting => ("waiting", None),

@@ -83,6 +83,17 @@ pub struct AccessLogLine<'a> {
     pub headers: &'a HeaderMap,
     /// The caller, for its claims, attributes and certificate.
     pub identity: Option<&'a Identity>,
+    /// Set if the node itself has sent the request, from a queue.
+    pub delivery: Option<&'a LoggedDelivery<'a>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct LoggedDelivery<'a> {
+    pub queue: &'a str,
+    pub message_id: &'a str,
+    pub attempt: u32,
+    /// As in `shoal_queue_messages_total`.
+    pub result: &'a str,
 }
 
 /// What the memory of recent requests has of a request beside its line.
@@ -148,6 +159,17 @@ struct LoggedHeader {
 /// The number of requests that are logged out of 2³².
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct SamplingRate(u64);
+
+impl LoggedDelivery<'_> {
+    #[cold]
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"\",\"msg\":\"delivery\"");
+        field(out, b",\"queue\":", self.queue);
+        field(out, b",\"message_id\":", self.message_id);
+        count(out, b",\"attempt\":", self.attempt.into());
+        field(out, b",\"result\":", self.result);
+    }
+}
 
 impl AccessLogPolicy {
     pub fn new(log: &config::AccessLogConfig, node: &NodeConfig, revision: &Revision, collector: Option<&OtlpConfig>) -> Self {
@@ -225,7 +247,10 @@ impl AccessLogPolicy {
         timestamp(out, line.wall);
         out.extend_from_slice(b"\",\"level\":\"");
         out.extend_from_slice(level(line.status).as_bytes());
-        out.extend_from_slice(b"\",\"msg\":\"request\"");
+        match line.delivery {
+            None => out.extend_from_slice(b"\",\"msg\":\"request\""),
+            Some(delivery) => delivery.encode(out),
+        }
         field(out, b",\"request_id\":", line.request_id);
         if let Some(trace) = line.trace {
             unescaped(out, b",\"trace_id\":\"", trace.trace_id.text().digits());

@@ -132,6 +132,7 @@ fn policy() -> AccessLogPolicy {
 
 fn write(log: &AccessLog, policy: &AccessLogPolicy, path: &str) {
     let line = AccessLogLine {
+        delivery: None,
         wall: UNIX_EPOCH,
         request_id: "1",
         trace: None,

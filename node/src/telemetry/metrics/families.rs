@@ -303,7 +303,7 @@ families! {
     /// Memory of the bodies that such routes hold and work on, of 256 MiB.
     BODY_MEMORY_USED: Gauge, Bytes, "shoal_body_memory_used_bytes" {};
 
-    /// Requests that were `stored`, `repeated` with a known key, or `refused` with 503; messages that were `delivered`, have `failed` and will be tried again, were `postponed` by an outage, have become `dead` letters, or were `damaged` on the disk.
+    /// Requests that were `stored`, `repeated` with a known key, or `refused` with 503; messages that were `delivered`, have `failed` and will be tried again, were `postponed` by an outage, have become `dead` letters, or were lost because their file was `damaged`, emptied or deleted.
     QUEUE_MESSAGES: Counter, Count, "shoal_queue_messages_total" { queue: Named(Queue), result: Fixed };
     /// 1, or 0 while the node cannot open its files or reach its broker.
     QUEUE_AVAILABLE: Gauge, Count, "shoal_queue_available" { queue: Named(Queue) };
@@ -313,6 +313,12 @@ families! {
     QUEUE_OLDEST: Gauge, Seconds, "shoal_queue_oldest_age_seconds" { queue: Named(Queue) };
     /// Dead letters, counted like waiting messages.
     QUEUE_DEAD: Gauge, Count, "shoal_queue_dead_letters" { queue: Named(Queue) };
+    /// Confirmed messages that this node's disk has lost, also in earlier runs.
+    QUEUE_LOST: Gauge, Count, "shoal_queue_lost_messages" { queue: Named(Queue) };
+    /// 1 while an operator has paused its delivery.
+    QUEUE_PAUSED: Gauge, Count, "shoal_queue_paused" { queue: Named(Queue) };
+    /// Messages and dead letters that nothing delivers: those of members that are away, and those that this node finds of a queue that was removed or has another `type`.
+    QUEUE_STRANDED: Gauge, Count, "shoal_queue_stranded_messages" { queue: Named(Queue) };
     /// Size of the queue's files on this node.
     QUEUE_USED: Gauge, Bytes, "shoal_queue_used_bytes" { queue: Named(Queue) };
     /// Its `size`; 0 for a queue that has messages and is not in the configuration.

@@ -36,6 +36,9 @@ pub(super) const LIFETIME: Duration = Duration::from_secs(600);
 pub(super) const ADVISED_AGE: Duration = Duration::from_secs(170);
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(160);
 
+/// How long a slow authority is at work on its first certificate. That is longer than an attempt.
+pub(super) const ISSUING: Duration = Duration::from_secs(130);
+
 pub(super) struct AuthorityState {
     pub(super) root: CertifiedIssuer<'static, KeyPair>,
     pub(super) nodes: Vec<SocketAddr>,
@@ -49,6 +52,9 @@ pub(super) struct AuthorityState {
     /// When each certificate was issued, and its bytes.
     pub(super) issued: Vec<(Duration, Vec<u8>)>,
     pub(super) refused_at: Option<Duration>,
+    /// A slow one also answers the first request for a certificate with 404.
+    pub(super) is_slow: bool,
+    has_missed: bool,
 }
 
 #[derive(Clone)]
@@ -69,6 +75,8 @@ impl SimAuthority {
             orders: Vec::new(),
             issued: Vec::new(),
             refused_at: None,
+            is_slow: seed.is_multiple_of(2),
+            has_missed: false,
         })))
     }
 
@@ -129,6 +137,10 @@ impl SimAuthority {
                 state.order(number)
             }
             "order" => state.order(number),
+            "certificate" if state.is_slow && !std::mem::replace(&mut state.has_missed, true) => {
+                head = head.status(404);
+                json!({ "type": "urn:ietf:params:acme:error:malformed", "detail": "no such certificate" })
+            }
             "certificate" => return Ok(head.body(state.orders[number].1.clone().into()).expect("its parts are valid")),
             "advice" => state
                 .advised()
@@ -163,8 +175,9 @@ impl AuthorityState {
     }
 
     fn order(&self, number: usize) -> Value {
+        let is_issuing = self.is_slow && number == 0 && self.issued.first().is_some_and(|(at, _)| shim::elapsed() < *at + ISSUING);
         json!({
-            "status": self.orders[number].0,
+            "status": if is_issuing { "processing" } else { self.orders[number].0 },
             "authorizations": [url("authorization", number)],
             "finalize": url("finalize", number),
             "certificate": url("certificate", number),

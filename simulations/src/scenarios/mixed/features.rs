@@ -118,7 +118,7 @@ pub(super) const FEATURES: &[Feature] = &[
     service("service.outlier", "outlier.base_ejection_time = '1s'"),
     service("service.breaker", "breaker.max_requests = 200"),
     service("service.overload", "overload = true"),
-    queue("queue.deliver", "deliver = { rate = '50/s', at_once = 3 }"),
+    queue("queue.deliver", "deliver = { rate = '50/s', at_once = 3, statuses = [500, 502, 504] }"),
     queue("queue.type", "type = 'disk'"),
     queue("queue.wait", "wait = '2s'"),
     queue("queue.size", "size = '16MiB'"),

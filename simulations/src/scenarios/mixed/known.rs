@@ -4,7 +4,7 @@
 
 use super::promises::{
     Finding,
-    Promise::{self, AccountedFor, Fresh, OwnAnswer},
+    Promise::{self, Fresh, OwnAnswer},
 };
 
 pub(super) struct KnownFailure {
@@ -20,13 +20,6 @@ const fn known(promise: Promise, symptom: &'static str, with: &'static [&'static
 }
 
 pub(super) const KNOWN_FAILURES: &[KnownFailure] = &[
-    known(
-        AccountedFor,
-        "dropped as repeated",
-        &["request.json"],
-        "with `request.json`, another body under the same key gets 202 and is dropped",
-    ),
-    known(AccountedFor, "usage", &["replace"], "usage says that it is complete after nodes were replaced before they had joined"),
     known(Fresh, "after a delivery", &["cache", "cache.stale"], "a write that is delivered from a queue purges nothing"),
     known(Fresh, "after a write without an answer", &["leaving"], "a write whose caller leaves purges nothing"),
     known(OwnAnswer, "other range", &["cache", "cache.stale"], "a 200 to a request with `Range` is stored as the answer for all ranges"),

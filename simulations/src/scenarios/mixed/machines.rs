@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     history::History,
+    rng::SeededRng,
     scenarios::{
         client::{AdminClient, AdminError},
         cluster::{NODE_PORT, NodeHost, SEEDS, STATE, loopback, plan::ClusterPlan},
@@ -129,6 +130,25 @@ impl Machines {
                 self.write(node, &format!("{FOLDER}/{file}"), &text);
             }
         }
+    }
+
+    /// Overwrites a part of the last file with waiting messages of a queue, or empties or deletes it.
+    pub(super) fn damage(&self, node: usize, queue: &str, rng: &mut SeededRng) {
+        let (world, stem) = (&self.hosts[node].world, Path::new(STATE).join(format!("queues/{queue}.waiting")));
+        let files = world.disk().list(&Path::new(STATE).join("queues")).unwrap_or_default();
+        let Some(file) = files.iter().rfind(|file| file.with_extension("") == stem) else { return };
+        let mut content = world.disk().read(file).unwrap_or_default();
+        let (kind, from) = (rng.below(3), rng.below(content.len().max(1)));
+        self.ledger
+            .lock()
+            .trace
+            .line("operator", format_args!("{} of {} is damaged: kind {kind}, from {from}", file.display(), NODES[node]));
+        match kind {
+            0 => return self.remove(node, &file.to_string_lossy()),
+            1 => content.clear(),
+            _ => content.iter_mut().skip(from).take(512).for_each(|byte| *byte = 0),
+        }
+        world.overwrite(file, &content);
     }
 
     pub(super) fn copy_disk(&self, node: usize) -> DiskFiles {

@@ -104,6 +104,7 @@ impl Operator {
             "explain" => self.explain().await,
             "lose-secret" => self.lose_secret(team).await,
             "purge" => self.purge(team).await,
+            "damage" => self.damage_queue(team).await,
             "reload" => self.reload().await,
             "rename" => self.rename(team).await,
             "replace" => self.replace_nodes().await,

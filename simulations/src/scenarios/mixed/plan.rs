@@ -11,12 +11,13 @@ use super::{
 use crate::{rng::SeededRng, trace::Trace};
 
 /// What operators do.
-pub(super) const ACTIONS: [&str; 16] = [
+pub(super) const ACTIONS: [&str; 17] = [
     "add-node",
     "apply",
     "apply-broken",
     "apply-invalid",
     "cut",
+    "damage",
     "explain",
     "lose-secret",
     "purge",

@@ -174,3 +174,53 @@ async fn a_caller_is_delivered_from_a_broker_only_if_shoal_has_stored_its_reques
     until("the other is delivered", || origin.count() == 2).await;
     assert_eq!(origin.requests().iter().map(|request| request.fields.get("x-shoal-client").is_some()).collect::<Vec<_>>(), [true, false]);
 }
+
+#[tokio::test]
+async fn a_group_in_redis_keeps_its_order_through_a_restart_and_a_change_of_type() {
+    let (address, folder, is_up) = (unused_address(), tempfile::tempdir().expect("a folder"), Arc::new(AtomicUsize::new(0)));
+    let (Some(_server), takes) = (redis(address, &folder).await, is_up.clone()) else { return };
+    let taken = Arc::new(std::sync::Mutex::new(String::new()));
+    let noted = taken.clone();
+    let origin = Origin::start(move |exchange| {
+        let is_taken = takes.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
+        noted.lock().expect("no panic").push_str(if is_taken { &exchange.request.target[5..] } else { "" });
+        Box::pin(async move { exchange.answer(if is_taken { "200 OK" } else { "503 Away" }, "", "").await })
+    })
+    .await;
+    let (letters, state) = ("abcdefghijklmnopqrstuvwxyz", tempfile::tempdir().expect("a folder"));
+    let text = |kind| {
+        let queues = with_queues(&origin, &[("q", format!("type = '{kind}'\n{DELIVER}"))]);
+        format!("{queues}[node]\nstate_dir = {:?}\n[redis]\naddress = '{address}'", state.path())
+    };
+    let gateway = Gateway::start(&text("redis")).await;
+    for letter in letters.chars() {
+        until_accepted(&gateway, &format!("/q/a?{letter}"), &[], "").await;
+    }
+    until("it has tried one", || origin.count() > 0).await;
+    gateway.drain(Duration::ZERO, Duration::ZERO).await;
+    drop(gateway);
+    is_up.store(20, SeqCst);
+    let gateway = Gateway::start(&text("redis")).await;
+    until_counts(&gateway, 6, 0).await;
+    gateway.drain(Duration::ZERO, Duration::ZERO).await;
+    drop(gateway);
+
+    is_up.store(6, SeqCst);
+    let gateway = Gateway::start(&text("disk")).await;
+    let left = async || admin(&gateway, "GET /v1/queues", json!({})).await.json()["items"][1].clone();
+    eventually_some("what is left is listed", async || Some(left().await).filter(|it| it["waiting"] == 6 && it["state"] == "unconfigured"))
+        .await;
+    assert_eq!(admin(&gateway, "POST /v1/queues/q/move", json!({ "to": "q" })).await.json()["nodes"][0]["count"], 6);
+    until("all are delivered", || is_up.load(SeqCst) == 0).await;
+    assert_eq!(*taken.lock().expect("no panic"), letters);
+}
+
+#[tokio::test]
+async fn a_renewal_that_service_bus_refuses_is_tried_again_while_the_lock_holds() {
+    let (Some(mut bus), origin) = (ServiceBus::start(&["--lock", "9", "--busy-renewals", "2"]).await, scripted().await) else { return };
+    let text = with_queues(&origin, &[("q", format!("type = 'servicebus'\nconnection_string.env = 'BUS'\nentity = 'orders'\n{DELIVER}"))]);
+    let gateway = start_with(&text, &[("BUS", &bus.connection_string())]).await;
+    until_accepted(&gateway, "/q/a", &[], &"429 ".repeat(100)).await;
+    let counts = bus.until_count("renewals", 1).await;
+    assert_eq!([&counts["delivered"], &counts["locks_lost"]], [1, 0], "{counts}");
+}

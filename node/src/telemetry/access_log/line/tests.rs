@@ -108,6 +108,7 @@ fn policy(headers: &[&str], redact: &[&str]) -> AccessLogPolicy {
 
 fn line(headers: &HeaderMap) -> AccessLogLine<'_> {
     AccessLogLine {
+        delivery: None,
         wall: UNIX_EPOCH + Duration::from_millis(1_795_502_761_007),
         request_id: "0198c0de",
         trace: None,

@@ -1,4 +1,4 @@
-//! Steps that happen to nodes: they are added, restarted, replaced, restored and cut off, and lose a secret.
+//! Steps that happen to nodes: they are added, restarted, replaced, restored and cut off, and lose a secret or the files of a queue.
 
 use super::{
     super::{
@@ -12,6 +12,8 @@ use super::{
     changes::How,
 };
 use crate::{scenarios::cluster::SETTLED_WITHIN, shim, world::DiskFiles};
+use hyper::Method;
+use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -107,6 +109,28 @@ impl Operator {
         }
         self.machines.replace_disk(node, copy, copied);
         self.start(node).await;
+    }
+
+    /// Lets a backlog grow, and damages, empties or deletes a file of it while the node runs or is stopped.
+    pub(super) async fn damage_queue(&mut self, team: usize) {
+        let node = self.some_node();
+        let queues = self.machines.ask(node, "viewer", Method::GET, "/v1/queues", Value::Null).await.body["items"].take();
+        let names: Vec<_> = queues.as_array().into_iter().flatten().filter_map(|report| report["queue"].as_str()).collect();
+        let Some(queue) = names.get(team % names.len().max(1)) else { return };
+        self.machines.ask(node, "admin", Method::POST, &format!("/v1/queues/{queue}/pause"), json!({})).await;
+        sleep(3 * PAUSE).await;
+        let (is_stopped, is_killed) = (self.rng.one_in(2), self.rng.one_in(2));
+        if is_stopped {
+            self.machines.stop(node, is_killed).await;
+        }
+        self.machines.damage(node, queue, &mut self.rng);
+        if is_stopped {
+            self.start(node).await;
+        }
+        sleep(PAUSE).await;
+        for node in self.running() {
+            self.machines.ask(node, "admin", Method::POST, &format!("/v1/queues/{queue}/resume"), json!({})).await;
+        }
     }
 
     /// Cuts a node off, perhaps restarts it, and gives orders there.

@@ -5,6 +5,7 @@ use super::{
         caller::{HOST, headers, send},
         calls::{Call, Place},
         features::Names,
+        ledger::NEVER,
         promises::Promise,
         routes::TEAMS,
         texts::document_text,
@@ -14,6 +15,7 @@ use super::{
 };
 use hyper::Method;
 use serde_json::{Map, Value, json};
+use std::time::Duration;
 use tokio::time::sleep;
 
 /// How many calls are explained and then sent.
@@ -98,7 +100,18 @@ impl Operator {
             let queues = self.machines.ask(*node, "viewer", Method::GET, "/v1/queues", Value::Null).await;
             self.ledger.lock().trace.line("operator", format_args!("queues: {}", queues.body));
             let reports = queues.body.as_array().or(queues.body["items"].as_array()).into_iter().flatten();
-            kept += reports.flat_map(|report| ["waiting", "dead", "lost"].map(|count| report[count].as_u64())).flatten().sum::<u64>();
+            for report in reports {
+                let books = &report["books"];
+                let count = |values: &[&Value]| values.iter().filter_map(|value| value.as_u64()).sum::<u64>();
+                let undelivered = count(&[&report["waiting"], &report["dead"], &books["lost"]]);
+                kept += undelivered;
+                if books.is_object() && books["taken"] != undelivered + count(&[&books["delivered"], &books["discarded"]]) {
+                    self.ledger.lock().note(Promise::AccountedFor, "books", format!("the books do not add up: {report}"));
+                }
+                if count(&[&books["lost"]]) > 0 && !self.ledger.lock().actions(Duration::ZERO, NEVER).contains("damage") {
+                    self.ledger.lock().note(Promise::AccountedFor, "books", format!("messages count as lost without any damage: {report}"));
+                }
+            }
             self.machines.read_access_log(*node);
         }
         let node = self.some_node();

@@ -112,7 +112,7 @@
  * @typedef {{ route: string, responses: number, bytes: number, requests: Record<string, number>, not_stored: Record<string, number> }} RouteCache
  * @typedef {{ routes: RouteCache[], nodes: { name: string, used: number, memory: number }[], silent: Silent[] }} Cache
  * @typedef {{ queue: string, node: string, state: string, is_in_broker: boolean, waiting: number | null, in_flight: number, dead: number | null,
- *   oldest_ms: number | null, last_error: string | null }} Queue
+ *   oldest_ms: number | null, last_error: string | null, books?: { lost: number } | null, has_lost?: boolean }} Queue
  * @typedef {{ id: string, stored_ms: number, method: string, path: string, failure: string }} DeadLetter
  * @typedef {{ nodes: { name: string, count?: number, dead?: DeadLetter[], error?: string }[], silent: Silent[] }} QueueReply
  * @typedef {{ when: string, who: string, what: string, status: number, node: string, number: number, made?: string | null, changed: unknown }} AuditEntry

@@ -66,13 +66,23 @@ export function healthLines({ members, silent, overviews, events, queues = [] })
   if (reload?.what === "not_reloaded") lines.push(["warn", `${reload.nodes.join(", ")} has refused the last configuration and serves the one before.`]);
   const different = (members ?? []).filter((member) => member.configuration_differs && member.seen === "alive").map(({ name }) => name);
   if (different.length) lines.push(["warn", `${few(different)} ${different.length === 1 ? "serves" : "serve"} another configuration.`]);
-  const refusing = overviews ? limitRates(overviews).filter(({ refused }) => refused > 0).map(({ name }) => name) : [];
+  // The limits of a queue set its pace, and refuse nobody.
+  const refusing = overviews ? limitRates(overviews).filter(({ name, refused }) => refused > 0 && !name.startsWith("queue:")).map(({ name }) => name) : [];
   if (refusing.length) lines.push(["warn", refusing.length === 1 ? `Limit ${few(refusing)} refuses requests.` : `Limits ${few(refusing)} refuse requests.`]);
   const total = members?.filter(({ seen }) => seen !== "left").length ?? 0;
   if (!lines.length && members && overviews) {
     lines.push(["good", total > 1 ? `All ${total} nodes hear each other, and no endpoint fails.` : "The node works, and no endpoint fails."]);
   }
-  const dead = [...new Set(queues.filter((report) => report.dead).map(({ queue }) => queue))];
-  if (dead.length) lines.push(["warn", `There are dead letters in ${dead.length === 1 ? "the queue" : "the queues"} ${few(dead)}.`]);
+  /** @type {[Tone, string, (report: Queue) => unknown][]} */
+  const findings = [
+    ["bad", "Confirmed messages were lost from", ({ has_lost }) => has_lost],
+    ["bad", "Nothing delivers the messages of", ({ state, waiting }) => waiting && ["stranded", "unconfigured"].includes(state)],
+    ["warn", "Messages wait during the pause of", ({ state, waiting }) => waiting && state === "paused"],
+    ["warn", "There are dead letters in", ({ dead }) => dead],
+  ];
+  for (const [tone, start, holds] of findings) {
+    const names = [...new Set(queues.filter(holds).map(({ queue }) => queue))];
+    if (names.length) lines.push([tone, `${start} ${names.length === 1 ? "the queue" : "the queues"} ${few(names)}.`]);
+  }
   return [...lines, ...overloadLines("warn", overloads.filter(({ overloaded }) => !overloaded), "Overloaded earlier")];
 }

@@ -26,7 +26,8 @@ const stateText = (state) => toned(["delivering", "storing"].includes(state) ? "
 function total(reports, column, lacksNodes = false) {
   const known = reports.flatMap((report) => report[column] ?? []);
   if (!known.length) return "unknown";
-  if (reports.some(({ is_in_broker }) => is_in_broker)) return whole(Math.max(...known));
+  const inBroker = reports.filter(({ is_in_broker }) => is_in_broker).map((report) => report[column] ?? 0);
+  if (inBroker.length) return whole(sum(known) - sum(inBroker) + Math.max(...inBroker));
   return `${lacksNodes || known.length < reports.length ? "at least " : ""}${whole(sum(known))}`;
 }
 
@@ -124,8 +125,8 @@ export function queueView([name = ""]) {
     ],
     body: [
       wide("On each node", "shoal queues", loaded(answer, ({ silent }) => [
-        table("The queue by node", ["node", "state", "#waiting", "#in flight", "#oldest", "#dead letters", "~last error"], reports.map((it) =>
-          [it.node, it.node, stateText(it.state), total([it], "waiting"), whole(it.in_flight), oldest([it]), total([it], "dead"), it.last_error ?? "–"]), "No node that answers has it."),
+        table("The queue by node", ["node", "state", "#waiting", "#in flight", "#oldest", "#dead letters", "#lost", "~last error"], reports.map((it) =>
+          [`${it.node} ${it.is_in_broker}`, it.node, stateText(it.state), total([it], "waiting"), whole(it.in_flight), oldest([it]), total([it], "dead"), it.books ? whole(it.books.lost) : "–", it.last_error ?? "–"]), "No node that answers has it."),
         reports.some(({ is_in_broker }) => is_in_broker) && note("It is in a broker, so each node shows the counts of all."),
         without(silent),
       ])),

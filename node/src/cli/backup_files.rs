@@ -1,0 +1,39 @@
+//! Copies the folders of usage and of queues into a backup while their node may be running.
+
+use ::cluster::{Disk, unless_missing};
+use std::{collections::BTreeMap, io, path::Path};
+
+/// By their paths below the `state_dir`.
+pub(super) type CopiedFiles = BTreeMap<String, Vec<u8>>;
+
+/// Fails with `FileTooLarge` if all files together would have more than `size_max` bytes.
+///
+/// The files of a queue only grow, and a message is written to its new place before it is finished at its old one. So a second round that
+/// adds what has come meanwhile misses no message that has moved during the first.
+pub(super) fn copy(
+    disk: &dyn Disk,
+    (state_dir, folder): (&Path, &str),
+    rounds: usize,
+    size_max: usize,
+    files: &mut CopiedFiles,
+) -> io::Result<()> {
+    let (mut size, path) = (files.values().map(Vec::len).sum::<usize>(), disk.real_path(&state_dir.join(folder))?);
+    for path in (0..rounds).map(|_| disk.list(&path).or_else(unless_missing)) {
+        for path in path? {
+            let Some(name) = path.file_name().and_then(|name| name.to_str()).filter(|name| !name.ends_with(".new")) else { continue };
+            // Its node may have deleted it since.
+            let file = match disk.open_to_serve(&path) {
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => continue,
+                opened => opened.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?.0,
+            };
+            let content = files.entry(format!("{folder}/{name}")).or_default();
+            let (before, length) = (content.len(), usize::try_from(file.length()?).unwrap_or(usize::MAX));
+            if length > before {
+                size = size.checked_add(length - before).filter(|size| *size <= size_max).ok_or(io::ErrorKind::FileTooLarge)?;
+                content.resize(length, 0);
+                file.read_at(before as u64, &mut content[before..])?;
+            }
+        }
+    }
+    Ok(())
+}

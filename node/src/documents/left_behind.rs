@@ -1,0 +1,50 @@
+//! Says how many messages a change leaves behind: those of queues that it removes or renames, or gives another `type`.
+
+use super::Documents;
+use crate::{
+    outbound::redis::RedisQueue,
+    queues::{QueueAction, QueueOrder},
+};
+use config::{QueueConfig, QueueStore};
+use std::sync::Arc;
+
+impl Documents {
+    /// A sentence for each of the queues that has messages or may have some: on this node's disk, or on those of all members.
+    pub(crate) async fn left_behind(&self, queues: &[Arc<QueueConfig>], is_for_cluster: bool) -> Vec<String> {
+        let mut sentences = Vec::new();
+        for config in queues {
+            let (name, queue) = (&config.name, self.node.queues.get_or_add(&config.name));
+            let (counts, place) = match config.store {
+                QueueStore::Disk { .. } => (self.count_on_disks(name, is_for_cluster).await, "on disk"),
+                QueueStore::Redis { .. } => {
+                    let counts = RedisQueue { store: &self.node.outbound.redis_queues, queue: &queue, world: &*self.world }.counts().await;
+                    (counts.map_or((0, 0, false), |(waiting, dead)| (waiting, dead, true)), "in Redis")
+                }
+                QueueStore::Amqp(_) | QueueStore::Servicebus(_) => {
+                    sentences
+                        .extend(config.deliver.as_ref().map(|_| format!("what queue `{name}` has in its broker stays there, undelivered")));
+                    continue;
+                }
+            };
+            let ((waiting, dead, is_whole), way) = (counts, format!("`shoal queues move {name} --to QUEUE` moves them"));
+            let rest = if is_whole { "" } else { ", and perhaps more that cannot be counted now" };
+            if waiting + dead > 0 || !is_whole {
+                sentences
+                    .push(format!("queue `{name}` leaves {waiting} waiting messages and {dead} dead letters behind {place}{rest}; {way}"));
+            }
+        }
+        sentences
+    }
+
+    /// The waiting messages, the dead letters, and whether all were counted.
+    async fn count_on_disks(&self, queue: &str, is_for_cluster: bool) -> (u64, u64, bool) {
+        let order = QueueOrder::new(queue, QueueAction::Count);
+        let mut pages = vec![Ok(self.node.queues.carry_out(order.clone()).await)];
+        if let Some(cluster) = self.node.cluster_node.as_ref().filter(|_| is_for_cluster) {
+            let answers = [cluster.order_queue(&order).await, cluster.gone_members(self.world.now())];
+            pages.extend(answers.into_iter().flatten().map(|answer| answer.page));
+        }
+        let sum = |name: &str| pages.iter().flatten().filter_map(|page| page[name].as_u64()).sum();
+        (sum("waiting"), sum("dead"), pages.iter().all(|page| page.as_ref().is_ok_and(|page| page["error"].is_null())))
+    }
+}

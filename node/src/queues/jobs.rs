@@ -1,0 +1,77 @@
+//! Runs the orders of operators that may take long. Each has a task of its own, which goes on when its operator has stopped waiting.
+
+use serde_json::{Value, json};
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{sync::watch, time::timeout};
+
+/// Less than a member has for its answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// The results of so many jobs are kept.
+const KEPT_MAX: usize = 16;
+
+#[derive(Default)]
+pub(crate) struct Jobs(Mutex<VecDeque<Job>>);
+
+#[derive(Clone)]
+struct Job {
+    id: Option<u64>,
+    count: JobCount,
+    /// Its sender is dropped when the job has ended.
+    error: watch::Receiver<Option<String>>,
+}
+
+/// How many messages a job has dealt with.
+#[derive(Clone, Default)]
+pub(crate) struct JobCount(Arc<AtomicU64>);
+
+impl JobCount {
+    pub(crate) fn add(&self, messages: u64) {
+        self.0.fetch_add(messages, Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
+impl Jobs {
+    fn jobs(&self) -> MutexGuard<'_, VecDeque<Job>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins the work unless a job has this id. Without an id it waits for the end, and with one only for a moment.
+    pub(crate) async fn run<F>(&self, id: Option<u64>, work: impl FnOnce(JobCount) -> F) -> Value
+    where
+        F: Future<Output = Result<(), String>> + Send + 'static,
+    {
+        let known = self.jobs().iter().find(|job| id.is_some() && job.id == id).cloned();
+        let mut job = known.unwrap_or_else(|| {
+            let (count, (ended, error)) = (JobCount::default(), watch::channel(Some("shoal has failed; report this as a bug".to_string())));
+            let working = work(count.clone());
+            tokio::spawn(async move { ended.send_replace(working.await.err()) });
+            let (job, mut jobs) = (Job { id, count, error }, self.jobs());
+            jobs.truncate(KEPT_MAX - 1);
+            jobs.push_front(job.clone());
+            job
+        });
+        let end = async { while job.error.changed().await.is_ok() {} };
+        if timeout(id.map_or(Duration::MAX, |_| ANSWER_WITHIN), end).await.is_err() {
+            return json!({ "count": job.count.get(), "running": true });
+        }
+        let error = job.error.borrow().clone();
+        error.map_or_else(|| json!({ "count": job.count.get() }), |error| json!({ "count": job.count.get(), "error": error }))
+    }
+
+    /// The count of the jobs that run. `None` if there are none.
+    pub(crate) fn progress(&self) -> Option<u64> {
+        self.jobs().iter().filter(|job| job.error.has_changed().is_ok()).map(|job| job.count.get()).reduce(|sum, count| sum + count)
+    }
+}

@@ -1,0 +1,54 @@
+//! What each node has last said of the messages on its disk, so that the cluster can show them when that node is away.
+//!
+//! Only a node that has had a backlog has a record. It never expires, because releases that do not know its kind pass it on.
+
+use super::{RecordWriteError, ReplicatedRecords};
+use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::PoisonError};
+
+/// Not a number that clients and keys use, so that no release shows a conflict as one of theirs.
+const GROUP: u32 = 21;
+
+/// So many queues of a node fit into a record.
+const QUEUES_MAX: usize = 40;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct NodeBacklog {
+    pub(crate) node: String,
+    /// By queue, the waiting messages and the dead letters.
+    pub(crate) queues: BTreeMap<String, (u64, u64)>,
+}
+
+impl NodeBacklog {
+    pub(super) fn of(record: &Record) -> Option<Self> {
+        serde_json::from_slice(record.content(GROUP).filter(|_| record.kind == RecordKind::BACKLOG)?).ok()
+    }
+}
+
+impl ReplicatedRecords {
+    /// Of the nodes that have any. Does not wait for other work on records.
+    pub(crate) fn backlogs(&self) -> Vec<NodeBacklog> {
+        self.backlogs.lock().unwrap_or_else(PoisonError::into_inner).values().filter(|it| !it.queues.is_empty()).cloned().collect()
+    }
+
+    pub(crate) fn backlog_of(&self, node: &str) -> NodeBacklog {
+        self.backlogs()
+            .into_iter()
+            .find(|it| it.node == node)
+            .unwrap_or_else(|| NodeBacklog { node: node.into(), ..NodeBacklog::default() })
+    }
+
+    /// Keeps the queues with the most messages. Blocks.
+    pub(crate) fn write_backlog(&self, mut backlog: NodeBacklog) -> Result<Vec<Record>, RecordWriteError> {
+        let mut queues: Vec<_> = backlog.queues.into_iter().collect();
+        queues.sort_by_key(|(_, (waiting, dead))| std::cmp::Reverse(waiting + dead));
+        backlog.queues = queues.into_iter().take(QUEUES_MAX).collect();
+        if backlog == self.backlog_of(&backlog.node) {
+            return Ok(Vec::new());
+        }
+        let (id, content) = (RecordId::of(RecordKind::BACKLOG, backlog.node.as_bytes()), serde_json::json!(backlog).to_string());
+        let groups = vec![(GROUP, content.into())];
+        self.write(vec![RecordEdit { id, kind: RecordKind::BACKLOG, author: self.origin.clone(), groups, end: false }])
+    }
+}

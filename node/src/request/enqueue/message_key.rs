@@ -1,0 +1,73 @@
+//! Decides whether a request is one that its caller sends again: by an id made of the caller and its key, and a checksum of the request
+//! as it came. Both are the same on every node and in every run.
+
+use crate::{
+    bodies::json_field,
+    cache::key::KeyWriter,
+    queues::{FormerKey, MessageId},
+    request::{AdmittedRequest, RequestContext, cache, forward::UpstreamRequest},
+};
+use actors::credentials::identity::Credential;
+use aws_lc_rs::digest;
+use config::{CacheSharing, Enqueue, HostPattern};
+use std::num::NonZeroU32;
+
+pub(super) struct MessageKey {
+    pub(super) id: MessageId,
+    pub(super) fingerprint: NonZeroU32,
+    pub(super) former: FormerKey,
+}
+
+/// `body` is that of the caller, before any edit. `None` without a key, and for the `Idempotency-Key` of a caller that is not known, which
+/// could otherwise suppress the messages of others.
+pub(super) fn of(
+    (request, body): (&UpstreamRequest, &[u8]),
+    enqueue: &Enqueue,
+    admitted: &AdmittedRequest<'_>,
+    context: &RequestContext,
+) -> Option<MessageKey> {
+    let (route, checked, mut key) = (&admitted.live_route.route, &admitted.checked, Vec::new());
+    match (&enqueue.id, &enqueue.id_in_body) {
+        (Some(part), _) => {
+            _ = checked.key_inputs(&request.headers, route, admitted.identity.as_deref()).read_part(part, &mut |it| key = it.to_vec())
+        }
+        (None, Some(path)) => key = json_field::text(body, path)?.into_bytes(),
+        (None, None) => key = request.headers.get("idempotency-key")?.as_bytes().to_vec(),
+    }
+    let (accepted, mut by_credential, mut by_client) =
+        (&context.accepted_callers, KeyWriter::without_secret(), KeyWriter::without_secret());
+    let is_known = cache::write_caller(admitted, accepted, &CacheSharing::Caller, by_credential.add(route.id.as_str()));
+    if key.is_empty() || !is_known && enqueue.id.is_none() && enqueue.id_in_body.is_none() {
+        return None;
+    }
+    cache::write_caller(admitted, accepted, &CacheSharing::Client, by_client.add(route.id.as_str()));
+    for (_, own) in accepted {
+        let is_replaceable = matches!(own.credential, Credential::ApiKey(_) | Credential::Certificate(_));
+        by_client.add(&*own.client.name).add(if is_replaceable { "" } else { own.credential.id() });
+        by_client.add_optional(own.claims.text("sub").as_deref());
+    }
+    let [former_id, id] = [by_credential.finish(), by_client.finish()].map(|caller| {
+        let hash = digest::digest(&digest::SHA256, &[&caller.to_le_bytes()[..], &key].concat());
+        MessageId(u128::from_le_bytes(std::array::from_fn(|at| hash.as_ref()[at])))
+    });
+    // Services and brokers recognise a webhook by its id, and its sender has no credential that changes.
+    let id = if accepted.iter().all(|(_, own)| matches!(own.credential, Credential::Webhook(_))) { former_id } else { id };
+
+    let target = [request.method.as_str(), &checked.path.text, &checked.query].map(str::as_bytes);
+    let former = checksum(target.into_iter().chain(route.request.body.is_empty().then_some(body)), false);
+    let host = if matches!(route.matcher.host, HostPattern::Wildcard(_)) { checked.head.host() } else { "" };
+    // An id in the body names an event, whose other fields its sender may change between two attempts.
+    let fingerprint = checksum(target.into_iter().chain([host.as_bytes()]).chain(enqueue.id_in_body.is_none().then_some(body)), true);
+    Some(MessageKey { id, fingerprint, former: FormerKey { id: former_id, fingerprint: former } })
+}
+
+fn checksum<'a>(parts: impl Iterator<Item = &'a [u8]>, has_lengths: bool) -> NonZeroU32 {
+    let mut checksum = crc32fast::Hasher::new();
+    for part in parts {
+        if has_lengths {
+            checksum.update(&(part.len() as u64).to_le_bytes());
+        }
+        checksum.update(part);
+    }
+    NonZeroU32::MIN | checksum.finalize()
+}

@@ -1,0 +1,96 @@
+//! A number for each key of twelve bytes, which all members share. The greater one counts, so they can pass on what they know in any order.
+
+use super::messages::{ChangePosition, ChangedValues};
+use cluster::World;
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::PathBuf,
+    sync::Arc,
+};
+
+/// A key, and its number.
+const ENTRY_SIZE: usize = 16;
+
+/// The most entries of one answer.
+const ANSWERED_MAX: usize = 100_000;
+
+/// The most members whose position is remembered.
+const POSITIONS_MAX: usize = 1_024;
+
+pub(super) struct GreatestValues {
+    path: Option<PathBuf>,
+    /// Each with the number of the change that has brought it.
+    pub(super) values: BTreeMap<[u8; 12], (u32, u64)>,
+    position: ChangePosition,
+    saved_change: u64,
+    /// How far the changes of other members were fetched.
+    fetched: HashMap<Arc<str>, ChangePosition>,
+}
+
+impl GreatestValues {
+    pub(super) fn new(path: Option<PathBuf>) -> Self {
+        Self { path, values: BTreeMap::new(), position: ChangePosition::default(), saved_change: 0, fetched: HashMap::new() }
+    }
+
+    /// A damaged file counts as none: other members have the same.
+    pub(super) fn load(&mut self, world: &dyn World) {
+        self.position.run = world.random_u64();
+        let stored = self.path.as_ref().and_then(|path| world.disk().read(path).ok()).unwrap_or_default();
+        if let Some((_, entries)) =
+            stored.split_first_chunk().filter(|(checksum, entries)| **checksum == crc32fast::hash(entries).to_le_bytes())
+        {
+            self.add_entries(entries);
+        }
+        self.saved_change = self.position.change;
+    }
+
+    pub(super) fn save(&mut self, world: &dyn World) {
+        let Some(path) = self.path.as_ref().filter(|_| self.saved_change != self.position.change) else { return };
+        let entries = encode(self.values.iter());
+        if cluster::replace_in_folder(&*world.disk(), path, &[&crc32fast::hash(&entries).to_le_bytes()[..], &entries].concat()).is_ok() {
+            self.saved_change = self.position.change;
+        }
+    }
+
+    fn add_entries(&mut self, entries: &[u8]) {
+        for [key @ .., a, b, c, d] in entries.as_chunks::<ENTRY_SIZE>().0 {
+            self.add(*key, u32::from_le_bytes([*a, *b, *c, *d]));
+        }
+    }
+
+    /// Returns the greater number.
+    pub(super) fn add(&mut self, key: [u8; 12], value: u32) -> u32 {
+        let known = self.values.get(&key).map_or(0, |(value, _)| *value);
+        if value > known {
+            self.position.change += 1;
+            self.values.insert(key, (value, self.position.change));
+        }
+        value.max(known)
+    }
+
+    pub(super) fn changes_after(&self, known: &ChangePosition) -> ChangedValues {
+        let after = if known.run == self.position.run { known.change } else { 0 };
+        let mut changed: Vec<_> = self.values.iter().filter(|(_, (_, change))| *change > after).collect();
+        changed.sort_unstable_by_key(|(_, (_, change))| *change);
+        let left_out = changed.get(ANSWERED_MAX).map(|(_, (_, change))| *change);
+        let position = ChangePosition { change: left_out.map_or(self.position.change, |change| change - 1), ..self.position };
+        let entries = encode(changed.into_iter().take(ANSWERED_MAX));
+        ChangedValues { entries, position, has_more: left_out.is_some(), ..ChangedValues::default() }
+    }
+
+    pub(super) fn position_at(&self, member: &str) -> ChangePosition {
+        self.fetched.get(member).copied().unwrap_or_default()
+    }
+
+    pub(super) fn take_changes(&mut self, member: Arc<str>, changes: &ChangedValues) {
+        if self.fetched.len() >= POSITIONS_MAX {
+            self.fetched.clear();
+        }
+        self.fetched.insert(member, changes.position);
+        self.add_entries(&changes.entries);
+    }
+}
+
+fn encode<'a>(values: impl Iterator<Item = (&'a [u8; 12], &'a (u32, u64))>) -> Vec<u8> {
+    values.flat_map(|(key, (value, _))| key.iter().copied().chain(value.to_le_bytes())).collect()
+}

@@ -1,0 +1,125 @@
+//! What tells whether a report is complete: since when the cluster has counted, and the times for which that is in doubt.
+//!
+//! Members pass it on to each other. Times are in seconds since 1970.
+
+use super::file_name::{DAY, Resolution};
+use serde::{Deserialize, Serialize};
+
+/// In the folder of usage.
+pub(crate) const HISTORY_FILE: &str = "history.json";
+
+/// Beyond so many, the doubts of one kind become one.
+const DOUBTS_MAX: usize = 500;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct History {
+    /// From this time on, the node knows of all files: by itself, or from a member.
+    pub(crate) began: u64,
+    pub(crate) doubts: Vec<Doubt>,
+}
+
+/// Counts from `from` to `until` may be missing.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Doubt {
+    pub(crate) from: u64,
+    pub(crate) until: u64,
+    pub(crate) node: String,
+    pub(crate) cause: DoubtCause,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DoubtCause {
+    /// The node has started from a backup of this time.
+    Restored(u64),
+    /// It went away before it had said what it knows to a node that was started at this time without any files.
+    Unheard(u64),
+    /// Its clock and that of another member were far apart.
+    Clock,
+    /// Usage was turned off there.
+    Off,
+}
+
+impl Doubt {
+    pub(super) fn of_day(node: &str, cause: DoubtCause, time: u64) -> Self {
+        let from = Resolution::Day.file_at(time);
+        Self { from, until: from + DAY, node: node.into(), cause }
+    }
+
+    pub(super) fn overlaps(&self, from: u64, until: u64) -> bool {
+        self.from < until && from < self.until
+    }
+}
+
+impl History {
+    /// For a node that starts from a backup. Without its history, the backup has no usage at all.
+    pub(crate) fn restored(of_backup: Option<Self>, node: &str, made: u64, now: u64) -> Self {
+        let from = of_backup.as_ref().map_or(0, |_| made);
+        let mut history = of_backup.unwrap_or(Self { began: now, doubts: Vec::new() });
+        history.add(Doubt { from, until: now.max(from + 1), node: node.into(), cause: DoubtCause::Restored(made) });
+        history
+    }
+
+    pub(super) fn add(&mut self, doubt: Doubt) {
+        let is_alike = |other: &Doubt| other.cause == doubt.cause && other.from <= doubt.from && doubt.until <= other.until;
+        if self.doubts.iter().any(is_alike) {
+            return;
+        }
+        let is_full = self.doubts.len() >= DOUBTS_MAX;
+        match self.doubts.iter_mut().find(|other| is_full && std::mem::discriminant(&other.cause) == std::mem::discriminant(&doubt.cause)) {
+            Some(other) => (other.from, other.until) = (other.from.min(doubt.from), other.until.max(doubt.until)),
+            None => self.doubts.push(doubt),
+        }
+    }
+
+    /// Whether the node with this name and history knows of the files that the doubt is about.
+    fn settles(&self, name: &str, doubt: &Doubt) -> bool {
+        let has_begun = match doubt.cause {
+            DoubtCause::Restored(made) => self.began <= made,
+            DoubtCause::Unheard(started) => self.began < started || name == doubt.node && self.began <= doubt.until,
+            DoubtCause::Clock | DoubtCause::Off => false,
+        };
+        let is_about_files = |own: &&Doubt| !matches!(own.cause, DoubtCause::Clock | DoubtCause::Off);
+        has_begun && !self.doubts.iter().filter(is_about_files).any(|own| own.overlaps(doubt.from, doubt.until))
+    }
+
+    /// To be called once this node knows of all files that the other one knows of.
+    pub(super) fn merge(&mut self, own_name: &str, (name, other): (&str, &Self), now: u64) {
+        let adopted: Vec<_> = other.doubts.iter().filter(|doubt| !self.settles(own_name, doubt)).cloned().collect();
+        self.doubts.retain(|doubt| !other.settles(name, doubt));
+        adopted.into_iter().for_each(|doubt| self.add(doubt));
+        // A clock that is wrong takes no doubt away.
+        self.doubts.retain(|doubt| doubt.until >= Resolution::Day.kept_since(now) || doubt.cause == DoubtCause::Clock);
+        self.began = self.began.min(other.began);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn merged(mut own: History, other: &History) -> usize {
+        own.merge("a", ("b", other), 1_000);
+        own.doubts.len()
+    }
+
+    #[test]
+    fn only_a_member_that_has_lived_through_a_restore_ends_its_doubt() {
+        let since = |began| History { began, doubts: Vec::new() };
+        let restored = |made| History::restored(Some(since(10)), "a", made, 900);
+        for own in [restored(500), History::restored(None, "a", 500, 900)] {
+            assert_eq!([merged(own.clone(), &since(10)), merged(since(10), &own)], [0, 0], "a member that has kept its disk");
+            assert_eq!([merged(own.clone(), &since(950)), merged(since(950), &own)], [1, 1], "a new member");
+            assert_eq!(merged(own, &restored(600)), 2, "another one that was restored");
+        }
+    }
+
+    #[test]
+    fn doubts_are_bounded_and_none_is_forgotten_for_that() {
+        let mut history = History::default();
+        (0..2 * DOUBTS_MAX as u64).for_each(|day| history.add(Doubt::of_day("a", DoubtCause::Off, day * DAY)));
+        assert_eq!(history.doubts.len(), DOUBTS_MAX);
+        assert!((0..2 * DOUBTS_MAX as u64).all(|day| history.doubts.iter().any(|doubt| doubt.overlaps(day * DAY, day * DAY + 1))));
+    }
+}

@@ -1,0 +1,227 @@
+//! What operators and disks do to queues loses no message, or says so.
+
+#![expect(clippy::disallowed_methods, reason = "files are damaged on purpose")]
+
+use super::*;
+use shoal_tests::{
+    processes::{ProcessNode, Release},
+    wait::eventually,
+};
+use std::{collections::BTreeSet, fs};
+
+async fn paused(origin: &Origin, route: &str) -> (Gateway, TempDir) {
+    let (gateway, folder) = serving(origin, "at_once = 1", route).await;
+    until_counts(&gateway, 0, 0).await;
+    admin(&gateway, "POST /v1/queues/q/pause", json!({})).await;
+    (gateway, folder)
+}
+
+fn targets(origin: &Origin) -> String {
+    origin.requests().iter().map(|request| &request.target[1..]).collect()
+}
+
+#[tokio::test]
+async fn a_deleted_file_is_in_the_books_the_events_and_the_metrics_and_the_others_are_delivered() {
+    let origin = scripted().await;
+    let (gateway, folder) = paused(&origin, "enqueue = 'q'").await;
+    for name in ["/a", "/b", "/c"] {
+        assert_eq!(post(&gateway, name, &[], &" ".repeat(70_000)).await.status, 202);
+    }
+    gateway.drain(Duration::ZERO, Duration::ZERO).await;
+    drop(gateway);
+    fs::remove_file(folder.path().join("queues/q.waiting.0000000002")).expect("each message has a file");
+    let gateway = Gateway::start(&configuration(&folder, &origin, "at_once = 1", "enqueue = 'q'")).await;
+    until_counts(&gateway, 2, 0).await;
+    admin(&gateway, "POST /v1/queues/q/resume", json!({})).await;
+    assert_eq!(until_counts(&gateway, 0, 0).await["books"], json!({ "taken": 3, "delivered": 2, "discarded": 0, "lost": 1 }));
+    assert_eq!(targets(&origin), "ac");
+    assert!(admin(&gateway, "GET /v1/events", json!({})).await.text().contains("queue q: 1 confirmed message is lost"));
+    let metrics = admin(&gateway, "GET /metrics", json!({})).await.text();
+    assert!(metrics.contains("shoal_queue_lost_messages{queue=\"q\"} 1") && metrics.contains("result=\"damaged\"} 1"), "{metrics}");
+}
+
+#[tokio::test]
+async fn a_waiting_message_is_removed_and_those_of_a_renamed_queue_are_moved() {
+    let origin = scripted().await;
+    let (gateway, folder) = paused(&origin, "enqueue = { queue = 'q', group = 'host' }").await;
+    let mut ids = Vec::new();
+    for name in ["/a", "/b", "/c"] {
+        ids.push(post(&gateway, name, &[], "").await.json()["id"].take());
+    }
+    assert_eq!(admin(&gateway, "POST /v1/queues/q/remove", json!({ "id": ids[0] })).await.json()["nodes"][0]["count"], 1);
+    assert_eq!(until_counts(&gateway, 2, 0).await["books"]["discarded"], 1);
+
+    let renamed = configuration(&folder, &origin, "at_once = 1", "enqueue = 'r'").replace("[queue.q]", "[queue.r]");
+    let diff = gateway.running().apply(gateway::read(&renamed).expect("it is valid")).await.expect("it is served");
+    assert!(diff.warning().is_some_and(|text| text.contains("queue `q` leaves 2 waiting messages")), "{diff:?}");
+    assert_eq!(until_counts(&gateway, 2, 0).await["state"], "unconfigured");
+    admin(&gateway, "POST /v1/queues/q/move", json!({ "to": "s" })).await.refuses(404, "E9062");
+    assert_eq!(admin(&gateway, "POST /v1/queues/q/move", json!({ "to": "r" })).await.json()["nodes"][0]["count"], 2);
+    let report = until_counts(&gateway, 0, 0).await;
+    assert_eq!((&report["queue"], &report["books"]["delivered"], targets(&origin)), (&json!("r"), &json!(2), "bc".into()));
+    assert_eq!(origin.requests()[0].fields.get("x-shoal-message-id"), ids[1].as_str());
+}
+
+#[tokio::test]
+async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_credential() {
+    let (origin, key) = (scripted().await, SigningKey::new("k"));
+    let issuer = Issuer::start(&[&key]).await;
+    let providers = format!("[auth.keys]\ntype = 'api_key'\n[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'", issuer.url());
+    let (gateway, _folder) =
+        paused(&origin, &format!("enqueue = 'q'\nauth = ['keys', 'staff']\nrequest.json.remove = ['price']\n{providers}")).await;
+    let api_key = async || admin(&gateway, "POST /v1/apikeys", json!({ "client": "acme" })).await.json()["key"].take();
+    let keys = [api_key().await, api_key().await].map(|key| format!("x-api-key: {}", key.as_str().expect("a key")));
+    let tokens =
+        ["a", "a b"].map(|scope| format!("authorization: Bearer {}", key.sign(&issuer.claims(json!({ "sub": "ana", "scope": scope })))));
+    for [first, second] in [keys, tokens] {
+        let send = async |caller: &str, target, body| {
+            post(&gateway, target, &[caller, "idempotency-key: 1", "content-type: application/json"], body).await
+        };
+        let (stored, again) = (send(&first, "/1?2", r#"{"price":1}"#).await, send(&second, "/1?2", r#"{"price":1}"#).await);
+        assert_eq!((stored.status, again.json(), again.fields.get("idempotent-replayed")), (202, stored.json(), Some("true")));
+        send(&first, "/1?2", r#"{"price":2}"#).await.refuses(422, "E4220");
+        send(&first, "/12", r#"{"price":1}"#).await.refuses(422, "E4220");
+    }
+}
+
+#[tokio::test]
+async fn a_delivery_is_a_request_in_the_log_with_its_conditions_and_the_statuses_that_are_retried() {
+    let (origin, logs) = (scripted().await, tempfile::tempdir().expect("a folder"));
+    let log = logs.path().join("access.log");
+    let route = format!("enqueue = 'q'\n[telemetry]\naccess_log.to.file = {log:?}");
+    let (gateway, _folder) = serving(&origin, "statuses = [404]", &route).await;
+    let id = post(&gateway, "/a", &["if-match: \"1\"", "x-b3-flags: 1"], "404 500").await.json()["id"].take();
+    until_counts(&gateway, 0, 1).await;
+    assert_eq!(
+        ["if-match", "x-b3-flags"].map(|name| origin.requests()[1].fields.get(name).map(String::from)),
+        [Some("\"1\"".into()), Some("1".into())]
+    );
+    assert_eq!(admin(&gateway, "GET /v1/usage?by=none&since=2d", json!({})).await.json()["items"][0]["requests"], 1);
+    assert_eq!(admin(&gateway, "GET /v1/actors/root%2Fqueues%2Fq", json!({})).await.json()["kind"], "queue");
+    gateway.drain(Duration::ZERO, Duration::ZERO).await;
+    let lines: Vec<Value> = fs::read_to_string(log).expect("a log").lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let of_deliveries = lines.iter().filter(|line| line["msg"] == "delivery" && line["message_id"] == id);
+    let seen: BTreeSet<_> = of_deliveries.map(|line| format!("{} {} {}", line["attempt"], line["status"], line["result"])).collect();
+    assert_eq!(Vec::from_iter(seen), ["1 404 \"failed\"", "2 500 \"dead\""]);
+}
+
+#[tokio::test]
+async fn a_service_that_fails_its_probes_uses_up_no_attempts() {
+    let origin = Origin::start(|exchange| Box::pin(async move { exchange.answer("500 Down", "", "").await })).await;
+    let folder = tempfile::tempdir().expect("a folder");
+    let probed = "health = { path = '/health', interval = '100ms', timeout = '100ms' }\n[queue.q]";
+    let gateway = Gateway::start(&configuration(&folder, &origin, "attempts = 1", "enqueue = 'q'").replace("[queue.q]", probed)).await;
+    eventually("it is unhealthy", async || admin(&gateway, "GET /v1/upstreams", json!({})).await.text().contains("\"unhealthy\"")).await;
+    post(&gateway, "/a", &[], "").await;
+    eventually("the queue is held", async || until_counts(&gateway, 1, 0).await["state"] == "held").await;
+}
+
+#[tokio::test]
+async fn large_messages_are_delivered_within_the_memory_for_deliveries() {
+    let origin = Origin::start(|_| Box::pin(std::future::pending())).await;
+    let folder = tempfile::tempdir().expect("a folder");
+    let text =
+        configuration(&folder, &origin, "at_once = 10", "enqueue = 'q'\nmax_body = '30MiB'").replace("'1MiB'", "'1GiB'\nwait = '1m'");
+    let gateway = Gateway::start(&text).await;
+    for _ in 0..3 {
+        assert_eq!(post(&gateway, "/a", &[], &" ".repeat(25 << 20)).await.status, 202);
+    }
+    assert_eq!(post(&gateway, "/a", &[], "").await.status, 202);
+    eventually("two are in flight", async || until_counts(&gateway, 4, 0).await["in_flight"].as_u64() >= Some(2)).await;
+    assert_eq!(until_counts(&gateway, 4, 0).await["in_flight"], 2);
+}
+
+/// What a command for the admin API prints, once it has all these parts.
+async fn until_says(node: &ProcessNode, shoal: &Release, command: &str, parts: &[&str]) -> (i32, String) {
+    let has_all = |(_, said): &(i32, String)| parts.iter().all(|part| said.contains(part));
+    eventually_some(command, async || Some(node.ask(shoal, &command.split(' ').collect::<Vec<_>>()).await).filter(has_all)).await
+}
+
+/// Three nodes, each with two messages in a paused queue.
+async fn three_with_a_backlog(shoal: &Release, folder: &TempDir, first: u8, origin: &Origin) -> [ProcessNode; 3] {
+    let rest = format!(
+        "[service.up]\nendpoints = ['{}']\n[queue.q]\ndeliver.service = 'up'\n[[route]]\nmatch = '/**'\nenqueue = 'q'",
+        origin.url()
+    );
+    let mut nodes = [(0, "a"), (1, "b"), (2, "c")].map(|(number, name)| ProcessNode::new(folder.path(), first + number, name, &rest));
+    nodes[0].run(shoal, &["cluster", "init"]).await;
+    nodes[0].start(shoal, None).await;
+    for at in 1..3 {
+        let token = nodes[0].run(shoal, &["cluster", "token"]).await;
+        nodes[at].start(shoal, Some(&token)).await;
+    }
+    until_says(&nodes[0], shoal, "queues pause q", &["on a", "on b", "on c"]).await;
+    for (node, number) in nodes.iter().cycle().zip(0..6) {
+        assert_eq!(post_to(node.main(), &format!("/{number}"), &[], "").await.status, 202);
+    }
+    nodes
+}
+
+#[tokio::test]
+async fn what_a_node_leaves_behind_is_named_and_shown_until_it_is_given_up() {
+    let (Some(shoal), origin, folder) = (Release::current(), scripted().await, tempfile::tempdir().expect("a folder")) else { return };
+    let [a, b, mut c] = three_with_a_backlog(&shoal, &folder, 161, &origin).await;
+    let (_, said) = b.ask(&shoal, &["drain", "--wait"]).await;
+    assert!(said.lines().last().is_some_and(|line| line.contains("2 waiting messages and 0 dead letters of queue q")), "{said}");
+    until_says(&a, &shoal, "queues", &["b      stranded", "q is paused and has messages"]).await;
+    eventually("c has told its backlog", async || a.run(&shoal, &["config", "dump"]).await.matches("\"backlog\"").count() == 3).await;
+    c.kill().await;
+    until_says(&a, &shoal, "force-leave c", &["c had 2 waiting messages"]).await;
+    assert!(a.order("GET /metrics", "").await.text().contains("shoal_queue_stranded_messages{queue=\"q\"} 4"));
+    until_says(&a, &shoal, "queues forget q --node c", &["forgotten 2 on c"]).await;
+    assert_eq!(a.order("GET /v1/queues", "").await.json()["stranded"].as_array().map(Vec::len), Some(1));
+}
+
+#[tokio::test]
+async fn after_the_loss_of_all_disks_backups_bring_back_usage_and_messages_and_the_bill_says_what_it_lacks() {
+    let (Some(shoal), origin, folder) = (Release::current(), scripted().await, tempfile::tempdir().expect("a folder")) else { return };
+    let mut nodes = three_with_a_backlog(&shoal, &folder, 171, &origin).await;
+    let (bill, path) = ("usage --since 2d --by none --strict -o csv", |name: &str| folder.path().join(name).display().to_string());
+    let (code, before) = until_says(&nodes[0], &shoal, bill, &["\n6,"]).await;
+    assert_eq!(code, 0, "{before}");
+    fs::write(path("passphrase"), "a passphrase that is long enough").expect("a file");
+    for node in &nodes {
+        node.run(
+            &shoal,
+            &["backup", "--queues", "--to", &path(&format!("{}.backup", node.name)), "--passphrase-file", &path("passphrase")],
+        )
+        .await;
+    }
+    post_to(nodes[1].main(), "/later", &[], "").await;
+    for node in &mut nodes {
+        node.kill().await;
+    }
+    for node in &mut nodes {
+        let file = fs::read(node.folder().join("shoal.toml")).expect("its file");
+        fs::remove_dir_all(node.folder()).and_then(|()| fs::create_dir(node.folder())).expect("an empty disk");
+        fs::write(node.folder().join("shoal.toml"), file).expect("a file");
+        let said = node.run(&shoal, &["restore", &path(&format!("{}.backup", node.name)), "--passphrase-file", &path("passphrase")]).await;
+        assert!(said.lines().any(|line| line.starts_with("in it") && line.contains("usage") && line.contains("queues on disk")), "{said}");
+        node.launch(&shoal, None);
+    }
+    assert_eq!(until_says(&nodes[0], &shoal, bill, &[&before, "was restored from a backup"]).await.0, 1);
+    until_says(&nodes[0], &shoal, "queues resume q", &["on a", "on b", "on c"]).await;
+    until("all are delivered", || origin.count() == 6).await;
+    assert_eq!(BTreeSet::from_iter(targets(&origin).chars()), BTreeSet::from_iter("012345".chars()));
+}
+
+#[tokio::test]
+async fn a_key_that_the_release_before_has_stored_still_counts() {
+    let (Some(before), Some(shoal), folder) = (Release::previous(), Release::current(), tempfile::tempdir().expect("a folder")) else {
+        return;
+    };
+    let rest = "[auth.keys]\ntype = 'api_key'\n[service.up]\nendpoints = ['http://127.0.0.1:1']\n[queue.q]\ndeliver.service = 'up'\n\
+                [[route]]\nmatch = '/**'\nenqueue = 'q'";
+    let mut node = ProcessNode::new(folder.path(), 181, "a", rest);
+    node.run(&before, &["cluster", "init"]).await;
+    node.start(&before, None).await;
+    let key = node.order("POST /v1/apikeys", r#"{"client": "acme"}"#).await.json()["key"].take();
+    let (address, caller) = (node.main(), format!("x-api-key: {}", key.as_str().expect("a key")));
+    let send = async |body| post_to(address, "/a", &[&caller, "idempotency-key: 1"], body).await;
+    let first = send("tea").await.json();
+    node.kill().await;
+    node.start(&shoal, None).await;
+    let again = send("tea").await;
+    assert_eq!((again.json(), again.fields.get("idempotent-replayed")), (first, Some("true")));
+    send("coffee").await.refuses(422, "E4220");
+}

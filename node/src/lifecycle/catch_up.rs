@@ -14,7 +14,9 @@ const DOCUMENTS_WAIT: Duration = Duration::from_secs(5);
 
 /// To be called before the node counts as started, and after its cluster has been. Returns the task that ends the wait.
 pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
-    let is_behind = node.documents.is_source() && node.records.catching_up().is_some();
+    // Without a join token, a new node does not know that there are records. It finds out when its first documents come.
+    let is_new = node.status.awaits_configuration() && node.cluster_node.as_ref().is_some_and(|cluster| cluster.expects_peers());
+    let is_behind = node.documents.is_source() && (is_new || node.records.catching_up().is_some());
     node.status.set_behind(is_behind);
     let (node, first) = (node.clone(), node.snapshot.load().gateway.revision.clone());
     async move {
@@ -24,8 +26,8 @@ pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
         while node.records.catching_up().is_some() {
             sleep(RECORDS_CHECK_INTERVAL).await;
         }
-        let _ = timeout(DOCUMENTS_WAIT, node.documents.until_current()).await;
         node.documents.until_configured().await;
+        let _ = timeout(DOCUMENTS_WAIT, node.documents.until_current()).await;
         // The quotas that the node has started with are asked for from its start on.
         if node.snapshot.load().gateway.revision != first {
             node.quotas.ask_peers_again().await;

@@ -1,7 +1,7 @@
 //! Decides how many connections there should be to one endpoint, and which are closed.
 //!
 //! Requests take connections from the pool and return them without this module, and open new ones if none is idle. This
-//! module decides what no request waits for: opening connections before they are needed, closing those that are idle
+//! module decides what no request waits for: opening the connections of `warm`, closing those that are idle
 //! for too long or too old, closing idle ones after others turned out to be dead, and closing all once the endpoint has
 //! been removed.
 //!
@@ -35,9 +35,6 @@ const OLD_DIVISOR: usize = 8;
 /// If at least this many idle connections turned out to be dead since the last observation, the others are suspected,
 /// too. A single one may simply have met the endpoint's idle timeout.
 const LOST_MIN: u64 = 2;
-
-/// The remembered demand halves at least once in this time.
-const HALF_LIFE: Duration = Duration::from_secs(10);
 
 /// Connections that are not open after this time count as failed.
 const OPENING_MAX: Duration = Duration::from_secs(10);
@@ -131,8 +128,6 @@ pub struct PoolController {
     observed_at: Instant,
     /// Since when no observation has found a request, a connection or a need for one.
     unused_since: Option<Instant>,
-    /// The highest number of requests at the same time, decaying.
-    peak: f64,
     /// Connections being opened in advance, and when the last of them was requested.
     opening: usize,
     requested_at: Instant,
@@ -150,7 +145,6 @@ impl PoolController {
             observation: PoolObservation::default(),
             observed_at: now.checked_sub(OBSERVE_INTERVAL).unwrap_or(now),
             unused_since: None,
-            peak: 0.0,
             opening: 0,
             requested_at: now,
             failures: 0,
@@ -163,7 +157,6 @@ impl PoolController {
     pub fn observe(&mut self, observation: PoolObservation, now: Instant) {
         let lost = observation.lost.saturating_sub(self.observation.lost);
         let has_no_requests = observation.requests == self.observation.requests;
-        self.update_peak(observation, now);
         self.observation = observation;
         self.observed_at = now;
         if now.saturating_duration_since(self.requested_at) >= OPENING_MAX {
@@ -268,21 +261,9 @@ impl PoolController {
         PoolSizes { observation: self.observation, target: self.target(), opening: self.opening, failures: self.failures }
     }
 
-    /// One connection for each concurrent request of the recent past, but at least `warm`.
+    /// Only what the operator has asked for: some servers give each connection a thread until its first request comes.
     fn target(&self) -> usize {
-        if self.phase != PoolPhase::Serving {
-            return 0;
-        }
-        let demand = (self.peak / self.observation.streams.max(1) as f64).round() as usize;
-        demand.max(self.policy.warm).min(self.policy.max_connections)
-    }
-
-    fn update_peak(&mut self, observation: PoolObservation, now: Instant) {
-        // Demand has to be forgotten before the connections opened for it are closed as idle, or they would be opened
-        // again.
-        let half_life = HALF_LIFE.min(self.policy.idle / 8).max(Duration::from_millis(1));
-        let halves = now.saturating_duration_since(self.observed_at).as_secs_f64() / half_life.as_secs_f64();
-        self.peak = (self.peak * 0.5f64.powf(halves)).max((observation.in_flight + observation.waiting) as f64);
+        if self.phase == PoolPhase::Serving { self.policy.warm.min(self.policy.max_connections) } else { 0 }
     }
 
     fn reap(&mut self, lost: u64) {

@@ -4,7 +4,10 @@
 //! made them, and across the border of its region by each node that has links there. Peers also tell each other their positions, and are
 //! sent what they lack. That repairs lost frames and cuts, over any path. A gap that cannot be filled is reported, and the cache is emptied.
 
+mod other_caches;
+
 use crate::planted;
+pub use other_caches::OtherCaches;
 use proto::purges::{BATCH_COST, LOGS_MAX, PURGES_MAX, PurgeBatch};
 pub use proto::purges::{Purge, PurgeMessage};
 use std::{

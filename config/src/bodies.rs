@@ -3,17 +3,21 @@
 //! This happens while the configuration is read, so that `check` finds their mistakes and a reload notices their changes.
 
 mod convert;
+mod formats;
 pub(crate) mod json_files;
+mod looking_pattern;
 mod openapi;
 mod schema;
 mod schema_pattern;
 mod template;
+mod yaml;
 
 pub use convert::convert_openapi;
-pub use json_files::yaml_options;
+pub use formats::{FormatRules, Strictness};
 pub use openapi::*;
 pub use schema::{BodySchema, SchemaViolation};
 pub use template::{BodyFormat, BodyTemplate, JsonNumberText, TemplateFailure};
+pub use yaml::yaml_options;
 
 use fnv::FnvHasher;
 use std::{
@@ -54,6 +58,11 @@ impl FileMistake {
         let message = format!("{what}: {}", text.split(" at line ").next().unwrap_or(&text));
         Self { line: error.line().max(1), column: error.column().max(1), message, help: help.into() }
     }
+}
+
+/// That of files together with the settings by which they are compiled. Those that are the default add nothing.
+pub(crate) fn hash_with<T: Default + PartialEq + serde::Serialize>(files: u64, settings: &T) -> u64 {
+    if *settings == T::default() { files } else { hash([&files.to_le_bytes()[..], serde_json::json!(settings).to_string().as_bytes()]) }
 }
 
 /// The same on every node.

@@ -37,8 +37,9 @@ mod units;
 pub use allowances::{Allowances, NotAllowed, RealPath, TOKEN_FOLDERS, without_dots};
 pub use assembly::{Assembler, DocumentInputs, Fallbacks, HeldDocument, HeldDocuments, HeldState, NewerProtection, load, load_text};
 pub use bodies::{
-    ApiBody, ApiDocument, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat, BodySchema, BodyTemplate, JsonNumberText,
-    ParameterPlace, ParameterStyle, SchemaViolation, TemplateFailure, ValueShape, convert_openapi, yaml_options,
+    ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat, BodySchema, BodyTemplate, DocumentRules,
+    FormatRules, JsonNumberText, MULTIPART_FORM, ParameterPlace, ParameterStyle, SchemaViolation, Strictness, TemplateFailure, ValueShape,
+    convert_openapi, yaml_options,
 };
 pub use check::key_vault_access;
 pub use descriptor_table::DescriptorTable;

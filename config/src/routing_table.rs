@@ -210,9 +210,9 @@ impl RoutingTable {
         found
     }
 
-    /// Whether one of the routes for the host and path of a request is wanted, whatever their other conditions are.
-    pub fn any_for_path(&self, request: &RoutingRequest<'_>, is_wanted: impl Fn(&Route) -> bool) -> bool {
-        self.walk(request, &mut |route| if is_wanted(route) { Break(()) } else { Continue(()) }).is_break()
+    /// Whether one of the routes for a host and a path is wanted, whatever their other conditions are.
+    pub fn any_for_path(&self, host: &str, path: &str, is_wanted: impl Fn(&Route) -> bool) -> bool {
+        self.walk_trees(host, &self.searched(path), &mut |route| if is_wanted(route) { Break(()) } else { Continue(()) }).is_break()
     }
 
     /// Returns the same route as [`find`](Self::find), and all other routes that match the request with the reason for their lower

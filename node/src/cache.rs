@@ -4,12 +4,15 @@
 //! `directives`, `storing`, `reuse`, `conditions` and `vary` decide. `store` has the memory, `fetches` the fetches under way, and
 //! `purge_times` what was purged when. `tier` is what the nodes of a region share responses by.
 
+pub(crate) mod coming_body;
 pub(crate) mod conditions;
 pub(crate) mod directives;
 pub(crate) mod fetches;
 pub(crate) mod key;
+pub(crate) mod lent;
 pub(crate) mod outcome;
 mod purge_times;
+mod repeated_purges;
 pub(crate) mod reuse;
 pub(crate) mod store;
 pub(crate) mod stored_response;
@@ -22,8 +25,9 @@ use self::{
     fetches::Fetches,
     key::{CacheKey, CacheSecret},
     purge_times::PurgeTimes,
+    repeated_purges::RepeatedPurges,
     store::{Item, Store},
-    stored_response::StoredResponse,
+    stored_response::{StoredBody, StoredResponse},
     tags::Tag,
     tier::SharedItem,
 };
@@ -35,10 +39,13 @@ use cluster::{
 };
 use config::CacheConfig;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::sleep};
 
 /// How long after the beginning of its fetch a response is used at most. A node that is cut off for longer would miss purges.
 const USED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
@@ -53,6 +60,12 @@ pub(crate) struct ResponseCache {
     pub(crate) fetches: Arc<Fetches>,
     pub(crate) metrics: CacheMetrics,
     purge_times: PurgeTimes,
+    /// Held from the moment that a purge gets its time until it is in the table.
+    recording: Mutex<()>,
+    repeated: Mutex<RepeatedPurges>,
+    has_repeated: Notify,
+    /// What the other members say of their routes with a cache, as `OtherCaches::summary` has it.
+    pub(crate) other_caches: AtomicU64,
     /// Notifies the one task that frees the memory of purged responses.
     pub(crate) purged: Notify,
     /// `None` without a cluster.
@@ -76,6 +89,10 @@ impl ResponseCache {
             fetches: Arc::default(),
             metrics: CacheMetrics::new(metrics),
             purge_times: PurgeTimes::new(world.now(), world.random_u64()),
+            recording: Mutex::default(),
+            repeated: Mutex::default(),
+            has_repeated: Notify::new(),
+            other_caches: 0.into(),
             purged: Notify::new(),
             logs: has_cluster.then(Mutex::default),
             logs_grown: Notify::new(),
@@ -85,15 +102,39 @@ impl ResponseCache {
     /// `None` if the response was purged or is too old.
     #[inline]
     pub(crate) fn check(&self, response: Arc<StoredResponse>, now: Instant) -> Option<Usable> {
-        let (tags, began) = (&response.tags, response.began);
-        let is_usable = now.saturating_duration_since(began) < USED_FOR && !self.purge_times.is_purged(tags, began);
-        let softly_purged = self.purge_times.softly_purged(tags, began);
+        let (tags, since) = (&response.tags, response.purgeable_since());
+        let is_usable = now.saturating_duration_since(response.began) < USED_FOR && !self.purge_times.is_purged(tags, since);
+        let softly_purged = self.purge_times.softly_purged(tags, since);
         is_usable.then_some(Usable { response, softly_purged })
+    }
+
+    /// Removes what is purged or not wanted. The rest is marked as unpurged until now, so the table may forget what was before.
+    pub(crate) fn sweep(&self, is_wanted: impl Fn(&StoredResponse) -> bool) {
+        let now = {
+            let _recording = self.recording.lock();
+            self.world.now()
+        };
+        self.store.retain(|response| {
+            let Some(usable) = self.check(response.clone(), now).filter(|_| is_wanted(response)) else { return false };
+            if usable.softly_purged.is_none() {
+                response.unpurged_for.store(now.saturating_duration_since(response.began).as_micros() as u64, Relaxed);
+            }
+            true
+        });
+    }
+
+    pub(crate) fn new_body(&self, bytes: Box<[u8]>) -> StoredBody {
+        StoredBody { bytes: self.store.lent.keep(bytes), id: self.world.random_u64() }
     }
 
     /// What has one of these tags is purged, if only softly, unless its fetch began after this time.
     pub(crate) fn last_purge(&self, tags: &[Tag]) -> Instant {
         self.purge_times.last(tags)
+    }
+
+    /// Whether one of the tags was purged, if only softly, at this time or later.
+    pub(crate) fn is_purged(&self, tags: &[Tag], since: Instant) -> bool {
+        self.purge_times.is_purged(tags, since) || self.purge_times.softly_purged(tags, since).is_some()
     }
 
     /// Stores a response, unless it was purged while it was fetched. Returns whether it did.
@@ -108,6 +149,7 @@ impl ResponseCache {
     /// Stores what another node has fetched.
     pub(crate) fn insert_shared(&self, item: SharedItem, asked_for: CacheKey) {
         match item {
+            SharedItem::Response(response) if !self.store.may_keep(response.body.bytes.len()) => {}
             SharedItem::Response(response) if response.variant == asked_for || response.key == asked_for => _ = self.insert(&response),
             SharedItem::Response(_) => {}
             SharedItem::Varies(names) => self.store.insert(asked_for, Item::Varies(names)),
@@ -117,11 +159,38 @@ impl ResponseCache {
     /// Purges here at once, and has the other members told. Returns the position that they have to reach.
     pub(crate) fn purge(&self, purges: &[Purge]) -> Option<PurgePosition> {
         let now = self.world.now();
-        self.record(purges, now);
+        self.record(purges);
         self.metrics.count_purges("own", purges.len());
         let position = self.logs()?.add(purges, self.world.random_u64(), now);
         self.logs_grown.notify_waiters();
         Some(position)
+    }
+
+    /// For a write that its endpoint may still be working on.
+    pub(crate) fn purge_again_later(&self, tags: &[Tag]) {
+        self.repeated.lock().unwrap_or_else(PoisonError::into_inner).add(tags, self.world.now());
+        self.has_repeated.notify_one();
+    }
+
+    /// Runs until the future is dropped.
+    pub(crate) async fn repeat_purges(&self) {
+        loop {
+            let (due, is_empty) = {
+                let mut repeated = self.repeated.lock().unwrap_or_else(PoisonError::into_inner);
+                (repeated.take_due(self.world.now()), repeated.is_empty())
+            };
+            if !due.is_empty() {
+                self.purge(&due);
+            }
+            if is_empty { self.has_repeated.notified().await } else { sleep(repeated_purges::FIRST_AFTER / 2).await }
+        }
+    }
+
+    /// Whether a member has a cache on routes of which this node, whose own have this digest, does not know that.
+    #[inline]
+    pub(crate) fn is_elsewhere_too(&self, own: u64) -> bool {
+        let others = self.other_caches.load(Relaxed);
+        others != 0 && others != own
     }
 
     /// Makes the purges that a peer has sent. Returns the replies.
@@ -137,15 +206,16 @@ impl ResponseCache {
         }
         if !received.purges.is_empty() {
             if !planted("purges-unmade") {
-                self.record(&received.purges, now);
+                self.record(&received.purges);
             }
             self.logs_grown.notify_waiters();
         }
         received.replies
     }
 
-    fn record(&self, purges: &[Purge], now: Instant) {
-        self.purge_times.record(purges, now);
+    fn record(&self, purges: &[Purge]) {
+        let _recording = self.recording.lock();
+        self.purge_times.record(purges, self.world.now());
         if purges.iter().any(|purge| !purge.is_soft()) {
             self.purged.notify_one();
         }

@@ -130,6 +130,7 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     let Ok(admitted) = &mut admission else { return Box::pin(early_answer::respond(admission, parts, body, context)).await };
     when(caller_body::is_declared_empty(&body, parts, admitted), || caller_body::confirm_empty(&mut body, connection)).await?;
     cost::begin(admitted, parts, context);
+    cache::begin(admitted, context);
     let compression = ResponseCompression::of_route(admitted.live_route, parts);
     let mut action = prepare::action(admitted, parts, body, context);
     when(admitted.live_route.route.files.is_some(), || files::answer(&mut action, admitted, parts, context)).await?;

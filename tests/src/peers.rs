@@ -51,7 +51,7 @@ pub fn shoal_program() -> Option<PathBuf> {
 }
 
 /// What `.ci/run peers` has put beside the build.
-pub(crate) fn beside_build(path: &str) -> PathBuf {
+pub fn beside_build(path: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a file");
     test.ancestors().nth(3).expect("it is in target/debug/deps").join(path)
 }

@@ -47,6 +47,7 @@ mod journeys {
     mod files;
     mod floods;
     mod forwarding;
+    mod frameworks;
     mod framing;
     mod grpc;
     mod grpc_callers;

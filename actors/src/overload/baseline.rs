@@ -82,7 +82,7 @@ impl Baseline {
         has_added
     }
 
-    /// Learns from a window in which nothing was refused and the service was not slow.
+    /// Learns from a time in which the service was not overloaded.
     pub(super) fn learn(&mut self, window: &Window) {
         for (route, (count, sum)) in &window.routes {
             let Some(base) = self.routes.get_mut(route) else { continue };

@@ -4,7 +4,7 @@
 //! overloaded if it is slow, has more requests in flight than its usual latency explains, and
 //!
 //! - answers fewer than it gets, and no more than before, while its latency keeps rising, or
-//! - gets far more requests than usual, was overloaded a moment ago, or is above the `latency` of its configuration.
+//! - gets far more requests than usual or many in the background, was overloaded a moment ago, or is above the `latency` of its configuration.
 
 use super::{
     baseline::Baseline,
@@ -21,6 +21,10 @@ const USUAL_SECONDS: f64 = 5.0;
 
 /// So many times the usual rate is a spike.
 const SPIKE_FACTOR: f64 = 1.5;
+
+/// A greater share of requests in the background may be the backlog of a queue. That fills a service without a higher rate, because each
+/// delivery waits for the one before.
+const BACKLOG_SHARE: f64 = 0.1;
 
 /// In a slow time, the rate is that of up to so many windows.
 const SPIKE_WINDOWS: usize = 8;
@@ -80,6 +84,8 @@ pub(super) struct Controller {
     started: f64,
     /// The windows since the service became slow, while it is not taken for overloaded.
     slow: Vec<Measurement>,
+    /// Their samples.
+    slow_samples: Window,
     limiting: Option<Limiting>,
 }
 
@@ -189,7 +195,9 @@ impl Controller {
                 limiting.observe(&seen);
                 self.limiting.take_if(|limiting| limiting.age > UNENFORCED_MAX).map(|_| seen.latency / seen.base)
             }
-            None if seen.is_slow() => self.judge_slow(seen, in_flight, written.is_some()),
+            // The first answers are the quick ones, so what follows them is usual unless requests pile up.
+            None if self.calm_seconds < CALM_KNOWN && written.is_none() && !seen.is_growing() => return self.learn(window, &seen),
+            None if seen.is_slow() => self.judge_slow(window, seen, in_flight, written.is_some()),
             None => return self.learn(window, &seen),
         };
         if let Some(factor) = slowdown {
@@ -199,10 +207,12 @@ impl Controller {
     }
 
     fn learn(&mut self, window: &Window, seen: &Measurement) {
-        self.slow.clear();
+        // A slow time that has passed by itself is a part of what is usual. Some answers are slow by nature.
+        if !std::mem::take(&mut self.slow).is_empty() {
+            self.baseline.learn(&self.slow_samples);
+        }
         // The beginning of a spike is not slow yet.
-        let is_growing = seen.started > 1.1 * seen.ended + 2.0 * seen.in_flight.sqrt();
-        if is_growing && (self.calm_seconds < CALM_KNOWN || self.is_spike(seen)) {
+        if seen.is_growing() && (self.calm_seconds < CALM_KNOWN || self.is_spike(seen)) {
             return;
         }
         self.baseline.learn(window);
@@ -219,11 +229,16 @@ impl Controller {
     }
 
     /// Returns by which factor the service has merely become slower, if it has.
-    fn judge_slow(&mut self, seen: Measurement, in_flight: f64, has_latency: bool) -> Option<f64> {
+    fn judge_slow(&mut self, window: &Window, seen: Measurement, in_flight: f64, has_latency: bool) -> Option<f64> {
+        if self.slow.is_empty() {
+            self.slow_samples = Window::default();
+        }
+        self.slow_samples.add_samples(window);
         self.slow.push(seen);
         let is_base_known = self.calm_seconds >= CALM_KNOWN && self.calm_seconds * self.usual_rate >= CALM_SAMPLES;
         let lately = sum(&self.slow[self.slow.len().saturating_sub(SPIKE_WINDOWS)..]);
-        let is_expected = has_latency || self.wary_for > 0.0 || is_base_known && self.is_spike(&lately);
+        let has_backlog = self.arrivals.background() > BACKLOG_SHARE * self.started;
+        let is_expected = has_latency || self.wary_for > 0.0 || is_base_known && (has_backlog || self.is_spike(&lately));
         let is_busy = seen.samples / seen.seconds * seen.base >= BUSY_MIN;
         if self.has_queue(in_flight) && (is_expected && is_busy || is_falling_behind(&self.slow)) {
             self.slow.clear();

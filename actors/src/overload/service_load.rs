@@ -72,6 +72,8 @@ struct AppliedDecision {
     decision: LoadDecision,
     /// The most requests that this node may have in flight, for the class that passes in part.
     in_flight_max: u32,
+    /// The same without room for bursts. Requests in the background would take that at once, since a queue always has another.
+    background_max: u32,
 }
 
 #[derive(Debug, Default)]
@@ -156,10 +158,10 @@ impl ServiceLoad {
 
     fn decide(&self, importance: Importance, cohort: usize, random: u64) -> Verdict {
         let applied = self.applied.load();
-        let Some((limit, most)) = applied.as_ref().and_then(|applied| Some((applied.decision.limit.as_ref()?, applied.in_flight_max)))
-        else {
+        let Some((limit, applied)) = applied.as_ref().and_then(|applied| Some((applied.decision.limit.as_ref()?, applied))) else {
             return Verdict::Pass;
         };
+        let most = if importance == Importance::Background { applied.background_max } else { applied.in_flight_max };
         let class = importance as u8;
         if class < limit.class || class == limit.class && u64::from(limit.passing[cohort]) <= random % u64::from(u16::MAX) {
             return Verdict::Shed;
@@ -169,7 +171,7 @@ impl ServiceLoad {
         }
         // More important requests find room when the others do not, and so do those of callers beside one that floods.
         let is_spared = class > limit.class || limit.passing[cohort] == u16::MAX && !limit.passing.contains(&0);
-        let has_reserve = is_spared && limit.refused > 0.0;
+        let has_reserve = is_spared && limit.refused > 0.0 && importance != Importance::Background;
         if self.in_flight() < if has_reserve { most.saturating_add(most / 2 + 2) } else { most } { Verdict::Pass } else { Verdict::Full }
     }
 
@@ -279,13 +281,13 @@ impl ServiceLoad {
         }
         drop(routes);
         let mut history = lock(&self.history);
-        let in_flight_max = decision.limit.as_ref().filter(|_| is_enforced).map_or(u32::MAX, |limit| {
+        let (background_max, in_flight_max) = decision.limit.as_ref().filter(|_| is_enforced).map_or((u32::MAX, u32::MAX), |limit| {
             let share = (history.rate / f64::from(decision.rate).max(1e-3)).clamp(1.0 / f64::from(decision.nodes), 1.0);
             let part = share * f64::from(limit.in_flight);
             // Requests come in bursts, so a node needs more room than its mean.
-            (part + 2.0 * part.sqrt()).ceil() as u32
+            (part.ceil() as u32, (part + 2.0 * part.sqrt()).ceil() as u32)
         });
-        let applied = Arc::new(AppliedDecision { decision, in_flight_max });
+        let applied = Arc::new(AppliedDecision { decision, in_flight_max, background_max });
         let is_limiting = applied.decision.limit.is_some();
         self.applied.store(Some(applied.clone()));
         let was_limiting = self.is_limiting.swap(is_limiting, Relaxed);

@@ -50,6 +50,10 @@ impl Arrivals {
         self.classes.iter().sum()
     }
 
+    pub(super) fn background(&self) -> f64 {
+        self.classes[0]
+    }
+
     /// The rate of critical requests: now, and over a longer time.
     pub(super) fn critical(&self) -> (f64, f64) {
         (self.classes[CLASSES - 1], self.cohorts.iter().skip((CLASSES - 1) * COHORTS).sum())

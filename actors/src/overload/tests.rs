@@ -74,6 +74,30 @@ fn a_healthy_service_loses_nothing() {
 }
 
 #[test]
+fn answers_that_are_slow_by_nature_are_no_overload() {
+    let request = |_: f64, random: &mut region_model::Random| Request::usual(if random.below(10) == 0 { 0.8 } else { 0.005 }, random);
+    let rates: [fn(f64) -> f64; 3] =
+        [|at| if at < 20.0 { 40.0 } else { 120.0 }, |at| if at < 20.0 { 10.0 } else { 40.0 }, |at| if at < 20.0 { 200.0 } else { 600.0 }];
+    for (rate, seed) in rates.into_iter().flat_map(|rate| (0..12).map(move |seed| (rate, seed))) {
+        let run = Model { seed, places: 2_000, seconds: 50.0, rate, request, ..Model::default() }.run();
+        assert!(run.share_refused() <= 0.001, "seed {seed} at {} a second: {}", rate(0.0), run.share_refused());
+    }
+}
+
+#[test]
+fn a_backlog_of_deliveries_gives_way_to_callers() {
+    let backlog = |at| (if at < 20.0 { 0 } else { 128 }, 0.05);
+    let is_caller = |request: &Request| request.caller < region_model::DELIVERIES;
+    for_each_size(
+        || Model { places: 4, seconds: 50.0, rate: |_| 60.0, backlog, ..Model::default() },
+        |run, about| {
+            at_least(run.share_good(26.0..50.0, 0.4, is_caller), 0.95, about);
+            at_least(run.goodput(26.0..50.0, 0.4) / 80.0, 0.85, about);
+        },
+    );
+}
+
+#[test]
 fn a_service_that_has_become_slower_is_not_overloaded() {
     let request = |at: f64, random: &mut _| Request::usual(if at < 12.0 { 0.05 } else { 0.5 }, random);
     for_each_size(

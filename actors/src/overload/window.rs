@@ -35,6 +35,15 @@ impl Window {
         }
     }
 
+    /// Adds the samples of another window.
+    pub(super) fn add_samples(&mut self, other: &Self) {
+        self.seconds += other.seconds;
+        for (route, (count, sum)) in &other.routes {
+            let own = self.routes.entry(*route).or_default();
+            *own = (own.0 + count, own.1 + sum);
+        }
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         self.seconds >= SECONDS_MAX || self.routes.values().map(|(count, _)| count).sum::<f64>() >= SAMPLES_MIN
     }
@@ -90,6 +99,11 @@ impl Measurement {
 
     pub(super) fn share_given_up(&self) -> f64 {
         self.given_up / self.ended.max(1.0)
+    }
+
+    /// Whether more requests have begun than ended, beyond chance.
+    pub(super) fn is_growing(&self) -> bool {
+        self.started > 1.1 * self.ended + 2.0 * self.in_flight.sqrt()
     }
 
     pub(super) fn is_slow(&self) -> bool {

@@ -72,26 +72,12 @@ fn a_cold_pool_opens_nothing_ahead() {
 }
 
 #[test]
-fn connections_lost_under_load_are_replaced_in_advance() {
+fn the_connections_of_a_burst_are_not_replaced_in_advance() {
     let epoch = epoch();
     let mut pool = PoolController::new(policy(), epoch);
     observe(&mut pool, epoch, 0, seen(20, 0, 20));
-    assert_eq!(opens(&observe(&mut pool, epoch, 1_000, seen(4, 0, 4))), 8);
-    // Demand that is long past no longer counts.
-    let mut pool = PoolController::new(policy(), epoch);
-    observe(&mut pool, epoch, 0, seen(20, 0, 20));
-    assert_eq!(opens(&observe(&mut pool, epoch, 60_000, seen(0, 0, 0))), 0);
-}
-
-#[test]
-fn a_shared_connection_serves_many_requests() {
-    let epoch = epoch();
-    let mut pool = PoolController::new(policy(), epoch);
-    let shared = |in_flight| PoolObservation { streams: 100, ..seen(1, 0, in_flight) };
-    observe(&mut pool, epoch, 0, shared(40));
-    assert_eq!(pool.sizes().target, 0);
-    observe(&mut pool, epoch, 1, shared(240));
-    assert_eq!(pool.sizes().target, 2);
+    assert_eq!(opens(&observe(&mut pool, epoch, 1_000, seen(4, 0, 4))), 0);
+    assert_eq!(opens(&observe(&mut pool, epoch, 2_000, seen(0, 0, 0))), 0);
 }
 
 #[test]

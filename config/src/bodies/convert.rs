@@ -3,13 +3,13 @@
 //! Where the document does not say enough, the result is closed rather than open, and a comment says what to change.
 
 use super::{
-    ApiDocument, ParameterPlace,
+    ApiDocument, DocumentRules, ParameterPlace,
     json_files::{JsonFiles, Located},
     openapi::{server_urls, split_url, written_operations},
 };
 use crate::{
     ConfigProblem, ConfigSource,
-    file::{ConfigReader, bodies::OpenApiFile},
+    file::{ConfigReader, bodies::compile_document},
     pattern::{parse_match, route_id_from_match},
     source_text::Span,
 };
@@ -30,9 +30,9 @@ const NAMED_MAX: usize = 5;
 pub fn convert_openapi(file: &str, source: &dyn ConfigSource) -> Result<String, Box<ConfigProblem>> {
     let mut r = ConfigReader::new(source);
     let at = Span::new(r.texts.add(Path::new(""), file.into()), 0..file.len());
-    let files = JsonFiles::read(file, at, &mut r);
-    match files.as_ref().and_then(|files| Some((files, OpenApiFile::of_files(file, files, at, &mut r)?))) {
-        Some((files, document)) => Ok(Conversion { root: files.root(), document: &document.0, lines: Vec::new() }.text()),
+    let (files, rules) = (JsonFiles::read(file, at, &mut r), DocumentRules { thorough: true, ..DocumentRules::default() });
+    match files.as_ref().and_then(|files| Some((files, compile_document(file, files, &rules, at, &mut r)?))) {
+        Some((files, document)) => Ok(Conversion { root: files.root(), document: &document, lines: Vec::new() }.text()),
         None => {
             Err(Box::new(r.problems.into_problems(&r.texts).into_iter().find(ConfigProblem::is_error).expect("each failure is reported")))
         }
@@ -131,7 +131,7 @@ impl Conversion<'_> {
                 self.lines.push(format!("endpoints = [{}]", quoted(ENDPOINT)));
             }
         }
-        self.lines.push(format!("openapi   = {}", quoted(&self.document.file)));
+        self.lines.push(format!("openapi   = {{ file = {}, thorough = true }}", quoted(&self.document.file)));
         self.left_out("further `servers`, which may be other stages", urls.into_iter().skip(1).collect());
         self.lines.push(String::new());
     }

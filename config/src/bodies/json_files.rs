@@ -1,6 +1,6 @@
 //! Reads a file of JSON or YAML with all local files that its `$ref`s name, and follows these references.
 
-use super::{FileMistake, hash};
+use super::{FileMistake, hash, yaml};
 use crate::{
     file::{ConfigReader, io_error_text},
     percent,
@@ -9,7 +9,6 @@ use crate::{
     strip_bom, without_dots,
 };
 use serde_json::Value;
-use serde_saphyr::NonFiniteFloatPolicy;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -21,10 +20,6 @@ const FILE_SIZE_MAX: usize = 128 << 20;
 
 /// The most references that may lead one to the next.
 const CHAIN_MAX: usize = 32;
-
-/// What aliases may add to a file: values, and bytes of text. A few lines of aliases of aliases could otherwise fill all memory.
-const ALIASED_VALUES_MAX: usize = 1_000_000;
-const ALIASED_BYTES_MAX: usize = 64 << 20;
 
 /// Files by their path from the folder of the configuration.
 pub(crate) struct JsonFiles {
@@ -174,17 +169,7 @@ fn parse(path: &Path, content: &[u8], at: Span, r: &mut ConfigReader<'_>) -> Opt
 
 fn parse_text(text: &str) -> Result<Value, FileMistake> {
     let text = strip_bom(text);
-    let yaml = || {
-        let mut options = yaml_options(text.len());
-        // OpenAPI asks for YAML 1.2, in which `no` and `on` are text.
-        options.strict_booleans = true;
-        serde_saphyr::from_str_with_options(text, options).map_err(|error| {
-            let (line, column) = error.location().map_or((1, 1), |at| (at.line() as usize, at.column() as usize));
-            let why = error.to_string();
-            let message = format!("this is not YAML: {}", why.split(" at line ").next().unwrap_or(&why));
-            FileMistake { line: line.max(1), column: column.max(1), message, help: "correct the file".into() }
-        })
-    };
+    let yaml = || yaml::parse(text);
     if !text.trim_start().starts_with('{') {
         return yaml();
     }
@@ -192,25 +177,6 @@ fn parse_text(text: &str) -> Result<Value, FileMistake> {
     let is_json = text.trim_start()[1..].trim_start().starts_with('"');
     serde_json::from_str(text)
         .or_else(|error| if is_json { Err(FileMistake::of_json(&error, "this is not JSON", "correct the file")) } else { yaml() })
-}
-
-/// How YAML of this length is read, with bounds on what its aliases expand to. An error quotes no line, which may have a secret.
-pub fn yaml_options(length: usize) -> serde_saphyr::Options {
-    // No value takes less than a byte, so these bounds refuse only what aliases add.
-    let values = length + ALIASED_VALUES_MAX;
-    serde_saphyr::options! {
-        budget: serde_saphyr::budget! {
-            max_events: 2 * values,
-            max_nodes: values,
-            max_aliases: values,
-            max_merge_keys: values,
-            max_total_scalar_bytes: length + ALIASED_BYTES_MAX,
-            enforce_alias_anchor_ratio: false,
-        },
-        alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: ALIASED_VALUES_MAX },
-        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
-        with_snippet: false,
-    }
 }
 
 fn collect_references(value: &Value, found: &mut BTreeSet<String>) {

@@ -11,7 +11,7 @@ pub use parameters::{ApiParameter, ParameterPlace, ParameterStyle, ValueShape};
 pub use paths::{ApiPath, ApiSegment};
 
 use super::{
-    BodyFormat, BodySchema,
+    BodyFormat, BodySchema, FormatRules, Strictness, hash_with,
     json_files::{JsonFiles, Located},
 };
 use crate::pattern::route_id_from_match;
@@ -23,9 +23,27 @@ use serde_json::json;
 use std::{collections::HashSet, fmt, sync::Arc};
 
 /// TRACE is never forwarded.
-const METHODS: [&str; 7] = ["get", "head", "post", "put", "patch", "delete", "options"];
+const METHODS: [&str; 8] = ["get", "head", "post", "put", "patch", "delete", "options", "query"];
+
+pub const MULTIPART_FORM: &str = "multipart/form-data";
 
 const NAME_MAX: usize = 120;
+
+/// The settings by which a document is compiled.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct DocumentRules {
+    /// Whether forms, and patterns that look ahead, are checked.
+    pub thorough: bool,
+    pub formats: FormatRules,
+    /// The names of parameters that take several segments at the end of a path.
+    pub multi_segment: Vec<Arc<str>>,
+}
+
+impl DocumentRules {
+    fn is_lenient(&self) -> bool {
+        self.formats.default != Strictness::Strict
+    }
+}
 
 pub struct ApiDocument {
     /// As written.
@@ -35,6 +53,7 @@ pub struct ApiDocument {
     pub operations: Vec<ApiOperation>,
     /// Sentences about what has not become an operation.
     pub(crate) skipped: Vec<String>,
+    pub rules: DocumentRules,
     hash: u64,
     paths: PathTree,
 }
@@ -59,22 +78,34 @@ pub struct ApiOperation {
 pub struct ApiBody {
     /// In lower case, without parameters.
     pub media_type: String,
-    /// For a body that is JSON.
+    /// For a body that is JSON, or a form if there is `form`.
     pub schema: Option<Arc<BodySchema>>,
+    pub form: Option<ApiForm>,
+    /// Whether it is a form that `thorough` would check.
+    pub(crate) needs_thorough: bool,
+}
+
+/// How the fields of a form become JSON.
+#[derive(Debug)]
+pub struct ApiForm {
+    pub shape: Arc<ValueShape>,
+    /// The fields that have a whole list, with the character between its entries.
+    pub separators: Vec<(String, char)>,
+    pub is_lenient: bool,
 }
 
 impl ApiDocument {
     /// The error is a message and its help.
-    pub(crate) fn of_files(file: &str, files: &JsonFiles) -> Result<Self, (String, &'static str)> {
+    pub(crate) fn of_files(file: &str, files: &JsonFiles, rules: &DocumentRules) -> Result<Self, (String, &'static str)> {
         let root = files.root();
         let version = root.text("openapi").map_or_else(|| root.value["openapi"].to_string(), String::from);
-        if !version.starts_with("3.0") && !version.starts_with("3.1") {
+        if !["3.0", "3.1", "3.2"].iter().any(|known| version.starts_with(known)) {
             return Err(match &*version {
                 _ if root.value.get("swagger").is_some() => {
-                    (format!("`{file}` is of Swagger 2.0"), "convert it to OpenAPI 3.0, for example with swagger2openapi")
+                    (format!("`{file}` is of Swagger 2.0"), "convert it to OpenAPI 3.0, for example with `npx swagger2openapi FILE`")
                 }
                 "null" => (format!("`{file}` is no OpenAPI document"), "it needs `openapi: 3.1.0`; a JSON Schema belongs into `validate`"),
-                _ => (format!("`{file}` is of OpenAPI {version}"), "shoal reads 3.0 and 3.1"),
+                _ => (format!("`{file}` is of OpenAPI {version}"), "shoal reads 3.0 to 3.2"),
             });
         }
         let server_path = server_urls(root).next().map(|url| split_url(&url).1.to_string()).unwrap_or_default();
@@ -83,12 +114,15 @@ impl ApiDocument {
             server_path,
             operations: Vec::new(),
             skipped: Vec::new(),
-            hash: files.hash,
+            rules: rules.clone(),
+            hash: hash_with(files.hash, rules),
             paths: PathTree::default(),
         };
-        let (mut schemas, mut names) = (SchemaCompiler::new(root, version.starts_with("3.0")), HashSet::new());
+        let (mut schemas, mut names) = (SchemaCompiler::new(root, version.starts_with("3.0"), rules), HashSet::new());
         for written in written_operations(root, &mut document.skipped) {
-            let path = ApiPath::parse(written.path, |name| written.takes_several_segments(name));
+            let path = ApiPath::parse(written.path, |name| {
+                written.takes_several_segments(name) || rules.multi_segment.iter().any(|it| **it == *name)
+            });
             if let Err(earlier) = document.paths.insert(&path, &written.method, document.operations.len()) {
                 let earlier = &document.operations[earlier].path.text;
                 document
@@ -125,16 +159,42 @@ impl ApiOperation {
         })
     }
 
-    /// The types of bodies whose content is not checked, because they are not JSON.
+    /// The types of bodies whose content is not checked. Of a range such as `*/*`, only JSON is.
     pub fn checked_by_type(&self) -> impl Iterator<Item = &str> {
-        let is_other = |media_type: &&str| !media_type.contains('*') && BodyFormat::of_media_type(media_type) != Some(BodyFormat::Json);
-        self.bodies.iter().map(|body| &*body.media_type).filter(is_other)
+        let is_other = |body: &&ApiBody| body.form.is_none() && BodyFormat::of_media_type(&body.media_type) != Some(BodyFormat::Json);
+        self.bodies.iter().filter(is_other).map(|body| &*body.media_type)
     }
 
     /// Whether `operations` of a route means it by this key.
     pub(crate) fn is_named(&self, key: &str) -> bool {
         let by_path = key.split_once(' ').is_some_and(|(method, path)| self.method == method && *self.path.text == *path);
         by_path || *self.name == *key || self.written_id.as_deref() == Some(key)
+    }
+}
+
+impl ApiBody {
+    fn compile<'f>(media_type: String, content: Located<'f>, schemas: &mut SchemaCompiler<'f>, gaps: &mut Vec<String>) -> Self {
+        let (format, written) = (BodyFormat::of_media_type(&media_type), content.get("schema"));
+        let is_file = written.resolved().is_ok_and(|schema| schema.text("format") == Some("binary"));
+        // Uploads stream, whatever their size.
+        let is_form = format == Some(BodyFormat::Form) || media_type == MULTIPART_FORM && !schemas::has_file(written);
+        let has_schema = !is_file && !written.value.is_null();
+        let mut body = Self { media_type, schema: None, form: None, needs_thorough: has_schema && is_form && !schemas.rules.thorough };
+        if has_schema && is_form && schemas.rules.thorough {
+            let separator = |(name, encoding): (&str, Located<'_>)| match encoding.text("style") {
+                _ if encoding.value["explode"] == true => None,
+                Some("spaceDelimited") => Some((name.to_string(), ' ')),
+                Some("pipeDelimited") => Some((name.to_string(), '|')),
+                _ => (encoding.value["explode"] == false).then(|| (name.to_string(), ',')),
+            };
+            let (compiled, separators) =
+                (schemas.compile(written, true, gaps), content.get("encoding").members().filter_map(separator).collect());
+            body.form = Some(ApiForm { shape: compiled.shape, separators, is_lenient: schemas.rules.is_lenient() });
+            body.schema = compiled.schema;
+        } else if has_schema && (body.media_type.contains('*') || format == Some(BodyFormat::Json)) {
+            body.schema = schemas.compile(written, false, gaps).schema;
+        }
+        body
     }
 }
 
@@ -151,9 +211,13 @@ pub(super) fn written_operations<'f>(root: Located<'f>, skipped: &mut Vec<String
     let paths = root.get("paths").resolved().map_err(|why| skipped.push(why));
     for (path, item) in paths.into_iter().flat_map(Located::members).filter(|(path, _)| !path.starts_with("x-")) {
         let Ok(item) = item.resolved().map_err(|why| skipped.push(format!("{path} is not served: {why}"))) else { continue };
-        for name in METHODS.into_iter().filter(|name| item.value[name].is_object()) {
-            let method = name.to_ascii_uppercase().parse().expect("these are methods");
-            match item.get(name).resolved() {
+        let usual = METHODS.into_iter().map(|name| (name, item.get(name)));
+        for (name, operation) in usual.chain(item.get("additionalOperations").members()).filter(|(_, it)| it.value.is_object()) {
+            let Ok(method) = name.to_ascii_uppercase().parse::<Method>() else {
+                skipped.push(format!("{name} {path} is not served: this is no method"));
+                continue;
+            };
+            match operation.resolved() {
                 Ok(operation) => found.push(WrittenOperation { method, path, item, operation }),
                 Err(why) => skipped.push(format!("{method} {path} is not served: {why}")),
             }
@@ -190,12 +254,8 @@ impl<'f> WrittenOperation<'f> {
         let body = self.operation.get("requestBody").resolved().map_err(|why| unchecked.push(why)).ok();
         let mut bodies = Vec::new();
         for (written, content) in body.into_iter().flat_map(|body| body.get("content").members()) {
-            let media_type = BodyFormat::media_type(written);
-            let may_be_json = media_type.contains('*') || BodyFormat::of_media_type(&media_type) == Some(BodyFormat::Json);
-            let is_file = content.get("schema").resolved().is_ok_and(|schema| schema.text("format") == Some("binary"));
-            let has_schema = may_be_json && !is_file && !content.value["schema"].is_null();
-            let schema = has_schema.then(|| schemas.compile(content.get("schema"), &mut unchecked).schema).flatten();
-            bodies.push(ApiBody { media_type, schema });
+            let content = content.resolved().map_err(|why| unchecked.push(why)).unwrap_or(content);
+            bodies.push(ApiBody::compile(BodyFormat::media_type(written), content, schemas, &mut unchecked));
         }
         bodies.sort_by_key(|body| body.media_type.matches('*').count());
         let mut seen = HashSet::new();
@@ -256,6 +316,10 @@ impl fmt::Debug for ApiDocument {
 
 impl Serialize for ApiDocument {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        json!({ "file": self.file, "hash": format!("{:016x}", self.hash), "operations": self.operations.len() }).serialize(s)
+        let mut shown = json!({ "file": self.file, "hash": format!("{:016x}", self.hash), "operations": self.operations.len() });
+        if self.rules != DocumentRules::default() {
+            shown["rules"] = json!(self.rules);
+        }
+        shown.serialize(s)
     }
 }

@@ -1,6 +1,11 @@
 //! Compiles JSON Schemas, and says where a body does not fit one without quoting its values.
 
-use super::{json_files::JsonFiles, schema_pattern::strict_pattern};
+use super::{
+    formats::{FormatRules, Strictness, lenient_check},
+    json_files::JsonFiles,
+    looking_pattern::{self, FORMAT_START, LookingPattern},
+    schema_pattern::strict_pattern,
+};
 use crate::percent;
 use jsonschema::{
     Draft, PatternCache, PatternOptions, Retrieve, Uri, ValidationError, ValidationOptions, Validator, error::ValidationErrorKind,
@@ -11,6 +16,9 @@ use std::{error::Error, fmt, path::Path, sync::Arc};
 
 /// Longer details are cut, such as those that list an `enum`.
 const DETAIL_MAX: usize = 200;
+
+/// The name of the format that stands for a pattern, and the pattern.
+pub(super) type LookingFormat = (String, Arc<LookingPattern>);
 
 pub struct BodySchema(Validator<JsonText>);
 
@@ -23,7 +31,7 @@ pub struct SchemaViolation {
 
 impl BodySchema {
     /// Compiles the main file. The error is a sentence.
-    pub(crate) fn of_files(files: &JsonFiles) -> Result<Self, String> {
+    pub(crate) fn of_files(files: &JsonFiles, formats: &FormatRules) -> Result<Self, String> {
         let root = files.root().value;
         if root.get("openapi").is_some() {
             return Err("it is an OpenAPI document, which belongs into `openapi`".to_string());
@@ -44,12 +52,20 @@ impl BodySchema {
         all.iter_mut().for_each(|(_, value)| for_each_schema(value, &prepare));
         let main = file_uri(&files.main);
         let root = all.iter().find(|(uri, _)| *uri == main).map(|(_, value)| value.clone()).unwrap_or_default();
-        options().with_base_uri(main).with_retriever(LocalFiles(all)).build(&root).map(Self).map_err(|error| mistake(&error))
+        options(formats).with_base_uri(main).with_retriever(LocalFiles(all)).build(&root).map(Self).map_err(|error| mistake(&error))
     }
 
     /// Compiles a schema of draft 2020-12 that refers only to itself.
-    pub(super) fn of_value(schema: &Value, patterns: &PatternCache) -> Result<Self, String> {
-        let options = options().with_draft(Draft::Draft202012).offline().with_pattern_cache(patterns.clone());
+    pub(super) fn of_value(
+        schema: &Value,
+        patterns: &PatternCache,
+        formats: &FormatRules,
+        looking: &[LookingFormat],
+    ) -> Result<Self, String> {
+        let mut options = options(formats).with_draft(Draft::Draft202012).offline().with_pattern_cache(patterns.clone());
+        for (name, pattern) in looking.iter().cloned() {
+            options = options.with_format(name, move |text| pattern.fits(text));
+        }
         options.build(schema).map(Self).map_err(|error| mistake(&error))
     }
 
@@ -59,14 +75,27 @@ impl BodySchema {
             let detail = "has a number that is too large, or half of a surrogate pair".to_string();
             return vec![SchemaViolation { pointer: String::new(), detail }];
         };
+        looking_pattern::renew_work();
         if self.0.is_valid(document.root()) {
             return Vec::new();
         }
+        looking_pattern::renew_work();
         let errors: Vec<_> = match max {
             1 => self.0.validate(document.root()).err().into_iter().collect(),
             _ => self.0.iter_errors(document.root()).take(max).collect(),
         };
-        errors.iter().flat_map(|error| described(error, max)).take(max).collect()
+        let found: Vec<_> = errors.iter().flat_map(|error| described(error, max)).take(max).collect();
+        // The bound of work may fall otherwise the second time.
+        if found.is_empty() {
+            vec![SchemaViolation { pointer: String::new(), detail: "takes too much work to check".into() }]
+        } else {
+            found
+        }
+    }
+
+    /// The formats that can be checked.
+    pub(crate) fn formats() -> Vec<String> {
+        options(&FormatRules::default()).known_formats(Draft::Draft202012).into_iter().map(String::from).collect()
     }
 }
 
@@ -76,7 +105,7 @@ impl fmt::Debug for BodySchema {
     }
 }
 
-fn options() -> ValidationOptions<'static, Arc<dyn Retrieve>, JsonText> {
+fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve>, JsonText> {
     let within = |bits: i32| {
         move |number: &Number| match number.as_i64() {
             Some(whole) => bits == 64 || i32::try_from(whole).is_ok(),
@@ -88,12 +117,20 @@ fn options() -> ValidationOptions<'static, Arc<dyn Retrieve>, JsonText> {
         text.len() == 36
             && text.bytes().enumerate().all(|(at, c)| if matches!(at, 8 | 13 | 18 | 23) { c == b'-' } else { c.is_ascii_hexdigit() })
     };
-    jsonschema::options_for::<JsonText>()
+    let mut options = jsonschema::options_for::<JsonText>()
         .should_validate_formats(true)
         .with_format("uuid", is_uuid)
         .with_number_format("int32", within(32))
         .with_number_format("int64", within(64))
-        .with_pattern_options(PatternOptions::regex())
+        .with_pattern_options(PatternOptions::regex());
+    for name in options.known_formats(Draft::Draft202012).into_iter().map(String::from).collect::<Vec<_>>() {
+        match (formats.of(&name), lenient_check(&name)) {
+            (Strictness::None, _) => options = options.with_format(name, |_| true),
+            (Strictness::Lenient, Some(check)) => options = options.with_format(name, check),
+            (Strictness::Lenient, None) | (Strictness::Strict, _) => {}
+        }
+    }
+    options
 }
 
 fn mistake(error: &ValidationError<'_>) -> String {
@@ -128,6 +165,9 @@ fn described(error: &ValidationError<'_>, max: usize) -> Vec<SchemaViolation> {
         ValidationErrorKind::Not { schema } if schema.get("not").is_some() => NO_ALTERNATIVE.to_string(),
         ValidationErrorKind::FalseSchema | ValidationErrorKind::Not { .. } => "is not allowed".to_string(),
         ValidationErrorKind::AdditionalItems { .. } | ValidationErrorKind::UnevaluatedItems { .. } => "has too many entries".to_string(),
+        ValidationErrorKind::Format { format } if format.starts_with(FORMAT_START) => {
+            format!("does not match \"{}\", or is too long for it", &format[FORMAT_START.len()..])
+        }
         ValidationErrorKind::PropertyNames { .. } => "has a field whose name is not allowed".to_string(),
         _ => error.masked_with("").to_string().trim().to_string(),
     };

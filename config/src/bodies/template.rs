@@ -99,6 +99,11 @@ impl BodyTemplate {
         self.variables.iter().map(|name| &**name)
     }
 
+    /// Those that say something about the caller.
+    pub fn personal_variables(&self) -> impl Iterator<Item = &str> {
+        self.variables().filter(|name| matches!(*name, "claim" | "key") || name.starts_with("client"))
+    }
+
     /// One unit of `fuel` is a step, or 64 bytes of text.
     pub fn render(&self, variables: Value, fuel: u64) -> Result<String, TemplateFailure> {
         let mut environment = self.environment.clone();

@@ -73,6 +73,13 @@ pub(super) fn policy(
         None => CacheSharing::Caller,
     };
     check_sharing(&per, table.per.as_ref().map_or(at, |written| written.at), providers, request, r);
+    let mut told = route.response.set.0.iter().chain(&route.response.add.0);
+    if let Some((_, value)) = told.find(|(name, value)| name.eq_ignore_ascii_case("cache-control") && value.text.contains("no-store")) {
+        let message = "this `no-store` reaches only callers: the route's `cache` goes by what the endpoint says, and stores the response";
+        r.problems
+            .warning(codes::NO_EFFECT, value.at, message)
+            .help("write cache = false, or \"no-cache\" if only shoal may keep it unasked");
+    }
     let ttl_by_status = table.ttl_by_status.0.iter().filter_map(|(name, ttl)| Some((status(name, r)?, ttl.0))).collect();
     let vary = table.vary.0.iter().filter_map(|name| varied_header(name, providers, r)).collect();
     Some(Arc::new(CachePolicy {

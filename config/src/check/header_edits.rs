@@ -54,7 +54,7 @@ fn edit(
     if sensitive && !value.is_external {
         r.texts.mark_secret(value.at);
     }
-    match HeaderValue::from_str(&value.text) {
+    match HeaderValue::from_bytes(value.text.as_bytes()) {
         Ok(mut written) => {
             if !value.is_external
                 && let Some(template) = value_template(&value.text, value.at, sensitive, path, r)

@@ -157,12 +157,7 @@ impl SampleRequest {
     /// Applies the changes of route and service. Returns `None` if they depend on more than the file.
     fn apply_forward(&mut self, route: &Route, service: &ServiceConfig) -> Option<()> {
         let rewrite = &route.request;
-        if rewrite.path.is_some()
-            || !rewrite.headers.is_empty()
-            || !rewrite.query_set.is_empty()
-            || !rewrite.query_templates.is_empty()
-            || !rewrite.query_remove.is_empty()
-        {
+        if rewrite.path.is_some() || !rewrite.headers.is_empty() || rewrite.has_query_edits() {
             return None;
         }
         let endpoint = service.endpoints.first()?;

@@ -91,7 +91,7 @@ fn check_path_regex(regex: &Spanned<FullMatchRegex>, matcher: &RouteMatcher, at:
         let message = format!("this route can never match: its `path_regex` fits no path of `{}`", matcher.match_text);
         let problem = r.problems.warning(codes::UNREACHABLE_ROUTE, at, message);
         problem.help("it has to match the whole path, from the first slash to the end, as in `/v[0-9]+/.*`").also(regex.at);
-    } else if written.starts_with('^') && !written.ends_with(['$', '*', '+', ')']) {
+    } else if written.starts_with('^') && !written.trim_end_matches(')').ends_with(['$', '*', '+']) {
         let message = "`path_regex` has to match the whole path, and this one seems to be meant for its beginning";
         r.problems.warning(codes::PARTIAL_REGEX, regex.at, message).help(format!("write `{written}.*`, or `{written}$` where it is whole"));
     }

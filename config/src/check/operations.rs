@@ -52,11 +52,22 @@ pub(super) fn operations(
     let reach = if own.is_some() { Reach::of_callers(route) } else { Reach::of_endpoints(route) };
     let operations = &used.document.operations;
     let is_reached = |base: &Segments, operation: &ApiOperation| takes_method(route, &operation.method) && reach.includes(base, operation);
-    let bases = bases(used, route, &reach, own.is_some());
+    let of_service = first.base_path.as_deref().filter(|_| own.is_none()).map(segments).unwrap_or_default();
+    let bases = bases(used, route, &reach, own.is_some(), &of_service);
     let Some(base) = bases.iter().find(|base| operations.iter().any(|operation| is_reached(base, operation))) else {
         report_unreached(used, &bases[0], at, r);
         return None;
     };
+    if !of_service.is_empty() && base.is_empty() && operations.iter().all(|it| segments(&it.path.text).starts_with(&of_service)) {
+        let path = &operations[0].path.text;
+        let message = format!(
+            "endpoints get {path} as {}: the document's paths have the `base_path` of the service already",
+            first.path_below_base(path)
+        );
+        r.problems
+            .warning(codes::NO_EFFECT, at, message)
+            .help("take `base_path` out of the service, or move it into `servers` of the document");
+    }
     let document =
         Arc::new(RouteDocument { used: used.clone(), is_of_service: own.is_none(), base: base.clone(), route: route.id.clone() });
     let reached = operations.iter().enumerate().filter(|(_, operation)| is_reached(base, operation));
@@ -136,7 +147,7 @@ fn has_policies(it: &OperationTable) -> bool {
     let of_callers = [it.claims.is_some(), it.allow.is_some(), it.deny.is_some(), it.importance.is_some(), it.websocket.is_some()];
     let of_requests = [it.request.is_some(), it.max_body.is_some(), it.validate.is_some(), it.deadlines.is_some(), it.retry.is_some()];
     let of_responses = [it.response.is_some(), it.cache.is_some(), it.purge.is_some(), it.compress.is_some(), it.errors.is_some()];
-    [of_callers, of_requests, of_responses].as_flattened().contains(&true)
+    [of_callers, of_requests, of_responses].as_flattened().contains(&true) || it.read_only_post.is_some()
 }
 
 /// Gives the route of an operation its settings that do not depend on the caller.
@@ -168,6 +179,7 @@ fn with_policies(route: &mut Route, own: &OperationTable, table: &mut RouteTable
         table.purge = purge.clone();
         route.purge = cache::purged_tags(table, r).into();
     }
+    route.read_only_post = own.read_only_post.map_or(route.read_only_post, |it| it.value);
     route.validate = own.validate.as_ref().map(|validate| Arc::new(validate.value.clone())).or(route.validate.take());
     route.deadlines =
         own.deadlines.as_ref().and_then(|written| route::deadlines(written, &services, r)).map(Box::new).or(route.deadlines.take());
@@ -213,12 +225,13 @@ fn segments(path: &str) -> Segments {
     path.split('/').filter(|text| !text.is_empty() && *text != ".").map(segment).collect()
 }
 
-/// What may stand before the document's paths, the most likely first.
-fn bases(used: &OpenApiUse, route: &Route, reach: &Reach, is_of_callers: bool) -> Vec<Segments> {
+/// What may stand before the document's paths, the most likely first. The service puts `of_service` before them later.
+fn bases(used: &OpenApiUse, route: &Route, reach: &Reach, is_of_callers: bool, of_service: &Segments) -> Vec<Segments> {
+    let rest = |path: &str| segments(path).strip_prefix(&of_service[..]).map_or_else(|| segments(path), <[_]>::to_vec);
     if let Some(written) = &used.base_path {
-        return vec![segments(written)];
+        return vec![rest(written)];
     }
-    let mut server = segments(&used.document.server_path);
+    let mut server = rest(&used.document.server_path);
     let mut starts = vec![Vec::new()];
     match &route.request.path {
         Some(PathRewrite::StripPrefix(prefix)) if is_of_callers => starts.push(segments(prefix)),

@@ -267,6 +267,7 @@ pub(super) fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction
         compress: false,
         cache: None,
         purge: Box::default(),
+        read_only_post: false,
         max_body: None,
         is_max_body_written: false,
         deadlines: None,

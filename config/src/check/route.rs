@@ -171,6 +171,7 @@ fn route(
         compress: table.compress.value,
         cache,
         purge: purge.into(),
+        read_only_post: table.read_only_post.value,
         max_body: table.max_body.0,
         is_max_body_written: table.meta.is_written("max_body"),
         deadlines: deadlines.map(Box::new),
@@ -409,6 +410,11 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
             None => query_set.push((Arc::clone(&name.value), Arc::clone(&value.value))),
         }
     }
+    let listed = table.query.remove.iter().chain(table.query.keep.iter().flat_map(|kept| kept.iter()));
+    for name in listed.filter(|name| name.strip_suffix('*').unwrap_or(&name.value).contains('*')) {
+        let message = format!("`*` is a wildcard only at the end of a name, so `{}` needs a parameter with a `*` in its name", name.value);
+        r.problems.warning(codes::NO_EFFECT, name.at, message).help("write the start of the names and `*`, as in \"utm_*\"");
+    }
     let masked = table.query.set.0.iter().filter(|(_, value)| r.texts.is_external(value.at));
     Some(RequestRewrite {
         headers,
@@ -417,6 +423,7 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
         query_templates,
         query_masked: masked.map(|(name, _)| Arc::clone(&name.value)).collect(),
         query_remove: table.query.remove.iter().map(|name| Arc::clone(&name.value)).collect(),
+        query_keep: table.query.keep.as_ref().map(|kept| kept.iter().map(|name| Arc::clone(&name.value)).collect()),
         body: bodies::steps(&table.json, &table.body, false, path, r),
     })
 }

@@ -1,8 +1,10 @@
 //! The keys by which routes check and change bodies: `json`, `body`, `validate`, `openapi` and `operations`.
 
 mod cost;
+mod schemas;
 
 pub(crate) use cost::{CostChoice, CostTable};
+pub(crate) use schemas::{OpenApiChoice, compile_document};
 
 use super::{
     DeadlinesOverride, RequestTable, ResponseTable, RetryOverride,
@@ -18,20 +20,10 @@ use super::{
     value::{OneOrMany, SpannedList, SpannedMap},
     value_schema::ValueSchema,
 };
-use crate::{
-    ApiDocument, BodySchema, BodyValidation, JsonPath, JsonStep, LimitMode, OpenApiUse,
-    bodies::json_files::JsonFiles,
-    pattern::parse_json_path,
-    problem::codes,
-    source_text::{Span, Spanned},
-    strip_bom,
-};
+use crate::{BodyValidation, JsonPath, JsonStep, pattern::parse_json_path, problem::codes, source_text::Spanned, strip_bom};
 use ipnet::IpNet;
 use std::{path::PathBuf, sync::Arc};
 use toml::de::{DeTable, DeValue};
-
-/// The most warnings about single operations of one document.
-const WARNINGS_MAX: usize = 20;
 
 section! {
     /// Changes to a body of JSON, in the order of these keys. What is not touched stays byte for byte.
@@ -58,28 +50,6 @@ section! {
         template: TemplateFile = required,
         /// Type of what it writes: JSON, XML or `application/x-www-form-urlencoded`. Values are escaped for it.
         content_type: HeaderValueText = "application/json",
-    }
-}
-
-section! {
-    /// A check of request bodies.
-    ValidateTable {
-        /// File with a JSON Schema, as JSON or YAML. `$ref` may name other local files.
-        schema: SchemaFile = required,
-        /// `shadow` lets invalid requests pass, and only counts and logs them.
-        mode: LimitMode = "enforce",
-    }
-}
-
-section! {
-    /// An OpenAPI document.
-    OpenApiTable {
-        /// File of OpenAPI 3.0 or 3.1, as JSON or YAML. `$ref` may name other local files.
-        file: OpenApiFile = required,
-        /// `shadow` lets all requests pass, and only counts and logs those that do not fit.
-        mode: LimitMode = "enforce",
-        /// What stands before the document's paths, such as `/api/v1`. Default: the path of its first server.
-        base_path: SharedStr,
     }
 }
 
@@ -118,6 +88,8 @@ section! {
         cache: CacheChoice,
         /// In place of the route's.
         purge: OneOrMany<SharedStr>,
+        /// In place of the route's.
+        read_only_post: bool,
         /// In place of the route's.
         compress: bool,
         /// In place of the route's.
@@ -246,113 +218,5 @@ impl ConfigValue for TemplateFile {
         let path = r.resolve_public(written, node.at)?;
         let content = r.read_if_available(&path, node.at)?;
         Some(Self { written: written.into(), source: strip_bom(r.utf8(&path, &content, node.at)?).into(), path })
-    }
-}
-
-/// In the mode `enforce`.
-#[derive(Clone, Debug)]
-pub(crate) struct SchemaFile(BodyValidation);
-
-impl ConfigValue for SchemaFile {
-    fn schema() -> ValueSchema {
-        ValueSchema::text("a path", "order.json")
-    }
-
-    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let written = r.text(node, &Self::schema())?;
-        let files = JsonFiles::read(written, node.at, r)?;
-        let schema = r.compiled.schemas.get(&files.hash).cloned().map_or_else(|| BodySchema::of_files(&files).map(Arc::new), Ok);
-        let report = |why| {
-            let problem = r.problems.error(codes::BAD_SCHEMA, node.at, format!("`{written}` is no JSON Schema that can be used: {why}"));
-            problem.help("correct it; `$schema` names its draft if that is not 2020-12");
-        };
-        let schema = schema.map_err(report).ok()?;
-        r.compiled.schemas.insert(files.hash, Arc::clone(&schema));
-        Some(Self(BodyValidation { file: written.into(), hash: format!("{:016x}", files.hash).into(), mode: LimitMode::Enforce, schema }))
-    }
-}
-
-/// `"order.json"` or a table.
-impl ConfigValue for BodyValidation {
-    fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![SchemaFile::schema(), ValidateTable::schema()])
-    }
-
-    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        if !node.value.is_table() {
-            return SchemaFile::read(node, r).map(|file| file.0);
-        }
-        let ValidateTable { schema, mode, meta } = ValidateTable::read(node, r)?;
-        Some(Self { mode: mode.value, ..schema.filter(|_| meta.is_valid())?.value.0 })
-    }
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct OpenApiFile(pub(crate) Arc<ApiDocument>);
-
-impl ConfigValue for OpenApiFile {
-    fn schema() -> ValueSchema {
-        ValueSchema::text("a path", "orders.yaml")
-    }
-
-    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let written = r.text(node, &Self::schema())?;
-        let files = JsonFiles::read(written, node.at, r)?;
-        Self::of_files(written, &files, node.at, r)
-    }
-}
-
-impl OpenApiFile {
-    /// Warns of what is not checked, where the file is first named.
-    pub(crate) fn of_files(written: &str, files: &JsonFiles, at: Span, r: &mut ConfigReader<'_>) -> Option<Self> {
-        if let Some(known) = r.compiled.documents.get(&files.hash) {
-            return Some(Self(Arc::clone(known)));
-        }
-        let report = |(message, help)| _ = r.problems.error(codes::BAD_SCHEMA, at, message).help(help);
-        let document = Arc::new(ApiDocument::of_files(written, files).map_err(report).ok()?);
-        let gaps = document.operations.iter().filter(|operation| !operation.unchecked.is_empty());
-        let gaps = gaps.map(|it| format!("{} {} is not checked whole: {}", it.method, it.path.text, it.unchecked.join("; ")));
-        let gaps: Vec<String> = document.skipped.iter().cloned().chain(gaps).collect();
-        for gap in gaps.iter().take(WARNINGS_MAX) {
-            r.problems.warning(codes::UNCHECKED_OPERATION, at, gap).help("correct the document, or have the service check this itself");
-        }
-        if gaps.len() > WARNINGS_MAX {
-            let message = format!("{} more operations are not checked whole", gaps.len() - WARNINGS_MAX);
-            r.problems.warning(codes::UNCHECKED_OPERATION, at, message).help("`shoal routes` shows all");
-        }
-        let mut others = document.operations.iter().filter_map(|operation| Some((operation, operation.checked_by_type().next()?)));
-        if let Some((first, media_type)) = others.next() {
-            let more = Some(others.count()).filter(|more| *more > 0).map(|more| format!(" and {more} more")).unwrap_or_default();
-            let message = format!("bodies that are not JSON are checked for their type alone: {media_type} of {}{more}", first.name);
-            r.problems.warning(codes::UNCHECKED_BODIES, at, message).help("have the service check their content");
-        }
-        r.compiled.documents.insert(files.hash, Arc::clone(&document));
-        Some(Self(document))
-    }
-}
-
-/// `"orders.yaml"`, a table, or `"none"`.
-#[derive(Clone, Debug)]
-pub(crate) struct OpenApiChoice(pub(crate) Option<OpenApiUse>);
-
-impl ConfigValue for OpenApiChoice {
-    fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![OpenApiFile::schema(), OpenApiTable::schema()])
-    }
-
-    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let used = match node.value {
-            DeValue::String(text) if text == "none" => return Some(Self(None)),
-            DeValue::Table(_) => {
-                let OpenApiTable { file, mode, base_path, meta } = OpenApiTable::read(node, r)?;
-                OpenApiUse {
-                    document: file.filter(|_| meta.is_valid())?.value.0,
-                    mode: mode.value,
-                    base_path: base_path.map(|it| it.value),
-                }
-            }
-            _ => OpenApiUse { document: OpenApiFile::read(node, r)?.0, mode: LimitMode::Enforce, base_path: None },
-        };
-        Some(Self(Some(used)))
     }
 }

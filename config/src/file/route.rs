@@ -108,9 +108,11 @@ section! {
         compress: bool = false,
         /// Whether responses to GET are stored and served again, as their `Cache-Control` allows. A table also says how.
         cache: CacheChoice = false,
-        /// Tags that are purged from the caches of all nodes when a write (not GET, HEAD or OPTIONS) is answered with 2xx or 3xx, with the
+        /// Tags that are purged from the caches of all nodes when a write (not GET, HEAD or OPTIONS) may have been carried out, with the
         /// placeholders of `request.set`. The path of the write is purged in any case.
         purge: OneOrMany<SharedStr> = [],
+        /// Whether a POST only reads, as a search does, and so purges nothing.
+        read_only_post: bool = false,
         /// Maximum size of a request body. Larger ones get 413. Unless it is written, it does not count for a method that the definitions in
         /// `grpc` of the service call a client stream: each of its messages may have `message_max`.
         max_body: SizeOrUnlimited = "1MiB",
@@ -204,8 +206,10 @@ section! {
     QueryTable {
         /// Parameters to set, with the same placeholders as headers.
         set: SpannedMap<SharedStr> = {},
-        /// Parameters to remove.
+        /// Parameters to remove. A `*` at the end of a name stands for any rest, as in `utm_*`.
         remove: SpannedList<SharedStr> = [],
+        /// If it is written, all other parameters are removed. Names are written as in `remove`.
+        keep: SpannedList<SharedStr>,
     }
 }
 

@@ -21,6 +21,13 @@ use toml::de::DeValue;
 #[derive(Clone, Debug)]
 pub(crate) struct FullMatchRegex(pub(crate) regex::Regex);
 
+/// `\w` has all letters of Unicode, and takes 50 KiB for each repetition. In nginx and Envoy it has those of ASCII.
+fn with_ascii_classes(text: &str) -> String {
+    let classes = [(r"\w", "[[:word:]]"), (r"\W", "[[:^word:]]"), (r"\d", "[[:digit:]]"), (r"\D", "[[:^digit:]]")];
+    let replaced = |part: &str| classes.iter().fold(part.to_string(), |part, (class, ascii)| part.replace(class, ascii));
+    text.split(r"\\").map(replaced).collect::<Vec<_>>().join(r"\\")
+}
+
 impl ConfigValue for FullMatchRegex {
     fn schema() -> ValueSchema {
         ValueSchema::text("a regular expression", "/v[0-9]+/.*")
@@ -29,7 +36,13 @@ impl ConfigValue for FullMatchRegex {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         // Compiled without the anchors first: `a)(b` is invalid, but would be valid between `(?:` and `)`.
-        let compiled = regex::Regex::new(text).and_then(|_| regex::RegexBuilder::new(&format!("^(?:{text})$")).size_limit(1 << 20).build());
+        let compile = |text: &str| {
+            regex::Regex::new(text).and_then(|_| regex::RegexBuilder::new(&format!("^(?:{text})$")).size_limit(1 << 20).build())
+        };
+        let compiled = match compile(text) {
+            Err(regex::Error::CompiledTooBig(_)) => compile(&with_ascii_classes(text)),
+            compiled => compiled,
+        };
         match compiled {
             Ok(regex) => Some(Self(regex)),
             Err(error) => {

@@ -9,7 +9,8 @@ use super::{
 use crate::{
     AddressFamily, AdminRole, CertificateNameKind, ClientAuth, ConfigOrigin, EndpointProtocol, EntraCloud, ExternalAuthProtocol,
     FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy, ProxyProtocolVersion,
-    QueryEncoding, QueueKind, RegionTier, StrictScope, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
+    QueryEncoding, QueueKind, RegionTier, StrictScope, Strictness, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields,
+    WebhookSender,
     allowances::NodeIdentity,
     pattern::parse_key_part,
     problem::codes,
@@ -220,6 +221,7 @@ pub(crate) enum DoubleSlashRule {
 words!(DoubleSlashRule { Merge = "merge", Keep = "keep" });
 
 words!(UnderscoreRule { Drop = "drop", Keep = "keep", Reject = "reject" });
+words!(Strictness { Lenient = "lenient", Strict = "strict", None = "none" });
 words!(QueryEncoding { Escaped = "escaped", Raw = "raw" });
 words!(UnknownFields { Refuse = "refuse", Ignore = "ignore" });
 

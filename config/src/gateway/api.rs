@@ -99,6 +99,15 @@ impl RequestRewrite {
             query_templates: chained(&self.query_templates, later.query_templates),
             query_masked: chained(&self.query_masked, later.query_masked),
             query_remove: chained(&self.query_remove, later.query_remove),
+            query_keep: match (&self.query_keep, later.query_keep) {
+                (Some(first), Some(later)) => {
+                    let within = |list: &[Arc<str>], other| {
+                        list.iter().filter(|name| Self::names_parameter(other, name.as_bytes())).cloned().collect::<Vec<_>>()
+                    };
+                    Some([within(first, &later), within(&later, first)].concat())
+                }
+                (first, later) => later.or_else(|| first.clone()),
+            },
             body: chained(&self.body, later.body),
         }
     }

@@ -59,6 +59,18 @@ pub enum JsonSetValue {
     Object(Vec<(Arc<str>, JsonSetValue)>),
 }
 
+impl JsonSetValue {
+    /// Whether it says something about the caller.
+    pub fn is_personal(&self) -> bool {
+        match self {
+            Self::Fixed(_) | Self::External(_) => false,
+            Self::Template(template) => template.0.iter().any(super::ValueTemplatePart::is_personal),
+            Self::List(items) => items.iter().any(Self::is_personal),
+            Self::Object(members) => members.iter().any(|(_, value)| value.is_personal()),
+        }
+    }
+}
+
 /// `validate` of a route.
 #[derive(Clone, Debug, Serialize)]
 pub struct BodyValidation {

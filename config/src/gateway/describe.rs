@@ -172,6 +172,7 @@ impl Route {
             compress,
             cache,
             purge,
+            read_only_post,
             max_body,
             is_max_body_written,
             deadlines,
@@ -190,8 +191,16 @@ impl Route {
             named_headers: _,
         } = self;
         let (NetworkRules { allow, deny }, AccessRules { scopes, roles, claims }) = (&**networks, &**access);
-        let RequestRewrite { headers: request_headers, path, query_set, query_templates, query_masked, query_remove, body: request_body } =
-            &**request;
+        let RequestRewrite {
+            headers: request_headers,
+            path,
+            query_set,
+            query_templates,
+            query_masked,
+            query_remove,
+            query_keep,
+            body: request_body,
+        } = &**request;
         let ResponseRewrite { headers: response_headers, always, body: response_body, max_body: response_max, rewrites_links, cookies } =
             &**response;
         let mut route = matcher.describe();
@@ -269,6 +278,9 @@ impl Route {
         let set = set.chain(query_templates.iter().map(|(name, value)| (name.to_string(), json!(value.to_string()))));
         let set = set.chain(query_masked.iter().map(|name| (name.to_string(), json!(MASKED))));
         route["request"]["query"] = json!({ "set": set.collect::<Map<_, _>>(), "remove": query_remove });
+        if let Some(kept) = query_keep {
+            route["request"]["query"]["keep"] = json!(kept);
+        }
         route["response"] = edits(response_headers);
         // Left out like `roles`.
         if **importance != RouteImportance::default() {
@@ -310,6 +322,9 @@ impl Route {
         if let Some(cache) = cache {
             route["cache"] = json!(cache);
         }
+        if *read_only_post {
+            route["read_only_post"] = json!(true);
+        }
         if !purge.is_empty() {
             route["purge"] = json!(purge);
         }
@@ -327,8 +342,8 @@ impl Route {
 }
 
 #[rustfmt::skip]
-const POLICY_KEYS: [&str; 15] = [
-    "claims", "allow", "deny", "request", "response", "max_body", "validate", "deadlines", "retry", "cache", "purge", "compress",
+const POLICY_KEYS: [&str; 16] = [
+    "claims", "allow", "deny", "request", "response", "max_body", "validate", "deadlines", "retry", "cache", "purge", "read_only_post", "compress",
     "importance", "errors", "websocket",
 ];
 

@@ -7,7 +7,7 @@ mod cost;
 pub(crate) use answers::ErrorSelector;
 pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileFolder};
 pub use content_types::content_type_of;
-pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ReportedCost};
+pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost};
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize, CachePolicy, Deadlines, Enqueue, HeaderEditValue,
@@ -72,6 +72,8 @@ pub struct Route {
     pub cache: Option<Arc<CachePolicy>>,
     /// The tags that a successful write purges.
     pub purge: Box<[ValueTemplate]>,
+    /// Whether a POST is no write.
+    pub read_only_post: bool,
     /// `None` is unlimited.
     pub max_body: Option<ByteSize>,
     /// Whether the route or `[defaults]` has `max_body`. If not, it does not count for client streams of gRPC.
@@ -325,13 +327,27 @@ pub struct RequestRewrite {
     pub query_templates: Vec<(Arc<str>, ValueTemplate)>,
     /// Names of those parameters whose value comes from a variable. It is masked wherever it would be shown.
     pub query_masked: Vec<Arc<str>>,
+    /// A `*` at the end of a name in these two stands for any rest.
     pub query_remove: Vec<Arc<str>>,
+    pub query_keep: Option<Vec<Arc<str>>>,
     pub body: Vec<BodyStep>,
 }
 
 impl RequestRewrite {
     pub fn has_query_edits(&self) -> bool {
-        !(self.query_set.is_empty() && self.query_templates.is_empty() && self.query_remove.is_empty())
+        !(self.query_set.is_empty() && self.query_templates.is_empty() && self.query_remove.is_empty() && self.query_keep.is_none())
+    }
+
+    /// Whether the caller's parameter of this unescaped name is removed, or replaced.
+    pub fn removes_parameter(&self, name: &[u8]) -> bool {
+        let mut set = self.query_set.iter().map(|(set, _)| set).chain(self.query_templates.iter().map(|(set, _)| set));
+        set.any(|set| set.as_bytes() == name)
+            || Self::names_parameter(&self.query_remove, name)
+            || self.query_keep.as_ref().is_some_and(|kept| !Self::names_parameter(kept, name))
+    }
+
+    pub(crate) fn names_parameter(list: &[Arc<str>], name: &[u8]) -> bool {
+        list.iter().any(|listed| listed.strip_suffix('*').map_or(name == listed.as_bytes(), |start| name.starts_with(start.as_bytes())))
     }
 }
 

@@ -292,8 +292,9 @@ codes! {
     /// A part of an operation in an OpenAPI document cannot be checked, such as a reference that leads nowhere or a pattern that looks ahead.
     /// Its requests pass if they fit all the rest. An operation that cannot be read at all is not served.
     UNCHECKED_OPERATION = "W4025";
-    /// Some operations of an OpenAPI document take bodies that are not JSON, such as forms and uploads. Their `Content-Type` has to be one that
-    /// the operation lists; their content streams to the endpoint unchecked.
+    /// Some operations of an OpenAPI document take bodies that are not JSON, such as forms and uploads, or any by `*/*`. Their `Content-Type`
+    /// has to be one that the operation lists; their content streams to the endpoint unchecked. With `thorough = true` in `openapi`, forms
+    /// without files are validated.
     UNCHECKED_BODIES = "W4026";
     /// Each node delivers the messages of a `group` in the order in which it has stored them, or got them from the broker. Two messages
     /// that different nodes have may be delivered in any order, and at the same time.

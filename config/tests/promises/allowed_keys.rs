@@ -57,6 +57,8 @@ const PLAIN_KEYS: &str = "
     service.*.health.grpc_service service.*.health.host service.*.health.path service.*.health.statuses service.*.host
     service.*.tls.server_name
     tokens.audience tokens.issuer tokens.path
+    api.*.versions.*.openapi.multi_segment api.*.versions.*.request.query.keep route.[].openapi.multi_segment
+    route.[].operations.*.request.query.keep route.[].request.query.keep service.*.openapi.multi_segment
     api.*.versions.*.openapi.base_path api.*.versions.*.request.body.content_type api.*.versions.*.request.json.keep
     api.*.versions.*.request.json.remove api.*.versions.*.request.json.rename.* api.*.versions.*.request.json.set.*
     api.*.versions.*.request.json.unwrap api.*.versions.*.request.json.wrap api.*.versions.*.response.body.content_type

@@ -83,3 +83,18 @@ fn each_policy_of_an_operation_is_a_change_of_its_route() {
     let moved = check(&route("/shop/**", "openapi = 'api.json'\noperations.items.request.path = '/a'"));
     assert!(moved.gateway.is_none() && moved.problems.iter().any(|problem| problem.message.contains("found by its path")));
 }
+
+#[test]
+fn check_names_settings_that_do_not_do_what_they_seem_to() {
+    for (keys, expected) in [
+        (r"path_regex = '/[\w-]{1,64}/\w{1,255}'", None),
+        ("path_regex = '^/api/(.*)'", None),
+        ("path_regex = '^/(v1|api)'", Some("meant for its beginning")),
+        ("cache = true\nresponse.set.Cache-Control = 'no-store'", Some("reaches only callers")),
+        ("request.query.remove = ['*_id']", Some("only at the end")),
+        ("openapi = { file = 'api.json', formats.emial = 'none' }", Some("did you mean `email`")),
+    ] {
+        let said = format!("{:?}", check(&route("/**", keys)).problems);
+        assert!(expected.map_or(!said.contains("path_regex") && !said.contains("regular"), |text| said.contains(text)), "{keys}: {said}");
+    }
+}

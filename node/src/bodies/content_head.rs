@@ -24,6 +24,8 @@ pub(crate) struct ContentHead {
     /// What the type says that the body is.
     pub(crate) format: Option<BodyFormat>,
     pub(crate) has_usable_charset: bool,
+    /// What stands between the parts of a form.
+    pub(super) boundary: Option<String>,
     /// `None` if it is not known, or there are several.
     pub(crate) coding: Option<MessageCoding>,
 }
@@ -48,7 +50,14 @@ impl ContentHead {
         let mut charsets =
             parameters.filter(|(name, _)| name.trim().eq_ignore_ascii_case("charset")).map(|(_, it)| it.trim().trim_matches('"'));
         let has_usable_charset = charsets.all(|charset| CHARSETS.iter().any(|known| charset.eq_ignore_ascii_case(known)));
-        Self { format: BodyFormat::of_media_type(&media_type), media_type, has_usable_charset, coding: Some(MessageCoding::Identity) }
+        let boundary = super::form::parameter(content_type, "boundary").map(String::from);
+        Self {
+            format: BodyFormat::of_media_type(&media_type),
+            media_type,
+            has_usable_charset,
+            boundary,
+            coding: Some(MessageCoding::Identity),
+        }
     }
 
     pub(crate) fn is(&self, format: BodyFormat) -> bool {

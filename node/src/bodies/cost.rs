@@ -3,11 +3,13 @@
 //! A body is read in pieces of any size and none is kept: `unpacker` undoes its compression, `events` finds the JSON in it, and `fields` the
 //! numbers in that.
 
+pub(crate) mod background;
 mod events;
 mod fields;
 mod unpacker;
 
 use super::content_head::ContentHead;
+use background::{ChargedWork, StoredWork};
 use config::{CostSource, ReportedCost};
 use events::EventReader;
 use http::{HeaderMap, HeaderName, StatusCode};
@@ -36,6 +38,7 @@ struct Reported {
     has_invalid: bool,
     /// An estimate for the text that has come since the last number.
     uncounted_tokens: u64,
+    stored: StoredWork,
 }
 
 /// What the response does not tell of its request.
@@ -45,6 +48,8 @@ pub(crate) struct RequestEnd {
     pub(crate) is_abandoned: bool,
     pub(crate) is_failed_call: bool,
     pub(crate) bytes_in: u64,
+    /// A hash of the path, if the request only reads.
+    pub(crate) read_path: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,7 +89,9 @@ impl CostBasis {
             Self::Partial => ("partial", "the response was cut short before its last count"),
             Self::Missing => ("missing", "the response reported none"),
             Self::Invalid => ("invalid", "what the response reported is negative, no number, or cannot be unpacked"),
-            Self::Minimum => ("minimum", "the route's `min`: the request failed, or no endpoint worked on it"),
+            Self::Minimum => {
+                ("minimum", "the route's `min`: the request failed, no endpoint worked on it, or another request pays for its tokens")
+            }
         }
     }
 }
@@ -126,9 +133,29 @@ impl CostMeter {
         self.is_complete = true;
     }
 
-    pub(crate) fn charge(&self, end: RequestEnd) -> Charge {
+    /// Also returns what other nodes have to know: the id of work in the background, and its tokens that have been charged.
+    pub(crate) fn charge(&self, end: RequestEnd, charged: &ChargedWork) -> (Charge, Option<(u64, u64)>) {
+        let reported = self.body.as_ref().map_or(self.reported, Unpacker::reported);
+        let (Reported { sum, uncounted_tokens, stored, .. }, charge) = (reported, self.charge_of_own(reported, end));
+        let least = Charge { cost: self.settings.min, basis: CostBasis::Minimum };
+        // The results of a batch do not name it.
+        let id = stored.id.or(end.read_path.filter(|_| stored.is_background));
+        let Some(id) = id.filter(|_| charge.basis != CostBasis::Minimum) else { return (charge, None) };
+        if !(stored.is_background || stored.is_unfinished || charged.knows(id)) {
+            return (if end.read_path.is_some() { least } else { charge }, None);
+        }
+        let has_tokens = sum.is_some() || end.read_path.is_none() && (uncounted_tokens > 0 || !self.is_complete);
+        let tokens = if has_tokens { charge.cost } else { 0 };
+        match charged.raise(id, tokens) {
+            Some(before) if before >= tokens => (least, None),
+            None if tokens == 0 => (least, Some((id, 0))),
+            before => (Charge { cost: (tokens - before.unwrap_or(0)).max(least.cost), ..charge }, Some((id, tokens))),
+        }
+    }
+
+    /// The cost if the request is the only one that the response's tokens are reported to.
+    fn charge_of_own(&self, Reported { sum, has_invalid, uncounted_tokens, .. }: Reported, end: RequestEnd) -> Charge {
         let ReportedCost { min, max, missing, .. } = *self.settings;
-        let Reported { sum, has_invalid, uncounted_tokens } = self.body.as_ref().map_or(self.reported, Unpacker::reported);
         let is_served = self.status.map_or(end.is_abandoned, |status| status.as_u16() < 300);
         let (cost, basis) = match sum {
             Some(sum) if sum > max => (max, CostBasis::Capped),

@@ -10,8 +10,13 @@ const DIGITS: usize = 8;
 
 /// The same on every node.
 pub(crate) fn suffix(steps: &[BodyStep]) -> String {
+    suffix_of(&serde_json::json!(steps).to_string())
+}
+
+/// For any text that stands for the changes.
+pub(crate) fn suffix_of(changes: &str) -> String {
     let mut hash = FnvHasher::default();
-    hash.write(serde_json::json!(steps).to_string().as_bytes());
+    hash.write(changes.as_bytes());
     format!("{START}{:0DIGITS$x}", (hash.finish() ^ hash.finish() >> 32) as u32)
 }
 

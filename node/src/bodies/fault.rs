@@ -83,7 +83,7 @@ impl fmt::Display for BodyFault {
             Self::Json(JsonError::Duplicate(at)) => write!(f, "an object of the body has the name at byte {at} twice"),
             Self::Json(JsonError::TooDeep) => write!(f, "the body is nested more than {DEPTH_MAX} deep"),
             Self::Json(JsonError::Missing | JsonError::TooLarge) => f.write_str("the body lacks the field that is unwrapped"),
-            Self::Form => f.write_str("the form is not UTF-8"),
+            Self::Form => f.write_str("the form is not UTF-8, or its parts are malformed"),
             Self::Invalid(violations) => match &violations[..] {
                 [first, _, ..] => write!(f, "{first}; and {} more", violations.len() - 1),
                 all => all.iter().try_for_each(|only| write!(f, "{only}")),

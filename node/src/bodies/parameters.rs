@@ -3,14 +3,12 @@
 //! A parameter is text, and its schema is about JSON. Where the text can be read in several ways, such as `5` as a number or as a text,
 //! one way that fits is enough.
 
-use super::fault::{VIOLATIONS_MAX, Violation};
+use super::{
+    fault::{VIOLATIONS_MAX, Violation},
+    reading::{Reading, Typing, brackets},
+};
 use crate::protocol::request_target::unescape;
-use config::{ApiParameter, ParameterStyle, ValueShape};
-use serde_json::json;
-use std::collections::BTreeMap;
-
-/// The most brackets after a name. What follows them counts as part of the last.
-const BRACKETS_MAX: usize = 8;
+use config::{ApiParameter, ParameterPlace, ParameterStyle, ValueShape};
 
 /// The parameters of a query: names without their escapes, and values with them, because a separator may be escaped in a value.
 pub(crate) struct QueryPairs<'q>(Vec<(String, &'q str)>);
@@ -20,13 +18,6 @@ pub(crate) enum Sent<'s> {
     /// From the path, headers or cookies, each without its escapes.
     Texts(Vec<String>),
     Query(&'s QueryPairs<'s>),
-}
-
-/// One way to read it, before its texts get their types.
-enum Reading {
-    Text(String),
-    List(Vec<Reading>),
-    Fields(BTreeMap<String, Reading>),
 }
 
 impl<'q> QueryPairs<'q> {
@@ -40,7 +31,7 @@ impl<'q> QueryPairs<'q> {
     }
 }
 
-fn plain(escaped: &str) -> String {
+pub(super) fn plain(escaped: &str) -> String {
     String::from_utf8_lossy(&unescape(escaped)).into_owned()
 }
 
@@ -48,6 +39,10 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
     let at = |pointer: &str| format!("/{}{pointer}", parameter.name.replace('~', "~0").replace('/', "~1"));
     let mut report = |pointer: &str, detail: &str| violations.push(Violation::new(parameter.place.as_str(), at(pointer), detail));
     let readings = match sent {
+        // Browsers send a cookie once for each path and domain that it was set for. Whichever an endpoint takes has to fit.
+        Sent::Texts(texts) if texts.len() > 1 && parameter.place == ParameterPlace::Cookie && parameter.shape.items.is_none() => {
+            return texts.iter().for_each(|text| check(parameter, &Sent::Texts(vec![text.clone()]), violations));
+        }
         Sent::Texts(texts) => of_texts(parameter, texts),
         Sent::Query(query) if parameter.allows_empty && query.values(&parameter.name) == [""] => return,
         Sent::Query(query) => of_query(parameter, query),
@@ -62,7 +57,7 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
     for (reading, is_typed) in readings.iter().flat_map(|reading| [(reading, true), (reading, false)]) {
         let json = match reading {
             Reading::Text(json) if parameter.style == ParameterStyle::Json => json.clone(),
-            _ => reading.json(&parameter.shape, is_typed),
+            _ => reading.json(&parameter.shape, Typing { is_typed, is_lenient: parameter.is_lenient, reads_json: false }),
         };
         if super::json_scanner::count_values(&json).is_err() {
             return report("", "is not JSON, or has a name twice");
@@ -163,70 +158,4 @@ fn of_query(parameter: &ApiParameter, query: &QueryPairs<'_>) -> Result<Vec<Read
             Ok(readings)
         }
     }
-}
-
-/// The names in `[a][b]`.
-fn brackets(text: &str) -> Option<Vec<&str>> {
-    Some(text.strip_prefix('[')?.strip_suffix(']')?.splitn(BRACKETS_MAX, "][").collect())
-}
-
-impl Reading {
-    /// A field that occurs again becomes a list. An empty name is the next entry of one.
-    fn of_fields<'n>(fields: impl Iterator<Item = (Vec<&'n str>, String)>) -> Self {
-        let mut top = Self::Fields(BTreeMap::new());
-        fields.for_each(|(names, value)| top.insert(&names, value));
-        top
-    }
-
-    fn insert(&mut self, names: &[&str], value: String) {
-        let fresh = |names: &[&str], value| {
-            if names.is_empty() { Self::Text(value) } else { Self::of_fields([(names.to_vec(), value)].into_iter()) }
-        };
-        match (&mut *self, names) {
-            (Self::Fields(fields), [name, rest @ ..]) => {
-                let name = if name.is_empty() { fields.len().to_string() } else { name.to_string() };
-                match fields.get_mut(&name) {
-                    Some(field) => field.insert(rest, value),
-                    None => drop(fields.insert(name, fresh(rest, value))),
-                }
-            }
-            (Self::List(items), _) => items.push(fresh(names, value)),
-            _ => *self = Self::List(vec![std::mem::replace(self, Self::List(Vec::new())), fresh(names, value)]),
-        }
-    }
-
-    /// `is_typed` makes numbers, booleans and null of the texts that can be such.
-    fn json(&self, shape: &ValueShape, is_typed: bool) -> String {
-        let unknown = ValueShape::default();
-        let items = shape.items.as_deref().unwrap_or(&unknown);
-        let list = |entries: &mut dyn Iterator<Item = &Self>| {
-            format!("[{}]", entries.map(|it| it.json(items, is_typed)).collect::<Vec<_>>().join(","))
-        };
-        match self {
-            Self::Text(_) if shape.items.is_some() && !shape.may_be_scalar() => list(&mut [self].into_iter()),
-            Self::Text(text) => typed(text, shape).filter(|_| is_typed || !shape.has_text).unwrap_or_else(|| json!(text).to_string()),
-            Self::List(entries) => list(&mut entries.iter()),
-            Self::Fields(fields) if shape.items.is_some() && fields.keys().all(|name| name.parse::<u32>().is_ok()) => {
-                list(&mut fields.values())
-            }
-            Self::Fields(fields) => {
-                let of = |name: &str| shape.fields.get(name).or(shape.other_fields.as_deref()).unwrap_or(&unknown);
-                let members = fields.iter().map(|(name, field)| format!("{}:{}", json!(name), field.json(of(name), is_typed)));
-                format!("{{{}}}", members.collect::<Vec<_>>().join(","))
-            }
-        }
-    }
-}
-
-/// The JSON of a text that stands for something else than a string.
-fn typed(text: &str, shape: &ValueShape) -> Option<String> {
-    let (sign, digits) = text.strip_prefix('-').map_or(("", text), |digits| ("-", digits));
-    if (shape.has_integer || shape.has_number) && !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Some(format!("{sign}{:0>1}", digits.trim_start_matches('0')));
-    }
-    let is_number = shape.has_number && text.trim() == text && serde_json::from_str::<f64>(text).is_ok();
-    // Python's libraries write `True`.
-    let is_boolean = shape.has_boolean && (text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false"));
-    let is_null = shape.has_null && matches!(text, "" | "null");
-    if is_null { Some("null".to_string()) } else { (is_number || is_boolean).then(|| text.to_ascii_lowercase()) }
 }

@@ -3,6 +3,7 @@
 use super::{
     content_head::ContentHead,
     fault::{BodyFault, VIOLATIONS_MAX, Violation},
+    form,
     json_edit::{self, EditRules, JsonError},
     json_scanner::count_values,
     memory::{MemoryBudget, ReservedMemory},
@@ -10,7 +11,10 @@ use super::{
 };
 use crate::protocol::transcoding::FrameError;
 use bytes::Bytes;
-use config::{ApiOperation, BodyFormat, BodySchema, BodyStep, BodyTemplate, LimitMode, Route, TemplateFailure, WHOLE_BODY_MAX};
+use config::{
+    ApiForm, ApiOperation, BodyFormat, BodySchema, BodyStep, BodyTemplate, LimitMode, MULTIPART_FORM, Route, TemplateFailure,
+    WHOLE_BODY_MAX,
+};
 use http::HeaderValue;
 use minijinja::Value;
 use std::{borrow::Cow, sync::Arc};
@@ -152,18 +156,21 @@ impl BodyRules {
 
 impl<'r> Check<'r> {
     /// What a body of this type has to fit. `None` if its type is all that counts.
-    fn schema(self, head: &ContentHead) -> Result<Option<&'r BodySchema>, BodyFault> {
+    fn schema(self, head: &ContentHead) -> Result<Option<(&'r BodySchema, Option<&'r ApiForm>)>, BodyFault> {
         let schema = match self {
-            Self::Schema(schema) => Some(schema),
+            Self::Schema(schema) => Some((schema, None)),
             Self::Operation(operation) if operation.bodies.is_empty() => None,
             Self::Operation(operation) => {
                 let listed = || operation.bodies.iter().map(|body| &*body.media_type).collect::<Vec<_>>().join(" or ");
                 let body = operation.body(&head.media_type).filter(|_| !head.media_type.is_empty());
-                body.ok_or_else(|| BodyFault::MediaType(listed()))?.schema.as_deref().filter(|_| head.format == Some(BodyFormat::Json))
+                let body = body.ok_or_else(|| BodyFault::MediaType(listed()))?;
+                let schema = body.schema.as_deref().filter(|_| head.format == Some(BodyFormat::Json) || body.form.is_some());
+                schema.map(|schema| (schema, body.form.as_ref()))
             }
         };
         match schema {
-            Some(_) if !head.is(BodyFormat::Json) => Err(BodyFault::MediaType(JSON.into())),
+            Some((_, None)) if !head.is(BodyFormat::Json) => Err(BodyFault::MediaType(JSON.into())),
+            Some(_) if !head.has_usable_charset => Err(BodyFault::MediaType(format!("{} in UTF-8", head.media_type))),
             Some(_) if head.coding.is_none() => Err(BodyFault::Coding),
             schema => Ok(schema),
         }
@@ -248,11 +255,21 @@ impl BodyWork {
             };
             return if is_required { Err(BodyFault::Invalid(vec![Violation::new("body", String::new(), "is required")])) } else { Ok(()) };
         }
-        let Some(schema) = check.schema(&content.head)? else { return Ok(()) };
-        let values = content.count_values()?;
-        let _room = self.room_for(content, values)?;
-        let found = schema
-            .violations(config::strip_bom(content.text()?).as_bytes(), if values > ALL_VIOLATIONS_UP_TO { 1 } else { VIOLATIONS_MAX });
+        let Some((schema, form)) = check.schema(&content.head)? else { return Ok(()) };
+        let values = match form {
+            // Each value of a form comes with one of these.
+            Some(_) => content.bytes.iter().filter(|byte| b"&\n%[.,".contains(byte)).count(),
+            None => content.count_values()?,
+        };
+        let (_room, max) = (self.room_for(content, values)?, if values > ALL_VIOLATIONS_UP_TO { 1 } else { VIOLATIONS_MAX });
+        let found = match form {
+            Some(form) if content.head.media_type == MULTIPART_FORM => {
+                let fields = content.head.boundary.as_ref().and_then(|boundary| form::of_multipart(&content.bytes, boundary));
+                form::violations(&fields.ok_or(BodyFault::Form)?, form, schema, max)
+            }
+            Some(form) => form::violations(&form::of_urlencoded(&content.bytes), form, schema, max),
+            None => schema.violations(config::strip_bom(content.text()?).as_bytes(), max),
+        };
         if found.is_empty() {
             Ok(())
         } else {

@@ -4,7 +4,7 @@ use super::directives::date;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use std::ops::Range;
 
-/// The conditions and the range of a request.
+/// The conditions of a request, and its range if that counts bytes.
 #[derive(Clone, Default)]
 pub(crate) struct Conditions {
     if_none_match: Vec<HeaderValue>,
@@ -26,15 +26,16 @@ impl Conditions {
         Self {
             if_none_match: headers.get_all(header::IF_NONE_MATCH).iter().cloned().collect(),
             if_modified_since: headers.get(header::IF_MODIFIED_SINCE).cloned(),
-            range: headers.get(header::RANGE).cloned(),
+            range: headers.get(header::RANGE).filter(|range| is_of_bytes(range)).cloned(),
             if_range: headers.get(header::IF_RANGE).cloned(),
         }
     }
 
     pub(crate) fn remove_from(headers: &mut HeaderMap) {
-        [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::RANGE, header::IF_RANGE]
-            .iter()
-            .for_each(|name| _ = headers.remove(name));
+        [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_RANGE].iter().for_each(|name| _ = headers.remove(name));
+        if headers.get(header::RANGE).is_some_and(is_of_bytes) {
+            headers.remove(header::RANGE);
+        }
     }
 
     pub(crate) fn has_range(&self) -> bool {
@@ -64,6 +65,11 @@ impl Conditions {
         let changed = || date(headers.get(header::LAST_MODIFIED).or(headers.get(header::DATE))?);
         self.if_modified_since.as_ref().and_then(date).is_some_and(|held| changed().is_some_and(|changed| changed <= held))
     }
+}
+
+/// Some services count the entries of a list in ranges, and answer with a whole body for each.
+pub(crate) fn is_of_bytes(range: &HeaderValue) -> bool {
+    range.as_bytes().trim_ascii_start().get(..5).is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"))
 }
 
 fn opaque(tag: &[u8]) -> &[u8] {

@@ -1,9 +1,11 @@
 //! Lets one request fetch a response while others of its key wait, and remembers for which keys waiting is of no use.
 
 use super::{
+    coming_body::ComingBody,
     key::CacheKey,
     outcome::NotStored,
     store::{KeyedCache, keyed_cache},
+    stored_response::StoredResponse,
 };
 use cluster::planted;
 use quick_cache::UnitWeighter;
@@ -16,6 +18,9 @@ use tokio::sync::watch;
 
 /// The most keys whose last fetch is remembered.
 const REMEMBERED_MAX: usize = 8192;
+
+/// After a request has waited this long, one of those that wait fetches, too. The first response is for all.
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// What requests wait for together. Requests with credentials may not get what others do, and so wait apart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,23 +47,41 @@ pub(crate) struct Fetches {
 
 struct RunningFetch {
     began: Instant,
-    end: watch::Receiver<Option<FetchFailure>>,
+    /// When the last request began to ask the endpoint for it.
+    last_began: Instant,
+    progress: watch::Sender<FetchProgress>,
+}
+
+/// What the requests that wait know of a fetch.
+#[derive(Clone, Default)]
+pub(crate) struct FetchProgress {
+    pub(crate) offer: Option<Offer>,
+    pub(crate) is_ended: bool,
+    pub(crate) failure: Option<FetchFailure>,
+}
+
+/// A response for those that wait, which may never get into the store.
+#[derive(Clone)]
+pub(crate) struct Offer {
+    pub(crate) response: Arc<StoredResponse>,
+    /// In place of its body.
+    pub(crate) coming: Option<Arc<ComingBody>>,
 }
 
 pub(crate) enum Turn {
     Fetch(FetchLead),
-    Wait(FetchEnd),
+    Wait(AwaitedFetch),
 }
 
 /// The duty to fetch for others. Dropping it lets them look into the cache again.
 pub(crate) struct FetchLead {
     fetches: Arc<Fetches>,
     key: CacheKey,
-    end: watch::Sender<Option<FetchFailure>>,
+    progress: watch::Sender<FetchProgress>,
     pub(crate) began: Instant,
 }
 
-pub(crate) struct FetchEnd(watch::Receiver<Option<FetchFailure>>);
+pub(crate) struct AwaitedFetch(watch::Receiver<FetchProgress>);
 
 impl FetchKey {
     pub(crate) fn number(self) -> CacheKey {
@@ -84,11 +107,19 @@ impl Fetches {
     pub(crate) fn join(self: &Arc<Self>, key: FetchKey, newer_than: Instant, now: Instant) -> Turn {
         let (mut running, key) = (self.running(), key.number());
         if let Some(fetch) = running.get(&key).filter(|fetch| fetch.began >= newer_than && !planted("misses-uncollapsed")) {
-            return Turn::Wait(FetchEnd(fetch.end.clone()));
+            return Turn::Wait(AwaitedFetch(fetch.progress.subscribe()));
         }
-        let (end, ended) = watch::channel(None);
-        running.insert(key, RunningFetch { began: now, end: ended });
-        Turn::Fetch(FetchLead { fetches: self.clone(), key, end, began: now })
+        let progress = watch::Sender::default();
+        running.insert(key, RunningFetch { began: now, last_began: now, progress: progress.clone() });
+        Turn::Fetch(FetchLead { fetches: self.clone(), key, progress, began: now })
+    }
+
+    /// A second duty to fetch for the same requests, unless another has got one lately. The pauses between them double.
+    pub(crate) fn help(self: &Arc<Self>, key: FetchKey, now: Instant) -> Option<FetchLead> {
+        let (mut running, key) = (self.running(), key.number());
+        let fetch = running.get_mut(&key).filter(|it| now >= it.last_began + STALLED_AFTER.max(it.last_began - it.began))?;
+        fetch.last_began = now;
+        Some(FetchLead { fetches: self.clone(), key, progress: fetch.progress.clone(), began: now })
     }
 
     /// How the last fetch has failed, if that was lately.
@@ -103,7 +134,7 @@ impl Fetches {
             None => _ = self.failures.remove(&key.number()),
         }
         if let Some(lead) = lead {
-            lead.end.send_replace(failure);
+            lead.progress.send_if_modified(|progress| (progress.failure = failure, false).1);
         }
     }
 
@@ -112,19 +143,34 @@ impl Fetches {
     }
 }
 
-impl Drop for FetchLead {
-    fn drop(&mut self) {
-        let mut running = self.fetches.running();
-        if running.get(&self.key).is_some_and(|fetch| fetch.end.same_channel(&self.end.subscribe())) {
-            running.remove(&self.key);
-        }
+impl FetchLead {
+    /// Wakes those that wait. A body that stalls is not offered again, so that no further request gets stuck with it.
+    pub(crate) fn offer(&self, offer: Offer) {
+        self.progress.send_modify(|progress| progress.offer = Some(offer));
+    }
+
+    /// The time before has gone into waiting for the region.
+    pub(crate) fn begin_fetch(&self, now: Instant) {
+        self.fetches.running().entry(self.key).and_modify(|fetch| fetch.last_began = now.max(fetch.last_began));
     }
 }
 
-impl FetchEnd {
-    pub(crate) async fn wait(mut self) -> Option<FetchFailure> {
-        // The sender is dropped after the fetch has left the table, so that no request joins one that has ended.
-        while self.0.changed().await.is_ok() {}
-        *self.0.borrow()
+impl Drop for FetchLead {
+    fn drop(&mut self) {
+        let mut running = self.fetches.running();
+        if running.get(&self.key).is_some_and(|fetch| fetch.progress.same_channel(&self.progress)) {
+            running.remove(&self.key);
+        }
+        // After it has left the table, so that no request joins one that has ended.
+        self.progress.send_modify(|progress| progress.is_ended = true);
+    }
+}
+
+impl AwaitedFetch {
+    /// Waits for more of the body, or for the end.
+    pub(crate) async fn next(&mut self) -> FetchProgress {
+        let is_over = self.0.changed().await.is_err();
+        let progress = self.0.borrow_and_update().clone();
+        FetchProgress { is_ended: progress.is_ended || is_over, ..progress }
     }
 }

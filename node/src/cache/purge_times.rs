@@ -1,7 +1,8 @@
 //! Remembers when tags were purged, in fixed memory and without an index of responses.
 //!
-//! A purge writes its time into two cells that the tag's hash chooses. A response counts as purged if both cells of one of its tags are not
-//! older than the beginning of its fetch. So a purge also holds for a fetch that is under way, and collisions cause misses, never old answers.
+//! A tag's hash chooses a bucket, which keeps the times of its latest purges, each with a few more bits of the hash. A response counts as
+//! purged if one of its tags has a time that is not before its fetch began, so a purge also holds for a fetch that is under way. A full
+//! bucket forgets its oldest purge, which then counts for all tags of the bucket: that causes misses, never old answers.
 
 use super::tags::Tag;
 use cluster::purges::Purge;
@@ -13,15 +14,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// 2 MiB for purges, and 512 KiB for soft ones. Each is allocated when it is first needed.
-const HARD_BITS: u32 = 18;
-const SOFT_BITS: u32 = 16;
+/// 8 MiB for purges, and 1 MiB for soft ones. Each is allocated when it is first needed.
+const HARD_BITS: u32 = 16;
+const SOFT_BITS: u32 = 13;
+
+/// The bits of a slot that tell the tags of a bucket apart. The others are its time, and last for eight years.
+const MARK_BITS: u32 = 16;
+const TIME_MAX: u64 = u64::MAX >> MARK_BITS;
 
 /// The number of tags by which collisions are estimated: those of a usual response.
 const USUAL_TAGS: i32 = 4;
 
 pub(super) struct PurgeTimes {
-    /// Times are nanoseconds since then, plus 1. Purges before the node's start are unknown, so everything counts as purged at that time.
+    /// Times are microseconds since then, plus 1. Purges before the node's start are unknown, so everything counts as purged at that time.
     start: Instant,
     hard: TimeTable,
     soft: TimeTable,
@@ -31,32 +36,42 @@ struct TimeTable {
     bits: u32,
     /// Odd and random, so that callers cannot choose URLs that collide with a given tag.
     factor: u64,
-    cells: OnceLock<Box<[AtomicU64]>>,
+    buckets: OnceLock<Box<[Bucket]>>,
     all: AtomicU64,
     latest: AtomicU64,
 }
 
+#[derive(Default)]
+#[repr(align(64))]
+struct Bucket {
+    slots: [AtomicU64; 15],
+    /// The time of the last purge that has lost its slot.
+    forgotten: AtomicU64,
+}
+
 impl PurgeTimes {
     pub(super) fn new(start: Instant, random: u64) -> Self {
-        let table = |bits| TimeTable { bits, factor: random | 1, cells: OnceLock::new(), all: 0.into(), latest: 0.into() };
+        let table = |bits| TimeTable { bits, factor: random | 1, buckets: OnceLock::new(), all: 0.into(), latest: 0.into() };
         Self { start, hard: table(HARD_BITS), soft: table(SOFT_BITS) }
     }
 
+    /// Only one thread at a time may call it.
     pub(super) fn record(&self, purges: &[Purge], now: Instant) {
         for purge in purges {
             if purge.is_soft() { &self.soft } else { &self.hard }.record(Tag(purge.tag()), self.time(now));
         }
     }
 
+    /// Whether one of the tags was purged at this time or later.
     #[inline]
-    pub(super) fn is_purged(&self, tags: &[Tag], began: Instant) -> bool {
-        began < self.start || self.hard.last_since(tags, self.time(began)).is_some()
+    pub(super) fn is_purged(&self, tags: &[Tag], since: Instant) -> bool {
+        since < self.start || self.hard.last_since(tags, self.time(since)).is_some()
     }
 
-    /// When a response whose fetch began at this time was purged softly.
+    /// When one of the tags was last purged softly, unless that was before this time.
     #[inline]
-    pub(super) fn softly_purged(&self, tags: &[Tag], began: Instant) -> Option<Instant> {
-        self.soft.last_since(tags, self.time(began)).map(|time| self.instant(time))
+    pub(super) fn softly_purged(&self, tags: &[Tag], since: Instant) -> Option<Instant> {
+        self.soft.last_since(tags, self.time(since)).map(|time| self.instant(time))
     }
 
     pub(super) fn last(&self, tags: &[Tag]) -> Instant {
@@ -64,20 +79,20 @@ impl PurgeTimes {
     }
 
     pub(super) fn collisions(&self, now: Instant) -> f64 {
-        let Some(cells) = self.hard.cells.get() else { return 0.0 };
-        let since = self.time(now).saturating_sub(Duration::from_secs(60).as_nanos() as u64).max(1);
-        let sample = &cells[..cells.len() / 16];
-        let written = sample.iter().filter(|cell| cell.load(SeqCst) >= since).count() as f64 / sample.len() as f64;
-        1.0 - (1.0 - written * written).powi(USUAL_TAGS)
+        let Some(buckets) = self.hard.buckets.get() else { return 0.0 };
+        let since = self.time(now).saturating_sub(Duration::from_secs(60).as_micros() as u64).max(1);
+        let sample = &buckets[..buckets.len() / 8];
+        let overrun = sample.iter().filter(|bucket| bucket.forgotten.load(SeqCst) >= since).count() as f64 / sample.len() as f64;
+        1.0 - (1.0 - overrun).powi(USUAL_TAGS)
     }
 
     #[inline]
     fn time(&self, at: Instant) -> u64 {
-        at.saturating_duration_since(self.start).as_nanos() as u64 + 1
+        (at.saturating_duration_since(self.start).as_micros() as u64 + 1).min(TIME_MAX)
     }
 
     fn instant(&self, time: u64) -> Instant {
-        self.start + Duration::from_nanos(time - 1)
+        self.start + Duration::from_micros(time - 1)
     }
 }
 
@@ -88,8 +103,15 @@ impl TimeTable {
             self.all.fetch_max(time, SeqCst);
             return;
         }
-        let cells = self.cells.get_or_init(|| (0..1 << self.bits).map(|_| AtomicU64::new(0)).collect());
-        self.places(tag).into_iter().for_each(|place| _ = cells[place].fetch_max(time, SeqCst));
+        let (place, mark) = self.place(tag);
+        let bucket = &self.buckets.get_or_init(|| (0..1 << self.bits).map(|_| Bucket::default()).collect())[place];
+        let slot = bucket.slots.iter().find(|slot| slot.load(SeqCst) as u16 == mark).unwrap_or_else(|| {
+            let oldest = bucket.slots.iter().min_by_key(|slot| slot.load(SeqCst)).expect("a bucket has slots");
+            // Written first and read last, so that no reader misses the purge on its way.
+            bucket.forgotten.fetch_max(oldest.load(SeqCst) >> MARK_BITS, SeqCst);
+            oldest
+        });
+        slot.store(time.max(slot.load(SeqCst) >> MARK_BITS) << MARK_BITS | u64::from(mark), SeqCst);
     }
 
     /// The time of the last purge of any of the tags, unless it is before `since`.
@@ -98,13 +120,19 @@ impl TimeTable {
         if self.latest.load(SeqCst) < since {
             return None;
         }
-        let of_tag = |cells: &[AtomicU64], tag| self.places(tag).map(|place| cells[place].load(SeqCst)).into_iter().min();
-        let of_tags = self.cells.get().and_then(|cells| tags.iter().filter_map(|tag| of_tag(cells, *tag)).max());
+        let of_tag = |buckets: &[Bucket], tag| {
+            let (place, mark) = self.place(tag);
+            let own = buckets[place].slots.iter().map(|slot| slot.load(SeqCst)).find(|slot| *slot as u16 == mark);
+            (own.unwrap_or_default() >> MARK_BITS).max(buckets[place].forgotten.load(SeqCst))
+        };
+        let of_tags = self.buckets.get().and_then(|buckets| tags.iter().map(|tag| of_tag(buckets, *tag)).max());
         of_tags.max(Some(self.all.load(SeqCst))).filter(|time| *time >= since)
     }
 
-    fn places(&self, tag: Tag) -> [usize; 2] {
-        [tag.0, tag.0.rotate_left(32)].map(|hash| (hash.wrapping_mul(self.factor) >> (64 - self.bits)) as usize)
+    /// The bucket of a tag, and its mark there.
+    fn place(&self, tag: Tag) -> (usize, u16) {
+        let hash = tag.0.wrapping_mul(self.factor) >> (64 - self.bits - MARK_BITS);
+        ((hash >> MARK_BITS) as usize, hash as u16)
     }
 }
 
@@ -140,11 +168,17 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_purges_remove_few_other_responses_and_say_how_many() {
+    fn purges_remove_almost_nothing_else_and_beyond_the_table_say_how_much() {
         let (times, start) = table();
-        times.record(&(0..10_000).map(|number| Tag::named(format!("p{number}")).purge(false)).collect::<Vec<_>>(), start + SECOND);
+        let purged = |number: u64| Tag(number.wrapping_mul(0x2545_f491_4f6c_dd1d).rotate_left(29).wrapping_mul(0xd6e8_feb8_6659_fd93) & !1);
+        let purge =
+            |numbers: std::ops::Range<u64>| times.record(&numbers.map(|it| purged(it).purge(false)).collect::<Vec<_>>(), start + SECOND);
         let tags = |number| [0, 1, 2, 3].map(|part| Tag::named(format!("{number} {part}")));
-        let removed = (0..10_000).filter(|number| times.is_purged(&tags(*number), start)).count() as f64 / 10_000.0;
-        assert!(removed < 0.03 && (removed - times.collisions(start + SECOND)).abs() < 0.01, "{removed}");
+        let removed = || (0..10_000).filter(|number| times.is_purged(&tags(*number), start)).count() as f64 / 10_000.0;
+        purge(1..200_000);
+        assert!(removed() < 0.002, "{}", removed());
+        purge(200_000..700_000);
+        assert!(removed() > 0.05 && (removed() - times.collisions(start + SECOND)).abs() < 0.05, "{}", removed());
+        assert!((1..700_000).step_by(7).all(|number| times.is_purged(&[purged(number)], start)));
     }
 }

@@ -4,11 +4,11 @@
 
 use super::{
     key::CacheKey,
+    lent::{KeptBytes, LentBytes},
     stored_response::{StoredResponse, allocated},
     tags::Tag,
 };
 use crate::protocol::content_coding::ContentCoding;
-use bytes::Bytes;
 use config::CacheConfig;
 use http::HeaderName;
 use quick_cache::{OptionsBuilder, Weighter, sync::DefaultLifecycle};
@@ -34,10 +34,13 @@ const ITEM_OVERHEAD: usize = 320;
 /// The size of an item by which quick_cache reckons how many evicted keys it remembers.
 const USUAL_ITEM: usize = 4096;
 
+/// A body of this size goes into the buffer of a socket at once, so no reader holds it.
+const SMALL_BODY_MAX: usize = 16 << 10;
+
 /// How long the cache stays at a quarter of its size after the node was short of memory.
 const SHRUNK_FOR: Duration = Duration::from_secs(60);
 
-pub(super) type KeyedCache<V, W> = quick_cache::sync::Cache<CacheKey, V, W, BuildHasherDefault<KeyHasher>>;
+pub(crate) type KeyedCache<V, W> = quick_cache::sync::Cache<CacheKey, V, W, BuildHasherDefault<KeyHasher>>;
 
 pub(crate) struct Store {
     items: KeyedCache<Item, ItemWeight>,
@@ -46,6 +49,8 @@ pub(crate) struct Store {
     body_max: AtomicUsize,
     /// The bytes of fetches under way, which may take an eighth of the memory.
     reserved: Arc<AtomicUsize>,
+    /// These take up to half of the room for items. Beyond that, only small bodies are stored.
+    pub(crate) lent: LentBytes,
 }
 
 #[derive(Clone)]
@@ -54,7 +59,7 @@ pub(crate) enum Item {
     /// The responses of this URL are stored under keys that also have these headers of the request.
     Varies(Arc<[HeaderName]>),
     /// A body in one coding, and the tag of its route.
-    Compressed(Bytes, Tag),
+    Compressed(KeptBytes, Tag),
 }
 
 struct Sizing {
@@ -80,6 +85,7 @@ impl Store {
             memory: 0.into(),
             body_max: 0.into(),
             reserved: Arc::default(),
+            lent: LentBytes::default(),
         };
         store.resize(|_| {});
         store
@@ -102,10 +108,28 @@ impl Store {
         change(&mut sizing);
         let memory = sizing.config.memory_within(sizing.node_bound) as usize / if sizing.shrunk_until.is_some() { 4 } else { 1 };
         self.body_max.store((sizing.config.body_max.0 as usize).min(memory / 16), Relaxed);
-        if self.memory.swap(memory, Relaxed) != memory {
-            // The rest is for fetches, and for what the allocator keeps of evicted bodies: a share, and some pages for each worker.
-            self.items.set_capacity((memory / 4 * 3 - (memory / 4).min(16 << 20)) as u64);
+        self.memory.store(memory, Relaxed);
+        self.fit_items();
+    }
+
+    /// The rest is for fetches, and for what the allocator keeps of evicted bodies: a share, and some pages for each worker.
+    fn room_for_items(&self) -> usize {
+        let memory = self.memory();
+        memory / 4 * 3 - (memory / 4).min(16 << 20)
+    }
+
+    /// Leaves room for what is lent, in steps of a sixteenth.
+    fn fit_items(&self) {
+        let (room, step) = (self.room_for_items(), (self.room_for_items() / 16).max(1));
+        let capacity = (room - (self.lent.count() / step * step).min(room / 2)) as u64;
+        if self.items.capacity().abs_diff(capacity) > SHARDS_MAX {
+            self.items.set_capacity(capacity);
         }
+    }
+
+    /// Whether a body of this length may be stored, in view of what slow readers hold.
+    pub(crate) fn may_keep(&self, length: usize) -> bool {
+        length <= SMALL_BODY_MAX || self.lent.count() <= self.room_for_items() / 2
     }
 
     pub(crate) fn memory(&self) -> usize {
@@ -113,7 +137,7 @@ impl Store {
     }
 
     pub(crate) fn used(&self) -> usize {
-        self.items.weight() as usize + self.reserved.load(Relaxed)
+        self.items.weight() as usize + self.reserved.load(Relaxed) + self.lent.count()
     }
 
     pub(crate) fn body_max(&self) -> usize {
@@ -131,6 +155,7 @@ impl Store {
     }
 
     pub(crate) fn insert(&self, key: CacheKey, item: Item) {
+        self.fit_items();
         self.items.insert(key, item);
     }
 
@@ -206,7 +231,7 @@ fn body_of(compressed: CacheKey) -> u64 {
     (compressed >> 64) as u64
 }
 
-pub(super) fn keyed_cache<V: Clone, W: Weighter<CacheKey, V> + Clone>(
+pub(crate) fn keyed_cache<V: Clone, W: Weighter<CacheKey, V> + Clone>(
     shards: usize,
     items: usize,
     weight: u64,
@@ -225,7 +250,7 @@ impl Weighter<CacheKey, Item> for ItemWeight {
         let own = match item {
             Item::Response(response) => response.weight(),
             Item::Varies(names) => names.iter().map(|name| name.as_str().len() + 80).sum(),
-            Item::Compressed(body, _) => allocated(body.len()) + 32,
+            Item::Compressed(body, _) => allocated(body.len()) + KeptBytes::OVERHEAD,
         };
         (own + ITEM_OVERHEAD) as u64
     }
@@ -233,7 +258,7 @@ impl Weighter<CacheKey, Item> for ItemWeight {
 
 /// A key is a hash already.
 #[derive(Default)]
-pub(super) struct KeyHasher(u64);
+pub(crate) struct KeyHasher(u64);
 
 impl Hasher for KeyHasher {
     fn write(&mut self, _: &[u8]) {
@@ -266,10 +291,10 @@ mod tests {
     #[test]
     fn endless_keys_stay_within_the_memory_and_do_not_push_out_what_is_asked_for_often() {
         for (size, count) in [(1000, 50_000), (MIB, 200)] {
-            let (store, bytes) = (store(Some(16 * MIB)), Bytes::from(vec![0; size]));
+            let (store, bytes) = (store(Some(16 * MIB)), vec![0; size]);
             let ask = |name: String, size| {
                 let key = KeyWriter::without_secret().add(name).finish();
-                store.get(key).is_some() || (store.insert(key, Item::Compressed(bytes.slice(..size), Tag::ALL)), false).1
+                store.get(key).is_some() || (store.insert(key, Item::Compressed(store.lent.keep(bytes[..size].into()), Tag::ALL)), false).1
             };
             let often = || (0..500).filter(|number| ask(format!("often {number}"), 1000)).count();
             assert_eq!([often(), often(), often()], [0, 500, 500]);
@@ -277,6 +302,22 @@ mod tests {
             assert_eq!(often(), 500, "after bodies of {size} bytes");
             assert!(store.used() <= 16 * MIB);
         }
+    }
+
+    #[test]
+    fn bodies_that_slow_readers_hold_count_against_the_memory() {
+        let (store, mut held) = (store(Some(32 * MIB)), Vec::new());
+        for number in 0..300 {
+            if store.may_keep(MIB) {
+                let body = store.lent.keep(vec![0; MIB].into());
+                held.push(bytes::Bytes::clone(&body));
+                store.insert(KeyWriter::without_secret().add(number.to_string()).finish(), Item::Compressed(body, Tag::ALL));
+            }
+        }
+        assert!((12..=20).contains(&held.len()) && store.used() <= 20 * MIB, "{} bodies, {} bytes", held.len(), store.used());
+        assert!(store.may_keep(1000) && !store.may_keep(MIB));
+        held.clear();
+        assert!(store.may_keep(MIB) && store.lent.count() == 0);
     }
 
     #[test]

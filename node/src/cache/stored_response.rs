@@ -1,15 +1,21 @@
 //! A response in the cache, and the memory that it takes.
 
-use super::{key::CacheKey, storing::Freshness, tags::Tag};
+use super::{key::CacheKey, lent::KeptBytes, storing::Freshness, tags::Tag};
 use crate::protocol::header_map;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
 
 /// Room for the headers that each response gets on its way to the caller.
 const ADDED_MAX: usize = 6;
 
-/// It never changes. A validation makes another one with the same body.
+/// Its content never changes. A validation makes another one with the same body.
 pub(crate) struct StoredResponse {
     /// The key of the URL, and that of this variant. They are equal if `vary` is empty.
     pub(crate) key: CacheKey,
@@ -25,6 +31,8 @@ pub(crate) struct StoredResponse {
     /// When its head came.
     pub(crate) received: Instant,
     pub(crate) freshness: Freshness,
+    /// For how many microseconds after `began` it is known not to have been purged.
+    pub(crate) unpurged_for: AtomicU64,
 }
 
 /// Headers whose values lie in one block of their own. Those of a received head would keep the buffer of its connection alive.
@@ -36,7 +44,7 @@ pub(crate) struct StoredHead {
 
 #[derive(Clone)]
 pub(crate) struct StoredBody {
-    pub(crate) bytes: Bytes,
+    pub(crate) bytes: KeptBytes,
     /// Random. Its compressed forms are stored under it.
     pub(crate) id: u64,
 }
@@ -79,13 +87,19 @@ impl StoredHead {
 }
 
 impl StoredResponse {
+    /// Earlier purges do not concern it.
+    #[inline]
+    pub(super) fn purgeable_since(&self) -> Instant {
+        self.began + Duration::from_micros(self.unpurged_for.load(Relaxed))
+    }
+
     /// The bytes of all its allocations.
     pub(super) fn weight(&self) -> usize {
         let StoredHead { block, fields } = &self.head;
         // A name that is no standard one has an allocation and a count of references.
         let names: usize = fields.iter().map(|(name, _)| name).chain(&*self.vary).map(|name| name.as_str().len() + 40).sum();
         let parts = [size_of::<Self>() + 16, block.len(), size_of_val(&**fields), self.body.bytes.len(), size_of_val(&*self.tags)];
-        parts.into_iter().map(allocated).sum::<usize>() + names + size_of_val(&*self.vary) + 96
+        parts.into_iter().map(allocated).sum::<usize>() + names + size_of_val(&*self.vary) + 96 + KeptBytes::OVERHEAD
     }
 }
 

@@ -3,7 +3,7 @@
 use super::key::KeyWriter;
 use crate::protocol::request_target;
 use cluster::purges::Purge;
-use http::{HeaderMap, HeaderName, Uri};
+use http::{HeaderMap, HeaderName, uri::Authority};
 use std::borrow::Cow;
 
 /// The most tags that an endpoint may give a response, or purge with one.
@@ -61,12 +61,13 @@ impl Tag {
     }
 
     /// The tags of the response to a URL. `query` is `None` if the route changes it.
-    pub(crate) fn of_request<'a>(host: &'a str, path: &'a str, query: Option<&'a str>) -> impl Iterator<Item = Self> {
+    pub(crate) fn of_request<'a>(
+        hosts: impl Iterator<Item = &'a str>,
+        path: &'a str,
+        query: Option<&'a str>,
+    ) -> impl Iterator<Item = Self> {
         let has_query = query != Some("");
-        [host, ""]
-            .into_iter()
-            .flat_map(move |host| [Some(Self::path(host, path)), has_query.then(|| Self::url(host, path, query))])
-            .flatten()
+        hosts.chain([""]).flat_map(move |host| [Some(Self::path(host, path)), has_query.then(|| Self::url(host, path, query))]).flatten()
     }
 
     /// What has to be purged for a URL, or for a path on all hosts. Without a query, that is the path with any query.
@@ -102,8 +103,12 @@ pub(crate) fn split_url(url: &str) -> Option<(Option<String>, &str)> {
     }
     let (_, rest) = url.split_once("://")?;
     let (authority, path) = rest.find('/').map_or((rest, "/"), |slash| rest.split_at(slash));
-    let host = Uri::try_from(format!("http://{authority}")).ok()?.host()?.trim_end_matches('.').to_ascii_lowercase();
-    Some((Some(host), path))
+    Some((Some(host_of(authority)?), path))
+}
+
+/// The host in normal form, without a port.
+pub(crate) fn host_of(authority: impl AsRef<[u8]>) -> Option<String> {
+    Some(Authority::try_from(authority.as_ref()).ok()?.host().trim_end_matches('.').to_ascii_lowercase())
 }
 
 /// The tags that an endpoint gives its response. `None` if there are too many.
@@ -154,7 +159,7 @@ mod tests {
     fn a_written_url_purges_the_responses_that_it_can_lead_to() {
         let purges = |written: &str, host, query| {
             let purged = Tag::of_written_url(written).expect("a URL");
-            Tag::of_request(host, "/a/b", query).any(|tag| purged.contains(&tag))
+            Tag::of_request([host].into_iter(), "/a/b", query).any(|tag| purged.contains(&tag))
         };
         assert!(purges("https://Shop.Test:8443/a//./b#top", "shop.test", Some("")));
         assert!(purges("/a/b", "shop.test", Some("page=2")));

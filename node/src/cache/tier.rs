@@ -5,9 +5,10 @@
 //! receiver never takes it for newer than it is, and a node that has purged refuses the old copy of one that has not.
 
 use super::{
+    ResponseCache,
     fetches::{FetchFailure, FetchKey},
     key::CacheKey,
-    stored_response::{StoredBody, StoredHead, StoredResponse},
+    stored_response::{StoredHead, StoredResponse},
     storing::Freshness,
     tags::{TAGS_MAX, Tag},
     vary,
@@ -81,7 +82,7 @@ impl SharedItem {
                     variant: key_bytes(response.variant),
                     status: response.status.as_u16().into(),
                     headers: response.head.block.clone(),
-                    body: response.body.bytes.clone(),
+                    body: Bytes::clone(&response.body.bytes),
                     tags: response.tags.iter().map(|tag| tag.0).collect(),
                     delay: micros(response.received.saturating_duration_since(response.began)),
                     initial_age: micros(initial_age),
@@ -96,8 +97,8 @@ impl SharedItem {
         message.encode_to_vec().into()
     }
 
-    /// `began` is not later than the beginning of its fetch. `random` becomes the id of its body.
-    pub(crate) fn decode(bytes: Bytes, began: Instant, now: Instant, random: u64) -> Option<Self> {
+    /// `began` is not later than the beginning of its fetch.
+    pub(crate) fn decode(bytes: Bytes, began: Instant, cache: &ResponseCache) -> Option<Self> {
         let message = SharedResponse::decode(bytes).ok()?;
         if message.vary.len() > vary::NAMES_MAX || message.tags.len() > TAGS_MAX {
             return None;
@@ -114,10 +115,11 @@ impl SharedItem {
             status: StatusCode::from_u16(message.status.try_into().ok()?).ok()?,
             // Copied, because slices would keep the whole message alive.
             head: StoredHead::parse(Bytes::copy_from_slice(&message.headers))?,
-            body: StoredBody { bytes: Bytes::copy_from_slice(&message.body), id: random },
+            body: cache.new_body(message.body[..].into()),
             tags: message.tags.into_iter().map(Tag).collect(),
             began,
-            received: began.checked_add(time(message.delay))?.min(now),
+            received: began.checked_add(time(message.delay))?.min(cache.world.now()),
+            unpurged_for: 0.into(),
             freshness: Freshness {
                 initial_age: time(message.initial_age),
                 lifetime: time(message.lifetime),

@@ -206,9 +206,9 @@ impl Documents {
         let snapshot = self.node.snapshot.load_full();
         // Endpoints count a failure before its route does, so they are read last.
         let mut seen = Observation { answers: answer_counts(&snapshot, &self.node.telemetry), panics, ..Observation::default() };
-        for (labels, count) in
-            self.node.telemetry.metrics.counts(&CACHE_REQUESTS).filter(|(labels, _)| *labels[1] == *CacheResult::Hit.as_str())
-        {
+        // No endpoint has answered these requests.
+        let of_store = [CacheResult::Hit, CacheResult::Collapsed, CacheResult::Region].map(CacheResult::as_str);
+        for (labels, count) in self.node.telemetry.metrics.counts(&CACHE_REQUESTS).filter(|(labels, _)| of_store.contains(&&*labels[1])) {
             *seen.hits.entry(labels[0].split(':').next().unwrap_or_default().into()).or_default() += count;
         }
         let watch = trial.and_then(|trial| self.serving.state().watches.get(&trial).cloned());

@@ -146,10 +146,10 @@ impl Documents {
         self.serving.attempts.send_replace(());
     }
 
-    /// Only routes that purge need to know who has written their documents.
+    /// Purges need to know who has written the documents of their routes.
     async fn follow_confinements(self: &Arc<Self>) {
         let (snapshot, served) = (self.node.snapshot.load_full(), self.serving.state().served.clone());
-        if let Some(served) = served.filter(|_| snapshot.uses_cache) {
+        if let Some(served) = served {
             snapshot.purge_scopes.set_confinements(Arc::new(self.offload(move |it| it.composer.confinements(&served)).await));
         }
     }

@@ -169,6 +169,7 @@ impl NodeTasks {
                 load,
                 supervision: Arc::downgrade(supervision),
                 usage: Arc::downgrade(&node.usage),
+                charged_work: node.requests.bodies.charged_work.clone(),
                 queue_orders: Arc::<RequestEnvironment>::downgrade(&node.requests),
                 admin_pages: Arc::<NodeBackend>::downgrade(backend),
                 document_pages: Arc::<Documents>::downgrade(&node.documents),

@@ -11,8 +11,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 /// The least time between two sweeps, each of which looks at all that is stored.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// Runs until the future is dropped.
+/// Also repeats purges. Runs until the future is dropped.
 pub(crate) async fn run(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: Arc<ResponseCache>) {
+    tokio::join!(biased; cache.repeat_purges(), sweep(world, snapshot, &cache));
+}
+
+async fn sweep(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: &Arc<ResponseCache>) {
     let (mut revisions, mut changed) = (snapshot.changes(), world.now());
     loop {
         tokio::select! {
@@ -23,15 +27,12 @@ pub(crate) async fn run(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, c
         if cache.store.used() == 0 {
             continue;
         }
-        let (current, cache, now) = (snapshot.load_full(), cache.clone(), world.now());
+        let (current, cache) = (snapshot.load_full(), cache.clone());
         offload(&*world, move || {
             let routes = current.served_routes().filter_map(|live| live.cache.as_ref());
             let since: BTreeMap<_, _> = routes.map(|route| (route.tags[0], route.since)).collect();
-            cache.store.retain(|response| {
-                // A route that is unknown here has been removed, or belongs to another node of the region.
-                let since = since.get(&response.tags[0]).unwrap_or(&changed);
-                response.began >= *since && cache.check(response.clone(), now).is_some()
-            });
+            // A route that is unknown here has been removed, or belongs to another node of the region.
+            cache.sweep(|response| response.began >= *since.get(&response.tags[0]).unwrap_or(&changed));
         })
         .await;
         tokio::time::sleep(PAUSE).await;

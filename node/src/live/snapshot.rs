@@ -66,6 +66,8 @@ pub(crate) struct Snapshot {
     pub(crate) routes_by_added_header: bool,
     /// Whether a route has `cache` or `purge`.
     pub(crate) uses_cache: bool,
+    /// A digest of where the routes with `cache` are, or 0 if there is none.
+    pub(crate) cached_routes: u64,
     /// Whether a route checks or changes bodies.
     pub(crate) uses_bodies: bool,
 }
@@ -199,6 +201,7 @@ impl Snapshot {
             }),
             routes_by_added_header,
             uses_cache,
+            cached_routes: live_cache::digest_of_places(&gateway),
             uses_bodies,
             gateway,
             routes,

@@ -24,6 +24,7 @@ mod background_tasks;
 mod cache_owner;
 mod cache_tier;
 mod certificate;
+mod charged_work;
 mod departed_peers;
 mod document_pages;
 mod gossip_run;
@@ -134,6 +135,7 @@ pub(crate) struct MemberEnvironment {
     /// This and the pages are weak, because they hold the [`ClusterNode`].
     pub(crate) supervision: Weak<Supervision>,
     pub(crate) usage: Weak<crate::usage::Usage>,
+    pub(crate) charged_work: Arc<crate::bodies::cost::background::ChargedWork>,
     pub(crate) queue_orders: Weak<dyn QueueOrders>,
     pub(crate) admin_pages: Weak<dyn AdminPages>,
     pub(crate) document_pages: Weak<dyn DocumentPages>,
@@ -181,6 +183,7 @@ pub(crate) struct ClusterNode {
     tier_peers: TierPeers,
     /// Whether a peer has ever sent a message about purges.
     has_purging_peers: AtomicBool,
+    other_caches: Mutex<cluster::purges::OtherCaches>,
     remote_decisions: RemoteDecisions,
     place_sync: Mutex<PlaceSync>,
     /// How many other nodes this one knew when it was stopped, and when it was started.
@@ -314,6 +317,7 @@ impl ClusterNode {
             signing_keys: Arc::new(keyring.as_ref().map(SigningKeys::of_cluster).unwrap_or_default()).into(),
             tier_peers: TierPeers::default(),
             has_purging_peers: AtomicBool::new(false),
+            other_caches: Mutex::default(),
             remote_decisions: RemoteDecisions::new(node_config.name.clone(), node_config.region.clone()),
             place_sync: Mutex::new(PlaceSync::new(limiter, &node_config.name, stored_peers.len(), world.now())),
             known_at_start: (stored_peers.len(), world.now()),

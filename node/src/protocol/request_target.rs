@@ -17,7 +17,7 @@ mod query;
 
 pub(crate) use host::scan_normal_host;
 pub use host::{RequestHost, parse_host};
-pub use query::{RawTarget, edit_query, escape_query, mask_parameters, query_values, with_raw_query};
+pub use query::{RawTarget, edit_query, escape_query, filter_query, mask_parameters, query_values, with_raw_query};
 pub(crate) use query::{push_encoded, unescape};
 
 use self::path_normaliser::{DotSegments, RepeatedSlashes, normalise_path, scan_normal};

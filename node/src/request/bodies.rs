@@ -18,7 +18,9 @@ use super::{
 };
 use crate::{
     bodies::{
-        content_head, entity_tags,
+        content_head,
+        cost::background::ChargedWork,
+        entity_tags,
         fault::BodyFault,
         memory::MemoryBudget,
         work::{BodyReading, BodyWork, WorkedBody},
@@ -45,12 +47,13 @@ const THREADS_MAX: usize = 4;
 /// What all such bodies of a node share.
 pub(crate) struct BodyResources {
     pub(crate) memory: MemoryBudget,
+    pub(crate) charged_work: Arc<ChargedWork>,
     threads: Arc<Semaphore>,
 }
 
 impl Default for BodyResources {
     fn default() -> Self {
-        Self { memory: MemoryBudget::default(), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
+        Self { memory: MemoryBudget::default(), charged_work: Arc::default(), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
     }
 }
 
@@ -82,7 +85,7 @@ pub(super) async fn check_request(
             return Err(rejection);
         }
     }
-    response::ask_for_whole(&mut forward.request.headers, bodies);
+    response::ask_for_whole(&mut forward.request.headers, bodies, admitted, context);
     Ok(())
 }
 

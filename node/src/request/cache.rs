@@ -13,14 +13,17 @@ mod relay;
 mod respond;
 
 pub(crate) use explain::{CacheProspect, prospect};
+pub(super) use invalidate::{Write, X_SHOAL_PURGE};
 pub(super) use key::write_caller;
 pub(crate) use key::{AcceptedCaller, ServiceHeaders};
 pub(crate) use relay::RelayedBody;
 pub(super) use respond::{StoredBodyId, keep_from_shared_caches};
 
 use super::{
-    AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody,
-    forward::AttemptBody,
+    AdmittedRequest, Rejection, RequestContext, ResponseBody,
+    environment::RequestEnvironment,
+    forward::{AttemptBody, Attempts},
+    links::LinkMap,
     overload,
     prepare::{PreparedAction, PreparedForward},
 };
@@ -31,10 +34,11 @@ use crate::{
         outcome::{CacheOutcome, CacheResult, NotStored},
         reuse::{ResponseAge, Reuse},
     },
-    live::snapshot::{LiveCache, LiveRoute},
+    live::snapshot::{LiveCache, LiveRoute, Snapshot},
     protocol::header_map,
 };
 use http::{Method, Response, request::Parts};
+use invalidate::is_write;
 use key::KeyedRequest;
 use lookup::Lookup;
 use miss::Miss;
@@ -114,26 +118,48 @@ fn bypass(
     overload::check_before_fetch(forward, admitted, context).map(|()| None)
 }
 
-/// Says in the response what the cache has done, or purges what a write has changed.
+/// Whether any member has a cache that a write may concern.
 #[inline(always)]
-pub(super) fn finish(response: &mut Response<ResponseBody>, admitted: &mut AdmittedRequest<'_>, context: &RequestContext) {
-    if context.snapshot.uses_cache {
-        finish_with_cache(response, admitted, context);
+pub(super) fn is_anywhere(snapshot: &Snapshot, environment: &RequestEnvironment) -> bool {
+    snapshot.uses_cache || environment.cache.is_elsewhere_too(snapshot.cached_routes)
+}
+
+/// Notes what a write has to purge, in case it ends without an answer.
+#[inline(always)]
+pub(super) fn begin(admitted: &AdmittedRequest<'_>, context: &mut RequestContext) {
+    if is_write(context.method(), &admitted.live_route.route) && is_anywhere(&context.snapshot, &context.connection.environment) {
+        context.write = Some(Box::new(Write::of_request(admitted, context)));
     }
 }
 
-/// A method that is not known to be safe may change something.
-fn is_write(method: &Method) -> bool {
-    !method.is_safe() && !matches!(method.as_str(), "PROPFIND" | "REPORT" | "SEARCH" | "QUERY")
-}
-
-fn finish_with_cache(response: &mut Response<ResponseBody>, admitted: &mut AdmittedRequest<'_>, context: &RequestContext) {
+/// Says in the response what the cache has done, or purges what a write has changed.
+#[inline(always)]
+pub(super) fn finish(response: &mut Response<ResponseBody>, admitted: &mut AdmittedRequest<'_>, context: &mut RequestContext) {
     if let Some(outcome) = &context.report.cache {
         admitted.checked.cache_result = Some(outcome.result);
         respond::describe(response.headers_mut(), outcome, admitted.live_route, !context.service_edits.is_empty());
-    } else if is_write(context.method()) && (response.status().is_success() || response.status().is_redirection()) {
-        // Every call of gRPC is a POST that gets 200, so only the route's `purge` can say that it writes.
-        let is_forwarded = matches!(admitted.action, ResolvedAction::Forward(_)) && !context.is_grpc;
-        invalidate::after_write(is_forwarded.then(|| response.headers()), admitted, context);
+    } else if !context.method().is_safe() {
+        finish_write(response, admitted, context);
+    }
+}
+
+fn finish_write(response: &Response<ResponseBody>, admitted: &AdmittedRequest<'_>, context: &mut RequestContext) {
+    // A member may have begun to cache during the write.
+    if context.write.is_none() {
+        begin(admitted, context);
+    }
+    let (Some(write), environment) = (context.write.take(), &context.connection.environment) else { return };
+    let (is_success, is_in_doubt) = ((200..400).contains(&response.status().as_u16()), context.attempts.is_in_doubt());
+    if is_success || is_in_doubt {
+        let headers = is_success.then(|| (response.headers(), LinkMap::of(admitted)));
+        write.purge(headers, is_in_doubt, &environment.snapshot.load(), &environment.cache);
+    }
+}
+
+/// For a write that has ended without a response for its caller.
+#[cold]
+pub(super) fn abandon(write: &Write, attempts: &Attempts, environment: &RequestEnvironment) {
+    if attempts.is_in_doubt() || attempts.has_succeeded() {
+        write.purge(None, attempts.is_in_doubt(), &environment.snapshot.load(), &environment.cache);
     }
 }

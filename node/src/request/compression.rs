@@ -98,15 +98,17 @@ impl ResponseCompression {
         let key = stored.map(|body| compressed_key(body.id, coding));
         if let Some(Item::Compressed(body, _)) = key.and_then(|key| store.get(key)) {
             describe_coding(coding, response.headers_mut());
-            return response.map(|_| ResponseBody::whole(body));
+            return response.map(|_| ResponseBody::whole(Bytes::clone(&body)));
         }
         let Some(memory) = environment.compression_memory.reserve(encoder::memory_max(coding)) else { return response };
         describe_coding(coding, response.headers_mut());
         let compressor = Compressor::new(coding, length, environment.telemetry.stats.node.compression(coding), memory);
         let response = response.map(|body| body.compressed(compressor));
-        if let (Some(key), Some(stored), Some(body)) = (key, stored, response.body().as_whole()) {
+        if let (Some(key), Some(stored), Some(body)) = (key, stored, response.body().as_whole())
+            && store.may_keep(body.len())
+        {
             // Copied, because the encoder's buffer has spare room.
-            store.insert(key, Item::Compressed(Bytes::copy_from_slice(body), stored.route));
+            store.insert(key, Item::Compressed(store.lent.keep(body[..].into()), stored.route));
         }
         response
     }

@@ -12,7 +12,7 @@ use crate::{
     outbound::added_headers::AddedHeaders,
     protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{
-        cache::AcceptedCaller,
+        cache::{self, AcceptedCaller, Write},
         connection::ConnectionContext,
         cost::PendingCost,
         environment::RequestEnvironment,
@@ -41,6 +41,8 @@ pub(crate) struct RequestContext {
     pub(crate) attempts: Attempts,
     /// `None` unless the request was admitted to a route whose responses report their cost.
     pub(super) cost: Option<Box<PendingCost>>,
+    /// What the request has to purge, until it has.
+    pub(super) write: Option<Box<Write>>,
     /// Where interim responses go, if the caller accepts any.
     pub(super) interims: Option<Arc<InterimResponses>>,
     /// Whether the caller has sent a call of gRPC.
@@ -73,6 +75,7 @@ impl RequestContext {
                 report: RequestReport::new(connection, &snapshot, request),
                 attempts: Attempts::default(),
                 cost: None,
+                write: None,
                 interims,
                 is_grpc,
                 page_origin: None,
@@ -170,8 +173,11 @@ impl RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
-        let Self { connection, snapshot, report, attempts, cost, .. } = self;
+        let Self { connection, snapshot, report, attempts, cost, write, .. } = self;
         let now = connection.environment.world.now();
+        if let Some(write) = write {
+            cache::abandon(write, attempts, &connection.environment);
+        }
         if let Some(cost) = cost {
             report.cost = Some(cost.settle(report.status.is_none(), attempts, &connection.environment, now));
         }

@@ -24,6 +24,7 @@ pub(crate) struct PendingCost {
     /// The buckets that have given the minimum, and are charged the rest.
     buckets: Vec<(Arc<LimitPolicy>, KeyHash)>,
     meter: SharedMeter,
+    read_path: Option<u64>,
 }
 
 /// Written by the body of the response, and read by the request, which outlives it.
@@ -69,7 +70,8 @@ impl PendingCost {
             }
         }
         let meter = SharedMeter(Arc::new(Mutex::new(CostMeter::new(live.settings.clone()))));
-        Box::new(Self { live: live.clone(), buckets, meter })
+        let read_path = parts.method.is_safe().then(|| cluster::stable_hash(&[admitted.checked.path.text.as_bytes()]));
+        Box::new(Self { live: live.clone(), buckets, meter, read_path })
     }
 
     fn is_in_json(&self) -> bool {
@@ -91,8 +93,12 @@ impl PendingCost {
             is_abandoned: has_caller_left && attempts.last.is_some(),
             is_failed_call: attempts.last.as_ref().and_then(|last| last.grpc_status()).is_some_and(|status| status.failure().is_some()),
             bytes_in: attempts.upload.as_ref().map_or(0, |upload| upload.bytes()),
+            read_path: self.read_path,
         };
-        let charge = self.meter.lock().charge(end);
+        let (charge, news) = self.meter.lock().charge(end, &environment.bodies.charged_work);
+        if let (Some((id, tokens)), Some(cluster)) = (news, &environment.cluster_node) {
+            cluster.tell_charged_work(id, tokens);
+        }
         self.live.metrics.count(charge.basis as usize, charge.basis.as_str(), charge.cost);
         let cost = charge.cost - self.live.settings.min;
         if cost == 0 {

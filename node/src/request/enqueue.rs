@@ -4,7 +4,7 @@ mod message_key;
 mod status_page;
 
 use super::{
-    AdmittedRequest, Rejection, RequestContext, ResponseBody, bodies,
+    AdmittedRequest, Rejection, RequestContext, ResponseBody, bodies, cache,
     environment::RequestEnvironment,
     prepare::{PreparedAction, PreparedForward},
 };
@@ -149,6 +149,7 @@ async fn message_of(
     };
     let mut headers = kept_headers(&request.headers, enqueue, admitted, context);
     request.identity.iter().flat_map(|identity| identity.header_fields()).for_each(|(name, value)| _ = headers.append(name, value.clone()));
+    headers.extend(cache::Write::note(admitted, context).map(|note| (cache::X_SHOAL_PURGE, note)));
     let (method, target, raw_query) = (request.method.clone(), request.path.clone(), request.query.clone());
     Ok((Message { envelope, failure: String::new(), method, target, raw_query, headers, body }, key.map(|key| key.former), group))
 }

@@ -108,9 +108,7 @@ impl RequestEnvironment {
         let answer = match (tier, &self.cluster_node) {
             (RegionTier::Peers, Some(cluster)) => cluster.ask_cache_owner(question).await,
             (RegionTier::Redis, Some(cluster)) => {
-                self.redis_responses
-                    .ask_for_response(question, cluster.region().clone(), self.cache.secret.load_full(), self.world.clone())
-                    .await
+                self.redis_responses.ask_for_response(question, cluster.region().clone(), self.cache.clone(), self.world.clone()).await
             }
             (RegionTier::None, _) | (_, None) => None,
         };

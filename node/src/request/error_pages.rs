@@ -2,6 +2,7 @@
 //! of shoal's own. The status stays.
 
 use super::{Rejection, RequestContext, ResponseBody, template_context};
+use crate::cache::directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL, directives};
 use bytes::Bytes;
 use config::{ErrorPage, ErrorPages, HeaderEditValue, RequestVariable, ValueTemplatePart, percent};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
@@ -38,12 +39,21 @@ pub(super) fn edit_headers(headers: &mut HeaderMap, context: &RequestContext) {
         ValueTemplatePart::Variable(RequestVariable::Route) => Some(route?.id.to_string()),
         _ => None,
     };
+    let forbids_storing = |headers: &HeaderMap| directives(headers, &header::CACHE_CONTROL).any(|it| *it.name == *b"no-store");
+    let is_unstorable = forbids_storing(headers);
     template_context::edit_headers(headers, edits, |value| match value {
         HeaderEditValue::Fixed(value) => Some(value.clone()),
         HeaderEditValue::Template { template, .. } => {
-            HeaderValue::try_from(template.0.iter().map(text).collect::<Option<String>>()?.trim()).ok()
+            HeaderValue::try_from(template.0.iter().map(text).collect::<Option<String>>()?.trim().as_bytes()).ok()
         }
     });
+    // A lifetime that is meant for the route's responses would have browsers and CDNs keep an outage.
+    if is_unstorable {
+        [CDN_CACHE_CONTROL, SURROGATE_CONTROL].iter().for_each(|name| _ = headers.remove(name));
+        if !forbids_storing(headers) {
+            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
+    }
 }
 
 /// For the response of an endpoint, or of a service that decides about callers.

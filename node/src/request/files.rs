@@ -20,7 +20,6 @@ use super::{
 use crate::cache::conditions::{Conditions, Selection};
 use body::FileReader;
 use bytes::Bytes;
-use cluster::FileStamp;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use lookup::{FileSearch, Found, OpenFile};
 use std::{
@@ -105,7 +104,7 @@ fn file_response(
     reader: FileReader,
     context: &RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let mut headers = validators(&open.stamp, context.wall_time());
+    let mut headers = validators(&open, context.wall_time());
     if has_changed(asked, &headers) {
         return Err(Rejection::File(FileRefusal::Changed));
     }
@@ -141,14 +140,12 @@ fn file_response(
     Ok(response)
 }
 
-/// `ETag` and `Last-Modified`. They are the same on all nodes whose copies have the same time.
-fn validators(stamp: &FileStamp, now: SystemTime) -> HeaderMap {
-    let has_time = stamp.modified >= REAL_TIMES_BEGIN;
-    let version = if has_time { stamp.modified.as_nanos() } else { stamp.changed.as_nanos() ^ u128::from(stamp.identity) << 64 };
-    let tag = format!("\"{version:x}-{:x}\"", stamp.length);
+/// `ETag`, which is the same for equal files on all nodes, and `Last-Modified`.
+fn validators(OpenFile { stamp, digest, .. }: &OpenFile, now: SystemTime) -> HeaderMap {
+    let tag = format!("\"{digest:x}-{:x}\"", stamp.length);
     let mut headers = HeaderMap::new();
     headers.insert(header::ETAG, tag.try_into().expect("digits are a value"));
-    if has_time {
+    if stamp.modified >= REAL_TIMES_BEGIN {
         let modified = UNIX_EPOCH + stamp.modified.min(now.duration_since(UNIX_EPOCH).unwrap_or_default());
         headers.insert(header::LAST_MODIFIED, httpdate::fmt_http_date(modified).try_into().expect("a date is a value"));
     }

@@ -160,7 +160,7 @@ pub(crate) async fn forward(
                 if let Some(tokens) = tokens {
                     tokens.response_received(response.status(), &request.headers, &**context.world);
                 }
-                sample.answered(&response, status, context.attempts);
+                sample.answered(status, context.attempts);
                 request.finish();
                 return Ok(response);
             }

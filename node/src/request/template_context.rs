@@ -32,7 +32,7 @@ impl TemplateContext<'_> {
                 if text.trim_ascii().len() < text.len() {
                     text = text.trim_ascii().to_string();
                 }
-                let mut value = HeaderValue::try_from(text).ok()?;
+                let mut value = HeaderValue::try_from(text.into_bytes()).ok()?;
                 let is_credential = |part: &ValueTemplatePart| matches!(part, ValueTemplatePart::Sent(sent) if sent_values::is_credential(sent, &self.route.providers));
                 value.set_sensitive(*sensitive || template.0.iter().any(is_credential));
                 Some(value)

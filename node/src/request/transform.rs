@@ -87,13 +87,8 @@ pub(super) fn rewritten_path<'c>(route: &Route, checked: &'c CheckedRequest<'_>)
 /// The query after the route's edits.
 fn edit_query(template: &TemplateContext<'_>) -> String {
     let rewrite = &template.route.request;
-    if rewrite.query_templates.is_empty() {
-        return request_target::edit_query(&template.checked.query, &rewrite.query_remove, &rewrite.query_set);
-    }
-    // The caller's parameters of these names are removed, even if the template has no value.
-    let names = rewrite.query_templates.iter().map(|(name, _)| name.clone());
-    let remove: Vec<_> = rewrite.query_remove.iter().cloned().chain(names).collect();
-    let mut query = request_target::edit_query(&template.checked.query, &remove, &rewrite.query_set);
+    // The caller's parameters are removed even if the template for their name has no value.
+    let mut query = request_target::filter_query(&template.checked.query, |name| rewrite.removes_parameter(name), &rewrite.query_set);
     for (name, value) in &rewrite.query_templates {
         let Some(value) = template.render_parameter(value) else { continue };
         if !query.is_empty() {

@@ -250,3 +250,26 @@ async fn explain_shows_what_the_endpoint_would_get_without_its_secrets() {
     let said = explain("http://a/v2/orders", r#"{"items":[{"name":"tea","qty":0}]}"#).await.expect("shoal is there");
     assert!(said.contains("orders:createOrder") && said.contains("would reject 400 E4003: body /items/0/qty"), "{said}");
 }
+
+#[tokio::test]
+async fn a_body_that_an_edit_made_personal_has_a_validator_of_its_own() {
+    let (gateway, origin, _) = serving("response.json.set.for = '{header.who}'", &[]).await;
+    let ask =
+        async |fields: &[&str]| send(gateway.main(), "GET /", &[&[SAYS_JSON, "say: etag: \"7\"", "body: {}"], fields].concat(), "").await;
+    let held = format!("if-none-match: {}", ask(&["who: ann"]).await.fields.all("etag").concat());
+    for (who, told) in [("who: ann", Some("\"7\"")), ("who: bob", None)] {
+        ask(&[who, &held, "if-modified-since: Thu, 01 Jan 2026 00:00:00 GMT"]).await;
+        let sent = origin.requests().pop().expect("a request").fields;
+        assert_eq!((sent.get("if-none-match"), sent.get("if-modified-since")), (told, None), "{who}");
+    }
+}
+
+#[tokio::test]
+async fn text_with_accents_reaches_the_endpoint_in_headers() {
+    let (gateway, origin, _) = serving("request.set = { x-a = 'Büro', x-b = 'in {query.city}', x-c = '{header.who}' }", &[]).await;
+    send(gateway.main(), "GET /?city=K%C3%B6ln", &["who: Jörg"], "").await;
+    let sent = origin.request().fields;
+    // The endpoint keeps each byte as a character.
+    let text = |name| String::from_utf8(sent.all(name).concat().chars().map(|byte| byte as u8).collect()).expect("it is UTF-8");
+    assert_eq!(["x-a", "x-b", "x-c"].map(text), ["Büro", "in Köln", "Jörg"]);
+}

@@ -217,3 +217,34 @@ async fn operators_see_what_is_stored_and_why_not() {
     assert!(run(&["cache", "purge", "--tag", "at:shop.test"]).await.is_some_and(|said| said.starts_with("purged on")));
     assert_eq!(body(gateway.main(), "/a", &[]).await, "3");
 }
+
+#[tokio::test]
+async fn each_range_of_entries_has_a_response_of_its_own() {
+    let (gateway, origin) = cached("cache = true").await;
+    for (range, expected) in [("0-9", "1"), ("10-19", "2"), ("items=0-9", "3"), ("0-9", "1")] {
+        assert_eq!(body(gateway.main(), "/", &[MINUTE, &format!("range: {range}")]).await, expected);
+    }
+    assert_eq!(body(gateway.main(), "/", &[MINUTE, "range: 0-9", "cache-control: no-cache"]).await, "4");
+    assert_eq!(origin.requests()[3].fields.get("range"), Some("0-9"));
+    let part = send(gateway.main(), "GET /", &[MINUTE, "range: bytes=0-0", "say: content-range: bytes 0-0/9"]).await;
+    assert_eq!(status(&part), "shoal; fwd=uri-miss; detail=partial");
+}
+
+#[tokio::test]
+async fn parameters_that_the_route_removes_or_does_not_keep_share_a_response() {
+    for query in ["remove = ['utm_*', 'ref']", "keep = ['page', 'by_*']"] {
+        let (gateway, origin) = cached(&format!("cache = true\nrequest.query.{query}")).await;
+        for (target, expected) in [("/?utm%5Fsource=a&page=1", "1"), ("/?page=1&utm_id=b&ref=c", "1"), ("/?page=1&by_name", "2")] {
+            assert_eq!(body(gateway.main(), target, &[MINUTE]).await, expected, "{query} {target}");
+        }
+        assert_eq!(origin.requests()[0].target, "/?page=1");
+    }
+}
+
+#[tokio::test]
+async fn an_error_of_shoal_is_not_stored_whatever_the_route_always_adds() {
+    let keys = "response = { always = true, set = { cache-control = 'max-age=9', cdn-cache-control = 'max-age=9', x-a = 'b' } }";
+    let gateway = Gateway::start(&in_front_of(&format!("http://{}", shoal_tests::ports::unused_address()), keys)).await;
+    let fields = send(gateway.main(), "GET /", &[]).await.fields;
+    assert_eq!(["cache-control", "cdn-cache-control", "x-a"].map(|name| fields.get(name)), [Some("no-store"), None, Some("b")]);
+}

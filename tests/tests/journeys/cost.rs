@@ -183,3 +183,22 @@ async fn usage_has_the_reported_cost() {
     }
     node.until_page("/v1/usage?since=9d&by=none", |page| page["items"][0]["cost"] == 42).await;
 }
+
+#[tokio::test]
+async fn work_in_the_background_is_charged_once_whichever_node_is_asked_for_it() {
+    let (cluster, origin) = (Cluster::new(), mirror().await);
+    let rest = format!("[listen.main]\nbind = '127.0.0.1:0'\n{}", in_front_of(&origin.url(), "cost.tokens = 'openai'"));
+    let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
+    let mut round = 0;
+    // The other nodes hear of a charge a moment after it, so each round has another response.
+    eventually("a node knows what another has charged", async || {
+        round += 1;
+        let body = format!(r#"body: {{"id":"{round}","background":true,"usage":{{"total_tokens":500}}}}"#);
+        for node in [&nodes[0], &nodes[0], &nodes[1]] {
+            assert_eq!(send(node.main(), &[&body]).await.status, 200);
+        }
+        let metrics = nodes[1].get("/metrics").await.text();
+        metrics.lines().any(|line| line.starts_with("shoal_cost_requests_total") && line.contains("minimum") && !line.ends_with(" 0"))
+    })
+    .await;
+}

@@ -113,3 +113,21 @@ async fn a_secret_is_not_served_after_its_link_has_been_switched_or_where_the_no
         get(gateway.main(), &format!("/app/{path}")).await.refuses(404, "E4045");
     }
 }
+
+#[tokio::test]
+async fn the_tag_of_a_file_follows_its_content_and_not_its_time() {
+    let top = site(&["a.bin"]);
+    let (gateway, file) = (Gateway::start(&route(top.path(), "")).await, top.path().join("public/a.bin"));
+    let tag_of = async |byte: u8, length: usize, seconds: u64| {
+        let new = top.path().join("new");
+        fs::write(&new, vec![byte; length]).expect("it can be written");
+        let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+        fs::File::open(&new).and_then(|it| it.set_modified(time)).and_then(|()| fs::rename(new, &file)).expect("it can be replaced");
+        ask(gateway.main(), request("HEAD /app/a.bin", &[], "")).await.fields.all("etag").concat()
+    };
+    for length in [10, 300_000] {
+        let first = tag_of(1, length, 1 << 30).await;
+        assert_ne!(tag_of(2, length, 1 << 30).await, first);
+        assert_eq!(tag_of(1, length, 1).await, first);
+    }
+}

@@ -165,14 +165,15 @@ async fn an_endpoint_may_send_more_ahead_where_a_stream_takes_all_of_it() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_sends_an_empty_frame_with_each_response_loses_no_request() {
+async fn an_endpoint_that_sends_empty_frames_within_a_response_or_with_each_loses_no_request() {
     let listener = listen();
     let gateway = before(&listener).await;
     let serve = async |mut endpoint: Framed| {
         while let Some(frame) = endpoint.next().await {
             if frame.kind == h2::HEADERS {
                 let data = |flags, text: &str| Frame::new(h2::DATA, flags, frame.stream, text.as_bytes().to_vec());
-                for part in [ok(frame.stream), data(0, ""), data(h2::END_STREAM, "whole")] {
+                let empty = vec![data(0, ""); if frame.stream == 1 { 500 } else { 1 }];
+                for part in [ok(frame.stream)].into_iter().chain(empty).chain([data(h2::END_STREAM, "whole")]) {
                     endpoint.send(&part).await.expect("the gateway reads");
                 }
             }

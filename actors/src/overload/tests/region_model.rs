@@ -13,6 +13,9 @@ use std::{
 
 pub(super) const ENFORCE: Option<OverloadPolicy> = Some(OverloadPolicy { mode: LimitMode::Enforce, latency: None });
 
+/// Callers from this number on are deliveries of a queue.
+pub(super) const DELIVERIES: u64 = 1 << 63;
+
 pub(super) struct Random(u64);
 
 impl Random {
@@ -76,6 +79,8 @@ pub(super) struct Model {
     /// Requests per second at a time.
     pub(super) rate: fn(f64) -> f64,
     pub(super) request: fn(f64, &mut Random) -> Request,
+    /// How many deliveries a queue at the first node may have in flight at a time, and the seconds of work for each.
+    pub(super) backlog: fn(f64) -> (usize, f64),
     /// The side of a cut that a node is on at a time; `None` while it is down.
     pub(super) side: fn(usize, f64) -> Option<usize>,
 }
@@ -92,6 +97,7 @@ impl Default for Model {
             deadline: 60.0,
             rate: |at| if (12.0..24.0).contains(&at) { 1_200.0 } else { 200.0 },
             request: |_, random| Request::usual(0.05, random),
+            backlog: |_| (0, 0.0),
             side: |_, _| Some(0),
         }
     }
@@ -120,25 +126,34 @@ impl Model {
         let (mut answers, mut messages) =
             (BinaryHeap::<Reverse<(u64, usize, usize)>>::new(), VecDeque::<(usize, usize, LoadMessage)>::new());
         let (mut outcomes, mut next_arrival) = (Vec::<Outcome>::new(), 0.0);
+        let (mut delivering, mut next_delivery) = (0, 0.0);
         for milli in 0..(self.seconds * 1e3) as u64 {
             let (at, now) = (milli as f64 / 1e3, start + Duration::from_millis(milli));
             while let Some(Reverse((_, node, outcome))) = answers.peek().copied().filter(|Reverse((due, ..))| *due <= milli * 1_000) {
                 answers.pop();
                 let (Outcome { request, latency, .. }, ModelNode { load, routes, .. }) = (&outcomes[outcome], &nodes[node]);
                 load.end();
+                delivering -= usize::from(request.caller >= DELIVERIES);
                 match latency.unwrap_or_default() {
                     latency if latency > self.deadline => load.fail(&routes[request.route], Duration::from_secs_f64(self.deadline)),
                     latency => routes[request.route].record(Duration::from_secs_f64(latency), request.is_error),
                 }
             }
-            while next_arrival <= at {
-                next_arrival -= random.share().ln() / (self.rate)(at);
-                let request = (self.request)(at, &mut random);
-                let chosen = random.below(self.nodes as u64) as usize;
+            while next_arrival <= at || delivering < (self.backlog)(at).0 && next_delivery <= at {
+                let (request, chosen) = if next_arrival <= at {
+                    next_arrival -= random.share().ln() / (self.rate)(at);
+                    ((self.request)(at, &mut random), random.below(self.nodes as u64) as usize)
+                } else {
+                    let (usual, caller) = (Request::usual((self.backlog)(at).1, &mut random), DELIVERIES | random.next());
+                    (Request { importance: Importance::Background, caller, route: 1, ..usual }, 0)
+                };
                 let node = (chosen..).map(|node| node % self.nodes).find(|node| (self.side)(*node, at).is_some()).expect("a node is up");
                 let (load, caller) = (&nodes[node].load, stable_hash(&[&request.caller.to_le_bytes()]));
                 let verdict = self.policy.map_or(Verdict::Pass, |_| load.admit(request.importance, caller, || random.next()));
                 let is_refused = verdict != Verdict::Pass && self.policy.is_some_and(|policy| policy.mode == LimitMode::Enforce);
+                if request.caller >= DELIVERIES {
+                    (delivering, next_delivery) = if is_refused { (delivering, at + 0.05) } else { (delivering + 1, at) };
+                }
                 let latency = (!is_refused).then(|| {
                     let begins = if request.is_queued { free_at.pop().expect("a place").0.max(milli * 1_000) } else { milli * 1_000 };
                     let ends = begins + (request.work * 1e6) as u64;

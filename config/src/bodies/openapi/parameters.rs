@@ -6,11 +6,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// How deep the lists and objects of a parameter are known.
-const SHAPE_DEPTH_MAX: usize = 4;
-
-/// How many schemas are looked at for the shape of one parameter. They may refer to each other.
-const SCHEMAS_MAX: usize = 2000;
+/// How deep the lists and objects of a parameter are known, and how many schemas are looked at for that. They may refer to each other.
+const PARAMETER_BOUNDS: (usize, usize) = (4, 2000);
+const FORM_BOUNDS: (usize, usize) = (9, 10_000);
 
 #[derive(Debug)]
 pub struct ApiParameter {
@@ -19,6 +17,8 @@ pub struct ApiParameter {
     pub place: ParameterPlace,
     pub is_required: bool,
     pub allows_empty: bool,
+    /// Whether it may be written as the form of a page does.
+    pub is_lenient: bool,
     pub style: ParameterStyle,
     pub explodes: bool,
     pub shape: Arc<ValueShape>,
@@ -69,6 +69,10 @@ impl ApiParameter {
         schemas: &mut SchemaCompiler<'f>,
         gaps: &mut Vec<String>,
     ) -> Option<Self> {
+        if written.value["in"] == "querystring" {
+            gaps.push("a parameter describes the whole query".to_string());
+            return None;
+        }
         let (Some(name), Ok(place)) = (written.text("name"), ParameterPlace::deserialize(&written.value["in"])) else {
             gaps.push("a parameter lacks `name`, or is not `in` path, query, header or cookie".to_string());
             return None;
@@ -85,7 +89,10 @@ impl ApiParameter {
         let (style, schema) = match (written.get("content").members().next(), written.text("style")) {
             (Some((media_type, content)), _) => {
                 let is_json = BodyFormat::of_media_type(&BodyFormat::media_type(media_type)) == Some(BodyFormat::Json);
-                (if is_json { ParameterStyle::Json } else { ParameterStyle::Delimited(',') }, content.get("schema"))
+                (
+                    if is_json { ParameterStyle::Json } else { ParameterStyle::Delimited(',') },
+                    content.resolved().unwrap_or(content).get("schema"),
+                )
             }
             (None, Some("label")) => (ParameterStyle::Label, written.get("schema")),
             (None, Some("matrix")) => (ParameterStyle::Matrix, written.get("schema")),
@@ -94,7 +101,7 @@ impl ApiParameter {
             (None, Some("pipeDelimited")) => (ParameterStyle::Delimited('|'), written.get("schema")),
             (None, _) => (ParameterStyle::Delimited(','), written.get("schema")),
         };
-        let compiled = schemas.compile(schema, gaps);
+        let compiled = schemas.compile(schema, false, gaps);
         let is_readable = matches!(style, ParameterStyle::Json | ParameterStyle::DeepObject) || compiled.shape.is_flat();
         if !is_readable {
             gaps.push(format!("parameter `{name}` has objects or lists inside others, which its style cannot write"));
@@ -103,11 +110,13 @@ impl ApiParameter {
         let explodes = written.value["explode"].as_bool().unwrap_or(is_form);
         // The fields of such an object are parameters of their own, so nothing has its name.
         let has_no_name = explodes && is_form && compiled.shape.other_fields.is_some() && !is_readable;
+        let is_lenient = schemas.rules.is_lenient();
         Some(Self {
             name: name.into(),
             place,
             is_required: written.value["required"] == true && !has_no_name,
-            allows_empty: written.value["allowEmptyValue"] == true,
+            allows_empty: written.value["allowEmptyValue"] == true || is_lenient && written.value["required"] != true,
+            is_lenient,
             style,
             explodes,
             schema: compiled.schema.filter(|_| is_readable),
@@ -129,9 +138,9 @@ impl ParameterPlace {
 
 impl ValueShape {
     /// `definition` returns what a `$ref` names.
-    pub(super) fn of<'s>(schema: &'s Value, definition: &impl Fn(&str) -> Option<&'s Value>) -> Self {
-        let (mut shape, mut left) = (Self::default(), SCHEMAS_MAX);
-        shape.add(schema, 0, definition, &mut left);
+    pub(super) fn of<'s>(schema: &'s Value, is_form: bool, definition: &impl Fn(&str) -> Option<&'s Value>) -> Self {
+        let (mut shape, (depth, mut left)) = (Self::default(), if is_form { FORM_BOUNDS } else { PARAMETER_BOUNDS });
+        shape.add(schema, depth + 1, definition, &mut left);
         shape
     }
 
@@ -148,20 +157,20 @@ impl ValueShape {
 
     fn add<'s>(&mut self, schema: &'s Value, depth: usize, definition: &impl Fn(&str) -> Option<&'s Value>, left: &mut usize) {
         let mut waiting = vec![schema];
-        while let Some(schema) = waiting.pop().filter(|_| *left > 0 && depth <= SHAPE_DEPTH_MAX) {
+        while let Some(schema) = waiting.pop().filter(|_| *left > 0 && depth > 0) {
             *left -= 1;
             let listed = |keyword: &str| schema[keyword].as_array().into_iter().flatten();
             let types = listed("type").chain([&schema["type"]]).filter_map(Value::as_str);
             types.chain(listed("enum").chain(schema.get("const")).map(type_of)).for_each(|name| self.add_type(name));
             for items in listed("prefixItems").chain(schema.get("items")) {
-                self.items.get_or_insert_default().add(items, depth + 1, definition, left);
+                self.items.get_or_insert_default().add(items, depth - 1, definition, left);
             }
             for (name, field) in schema["properties"].as_object().into_iter().flatten() {
                 self.add_type("object");
-                self.fields.entry(name.clone()).or_default().add(field, depth + 1, definition, left);
+                self.fields.entry(name.clone()).or_default().add(field, depth - 1, definition, left);
             }
             if let Some(others) = schema.get("additionalProperties").filter(|others| others.is_object()) {
-                self.other_fields.get_or_insert_default().add(others, depth + 1, definition, left);
+                self.other_fields.get_or_insert_default().add(others, depth - 1, definition, left);
             }
             waiting.extend(schema["$ref"].as_str().and_then(definition));
             waiting.extend(["allOf", "anyOf", "oneOf"].into_iter().flat_map(listed));

@@ -33,7 +33,7 @@ impl ApiPath {
         if let Some(last) = segments.last_mut()
             && let ApiSegment::Template { texts, names } = last
             && let ([name], true) = (&names[..], texts.concat().is_empty())
-            && (name.ends_with('+') || takes_several(name))
+            && (name.ends_with('+') || path.ends_with(":path}") || takes_several(name))
         {
             *last = ApiSegment::Rest(name.trim_end_matches('+').to_string());
         }
@@ -81,7 +81,9 @@ fn segment(written: &str) -> ApiSegment {
     let (mut texts, mut names, mut rest) = (Vec::new(), Vec::new(), written);
     while let Some((text, (name, after))) = rest.split_once('{').and_then(|(text, after)| Some((text, after.split_once('}')?))) {
         texts.push(decoded(text).into_owned());
-        names.push(name.to_string());
+        // Some frameworks leave their own notation in, as in `{id:int}`.
+        let is_type = |kind: &str| matches!(kind, "path" | "str" | "int" | "float" | "uuid");
+        names.push(name.rsplit_once(':').filter(|(_, kind)| is_type(kind)).map_or(name, |(name, _)| name).to_string());
         rest = after;
     }
     texts.push(decoded(rest).into_owned());

@@ -3,11 +3,12 @@
 //! Each gets the definitions that it needs and no others. Equal schemas are compiled once. A keyword that cannot be checked is left out,
 //! and named among the gaps of each schema that leads to it.
 
-use super::ValueShape;
+use super::{DocumentRules, ValueShape};
 use crate::bodies::{
     BodySchema,
     json_files::Located,
-    schema::{require_also, simplify_alternatives},
+    looking_pattern::{FORMAT_START, LookingPattern},
+    schema::{LookingFormat, require_also, simplify_alternatives},
     schema_pattern::strict_pattern,
 };
 use jsonschema::PatternCache;
@@ -33,6 +34,8 @@ pub(super) struct SchemaCompiler<'f> {
     compiled: HashMap<String, (CompiledSchema, Vec<String>)>,
     patterns: PatternCache,
     usable_patterns: HashMap<&'f str, bool>,
+    looking: Vec<LookingFormat>,
+    pub(super) rules: &'f DocumentRules,
 }
 
 #[derive(Clone)]
@@ -51,17 +54,28 @@ struct Converted {
 }
 
 impl<'f> SchemaCompiler<'f> {
-    pub(super) fn new(root: Located<'f>, is_3_0: bool) -> Self {
+    pub(super) fn new(root: Located<'f>, is_3_0: bool, rules: &'f DocumentRules) -> Self {
         let (positions, compiled, usable_patterns) = Default::default();
-        Self { root, is_3_0, definitions: Vec::new(), positions, compiled, patterns: PatternCache::new(), usable_patterns }
+        Self {
+            root,
+            is_3_0,
+            definitions: Vec::new(),
+            positions,
+            compiled,
+            patterns: PatternCache::new(),
+            usable_patterns,
+            looking: Vec::new(),
+            rules,
+        }
     }
 
-    pub(super) fn compile(&mut self, written: Located<'f>, gaps: &mut Vec<String>) -> CompiledSchema {
+    /// The shape of a form is known to a greater depth than that of a parameter.
+    pub(super) fn compile(&mut self, written: Located<'f>, is_form: bool, gaps: &mut Vec<String>) -> CompiledSchema {
         let converted = self.convert_whole(written);
         gaps.extend(converted.gaps);
-        let key = converted.schema.to_string();
+        let key = format!("{is_form} {}", converted.schema);
         if !self.compiled.contains_key(&key) {
-            let compiled = self.with_definitions(converted.schema, converted.uses);
+            let compiled = self.with_definitions(converted.schema, converted.uses, is_form);
             self.compiled.insert(key.clone(), compiled);
         }
         let (compiled, inner_gaps) = &self.compiled[&key];
@@ -69,7 +83,7 @@ impl<'f> SchemaCompiler<'f> {
         compiled.clone()
     }
 
-    fn with_definitions(&mut self, mut schema: Value, mut waiting: Vec<usize>) -> (CompiledSchema, Vec<String>) {
+    fn with_definitions(&mut self, mut schema: Value, mut waiting: Vec<usize>, is_form: bool) -> (CompiledSchema, Vec<String>) {
         let (mut definitions, mut gaps) = (Map::new(), Vec::new());
         while let Some(position) = waiting.pop() {
             if definitions.contains_key(&position.to_string()) {
@@ -81,11 +95,12 @@ impl<'f> SchemaCompiler<'f> {
             gaps.extend_from_slice(&converted.gaps);
             self.definitions[position].1 = Some(converted);
         }
-        let shape = Arc::new(ValueShape::of(&schema, &|reference| definitions.get(reference.strip_prefix(DEFINITIONS)?)));
+        let shape = Arc::new(ValueShape::of(&schema, is_form, &|reference| definitions.get(reference.strip_prefix(DEFINITIONS)?)));
         if !definitions.is_empty() {
             schema["$defs"] = definitions.into();
         }
-        let compiled = BodySchema::of_value(&schema, &self.patterns).map_err(|why| gaps.push(format!("a schema is malformed: {why}")));
+        let compiled = BodySchema::of_value(&schema, &self.patterns, &self.rules.formats, &self.looking)
+            .map_err(|why| gaps.push(format!("a schema is malformed: {why}")));
         (CompiledSchema { schema: compiled.ok().map(Arc::new), shape }, gaps)
     }
 
@@ -114,6 +129,9 @@ impl<'f> SchemaCompiler<'f> {
             let read_only = read_only_fields(written).union(read_only).copied().collect();
             for (keyword, value) in written.members() {
                 schema.extend(self.keyword(keyword, value, written, &read_only, notes));
+            }
+            if let Some(pattern) = written.text("pattern") {
+                self.require_pattern(pattern, &mut schema, notes);
             }
             self.discriminate(written, &mut schema, notes);
             simplify_alternatives(&mut schema, true);
@@ -166,9 +184,7 @@ impl<'f> SchemaCompiler<'f> {
                 "minLength" | "maxLength" | "minItems" | "maxItems" | "minProperties" | "maxProperties" | "minContains" | "maxContains",
                 _,
             ) => value.as_f64().filter(|count| *count >= 0.0 && count.fract() == 0.0).map(|count| json!(count as u64)),
-            ("pattern", Value::String(pattern)) => {
-                return self.is_usable(pattern, notes).then(|| (keyword.to_string(), strict_pattern(pattern).into()));
-            }
+            ("pattern", Value::String(_)) => return None,
             ("required", Value::Array(names)) => {
                 Some(json!(names.iter().filter_map(Value::as_str).filter(|name| !read_only.contains(name)).collect::<BTreeSet<_>>()))
             }
@@ -204,18 +220,37 @@ impl<'f> SchemaCompiler<'f> {
         Some((name.to_string(), converted?))
     }
 
-    fn has_usable_patterns(&mut self, patterns: Located<'f>, notes: &mut Converted) -> bool {
-        patterns.members().all(|(pattern, _)| self.is_usable(pattern, notes))
+    fn require_pattern(&mut self, pattern: &'f str, schema: &mut Map<String, Value>, notes: &mut Converted) {
+        let (strict, name) = (strict_pattern(pattern), format!("{FORMAT_START}{pattern}"));
+        if self.is_usable(pattern) {
+            return drop(schema.insert("pattern".into(), strict.into()));
+        }
+        if !self.looking.iter().any(|(known, _)| *known == name) {
+            match LookingPattern::new(&strict) {
+                Some(looking) if self.rules.thorough => self.looking.push((name.clone(), Arc::new(looking))),
+                Some(_) => {
+                    return notes
+                        .gaps
+                        .push(pattern_gap(pattern, "looks ahead, behind or back, which needs `thorough = true` in `openapi`"));
+                }
+                None => return notes.gaps.push(pattern_gap(pattern, "is malformed or too large")),
+            }
+        }
+        require_also(schema, json!({ "format": name }));
     }
 
-    fn is_usable(&mut self, pattern: &'f str, notes: &mut Converted) -> bool {
-        let compiles = || BodySchema::of_value(&json!({ "pattern": strict_pattern(pattern) }), &self.patterns).is_ok();
-        let is_usable = *self.usable_patterns.entry(pattern).or_insert_with(compiles);
-        if !is_usable {
-            let shown: String = pattern.chars().take(60).collect();
-            notes.gaps.push(format!("the pattern `{shown}` is malformed or too large, or looks ahead, behind or back"));
-        }
-        is_usable
+    fn has_usable_patterns(&mut self, patterns: Located<'f>, notes: &mut Converted) -> bool {
+        let unusable = patterns.members().map(|(pattern, _)| pattern).find(|pattern| !self.is_usable(pattern));
+        notes
+            .gaps
+            .extend(unusable.map(|pattern| pattern_gap(pattern, "for names is malformed or too large, or looks ahead, behind or back")));
+        unusable.is_none()
+    }
+
+    fn is_usable(&mut self, pattern: &'f str) -> bool {
+        let compiles =
+            || BodySchema::of_value(&json!({ "pattern": strict_pattern(pattern) }), &self.patterns, &self.rules.formats, &[]).is_ok();
+        *self.usable_patterns.entry(pattern).or_insert_with(compiles)
     }
 
     /// Has the `discriminator` choose among the alternatives. They need not exclude each other then. A value that only an
@@ -240,7 +275,7 @@ impl<'f> SchemaCompiler<'f> {
         }
         let listed: Vec<_> = written.get(keyword).items().map(|it| (it.text("$ref").is_some(), listed_values(it, field))).collect();
         // An alternative without a name or a list may be meant by any value.
-        if listed.iter().all(|(has_name, values)| *has_name || !values.is_empty()) {
+        if discriminator.value["defaultMapping"].is_null() && listed.iter().all(|(has_name, values)| *has_name || !values.is_empty()) {
             let known: BTreeSet<_> =
                 choices.iter().map(|(value, _)| *value).chain(listed.into_iter().flat_map(|(_, values)| values)).collect();
             require_also(schema, json!({ "properties": { field: { "if": { "type": "string" }, "then": { "enum": known } } } }));
@@ -257,15 +292,23 @@ impl<'f> SchemaCompiler<'f> {
     }
 }
 
+fn pattern_gap(pattern: &str, why: &str) -> String {
+    format!("the pattern `{}` {why}", pattern.chars().take(60).collect::<String>())
+}
+
 /// YAML reads the type `null` without quotes as null.
 fn type_name(value: &Value) -> &str {
     if value.is_null() { "null" } else { value.as_str().unwrap_or_default() }
 }
 
-/// YAML also reads `enum: [1, true]` of a text as a number and a boolean, which no text would fit.
+/// YAML also reads `enum: [1, true]` of a text as a number and a boolean, which no text would fit. `01` is a text here, whatever
+/// the type is.
 fn enumeration(values: &[Value], type_name: Option<&str>) -> Value {
     let meant = |value: &Value| match value {
         Value::Number(_) | Value::Bool(_) if type_name == Some("string") => value.to_string().into(),
+        Value::String(text) if matches!(type_name, Some("integer" | "number")) => {
+            text.parse::<i64>().map_or_else(|_| value.clone(), Value::from)
+        }
         _ => value.clone(),
     };
     values.iter().map(meant).collect()
@@ -291,6 +334,22 @@ fn read_only_fields(schema: Located<'_>) -> BTreeSet<&str> {
     };
     let fields = parts(schema, &["allOf"]).flat_map(|part| part.get("properties").members());
     fields.filter(|(_, field)| is_read_only(*field)).map(|(name, _)| name).collect()
+}
+
+/// Whether a field of a form is a file, or a list of them. One without a type may be, and Django REST framework describes one by its URI.
+pub(super) fn has_file<'f>(schema: Located<'f>) -> bool {
+    let all_parts = |schema: Located<'f>| parts(schema.resolved().unwrap_or(schema), &["allOf", "anyOf", "oneOf"]);
+    let fields =
+        all_parts(schema).flat_map(|part| part.get("properties").members().map(|(_, it)| it).chain([part.get("additionalProperties")]));
+    let is_file = |it: Located<'_>| {
+        matches!(it.text("format"), Some("binary" | "base64" | "uri"))
+            || it.text("type") == Some("file")
+            || it.text("contentMediaType").is_some()
+    };
+    fields
+        .flat_map(all_parts)
+        .flat_map(|field| all_parts(field.get("items")).chain([field]))
+        .any(|it| is_file(it) || *it.value == json!({}))
 }
 
 /// The texts that a schema lists for one of its fields by `enum` or `const`.

@@ -113,7 +113,7 @@ fn source(table: &CostTable, at: Span, r: &mut ConfigReader<'_>) -> Option<CostS
             terms.0.iter().flat_map(|term| &term.value.0).for_each(|path| check_path(path, r));
             let paths: Vec<Vec<_>> = terms.0.iter().map(|term| term.value.0.iter().map(|path| path.value.clone()).collect()).collect();
             let count = paths.iter().map(Vec::len).sum();
-            (CostSource::Json(CostFields { terms: paths, texts: Vec::new(), api: None }), count, terms.at)
+            (CostSource::Json(CostFields { terms: paths, signs: Vec::new(), api: None }), count, terms.at)
         }
         (None, None, Some(names), None) => (CostSource::Headers(header_names(names, r)), names.0.len(), names.at),
         (None, None, None, Some(names)) => (CostSource::Trailers(header_names(names, r)), names.0.len(), names.at),

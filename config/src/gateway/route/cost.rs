@@ -33,9 +33,26 @@ pub enum CostSource {
 pub struct CostFields {
     /// The numbers that are added up, each with all paths at which it may stand.
     pub terms: Vec<Vec<JsonPath>>,
-    /// Where events have the text that a model has written. It stands in for a count that never comes.
-    pub texts: Vec<JsonPath>,
+    /// What else the responses of a model tell.
+    pub signs: Vec<(ModelSign, JsonPath)>,
     pub api: Option<ModelApi>,
+}
+
+/// What a value in the response of a model stands for. The cost is the greatest of the sum of the terms and of the first three.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ModelSign {
+    /// All tokens.
+    Total,
+    /// Those of one step of the request. The steps of an event are added up.
+    Step,
+    /// Those of one result of a batch. All of the response are added up.
+    BatchResult,
+    /// What the model has written. It stands in for a count that never comes.
+    Text,
+    Id,
+    /// `true` or `"batch"` if the response is made in the background.
+    Background,
+    Status,
 }
 
 /// An API of language models, whose responses count tokens.
@@ -52,31 +69,49 @@ impl ModelApi {
     pub(crate) const WORDS: &[&str] = &["openai", "anthropic", "gemini", "ollama"];
 
     pub fn fields(self) -> CostFields {
-        let (terms, texts): (&[&str], &str) = match self {
-            Self::OpenAi => (
-                &["usage.total_tokens response.usage.total_tokens"],
-                "delta choices[].text choices[].delta.content choices[].delta.reasoning_content choices[].delta.reasoning \
-                 choices[].delta.tool_calls[].function.arguments",
-            ),
-            // Tokens of the prompt cache are not part of `input_tokens`, as they are in the other APIs.
+        use ModelSign::{Background, BatchResult, Id, Status, Step, Text, Total};
+        // Tokens of the prompt cache are not part of Anthropic's `input_tokens`, as they are in the other APIs.
+        const KINDS: [&str; 4] = ["input_tokens", "cache_creation_input_tokens", "cache_read_input_tokens", "output_tokens"];
+        let of_kinds = |start: &str| KINDS.map(|kind| format!("{start}.{kind}")).join(" ");
+        let (terms, own): (Vec<String>, Vec<(ModelSign, String)>) = match self {
+            Self::OpenAi => (Vec::new(), Vec::new()),
             Self::Anthropic => (
-                &[
-                    "usage.input_tokens message.usage.input_tokens",
-                    "usage.cache_creation_input_tokens message.usage.cache_creation_input_tokens",
-                    "usage.cache_read_input_tokens message.usage.cache_read_input_tokens",
-                    "usage.output_tokens message.usage.output_tokens",
+                KINDS.map(|kind| format!("usage.{kind} message.usage.{kind}")).into(),
+                vec![
+                    (Step, of_kinds("usage.iterations[]")),
+                    (BatchResult, of_kinds("result.message.usage")),
+                    (Text, "delta.text delta.thinking delta.partial_json".into()),
                 ],
-                "delta.text delta.thinking delta.partial_json",
             ),
             Self::Gemini => (
-                &["usageMetadata.totalTokenCount [].usageMetadata.totalTokenCount"],
-                "candidates[].content.parts[].text [].candidates[].content.parts[].text",
+                vec!["usageMetadata.totalTokenCount [].usageMetadata.totalTokenCount".into()],
+                vec![
+                    (Total, "interaction.usage.total_tokens".into()),
+                    (Text, "candidates[].content.parts[].text [].candidates[].content.parts[].text delta.text delta.content.text".into()),
+                    (Id, "interaction.id".into()),
+                    (Status, "interaction.status".into()),
+                ],
             ),
-            Self::Ollama => (&["prompt_eval_count", "eval_count"], "response thinking message.content message.thinking"),
+            Self::Ollama => (
+                vec!["prompt_eval_count".into(), "eval_count".into()],
+                vec![(Text, "response thinking message.content message.thinking".into())],
+            ),
         };
-        let paths =
-            |all: &str| all.split(' ').map(|path| parse_json_path(path).unwrap_or_else(|_| unreachable!("{path} is a path"))).collect();
-        CostFields { terms: terms.iter().map(|term| paths(term)).collect(), texts: paths(texts), api: Some(self) }
+        // All makers also answer in the form of OpenAI.
+        let common = [
+            (Total, "usage.total_tokens response.usage.total_tokens"),
+            (Text, "delta choices[].text choices[].delta.content choices[].delta.reasoning_content choices[].delta.reasoning"),
+            (Text, "choices[].delta.tool_calls[].function.arguments"),
+            (Id, "id response.id"),
+            (Background, "background response.background object"),
+            (Status, "status response.status"),
+        ];
+        let paths = |all: &str| -> Vec<JsonPath> {
+            all.split(' ').map(|path| parse_json_path(path).unwrap_or_else(|_| unreachable!("{path} is a path"))).collect()
+        };
+        let signs = own.iter().map(|(sign, all)| (*sign, &**all)).chain(common);
+        let signs = signs.flat_map(|(sign, all)| paths(all).into_iter().map(move |path| (sign, path))).collect();
+        CostFields { terms: terms.iter().map(|term| paths(term)).collect(), signs, api: Some(self) }
     }
 }
 

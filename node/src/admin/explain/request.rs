@@ -121,7 +121,7 @@ fn header_name(name: &str) -> Result<HeaderName, String> {
 }
 
 fn header_value(name: &str, value: &str) -> Result<HeaderValue, String> {
-    HeaderValue::from_str(value).map_err(|_| format!("the value of `{name}` is not valid in a header"))
+    HeaderValue::from_bytes(value.as_bytes()).map_err(|_| format!("the value of `{name}` is not valid in a header"))
 }
 
 #[cfg(test)]

@@ -3,21 +3,27 @@
 //! It does not check the JSON. Of several values at the paths of one number, the last one above zero counts: streams repeat running totals,
 //! and some end with zeros for what they have reported before.
 
-use super::{BYTES_PER_TOKEN, Reported, parse_cost};
-use config::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, JsonPath, JsonStep, ReportedCost};
+use super::{BYTES_PER_TOKEN, Reported, StoredWork, parse_cost};
+use cluster::stable_hash;
+use config::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, JsonPath, JsonStep, ModelSign, ReportedCost};
 use std::sync::Arc;
 
 /// Enough for the longest name with an escape for each byte.
 const WORD_MAX: usize = 6 * COST_PATH_NAME_MAX;
 
 /// One bit for each path, in the order of [`paths`].
-type PathSet = u32;
+type PathSet = u64;
 const _: () = assert!(COST_PATHS_MAX <= PathSet::BITS as usize);
 
 pub(super) struct FieldReader {
     settings: Arc<ReportedCost>,
     /// By term: its number, or `Err` if it has had only something else.
     terms: Vec<Option<Result<u64, ()>>>,
+    /// The greatest `Total`, or sum of the steps of an event.
+    total: Option<u64>,
+    steps: u64,
+    batch_results: Option<u64>,
+    stored: StoredWork,
     uncounted_tokens: u64,
     /// Whether this event has had a number, which also covers the text after it.
     has_count: bool,
@@ -55,6 +61,10 @@ impl FieldReader {
         Self {
             terms: vec![None; fields(&settings).terms.len()],
             settings,
+            total: None,
+            steps: 0,
+            batch_results: None,
+            stored: StoredWork::default(),
             uncounted_tokens: 0,
             has_count: false,
             levels: Vec::new(),
@@ -68,8 +78,8 @@ impl FieldReader {
     }
 
     pub(super) fn reported(&self) -> Reported {
-        let sum = self.terms.iter().flatten().flatten().copied().reduce(u64::saturating_add);
-        Reported { sum, has_invalid: self.terms.contains(&Some(Err(()))), uncounted_tokens: self.uncounted_tokens }
+        let sum = self.terms.iter().flatten().flatten().copied().reduce(u64::saturating_add).max(self.total).max(self.batch_results);
+        Reported { sum, has_invalid: self.terms.contains(&Some(Err(()))), uncounted_tokens: self.uncounted_tokens, stored: self.stored }
     }
 
     /// Expects a new value, whatever was left open, so that a damaged event does not hide those after it.
@@ -142,6 +152,9 @@ impl FieldReader {
 
     fn open(&mut self, is_object: bool) {
         let depth = self.levels.len();
+        if depth == 0 {
+            self.steps = 0;
+        }
         self.has_count &= self.skipped > 0 || self.levels.iter().any(|level| level.is_object);
         let paths = self.select(self.next, |path| path.0.get(depth).is_some_and(|step| (*step == JsonStep::Each) != is_object));
         if paths == 0 {
@@ -195,18 +208,45 @@ impl FieldReader {
             return;
         }
         let ending = self.select(self.next, |path| path.0.len() == self.levels.len());
-        for (_, (term, _)) in paths(&self.settings).enumerate().filter(|(index, _)| ending >> index & 1 == 1) {
-            let Some(term) = term else {
-                self.uncounted_tokens += if is_text && !self.has_count { self.length.div_ceil(BYTES_PER_TOKEN) } else { 0 };
-                continue;
-            };
+        let settings = Arc::clone(&self.settings);
+        for (_, (meaning, _)) in paths(&settings).enumerate().filter(|(index, _)| ending >> index & 1 == 1) {
             // JSON of Protocol Buffers has large numbers in quotes.
-            match parse_cost(&self.word).filter(|_| self.length == self.word.len() as u64) {
-                Some(number @ 1..) => (self.terms[term], self.uncounted_tokens, self.has_count) = (Some(Ok(number)), 0, true),
-                _ if matches!(self.terms[term], Some(Ok(1..))) => {}
-                number => self.terms[term] = Some(number.ok_or(())),
+            let number = || parse_cost(&self.word).filter(|_| self.length == self.word.len() as u64);
+            let is_news = match meaning {
+                Ok(term) => match (number(), self.terms[term]) {
+                    (Some(number @ 1..), before) => (self.terms[term] = Some(Ok(number)), before != Some(Ok(number))).1,
+                    (_, Some(Ok(1..))) => false,
+                    (number, _) => (self.terms[term] = Some(number.ok_or(())), false).1,
+                },
+                Err(sign) => self.take_sign(sign, number(), is_text),
+            };
+            // A count that stays the same, as that of the prompt alone, does not cover the text beside it.
+            if is_news {
+                (self.uncounted_tokens, self.has_count) = (0, true);
             }
         }
+    }
+
+    /// Returns whether the count has grown.
+    fn take_sign(&mut self, sign: ModelSign, number: Option<u64>, is_text: bool) -> bool {
+        let before = (self.total.unwrap_or(0), self.batch_results);
+        match sign {
+            ModelSign::Total => self.total = self.total.max(number),
+            ModelSign::Step => {
+                self.steps = self.steps.saturating_add(number.unwrap_or(0));
+                self.total = self.total.max(Some(self.steps));
+            }
+            ModelSign::BatchResult => {
+                self.batch_results = Some(self.batch_results.unwrap_or(0).saturating_add(number.unwrap_or(0)));
+                self.stored.is_background = true;
+            }
+            ModelSign::Text if is_text && !self.has_count => self.uncounted_tokens += self.length.div_ceil(BYTES_PER_TOKEN),
+            ModelSign::Text => {}
+            ModelSign::Id => self.stored.id = self.stored.id.or_else(|| Some(stable_hash(&[&self.word]))),
+            ModelSign::Background => self.stored.is_background |= matches!(&*self.word, b"true" | b"batch"),
+            ModelSign::Status => self.stored.is_unfinished = matches!(&*self.word, b"queued" | b"in_progress" | b"validating"),
+        }
+        before != (self.total.unwrap_or(0), self.batch_results)
     }
 
     fn select(&self, among: PathSet, is_wanted: impl Fn(&JsonPath) -> bool) -> PathSet {
@@ -223,11 +263,11 @@ fn fields(settings: &ReportedCost) -> &CostFields {
     fields
 }
 
-/// All paths, each with the index of its term; `None` for those of text.
-fn paths(settings: &ReportedCost) -> impl Iterator<Item = (Option<usize>, &JsonPath)> {
-    let CostFields { terms, texts, .. } = fields(settings);
-    let numbers = terms.iter().enumerate().flat_map(|(term, paths)| paths.iter().map(move |path| (Some(term), path)));
-    numbers.chain(texts.iter().map(|path| (None, path)))
+/// All paths, each with the index of its term, or with what else it stands for.
+fn paths(settings: &ReportedCost) -> impl Iterator<Item = (Result<usize, ModelSign>, &JsonPath)> {
+    let CostFields { terms, signs, .. } = fields(settings);
+    let numbers = terms.iter().enumerate().flat_map(|(term, paths)| paths.iter().map(move |path| (Ok(term), path)));
+    numbers.chain(signs.iter().map(|(sign, path)| (Err(*sign), path)))
 }
 
 fn is_bare(byte: u8) -> bool {

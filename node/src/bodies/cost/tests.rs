@@ -23,7 +23,7 @@ fn meter(fields: CostFields, coding: &str) -> CostMeter {
 /// The path `a.n`.
 fn nested() -> CostFields {
     let path = JsonPath(["a", "n"].map(|name| JsonStep::Name(name.into())).into());
-    CostFields { terms: vec![vec![path]], texts: Vec::new(), api: None }
+    CostFields { terms: vec![vec![path]], signs: Vec::new(), api: None }
 }
 
 fn charge(mut meter: CostMeter, body: &[u8], piece: usize, is_complete: bool) -> (u64, CostBasis) {
@@ -31,7 +31,7 @@ fn charge(mut meter: CostMeter, body: &[u8], piece: usize, is_complete: bool) ->
     if is_complete {
         meter.end();
     }
-    let charge = meter.charge(RequestEnd { bytes_in: 400, ..RequestEnd::default() });
+    let charge = meter.charge(RequestEnd { bytes_in: 400, ..RequestEnd::default() }, &ChargedWork::default()).0;
     (charge.cost, charge.basis)
 }
 
@@ -58,6 +58,12 @@ fn the_tokens_of_each_api_are_counted_once() {
         (ModelApi::Anthropic, anthropic("\"input_tokens\":100,\"cache_read_input_tokens\":20,\"output_tokens\":50"), 170),
         (ModelApi::Anthropic, anthropic("\"input_tokens\":0,\"output_tokens\":50"), 170),
         (ModelApi::Gemini, "[{\"usageMetadata\":{\"totalTokenCount\":5}}\n,\n{\"usageMetadata\":{\"totalTokenCount\":9},\"candidates\":[{\"content\":{\"parts\":[{\"text\":\"a\"}]}}]}]".into(), 9),
+        (ModelApi::Anthropic, anthropic(r#""output_tokens":50,"iterations":[{"input_tokens":900,"output_tokens":30},{"input_tokens":100,"cache_read_input_tokens":20,"output_tokens":50}]"#), 1100),
+        (ModelApi::Anthropic, r#"{"usage":{"input_tokens":3,"output_tokens":4,"total_tokens":7}}"#.into(), 7),
+        (ModelApi::Anthropic, r#"{"id":"a","choices":[],"usage":{"prompt_tokens":3,"total_tokens":8}}"#.into(), 8),
+        (ModelApi::Ollama, r#"{"usage":{"total_tokens":8}}"#.into(), 8),
+        (ModelApi::Gemini, r#"{"id":"a","status":"completed","usage":{"total_tokens":90}}"#.into(), 90),
+        (ModelApi::Gemini, "data: {\"delta\":{\"text\":\"a\"}}\n\ndata: {\"interaction\":{\"usage\":{\"total_tokens\":91}}}\n\n".into(), 91),
         (ModelApi::Ollama, "{\"response\":\"a\",\"done\":false}\n{\"response\":\"\",\"prompt_eval_count\":26,\"eval_count\":290}\n".into(), 316),
     ] {
         let body: String = body;
@@ -73,6 +79,36 @@ fn a_stream_without_its_last_count_is_estimated() {
     check(&ModelApi::OpenAi.fields(), &(text.clone() + "data: [DONE]\n\n"), true, (100 + 10, Missing));
     check(&ModelApi::OpenAi.fields(), &(text + "data: {\"usage\":{\"total_tokens\":31}}\n\n"), false, (31, Reported));
     check(&ModelApi::OpenAi.fields(), r#"{"object":"list"}"#, true, (1, Missing));
+    let of_prompt = r#"data: {"candidates":[{"content":{"parts":[{"text":"eight by"}]}}],"usageMetadata":{"totalTokenCount":10}}"#;
+    check(&ModelApi::Gemini.fields(), &format!("{of_prompt}\n\n").repeat(6), false, (10 + 10, Partial));
+    check(&ModelApi::Gemini.fields(), &"data: {\"delta\":{\"text\":\"eight by\"}}\n\n".repeat(5), false, (100 + 10, Partial));
+}
+
+#[test]
+fn a_stored_response_is_free_and_work_in_the_background_is_charged_once() {
+    let (charged, result) = (ChargedWork::default(), r#"{"result":{"message":{"usage":{"input_tokens":30,"output_tokens":5}}}}"#);
+    for (api, is_read, body, expected) in [
+        (ModelApi::OpenAi, false, r#"{"id":"a","background":false,"status":"completed","usage":{"total_tokens":50}}"#, 50),
+        (ModelApi::OpenAi, true, r#"{"id":"a","background":false,"status":"completed","usage":{"total_tokens":50}}"#, 1),
+        (ModelApi::OpenAi, true, r#"{"id":"b","background":true,"status":"completed","usage":{"total_tokens":60}}"#, 60),
+        (ModelApi::OpenAi, true, r#"{"id":"b","background":true,"status":"completed","usage":{"total_tokens":60}}"#, 1),
+        (ModelApi::OpenAi, true, r#"{"id":"c","object":"batch","status":"in_progress","usage":{"total_tokens":100}}"#, 100),
+        (ModelApi::OpenAi, false, r#"{"id":"c","object":"batch","status":"cancelling","usage":{"total_tokens":170}}"#, 70),
+        (ModelApi::Gemini, false, r#"{"id":"d","status":"in_progress"}"#, 1),
+        (ModelApi::Gemini, true, r#"{"id":"d","status":"completed","usage":{"total_tokens":80}}"#, 80),
+        (ModelApi::Gemini, true, r#"{"id":"d","status":"completed","usage":{"total_tokens":80}}"#, 1),
+        (ModelApi::Anthropic, true, &format!("{result}\n{result}\n"), 70),
+        (ModelApi::Anthropic, true, &format!("{result}\n{result}\n"), 1),
+    ] {
+        let mut meter = meter(api.fields(), "");
+        meter.read_data(body.as_bytes());
+        meter.end();
+        assert_eq!(
+            meter.charge(RequestEnd { read_path: is_read.then_some(7), ..RequestEnd::default() }, &charged).0.cost,
+            expected,
+            "{body}"
+        );
+    }
 }
 
 #[test]

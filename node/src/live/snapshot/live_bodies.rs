@@ -4,7 +4,7 @@ use crate::{
     bodies::entity_tags,
     telemetry::metrics::{BODY_PROBLEMS, Metrics},
 };
-use config::{BodyStep, JsonSetValue, Route, RouteAction, RouteId, ValueTemplatePart};
+use config::{BodyStep, Route, RouteAction, RouteId};
 use std::sync::Arc;
 
 pub(crate) struct LiveBodies {
@@ -34,8 +34,8 @@ impl LiveBodies {
         (matches!(route.action, RouteAction::Forward(_)) && (is_checked || !request.is_empty() || !response.is_empty())).then(|| Self {
             tag_suffix: (!response.is_empty()).then(|| entity_tags::suffix(response)),
             is_response_personal: response.iter().any(|step| match step {
-                BodyStep::Json(edits) => edits.set.iter().any(|(_, value)| is_personal(value)),
-                BodyStep::Template(template) => template.variables().any(|name| name == "claim" || name.starts_with("client")),
+                BodyStep::Json(edits) => edits.set.iter().any(|(_, value)| value.is_personal()),
+                BodyStep::Template(template) => template.personal_variables().next().is_some(),
             }),
             route: route.id.clone(),
             metrics: metrics.clone(),
@@ -51,14 +51,5 @@ impl LiveBodies {
             BodyResult::Dropped => "dropped",
         };
         self.metrics.counter(&BODY_PROBLEMS, &[self.route.as_str(), word]).add(1);
-    }
-}
-
-fn is_personal(value: &JsonSetValue) -> bool {
-    match value {
-        JsonSetValue::Fixed(_) | JsonSetValue::External(_) => false,
-        JsonSetValue::Template(template) => template.0.iter().any(ValueTemplatePart::is_personal),
-        JsonSetValue::List(items) => items.iter().any(is_personal),
-        JsonSetValue::Object(members) => members.iter().any(|(_, value)| is_personal(value)),
     }
 }

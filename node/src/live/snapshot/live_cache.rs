@@ -69,6 +69,15 @@ impl LiveCache {
     }
 }
 
+/// The same on nodes that take the same hosts and paths for cached, and 0 without a cache.
+pub(super) fn digest_of_places(gateway: &config::GatewayConfig) -> u64 {
+    let of_route = |matcher: &config::RouteMatcher| {
+        let path = matcher.path_regex.as_ref().map(|regex| regex.as_str());
+        KeyWriter::without_secret().add(&*matcher.match_text).add([u8::from(matcher.ignores_case)]).add_optional(path).finish() as u64
+    };
+    gateway.routes.iter().filter(|route| route.has_cache()).fold(0, |sum, route| sum.wrapping_add(of_route(&route.matcher)))
+}
+
 /// No pattern here has `..`, so that a new setting does not compile until it is known whether it can change a response.
 fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
     let Route {
@@ -108,6 +117,7 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
         compress: _,
         // These change no response.
         purge: _,
+        read_only_post: _,
         deadlines: _,
         retry: _,
         index: _,

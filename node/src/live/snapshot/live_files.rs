@@ -1,7 +1,9 @@
 //! What all routes with `files` share: the files of the node that none of them serves, and the bound on reads at once.
 
+use crate::cache::store::{KeyedCache, keyed_cache};
 use cluster::Disk;
 use config::GatewayConfig;
+use quick_cache::UnitWeighter;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -11,8 +13,12 @@ use tokio::sync::Semaphore;
 /// Further reads wait, so that a disk that hangs leaves threads for the other blocking work of the node.
 const READS_MAX: usize = 32;
 
+const DIGESTS_MAX: usize = 16_384;
+
 pub(crate) struct LiveFiles {
     pub(crate) reads: Arc<Semaphore>,
+    /// Those of files that are too large to read for each request, by their version.
+    pub(crate) digests: Arc<KeyedCache<u64, UnitWeighter>>,
     /// The one that the node has started with, and uses until it starts again.
     state_dir: Option<PathBuf>,
     /// Real paths. Empty if no route has `files`.
@@ -39,7 +45,8 @@ impl LiveFiles {
                 private.push(real);
             }
         }
-        Self { reads, state_dir, private, links }
+        let new = || Arc::new(keyed_cache(1, DIGESTS_MAX, DIGESTS_MAX as u64, UnitWeighter));
+        Self { reads, digests: previous.map_or_else(new, |previous| previous.digests.clone()), state_dir, private, links }
     }
 
     /// Whether a real path below `root` leads to the node's state, its configuration, or a key or secret that this names. Blocks.

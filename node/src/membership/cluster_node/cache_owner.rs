@@ -23,9 +23,6 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// How many fetches of others a peer waits for.
-const WAITS_MAX: usize = 3;
-
 /// How often the link to a peer that fetches is checked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -45,7 +42,9 @@ impl ClusterNode {
         let Some(key) = read_key(&question.key) else { return send(exchange, reply(ReplyKind::Nothing)).await };
         let (key, asked) = (FetchKey { key, needs_public: question.needs_public }, self.world.now());
         let newer_than = asked.checked_sub(Duration::from_micros(question.fetched_within))?;
-        for _ in 0..WAITS_MAX {
+        // A peer waits for one fetch of another, and looks once more for a response that has come just before its turn.
+        let mut has_waited = false;
+        for _ in 0..3 {
             if let Some(found) = self.find_shared(key, newer_than, asked) {
                 if found.response.len() as u64 > question.body_max.saturating_add(HEAD_BYTES_MAX as u64 / 2) {
                     break;
@@ -64,9 +63,11 @@ impl ClusterNode {
                 // A fetch may have ended since the lookup.
                 Turn::Fetch(_) if self.find_shared(key, newer_than, asked).is_some() => {}
                 Turn::Fetch(lead) => return self.let_fetch(peer, exchange, key, lead).await,
-                Turn::Wait(end) => {
+                Turn::Wait(_) if has_waited => break,
+                Turn::Wait(mut fetch) => {
                     send(exchange, reply(ReplyKind::Wait)).await?;
-                    end.wait().await;
+                    while !fetch.next().await.is_ended {}
+                    has_waited = true;
                 }
             }
         }
@@ -106,7 +107,7 @@ impl ClusterNode {
         let failure = match result.kind() {
             ReplyKind::Response => {
                 // The peer began after it was told to, however long the messages took.
-                self.cache.insert_shared(SharedItem::decode(result.response, lead.began, now, self.world.random_u64())?, key.key);
+                self.cache.insert_shared(SharedItem::decode(result.response, lead.began, &self.cache)?, key.key);
                 None
             }
             ReplyKind::Unstorable => Some(FetchFailure::Unstorable(None)),

@@ -107,12 +107,7 @@ impl ClusterNode {
             ReplyKind::Fetch => TierAnswer::Fetch(Box::new(PeerLease(exchange))),
             ReplyKind::Response => {
                 let began = asked.checked_sub(Duration::from_micros(reply.fetched_ago))? + Duration::from_micros(reply.fetched_after);
-                TierAnswer::Found(SharedItem::decode(
-                    reply.response,
-                    began.min(self.world.now()),
-                    self.world.now(),
-                    self.world.random_u64(),
-                )?)
+                TierAnswer::Found(SharedItem::decode(reply.response, began.min(self.world.now()), &self.cache)?)
             }
         })
     }

@@ -215,6 +215,9 @@ impl ClusterNode {
         if ask.path == purge_messages::PAGE_PATH {
             return reply_with(Some(self.purge_page(&ask.query).await));
         }
+        if ask.path == super::charged_work::PAGE_PATH {
+            return reply_with(super::charged_work::page(&environment.charged_work, &ask.query));
+        }
         if ask.path == queue_orders::PAGE_PATH {
             return reply_with(queue_orders::page(&environment.queue_orders, &ask.query).await);
         }

@@ -4,9 +4,13 @@ use super::{ClusterNode, peer_handler::HOPS};
 use bytes::Bytes;
 use cluster::{
     peers::{AskRequest, Frame, PeerInfo},
-    purges::{PurgeMessage, PurgePosition},
+    purges::{OtherCaches, PurgeMessage, PurgePosition},
 };
-use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::{PoisonError, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 use tokio::time::{sleep, timeout};
 
 pub(super) const PAGE_PATH: &str = "/purges/reached";
@@ -22,17 +26,36 @@ const CONFIRM_WAIT: Duration = Duration::from_millis(2500);
 
 impl ClusterNode {
     pub(super) async fn spread_purges(&self) -> Infallible {
-        let mut tell_at = self.world.now();
+        let (mut tell_at, mut told) = (self.world.now(), Vec::new());
         loop {
             let grown = self.cache.logs_grown.notified();
+            let revisions = self.environment().map(|environment| environment.snapshot.changes());
             self.push_purges();
-            if self.world.now() >= tell_at {
+            // Peers hear of a new cache at once: their writes have to purge it.
+            let caches = self.known_caches();
+            if self.world.now() >= tell_at || caches != told {
+                self.has_purging_peers.fetch_or(!caches.is_empty(), Relaxed);
                 self.tell_purge_positions(self.linked_peers().iter().map(|peer| &**peer));
-                tell_at = self.world.now() + POSITIONS_INTERVAL;
+                (tell_at, told) = (self.world.now() + POSITIONS_INTERVAL, caches);
             }
-            sleep(PUSH_INTERVAL).await;
-            let _ = timeout(tell_at.saturating_duration_since(self.world.now()), grown).await;
+            let paused = async {
+                sleep(PUSH_INTERVAL).await;
+                let _ = timeout(tell_at.saturating_duration_since(self.world.now()), grown).await;
+            };
+            tokio::select! {
+                biased;
+                Some(()) = async { revisions?.changed().await.ok() } => {}
+                () = paused => {}
+            }
         }
+    }
+
+    /// The digests of the routes with a cache, of this node and of others.
+    fn known_caches(&self) -> Vec<(u64, u64)> {
+        let mut others = self.other_caches.lock().unwrap_or_else(PoisonError::into_inner);
+        others.forget_silent(self.world.now());
+        self.cache.other_caches.store(others.summary(), Relaxed);
+        others.told(self.environment().map_or(0, |environment| environment.snapshot.load().cached_routes))
     }
 
     pub(super) fn push_purges(&self) {
@@ -52,9 +75,11 @@ impl ClusterNode {
     /// A cluster without a cache sends nothing. A node without one still passes on the purges of others.
     pub(super) fn tell_purge_positions<'a>(&self, peers: impl IntoIterator<Item = &'a str>) {
         let is_concerned = self.has_purging_peers.load(Relaxed) || self.environment().is_some_and(|it| it.snapshot.load().uses_cache);
-        let Some(bytes) = self.cache.logs().filter(|_| is_concerned).map(|mut logs| logs.positions(self.world.now()).encode()) else {
-            return;
-        };
+        let Some(mut message) = self.cache.logs().filter(|_| is_concerned).map(|mut logs| logs.positions(self.world.now())) else { return };
+        if let PurgeMessage::Positions(positions) = &mut message {
+            OtherCaches::add_to(positions, &self.known_caches());
+        }
+        let bytes = message.encode();
         peers.into_iter().for_each(|peer| _ = self.peers.send_to_node(peer, Frame::Purges(bytes.clone())));
     }
 
@@ -63,6 +88,13 @@ impl ClusterNode {
             return self.log(&format!("purges of {}", from.node), &format!("{} sent an invalid message about purges", from.node));
         };
         self.has_purging_peers.store(true, Relaxed);
+        if let PurgeMessage::Positions(positions) = &message {
+            let mut others = self.other_caches.lock().unwrap_or_else(PoisonError::into_inner);
+            others.hear(&from.node, positions, self.world.now());
+            if self.cache.other_caches.swap(others.summary(), Relaxed) != others.summary() {
+                self.cache.logs_grown.notify_waiters();
+            }
+        }
         for reply in self.cache.receive_purges(message, from.region != self.node_config.region) {
             self.peers.send_to_node(&from.node, Frame::Purges(reply.encode()));
         }

@@ -5,6 +5,7 @@
 
 use super::{RedisConnection, RedisStore, redis_key};
 use crate::cache::{
+    ResponseCache,
     fetches::{FetchFailure, FetchKey},
     key::{CacheKey, CacheSecret},
     stored_response::StoredResponse,
@@ -73,6 +74,7 @@ struct SharedKey {
     settings: Arc<RedisConfig>,
     connection: Arc<RedisConnection>,
     world: Arc<dyn World>,
+    cache: Arc<ResponseCache>,
     secret: Arc<CacheSecret>,
     region: Arc<str>,
     key: FetchKey,
@@ -88,11 +90,19 @@ impl RedisStore {
         &self,
         question: TierQuestion,
         region: Arc<str>,
-        secret: Arc<CacheSecret>,
+        cache: Arc<ResponseCache>,
         world: Arc<dyn World>,
     ) -> Option<TierAnswer> {
         let (settings, connection) = (self.settings.load_full()?, self.connection.load_full()?);
-        let shared = SharedKey { settings, connection: connection.clone(), world, secret, region, key: question.key };
+        let shared = SharedKey {
+            settings,
+            connection: connection.clone(),
+            world,
+            secret: cache.secret.load_full(),
+            cache,
+            region,
+            key: question.key,
+        };
         Some(shared.ask(question).await.unwrap_or_else(|why| {
             self.give_up(&connection, why);
             TierAnswer::Failed
@@ -179,7 +189,7 @@ impl SharedKey {
         let nonce = Nonce::try_assume_unique_for_key(&sealed.split_off(sealed.len().checked_sub(NONCE_LEN)?)).ok()?;
         let length = self.cipher().open_in_place(nonce, Aad::from(self.key.key.to_le_bytes()), &mut sealed).ok()?.len();
         sealed.truncate(length);
-        SharedItem::decode(sealed.into(), began, self.world.now(), self.world.random_u64())
+        SharedItem::decode(sealed.into(), began, &self.cache)
     }
 
     /// GCM-SIV, which stays safe with random nonces however many responses there are.

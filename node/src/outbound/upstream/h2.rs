@@ -47,8 +47,14 @@ const CONNECTION_WINDOW: u32 = STREAM_WINDOW * STREAMS_MAX as u32;
 /// Bytes that the codec may spend on bookkeeping for small frames before they are joined.
 const FRAMES_BUDGET: usize = 64 * 1024 * 1024;
 
-/// The number of empty DATA frames after which a connection gets no new streams. The codec closes it after twice as many.
+/// The number of empty DATA frames that the codec may see before the connection gets no new streams. It closes it after twice as many.
 const EMPTY_FRAMES_MAX: usize = 50;
+
+/// A type of frame that no specification has, and that the codec therefore passes over (RFC 9113, section 4.1).
+const UNKNOWN_TYPE: u8 = 0xfe;
+
+/// How far the type lies before the end of a frame's header.
+const TYPE_FROM_END: usize = 6;
 
 /// An open connection, on which streams can be started.
 pub(super) struct UpstreamH2 {
@@ -279,7 +285,7 @@ fn exchange_error(error: h2::Error) -> ExchangeError {
     ExchangeError::Broken(error.into())
 }
 
-/// A stream that counts reads, and the empty DATA frames in them.
+/// A stream that counts reads, and hides the empty DATA frames in them.
 struct ReadCountingStream {
     io: BoxStream,
     state: Arc<UpstreamH2State>,
@@ -289,11 +295,18 @@ struct ReadCountingStream {
 }
 
 impl ReadCountingStream {
-    /// The codec counts those that do not end a body, and reports none of them.
-    fn count_empty_frames(&mut self, mut bytes: &[u8]) {
-        while let Some((frame, behind)) = self.frames.next(bytes) {
-            bytes = behind;
-            self.empty_frames += usize::from(frame.kind == FrameType::DATA && frame.length == 0 && frame.flags & END_STREAM == 0);
+    /// Some servers send one with each flush. The codec takes those that do not end a body for an attack, however far apart they are.
+    fn hide_empty_frames(&mut self, bytes: &mut [u8]) {
+        let mut end = 0;
+        while let Some((frame, behind)) = self.frames.next(&bytes[end..]) {
+            end = bytes.len() - behind.len();
+            if frame.kind == FrameType::DATA && frame.length == 0 && frame.flags & END_STREAM == 0 {
+                match end.checked_sub(TYPE_FROM_END) {
+                    Some(at) => bytes[at] = UNKNOWN_TYPE,
+                    // The type has come with an earlier read.
+                    None => self.empty_frames += 1,
+                }
+            }
         }
         if self.empty_frames >= EMPTY_FRAMES_MAX {
             self.state.closing.store(true, Relaxed);
@@ -308,7 +321,7 @@ impl AsyncRead for ReadCountingStream {
         ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
         self.brake.count_read(buf.filled().len() - before);
         self.state.reads.fetch_add(1, Relaxed);
-        self.count_empty_frames(&buf.filled()[before..]);
+        self.hide_empty_frames(&mut buf.filled_mut()[before..]);
         Poll::Ready(Ok(()))
     }
 }

@@ -68,6 +68,11 @@ pub(crate) fn unescape(value: &str) -> Vec<u8> {
 ///
 /// Names are compared unescaped, and `+` counts as a space, so that no spelling of a removed parameter is left.
 pub fn edit_query(query: &str, remove: &[Arc<str>], set: &[(Arc<str>, Arc<str>)]) -> String {
+    filter_query(query, |name| remove.iter().chain(set.iter().map(|(name, _)| name)).any(|named| named.as_bytes() == name), set)
+}
+
+/// Removes the parameters whose unescaped name `is_removed` accepts, then appends those of `set`.
+pub fn filter_query(query: &str, is_removed: impl Fn(&[u8]) -> bool, set: &[(Arc<str>, Arc<str>)]) -> String {
     let added: usize = set.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
     let mut edited = String::with_capacity(query.len() + added);
     let pairs = if query.is_empty() { None } else { Some(query.split('&')) };
@@ -75,7 +80,7 @@ pub fn edit_query(query: &str, remove: &[Arc<str>], set: &[(Arc<str>, Arc<str>)]
     let mut first = true;
     for pair in pairs.into_iter().flatten() {
         let name = pair.split('=').next().unwrap_or(pair);
-        if remove.iter().chain(set.iter().map(|(name, _)| name)).all(|named| !spells(name, named)) {
+        if !if name.contains(['%', '+']) { is_removed(&unescape(name)) } else { is_removed(name.as_bytes()) } {
             separate(&mut edited, &mut first);
             edited.push_str(pair);
         }

@@ -152,9 +152,8 @@ impl IncomingRequest<'_> {
             ParameterPlace::Path => false,
             ParameterPlace::Cookie => live.places.credential_cookies.iter().any(|own| **own == *name),
             ParameterPlace::Query => {
-                let set = request.query_set.iter().map(|(name, _)| name).chain(request.query_templates.iter().map(|(name, _)| name));
-                let credentials = providers.filter_map(|provider| provider.query.as_ref()).chain(&live.places.other_key_parameters);
-                set.chain(&request.query_remove).chain(credentials).any(|own| **own == *name)
+                let mut credentials = providers.filter_map(|provider| provider.query.as_ref()).chain(&live.places.other_key_parameters);
+                request.removes_parameter(name.as_bytes()) || credentials.any(|own| **own == *name)
             }
             ParameterPlace::Header => {
                 let added = request

@@ -8,6 +8,7 @@ use crate::{
         fault::BodyFault,
         work::{BodyReading, BodyRules, BodySide},
     },
+    cache::conditions::is_of_bytes,
     live::snapshot::{BodyResult, LiveBodies, LiveRoute},
     request::{AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody, cache, response_body::ResponseError},
 };
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use config::BodyStep;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
 use http_body::Body as _;
+use std::borrow::Cow;
 
 /// So much of an unreadable error is read, so that its connection can be used again.
 const DISCARDED_MAX: usize = 64 << 10;
@@ -30,19 +32,29 @@ pub(in crate::request) fn changes_response(live: &LiveRoute) -> bool {
 }
 
 /// Has a request ask for all of a response, not packed, and name the caller's copies as the endpoint knows them.
-pub(super) fn ask_for_whole(headers: &mut HeaderMap, bodies: &LiveBodies) {
-    let Some(suffix) = &bodies.tag_suffix else { return };
+pub(super) fn ask_for_whole(headers: &mut HeaderMap, bodies: &LiveBodies, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
+    let Some(suffix) = tag_suffix(bodies, admitted, context) else { return };
     headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     if headers.get_all(header::RANGE).iter().any(is_of_bytes) {
         headers.remove(header::RANGE);
         headers.remove(header::IF_RANGE);
     }
-    entity_tags::keep_own_tags(headers, suffix);
+    entity_tags::keep_own_tags(headers, &suffix);
+    // A date does not say whose copy the caller has.
+    if bodies.is_response_personal {
+        headers.remove(header::IF_MODIFIED_SINCE);
+    }
 }
 
-/// Some services count the entries of a list in ranges, and answer with whole JSON.
-fn is_of_bytes(range: &HeaderValue) -> bool {
-    range.as_bytes().trim_ascii_start().get(..5).is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"))
+/// It stands for the changes, and for the values about the caller that they write.
+fn tag_suffix<'a>(bodies: &'a LiveBodies, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Option<Cow<'a, str>> {
+    let suffix = bodies.tag_suffix.as_deref()?;
+    if !bodies.is_response_personal {
+        return Some(suffix.into());
+    }
+    let (template, headers) = (template_context(admitted, context), &HeaderMap::new());
+    let values = RequestValues { template, method: context.method(), headers, status: None, masks_secrets: false };
+    Some(entity_tags::suffix_of(&format!("{suffix}{}", values.personal(&admitted.live_route.route.response.body))).into())
 }
 
 pub(in crate::request) async fn change_response(
@@ -62,15 +74,19 @@ pub(in crate::request) async fn change_response(
                 (error.to_string(), error.into())
             }
         };
-        let keeps_status = response.status().as_u16() >= 300;
-        report(bodies, if keeps_status { BodyResult::Dropped } else { BodyResult::Response }, format!("response: {text}"), context);
+        // The answer to a preflight is its head. Some frameworks put a word into the body.
+        let (is_preflight, has_failed) = (context.method() == Method::OPTIONS, response.status().as_u16() >= 300);
+        let keeps_status = has_failed || is_preflight;
+        if !is_preflight {
+            report(bodies, if has_failed { BodyResult::Dropped } else { BodyResult::Response }, format!("response: {text}"), context);
+        }
         if !keeps_status {
             return Err(rejection);
         }
         content_head::describe(response.headers_mut(), Some(0), None);
         [header::CONTENT_TYPE, header::ETAG].iter().for_each(|name| _ = response.headers_mut().remove(name));
     }
-    bodies.tag_suffix.iter().for_each(|suffix| entity_tags::add_suffix(response.headers_mut(), suffix));
+    tag_suffix(bodies, admitted, context).iter().for_each(|suffix| entity_tags::add_suffix(response.headers_mut(), suffix));
     if bodies.is_response_personal {
         cache::keep_from_shared_caches(response.headers_mut(), false);
     }

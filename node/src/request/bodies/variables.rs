@@ -39,6 +39,20 @@ impl RequestValues<'_> {
         BodyWork { rules, body, set_values, variables, is_protobuf, memory: memory.clone() }
     }
 
+    /// A text that differs between callers for whom the steps write different values.
+    pub(super) fn personal(&self, steps: &[BodyStep]) -> String {
+        let of_step = |step: &BodyStep| match step {
+            BodyStep::Json(edits) => {
+                json!(Vec::from_iter(edits.set.iter().filter(|(_, it)| it.is_personal()).map(|(_, it)| self.json(it))))
+            }
+            BodyStep::Template(template) => json!(Vec::from_iter(template.personal_variables().map(|name| match name {
+                "claim" => self.template.identity.map(|identity| json!(identity.claims.members()).to_string()),
+                _ => self.variable(name).map(|value| value.to_string()),
+            }))),
+        };
+        steps.iter().map(|step| of_step(step).to_string()).collect()
+    }
+
     /// `None` where a placeholder has no value.
     pub(super) fn json(&self, value: &JsonSetValue) -> Option<String> {
         Some(match value {

@@ -49,7 +49,7 @@ pub(crate) fn prospect(
     let (live, request_id) = (admitted.live_route, RequestId::new(UNIX_EPOCH, [0, 0]));
     let template = template_context(admitted, &request_id);
     let mut prospect = CacheProspect::default();
-    if super::is_write(&parts.method) {
+    if super::is_write(&parts.method, &live.route) {
         prospect.purges = live.route.purge.iter().filter_map(|tag| template.render(tag)).collect();
     }
     let (Some(route), ResolvedAction::Forward(target)) = (&live.cache, &admitted.action) else { return prospect };

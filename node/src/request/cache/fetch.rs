@@ -2,12 +2,13 @@
 
 use super::{
     miss::is_error,
-    relay::{Relay, RelayedFrame},
+    relay::{self, Relay, RelayedFrame},
 };
 use crate::{
     cache::{
+        coming_body::{BodyPiece, BodyReader as _, ComingBody},
         conditions::Conditions,
-        fetches::{FetchFailure, FetchKey, FetchLead},
+        fetches::{FetchFailure, FetchKey, FetchLead, Offer},
         key::CacheKey,
         outcome::NotStored,
         store::Reservation,
@@ -43,7 +44,7 @@ use tokio::{sync::oneshot, time::sleep};
 /// How long the caller's response is held back for the rest of the body. After that the caller gets the body as it comes.
 const HELD_FOR: Duration = Duration::from_millis(50);
 
-/// How long other requests wait for a body of unknown length, which may never end.
+/// How long other requests may join a body of unknown length, which may never end.
 const STREAM_AWAITED_FOR: Duration = Duration::from_secs(5);
 
 pub(super) struct Fetch {
@@ -93,6 +94,7 @@ pub(super) enum Fetched {
 }
 
 /// What the head of a response has decided.
+#[derive(Clone)]
 struct Storable {
     freshness: Freshness,
     vary: Vec<HeaderName>,
@@ -190,6 +192,10 @@ impl Fetch {
         if self.keeps_stale && is_error(status) {
             return Err(NotStored::Status);
         }
+        // Some endpoints answer a range with 200.
+        if self.keeps_conditions && headers.contains_key(header::CONTENT_RANGE) && Conditions::of(&self.headers).has_range() {
+            return Err(NotStored::Partial);
+        }
         let (delay, wall) = (timing.received - timing.began, self.environment.world.wall_time());
         let terms = StoringTerms { policy: &self.route().policy, needs_public: self.key.needs_public, delay, wall };
         let freshness = storing::judge(status, headers, &terms)?;
@@ -211,7 +217,7 @@ impl Fetch {
         if length > self.environment.cache.store.body_max() as u64 {
             return Err(NotStored::TooLarge);
         }
-        memory.grow_to(length as usize).then_some(()).ok_or(NotStored::NoMemory)
+        (self.environment.cache.store.may_keep(length as usize) && memory.grow_to(length as usize)).then_some(()).ok_or(NotStored::NoMemory)
     }
 
     /// The endpoint has confirmed the stored response.
@@ -242,13 +248,18 @@ impl Fetch {
         let length = body.size_hint().exact();
         let mut whole = Vec::with_capacity(length.unwrap_or_default() as usize);
         let (mut held, mut awaited) = (pin!(sleep(HELD_FOR)), pin!(sleep(STREAM_AWAITED_FOR)));
-        let mut relay = None::<Relay>;
+        let (mut relay, coming, cache) = (None::<Relay>, Arc::new(ComingBody::new(length)), self.environment.cache.clone());
+        let mut offer = None;
         let (why, last) = loop {
             let frame = tokio::select! {
                 biased;
                 frame = body.frame() => frame,
                 () = &mut held, if relay.is_none() => {
-                    relay = Some(caller.begin_relay(&head, &whole, length, None));
+                    let begun = cache.store.lent.lend(&whole);
+                    coming.push(&begun);
+                    relay = Some(caller.begin_relay(&head, begun, length, None));
+                    let response = self.new_response(head.status, &head.headers, cache.new_body([].into()), storable.clone(), timing);
+                    offer = Some(Offer { response, coming: Some(coming.clone()) });
                     continue;
                 }
                 () = &mut awaited, if length.is_none() && self.lead.is_some() => {
@@ -259,34 +270,46 @@ impl Fetch {
             match frame.map(|frame| frame.map(Frame::into_data)) {
                 Some(Ok(Ok(data))) => {
                     if let Err(why) = self.make_room(&mut memory, (whole.len() + data.len()) as u64) {
-                        break (why, RelayedFrame::Rest(Frame::data(data), body));
+                        break (why, Frame::data(data));
                     }
                     whole.extend_from_slice(&data);
+                    let (Some(relay), Some(offer)) = (&relay, &offer) else { continue };
                     // Copied, because a slice would keep the buffer of the connection alive.
-                    relay.iter().for_each(|relay| relay.send(RelayedFrame::Data(Bytes::copy_from_slice(&data))));
+                    let data = cache.store.lent.lend(&data);
+                    coming.push(&data);
+                    relay.send(BodyPiece::Data(data));
+                    self.lead.iter().for_each(|lead| lead.offer(offer.clone()));
                 }
-                Some(Ok(Err(trailers))) => break (NotStored::Stream, RelayedFrame::Rest(trailers, body)),
+                Some(Ok(Err(trailers))) => break (NotStored::Stream, trailers),
                 Some(Err(error)) => {
                     caller.attempts.break_off(&error);
                     self.count(NotStored::BrokenOff);
+                    drop(coming.take_readers());
                     let Some(relay) = relay else { return self.fail(error.into(), caller) };
                     caller.end_attempt(self.now(), true);
                     self.end(Err(FetchFailure::Error));
-                    return relay.send(RelayedFrame::Error(error));
+                    return relay.end(RelayedFrame::Error(error));
                 }
                 None => {
                     // Not the vector itself, whose spare room the allocator would keep.
-                    let bytes = if whole.len() == whole.capacity() { whole.into() } else { Bytes::copy_from_slice(&whole) };
-                    let body = StoredBody { bytes, id: self.environment.world.random_u64() };
+                    let body = cache.new_body(if whole.len() == whole.capacity() { whole.into() } else { whole[..].into() });
                     let (response, not_stored) = self.store(self.new_response(head.status, &head.headers, body, storable, timing));
                     caller.end_attempt(self.now(), head.status.is_server_error());
                     caller.send(Ok(Fetched::Whole { response, is_revalidated: false, not_stored }));
-                    return relay.iter().for_each(|relay| relay.send(RelayedFrame::End));
+                    coming.take_readers().iter().for_each(|reader| _ = reader.send(BodyPiece::End));
+                    return relay.iter().for_each(|relay| _ = relay.send(BodyPiece::End));
                 }
             }
         };
+        let mut readers = coming.take_readers();
         self.end_unstored(why, head.status);
-        relay.unwrap_or_else(|| caller.begin_relay(&head, &whole, length, Some(why))).send(last);
+        let relay = relay.unwrap_or_else(|| caller.begin_relay(&head, cache.store.lent.lend(&whole), length, Some(why)));
+        if readers.is_empty() {
+            return relay.end(RelayedFrame::Rest(last, body));
+        }
+        drop((whole, memory));
+        readers.push(Box::new(relay));
+        relay::pass_on(last, body, readers).await;
     }
 
     fn new_response(
@@ -309,13 +332,15 @@ impl Fetch {
             began: timing.began,
             received: timing.received,
             freshness,
+            unpurged_for: 0.into(),
         })
     }
 
     fn store(&mut self, response: Arc<StoredResponse>) -> (Arc<StoredResponse>, Option<NotStored>) {
-        if !self.environment.cache.insert(&response) {
+        let is_stored = self.environment.cache.insert(&response);
+        self.lead.iter().for_each(|lead| lead.offer(Offer { response: response.clone(), coming: None }));
+        if !is_stored {
             self.count(NotStored::Purged);
-            // Those that wait fetch again.
             (self.lead, self.lease) = (None, None);
             return (response, Some(NotStored::Purged));
         }
@@ -374,10 +399,10 @@ impl WaitingCaller {
     }
 
     /// Sends the head, and what has come of the body.
-    fn begin_relay(&mut self, head: &Parts, begun: &[u8], length: Option<u64>, not_stored: Option<NotStored>) -> Relay {
+    fn begin_relay(&mut self, head: &Parts, begun: Bytes, length: Option<u64>, not_stored: Option<NotStored>) -> Relay {
         let (relay, body) = Relay::new(length);
         if !begun.is_empty() {
-            relay.send(RelayedFrame::Data(Bytes::copy_from_slice(begun)));
+            relay.send(BodyPiece::Data(begun));
         }
         self.send(Ok(Fetched::Streamed(Response::from_parts(head.clone(), body), not_stored)));
         relay

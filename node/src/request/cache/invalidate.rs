@@ -1,49 +1,119 @@
-//! Purges what a successful write may have changed (RFC 9111, section 4.4; RFC 9875), before its caller gets the response.
+//! Purges what a write may have changed (RFC 9111, section 4.4; RFC 9875): before its caller gets the response, when it ends without one,
+//! and when a queue delivers it.
 
-use super::key::template_context;
+use super::key::{public_host, template_context};
 use crate::{
-    cache::tags::{self, Tag},
-    protocol::request_target,
-    request::{AdmittedRequest, RequestContext, links::LinkMap},
+    cache::{
+        ResponseCache,
+        tags::{self, Tag},
+    },
+    live::snapshot::Snapshot,
+    protocol::{caller_address::X_FORWARDED_HOST, request_target},
+    queues::Message,
+    request::{AdmittedRequest, RequestContext, ResolvedAction, links::LinkMap},
 };
-use config::{RoutingRequest, lower_case};
-use http::{HeaderMap, Method, header};
+use config::{Route, lower_case};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use std::{fmt::Write as _, sync::Arc};
 
-/// `headers` are those of the endpoint's response, if the write went to one.
-pub(super) fn after_write(headers: Option<&HeaderMap>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
-    let (checked, template) = (&admitted.checked, template_context(admitted, context.request_id()));
-    let route = &admitted.live_route.route;
-    let reached = |tag: Tag, host: Option<&str>| {
-        let documents = context.snapshot.purge_scopes.of(route.place.document());
-        documents.into_iter().map(|document| tag.within(host, document)).collect::<Vec<_>>()
-    };
-    let mut purged: Vec<Tag> =
-        route.purge.iter().filter_map(|tag| template.render(tag)).flat_map(|tag| reached(Tag::named(tag), None)).collect();
-    if let Some(headers) = headers {
-        let (host, own) = (checked.head.host(), checked.path.match_text());
-        let read = checked.routing_request(context.snapshot.routing_table(), &context.connection.settings.listener, &Method::GET, headers);
-        // Most writes concern no route with a cache, and no other node has to hear of them.
-        let is_cached = |path: &str| context.snapshot.routing_table().any_for_path(&RoutingRequest { path, ..read }, |it| it.has_cache());
-        let links = LinkMap::of(admitted);
-        let locations = [header::LOCATION, header::CONTENT_LOCATION].map(|name| {
-            let written = headers.get(name)?.to_str().ok()?;
-            located_path(links.as_ref().and_then(|links| links.reference(written)).as_deref().unwrap_or(written), host, own)
-        });
-        let ignores_case = |path: &str| {
-            let table = context.snapshot.routing_table();
-            table.any_for_path(&RoutingRequest { path, ..read }, |it| it.has_cache() && it.matcher.ignores_case)
-        };
-        let paths = [own].into_iter().chain(locations.iter().flatten().map(String::as_str));
-        for path in paths.filter(|path| is_cached(path)) {
-            purged.push(Tag::path(host, path));
-            purged.extend(ignores_case(path).then(|| Tag::path(host, &lower_case(path))));
+/// In a message of a queue: the path by which its caller knew it, and the tags of its route. It is not delivered.
+pub(in crate::request) const X_SHOAL_PURGE: HeaderName = HeaderName::from_static("x-shoal-purge");
+
+/// What a write purges, whatever its answer says.
+pub(in crate::request) struct Write {
+    route: Arc<Route>,
+    /// The one by which its route was found, and the one that its caller has named. They differ behind a proxy.
+    host: String,
+    public_host: String,
+    /// `None` if only its route can say what it changes.
+    path: Option<String>,
+    named: Vec<Tag>,
+}
+
+/// A method that is not known to be safe may change something.
+#[inline]
+pub(super) fn is_write(method: &Method, route: &Route) -> bool {
+    let is_search = matches!(method.as_str(), "PROPFIND" | "REPORT" | "SEARCH" | "QUERY");
+    !(method.is_safe() || is_search || route.read_only_post && method == Method::POST)
+}
+
+impl Write {
+    pub(in crate::request) fn of_request(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Self {
+        let (checked, template, route) = (&admitted.checked, template_context(admitted, context.request_id()), &admitted.live_route.route);
+        // Every call of gRPC is a POST that gets 200, so only the route's `purge` can say that it writes.
+        let is_forwarded = matches!(admitted.action, ResolvedAction::Forward(_)) && !context.is_grpc;
+        Self {
+            route: route.clone(),
+            host: checked.head.host().into(),
+            public_host: public_host(checked),
+            path: is_forwarded.then(|| checked.path.match_text().into()),
+            named: route.purge.iter().filter_map(|tag| template.render(tag)).map(Tag::named).collect(),
         }
-        purged.extend(tags::invalidated_by(headers).flat_map(|tag| reached(tag, Some(host))));
     }
-    purged.sort_unstable();
-    purged.dedup();
-    if !purged.is_empty() {
-        context.connection.environment.cache.purge(&purged.into_iter().map(|tag| tag.purge(false)).collect::<Vec<_>>());
+
+    /// What the message of this request has to carry. Most need nothing, since their target says all.
+    pub(in crate::request) fn note(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Option<HeaderValue> {
+        let route = &admitted.live_route.route;
+        if !is_write(context.method(), route) {
+            return route.read_only_post.then(|| HeaderValue::from_static("-"));
+        }
+        let write = (route.request.path.is_some() || !route.purge.is_empty()).then(|| Self::of_request(admitted, context))?;
+        let mut text = write.path?;
+        write.named.iter().for_each(|tag| _ = write!(text, " {:x}", tag.0));
+        text.try_into().ok()
+    }
+
+    /// `route` is that of the queue's deliveries.
+    pub(in crate::request) fn of_message(message: &Message, route: &Arc<Route>) -> Option<Self> {
+        let note = message.headers.get(X_SHOAL_PURGE).and_then(|note| note.to_str().ok()).unwrap_or(message.target.path());
+        let mut words = note.split(' ');
+        let path =
+            request_target::normalise(words.next().filter(|path| path.starts_with('/') && is_write(&message.method, route))?).ok()?;
+        let host = message.headers.get(header::HOST).and_then(tags::host_of).unwrap_or_default();
+        Some(Self {
+            route: route.clone(),
+            public_host: message.headers.get(X_FORWARDED_HOST).and_then(tags::host_of).unwrap_or_else(|| host.clone()),
+            host,
+            path: Some(path.match_text().into()),
+            named: words.filter_map(|tag| u64::from_str_radix(tag, 16).ok()).map(Tag).collect(),
+        })
+    }
+
+    /// `headers` are those of a successful answer. `is_in_doubt` says whether an endpoint has got the write and has not answered.
+    pub(in crate::request) fn purge(
+        &self,
+        headers: Option<(&HeaderMap, Option<LinkMap<'_>>)>,
+        is_in_doubt: bool,
+        snapshot: &Snapshot,
+        cache: &ResponseCache,
+    ) {
+        let documents = snapshot.purge_scopes.of(self.route.place.document());
+        let mut purged: Vec<Tag> = self.named.iter().flat_map(|tag| documents.iter().map(|document| tag.within(None, *document))).collect();
+        let mut paths = Vec::from_iter(self.path.clone());
+        if let (Some(own), Some((headers, links))) = (&self.path, headers) {
+            paths.extend([header::LOCATION, header::CONTENT_LOCATION].iter().filter_map(|name| {
+                let written = str::from_utf8(headers.get(name)?.as_bytes()).ok()?;
+                let reference = links.as_ref().and_then(|links| links.reference(written));
+                [&self.host, &self.public_host].iter().find_map(|host| located_path(reference.as_deref().unwrap_or(written), host, own))
+            }));
+            let within = |tag: Tag| documents.iter().map(move |document| tag.within(Some(&self.public_host), *document));
+            purged.extend(tags::invalidated_by(headers).flat_map(within));
+        }
+        // Most writes concern no route with a cache, and no other node has to hear of them.
+        let (table, is_unknown) = (snapshot.routing_table(), cache.is_elsewhere_too(snapshot.cached_routes));
+        for path in paths.iter().filter(|path| is_unknown || table.any_for_path(&self.host, path, Route::has_cache)) {
+            let ignores_case = is_unknown || table.any_for_path(&self.host, path, |it| it.has_cache() && it.matcher.ignores_case);
+            for host in [&self.host, &self.public_host] {
+                purged.push(Tag::path(host, path));
+                purged.extend(ignores_case.then(|| Tag::path(host, &lower_case(path))));
+            }
+        }
+        purged.sort_unstable();
+        purged.dedup();
+        if !purged.is_empty() {
+            cache.purge(&purged.iter().map(|tag| tag.purge(false)).collect::<Vec<_>>());
+            is_in_doubt.then(|| cache.purge_again_later(&purged));
+        }
     }
 }
 

@@ -4,10 +4,16 @@
 //! A credential that the endpoint checks is either in the key, too, or the response has to say `public`.
 
 use crate::{
-    cache::{fetches::FetchKey, key::KeyWriter, outcome::NotStored, tags::Tag},
+    cache::{
+        conditions,
+        fetches::FetchKey,
+        key::KeyWriter,
+        outcome::NotStored,
+        tags::{self, Tag},
+    },
     live::snapshot::{LiveCache, LiveProvider, LiveService},
     outbound::upstream_credentials::ServiceCredentials,
-    request::{AdmittedRequest, template_context::TemplateContext},
+    request::{AdmittedRequest, CheckedRequest, template_context::TemplateContext},
     telemetry::request_id::RequestId,
 };
 use actors::credentials::identity::{Credential, Identity};
@@ -54,6 +60,8 @@ enum HeaderRole {
     Keyed,
     /// `Forwarded`, whose host and scheme count.
     Forwarded,
+    /// shoal cuts bytes out of a whole response. Any other range has a response of its own.
+    Range,
     Credential,
     /// Only the endpoint can answer it.
     Precondition,
@@ -108,7 +116,8 @@ impl KeyedRequest<'_> {
         for (name, value) in self.headers {
             match role(name, &self.gateway.telemetry.access_log.redact) {
                 HeaderRole::Ordinary => {}
-                HeaderRole::Keyed => _ = writer.add(name).add(value),
+                HeaderRole::Range if conditions::is_of_bytes(value) => {}
+                HeaderRole::Keyed | HeaderRole::Range => _ = writer.add(name).add(value),
                 HeaderRole::Forwarded => _ = writer.add(name).add_list(forwarded_targets(value)),
                 HeaderRole::Precondition => return Err(NotStored::Request),
                 HeaderRole::Credential if self.is_written_by_shoal(name) || policy.vary.contains(name) => {}
@@ -158,7 +167,10 @@ pub(in crate::request) fn write_caller(
             }
             [&identity.scopes, &identity.roles].iter().for_each(|words| _ = writer.add_list(words.iter().map(|word| &**word)));
             let is_enforced = live.providers.iter().all(|provider| provider.provider.mode == LimitMode::Enforce);
-            is_enforced && accepted().next().is_some() && accepted().all(|(provider, own)| names_caller(provider, own))
+            // A service that only decides need not name the caller. What it tells the endpoint is in the key.
+            let (named, only_decides) =
+                (|(provider, own)| names_caller(provider, own), |own: &Identity| matches!(own.credential, Credential::External(_)));
+            is_enforced && accepted().any(named) && accepted().all(|it| named(it) || only_decides(it.1))
         }
         CacheSharing::Client => {
             writer.add(&*identity.client.name);
@@ -178,12 +190,18 @@ pub(super) fn request_tags(admitted: &AdmittedRequest<'_>, route: &LiveCache, re
     let (checked, template) = (&admitted.checked, template_context(admitted, request_id));
     let query = (!admitted.live_route.route.request.has_query_edits()).then_some(&*checked.query);
     let named = route.policy.tags.iter().filter_map(|tag| template.render(tag)).map(Tag::named);
-    let (host, path) = (checked.head.host(), checked.path.match_text());
-    let named = named.flat_map(|tag| tag.forms(host, admitted.live_route.route.place.document()));
+    let (host, path) = (public_host(checked), checked.path.match_text());
+    let named = named.flat_map(|tag| tag.forms(&host, admitted.live_route.route.place.document()));
     // A purge of the path in lower case then reaches all spellings.
     let lower = admitted.live_route.route.matcher.ignores_case.then(|| config::lower_case(path)).filter(|lower| lower != path);
-    let of_paths = [path].into_iter().chain(lower.as_deref()).flat_map(|path| Tag::of_request(host, path, query));
+    let hosts = [Some(&*host), Some(checked.head.host()).filter(|own| *own != host)];
+    let of_paths = [path].into_iter().chain(lower.as_deref()).flat_map(|path| Tag::of_request(hosts.into_iter().flatten(), path, query));
     route.tags.iter().copied().chain(of_paths).chain(named).collect()
+}
+
+/// The host by which callers know a URL: the one that a trusted proxy has named, or else that of the request.
+pub(super) fn public_host(checked: &CheckedRequest<'_>) -> String {
+    checked.origin.host.as_ref().and_then(tags::host_of).unwrap_or_else(|| checked.head.host().into())
 }
 
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
@@ -218,6 +236,7 @@ fn role(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
         "cookie" => HeaderRole::Credential,
         // An endpoint may allow the origin of a page without `Vary`, and not mention it to other callers.
         "origin" => HeaderRole::Keyed,
+        "range" => HeaderRole::Range,
         "if-match" | "if-unmodified-since" => HeaderRole::Precondition,
         "forwarded" => HeaderRole::Forwarded,
         // The key has the scheme and the host already. With the address in it, no two callers would share a response.

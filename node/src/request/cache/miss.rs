@@ -2,7 +2,7 @@
 
 use super::{
     fetch::{Fetch, FetchReply, Fetched},
-    key::request_tags,
+    key::{public_host, request_tags},
     lookup::{Found, Lookup},
     respond,
 };
@@ -11,12 +11,13 @@ use crate::{
         Usable,
         conditions::{self, Conditions},
         directives::RequestDirectives,
-        fetches::{FetchFailure, FetchKey, FetchLead, Turn},
+        fetches::{AwaitedFetch, FetchFailure, FetchKey, FetchLead, Offer, STALLED_AFTER, Turn},
         outcome::{CacheOutcome, CacheResult, ForwardReason, NotStored},
         reuse::{ResponseAge, Reuse},
         storing::{self, StoringTerms},
         tags::Tag,
         tier::{SharedItem, TierAnswer, TierLease, TierQuestion},
+        vary,
     },
     live::snapshot::LiveCache,
     request::{
@@ -31,9 +32,11 @@ use std::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
-/// How often a request waits for another, or asks its region, before it fetches for itself. The first time may only tell it that the URL
-/// has variants.
+/// How often a request looks into the cache before it fetches for itself.
 const ROUNDS_MAX: usize = 4;
+
+/// A little less than the requests of this node wait, so that the one that asks is the one that fetches.
+const REGION_AWAITED_FOR: Duration = STALLED_AFTER.saturating_sub(Duration::from_millis(250));
 
 /// `None` if the request is forwarded as on any other route.
 type Answer = Result<Option<Response<ResponseBody>>, Rejection>;
@@ -89,7 +92,7 @@ impl<'a> Miss<'a> {
 
     async fn rounds(&mut self) -> Answer {
         let (cache, until) = (self.environment.cache.clone(), self.context.started() + self.fetch_time());
-        let (mut source, mut asked_at, mut round) = (CacheResult::Hit, self.route.since, 0);
+        let (mut source, mut awaited, mut round) = (CacheResult::Hit, None, 0);
         loop {
             let (found, now) = (self.find(), self.now());
             let failure = cache.fetches.last_failure(found.key, now);
@@ -100,28 +103,33 @@ impl<'a> Miss<'a> {
             if round > ROUNDS_MAX || now >= until || failure.is_some() || !self.may_share_fetch(&found) {
                 return self.fetch(found, None, None).await;
             }
-            let newer_than = self.newer_than(&found);
+            // A request waits for one fetch. That of a URL may only have told it which variant it needs.
+            let (newer_than, has_waited) = (self.newer_than(&found), awaited.is_some_and(|key| key == found.key || key != self.key));
             let lead = match cache.fetches.join(found.key, newer_than, now) {
                 Turn::Fetch(lead) => lead,
-                Turn::Wait(end) => {
-                    // A second wait as long as the first would be of no use to any caller.
-                    if let Ok(Some(FetchFailure::TimedOut)) = timeout(until - now, end.wait()).await {
-                        return self.stale_or(found.usable.as_ref(), Rejection::FirstByteTimeout);
+                Turn::Wait(_) if has_waited => return self.fetch(found, None, None).await,
+                Turn::Wait(fetch) => {
+                    (source, awaited) = (CacheResult::Collapsed, Some(found.key));
+                    match self.wait(fetch, found, until).await {
+                        Some(answer) => return answer,
+                        None => continue,
                     }
-                    source = CacheResult::Collapsed;
-                    continue;
                 }
             };
             // Another fetch may have ended between the lookup and the join.
             if self.has_changed(&found) {
                 continue;
             }
-            let question = self.question(found.key, newer_than.max(asked_at), until - now);
-            match self.environment.ask_region(question).await {
+            if has_waited {
+                return self.fetch(found, Some(lead), None).await;
+            }
+            let question = self.question(found.key, newer_than, until - now);
+            let answer = timeout(REGION_AWAITED_FOR, self.environment.ask_region(question)).await.unwrap_or(TierAnswer::Nothing);
+            lead.begin_fetch(self.now());
+            match answer {
                 TierAnswer::Found(item) => {
                     if matches!(item, SharedItem::Response(_)) {
-                        // Should the response be of no use here, the region has to fetch another.
-                        (source, asked_at) = (CacheResult::Region, now);
+                        (source, awaited) = (CacheResult::Region, Some(found.key));
                     }
                     cache.insert_shared(item, found.key.key);
                 }
@@ -130,6 +138,57 @@ impl<'a> Miss<'a> {
                 TierAnswer::Nothing | TierAnswer::Failed => return self.fetch(found, Some(lead), None).await,
             }
         }
+    }
+
+    /// Waits for the fetch of another request. `None` if it has nothing for this one, which then looks into the cache again.
+    async fn wait(&mut self, mut fetch: AwaitedFetch, found: Found, until: Instant) -> Option<Answer> {
+        let (joined, mut looked) = (self.now(), self.now());
+        while self.now() < until {
+            let Ok(progress) = timeout((looked + STALLED_AFTER).min(until).saturating_duration_since(self.now()), fetch.next()).await
+            else {
+                looked = self.now();
+                match (looked < until).then(|| self.environment.cache.fetches.help(found.key, looked)).flatten() {
+                    Some(lead) => return Some(self.fetch(found, Some(lead), None).await),
+                    None => continue,
+                }
+            };
+            if let Some(offer) = progress.offer.filter(|offer| self.is_own_variant(offer, found.key)) {
+                match self.accept(&offer, joined) {
+                    Some(answer) => return Some(answer),
+                    None if !progress.is_ended => return None,
+                    None => {}
+                }
+            }
+            match progress.failure {
+                _ if !progress.is_ended => {}
+                // A second wait as long as the first would be of no use to any caller.
+                Some(FetchFailure::TimedOut) => return Some(self.stale_or(found.usable.as_ref(), Rejection::FirstByteTimeout)),
+                _ => return None,
+            }
+        }
+        None
+    }
+
+    fn is_own_variant(&self, offer: &Offer, key: FetchKey) -> bool {
+        let (response, writer) = (&offer.response, self.environment.cache.secret.load().writer());
+        response.variant == vary::variant(writer, self.key.key, &response.vary, &self.headers)
+            && (response.freshness.is_public || !key.needs_public)
+    }
+
+    /// The response has to be one that the request could have got from the cache when it began to wait. Its own tags had not been purged
+    /// since the fetch began, or it would not have waited.
+    fn accept(&mut self, Offer { response, coming }: &Offer, joined: Instant) -> Option<Answer> {
+        let usable = Usable { response: response.clone(), softly_purged: None };
+        let others: Vec<Tag> = response.tags.iter().filter(|tag| !self.tags.contains(tag)).copied().collect();
+        if ResponseAge::of(&usable, joined).reuse(&self.asked) != Reuse::Fresh || self.environment.cache.is_purged(&others, response.began)
+        {
+            return None;
+        }
+        let Some(coming) = coming else { return Some(self.respond(&usable, CacheResult::Collapsed, None)) };
+        let age = ResponseAge::of(&usable, self.now());
+        let response = respond::from_coming(response, age.age, coming)?;
+        self.context.report.cache = Some(CacheOutcome { ttl: Some(age.ttl()), ..CacheOutcome::of(CacheResult::Collapsed) });
+        Some(Ok(Some(respond::from_streamed(response, Some(&self.conditions), &Method::GET))))
     }
 
     /// `source` is where a fresh response has come from.
@@ -243,7 +302,7 @@ impl<'a> Miss<'a> {
             url_key: self.key.key,
             key: found.key,
             tags: self.tags.clone(),
-            host: self.admitted.checked.head.host().into(),
+            host: public_host(&self.admitted.checked).into(),
             stale: stale.map(|usable| usable.response.clone()),
             keeps_stale: self.replaces_errors(stale),
             keeps_conditions,
@@ -258,6 +317,7 @@ impl<'a> Miss<'a> {
         let (policy, wall) = (&*self.route.policy, self.environment.world.wall_time());
         let terms = StoringTerms { policy, needs_public: self.key.needs_public, delay: Duration::ZERO, wall };
         response.status() == StatusCode::PARTIAL_CONTENT
+            && self.conditions.has_range()
             && conditions::whole_length(response.headers()).is_some_and(|length| length <= self.environment.cache.store.body_max())
             && storing::judge(StatusCode::default(), response.headers(), &terms).is_ok()
     }

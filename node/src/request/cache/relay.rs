@@ -1,17 +1,21 @@
-//! Hands a body to the caller while its fetch reads on at its own pace. No more than `body_max` waits in between.
+//! Hands a body to a caller while its fetch reads on at its own pace. No more than `body_max` waits in between.
 
-use crate::request::{
-    ResponseBody,
-    response_body::{ResponseError, StreamedBody, UpstreamBody},
+use crate::{
+    cache::coming_body::{BodyPiece, BodyReader},
+    request::{
+        ResponseBody,
+        response_body::{ResponseError, StreamedBody, UpstreamBody},
+    },
 };
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
 use std::{
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// The body that the fetch reads has the route's limit for pauses.
 const NO_IDLE_LIMIT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -19,11 +23,10 @@ const NO_IDLE_LIMIT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 pub(super) struct Relay(mpsc::UnboundedSender<RelayedFrame>);
 
 pub(super) enum RelayedFrame {
-    Data(Bytes),
+    Piece(BodyPiece),
     /// The body is not stored. After this frame the caller reads it itself.
     Rest(Frame<Bytes>, ResponseBody),
     Error(ResponseError),
-    End,
 }
 
 pub(crate) struct RelayedBody {
@@ -41,9 +44,39 @@ impl Relay {
         (Self(sender), ResponseBody::streamed(StreamedBody::new(body, NO_IDLE_LIMIT, None, None)))
     }
 
-    pub(super) fn send(&self, frame: RelayedFrame) {
-        // The caller may have left.
-        let _ = self.0.send(frame);
+    /// The caller may have left.
+    pub(super) fn end(self, last: RelayedFrame) {
+        let _ = self.0.send(last);
+    }
+}
+
+impl BodyReader for Relay {
+    fn send(&self, piece: BodyPiece) -> bool {
+        self.0.send(RelayedFrame::Piece(piece)).is_ok()
+    }
+}
+
+/// Reads a body that is too large to store for all that have begun to get it, at the pace of the slowest.
+pub(super) async fn pass_on(first: Frame<Bytes>, mut body: ResponseBody, mut readers: Vec<Box<dyn BodyReader>>) {
+    let mut frame = first;
+    while !readers.is_empty() {
+        let (mut marks, piece) = (Vec::new(), || match frame.data_ref() {
+            Some(data) => BodyPiece::Data(data.clone()),
+            None => BodyPiece::Trailers(frame.trailers_ref().cloned().unwrap_or_default()),
+        });
+        readers.retain(|reader| {
+            let (mark, reached) = oneshot::channel();
+            marks.push(reached);
+            reader.send(BodyPiece::Mark(mark)) && reader.send(piece())
+        });
+        for reached in marks {
+            let _ = reached.await;
+        }
+        frame = match body.frame().await {
+            Some(Ok(next)) => next,
+            Some(Err(_)) => return,
+            None => return readers.iter().for_each(|reader| _ = reader.send(BodyPiece::End)),
+        };
     }
 }
 
@@ -53,13 +86,18 @@ impl RelayedBody {
             Some(rest) => ready!(Pin::new(rest).poll_frame(cx)),
             None if self.is_ended => None,
             None => match ready!(self.frames.poll_recv(cx)) {
-                Some(RelayedFrame::Data(data)) => Some(Ok(Frame::data(data))),
+                Some(RelayedFrame::Piece(BodyPiece::Data(data))) => Some(Ok(Frame::data(data))),
+                Some(RelayedFrame::Piece(BodyPiece::Trailers(trailers))) => Some(Ok(Frame::trailers(trailers))),
+                Some(RelayedFrame::Piece(BodyPiece::Mark(mark))) => {
+                    drop(mark);
+                    return self.poll_frame(cx);
+                }
                 Some(RelayedFrame::Rest(frame, rest)) => {
                     self.rest = Some(rest);
                     Some(Ok(frame))
                 }
                 Some(RelayedFrame::Error(error)) => Some(Err(error)),
-                Some(RelayedFrame::End) => None,
+                Some(RelayedFrame::Piece(BodyPiece::End)) => None,
                 None => Some(Err(ResponseError::Broken("its fetch has ended".into()))),
             },
         };

@@ -1,7 +1,9 @@
 //! Makes a caller's response of a stored one, and says in it what the cache has done (RFC 9211).
 
+use super::relay::Relay;
 use crate::{
     cache::{
+        coming_body::ComingBody,
         conditions::{Conditions, Selection},
         directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL, directives},
         outcome::{CacheOutcome, CacheResult, ForwardReason},
@@ -31,7 +33,7 @@ pub(super) fn from_stored(
     live: &LiveRoute,
     method: &Method,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let (mut headers, whole, is_head) = (stored.head.to_headers(), &stored.body.bytes, *method == Method::HEAD);
+    let (mut headers, whole, is_head) = (stored.head.to_headers(), &*stored.body.bytes, *method == Method::HEAD);
     headers.append(header::AGE, age.as_secs().into());
     let (status, body) = match conditions.select(stored.status, &headers, (!is_head).then_some(whole.len())) {
         Selection::NotModified => return Ok(not_modified(headers)),
@@ -53,6 +55,16 @@ pub(super) fn from_stored(
         response.extensions_mut().insert(StoredBodyId { id: stored.body.id, route: stored.tags[0] });
     }
     Ok(response)
+}
+
+/// A response whose body another request fetches. `None` if that is over.
+pub(super) fn from_coming(stored: &StoredResponse, age: Duration, coming: &ComingBody) -> Option<Response<ResponseBody>> {
+    let (relay, body) = Relay::new(coming.length);
+    let mut response = coming.join(Box::new(relay)).then(|| Response::new(body))?;
+    (*response.status_mut(), *response.headers_mut()) = (stored.status, stored.head.to_headers());
+    response.headers_mut().append(header::AGE, age.as_secs().into());
+    response.headers_mut().extend(coming.length.map(|length| (header::CONTENT_LENGTH, length.into())));
+    Some(response)
 }
 
 /// `conditions` are those that the endpoint has not been told.

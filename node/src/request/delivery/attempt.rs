@@ -8,6 +8,7 @@ use crate::{
     queues::{Entry, Message, Outcome, Queue, RequestState},
     request::{
         Rejection, ResponseBody,
+        cache::{self, Write, X_SHOAL_PURGE},
         enqueue::{X_SHOAL_HAS_PAGE, X_SHOAL_MESSAGE_ID},
         environment::RequestEnvironment,
         forward::{self, AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
@@ -115,7 +116,9 @@ impl Delivery {
     async fn send(&self, message: &Message, attempt: u32) -> (Answer, Option<EndedAttempt>, String) {
         let (world, mut attempts, retried) = (&self.environment.world, Attempts::default(), self.settings().statuses.as_deref());
         let (started, mut error_code, mut length) = (world.now(), None, 0);
-        let (answer, status, text) = match self.forward(message, attempt, &mut attempts).await {
+        let answered = self.forward(message, attempt, &mut attempts).await;
+        self.purge(message, answered.as_ref().ok(), &attempts);
+        let (answer, status, text) = match answered {
             Ok(response) => {
                 let (head, mut body) = response.into_parts();
                 let mut start = Vec::new();
@@ -152,6 +155,16 @@ impl Delivery {
         (answer, Some(EndedAttempt { status, error_code, bytes_out: length as u64, duration: world.now() - started, attempts }), text)
     }
 
+    fn purge(&self, message: &Message, response: Option<&Response<ResponseBody>>, attempts: &Attempts) {
+        let (snapshot, success) = (self.environment.snapshot.load(), response.filter(|response| response.status().as_u16() < 400));
+        if (success.is_some() || attempts.is_in_doubt())
+            && cache::is_anywhere(&snapshot, &self.environment)
+            && let Some(write) = Write::of_message(message, &self.live.route.route)
+        {
+            write.purge(success.map(|response| (response.headers(), None)), attempts.is_in_doubt(), &snapshot, &self.environment.cache);
+        }
+    }
+
     fn fails_probes(&self) -> bool {
         let service = &self.live.service().service;
         service.service.health.is_some() && {
@@ -164,6 +177,7 @@ impl Delivery {
         let (world, to, mut headers) = (&self.environment.world, self.live.service(), message.headers.clone());
         headers.insert(X_SHOAL_MESSAGE_ID, HeaderValue::try_from(message.envelope.id.to_string()).expect("digits are a value"));
         headers.remove(X_SHOAL_HAS_PAGE);
+        headers.remove(X_SHOAL_PURGE);
         headers.insert("x-shoal-attempt", attempt.into());
         if !message.body.is_empty() || matches!(message.method, Method::POST | Method::PUT | Method::PATCH) {
             headers.insert(header::CONTENT_LENGTH, message.body.len().into());

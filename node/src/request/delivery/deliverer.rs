@@ -189,13 +189,11 @@ fn admit(live: &LiveQueue, environment: &RequestEnvironment, now: Instant) -> Re
     }
     let place = environment.limiter.take_place(&check(&live.route.concurrent_limits[0])).ok_or(ASK_AGAIN)?;
     let service = &live.service().service;
-    if let Some(policy) = service.service.overload {
-        let random = || environment.world.random_u64();
-        // As another caller each time, so that a share of the deliveries passes, and not all or none.
-        let verdict = service.load.admit(Importance::Background, random(), random);
-        if verdict != Verdict::Pass && policy.mode == LimitMode::Enforce {
-            return Err(ASK_AGAIN);
-        }
+    let random = || environment.world.random_u64();
+    // As another caller each time, so that a share of the deliveries passes, and not all or none.
+    let verdict = service.load.admit(Importance::Background, random(), random);
+    if verdict != Verdict::Pass && service.service.overload.is_some_and(|policy| policy.mode == LimitMode::Enforce) {
+        return Err(ASK_AGAIN);
     }
     match live.route.limits.first().map(|rate| environment.limiter.admit(&[check(rate)], now)) {
         Some(decision) if !decision.is_granted() => {

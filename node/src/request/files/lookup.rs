@@ -4,7 +4,11 @@
 //! a link, which is followed anew for each request, because deployments switch versions that way.
 
 use super::body::PIECE_MAX;
-use crate::{live::snapshot::LiveFiles, request::rejection::FileRefusal};
+use crate::{
+    cache::key::{CacheKey, KeyWriter},
+    live::snapshot::LiveFiles,
+    request::rejection::FileRefusal,
+};
 use bytes::Bytes;
 use cluster::{Disk, DiskFile, FileStamp};
 use config::{Allowances, FileFolder, Route, content_type_of, percent};
@@ -13,6 +17,9 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+
+/// Of a larger file, this much is read in pieces from all over it, and its time counts, too.
+const DIGESTED_MAX: u64 = 64 << 20;
 
 pub(super) struct FileSearch {
     /// In normal form, after the route's rewrite.
@@ -34,6 +41,8 @@ pub(super) enum Found {
 pub(super) struct OpenFile {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) stamp: FileStamp,
+    /// Of its content. Builds and deployments give different files the same size and time.
+    pub(super) digest: u64,
     pub(super) content_type: &'static str,
     /// All of a small file, which saves a second wait.
     pub(super) content: Option<Bytes>,
@@ -75,8 +84,32 @@ impl FileSearch {
         let mut content = (stamp.length <= PIECE_MAX).then(|| vec![0; stamp.length as usize]);
         content.iter_mut().try_for_each(|content| file.read_at(0, content))?;
         let content_type = content_type_of(name).unwrap_or("application/octet-stream");
-        Ok(OpenFile { file: file.into(), stamp, content_type, content: content.map(Bytes::from) })
+        let digest = match &content {
+            Some(content) => KeyWriter::without_secret().add(content).finish() as u64,
+            None => self.files.digests.get_or_insert_with(&version(&real, &stamp), || digest(&*file, &stamp))?,
+        };
+        Ok(OpenFile { file: file.into(), stamp, digest, content_type, content: content.map(Bytes::from) })
     }
+}
+
+/// Changes whenever the file is written or replaced.
+fn version(path: &Path, stamp: &FileStamp) -> CacheKey {
+    let numbers = [stamp.modified.as_nanos(), stamp.changed.as_nanos(), stamp.length.into(), stamp.identity.into()];
+    KeyWriter::without_secret().add(path.as_os_str().as_encoded_bytes()).add_list(numbers.map(u128::to_le_bytes)).finish()
+}
+
+fn digest(file: &dyn DiskFile, stamp: &FileStamp) -> io::Result<u64> {
+    let (mut writer, mut piece) = (KeyWriter::without_secret(), vec![0; PIECE_MAX as usize]);
+    let step = stamp.length.div_ceil(DIGESTED_MAX) * PIECE_MAX;
+    if step > PIECE_MAX {
+        writer.add(stamp.modified.as_secs().to_le_bytes());
+    }
+    for offset in (0..stamp.length).step_by(step as usize) {
+        let piece = &mut piece[..PIECE_MAX.min(stamp.length - offset) as usize];
+        file.read_at(offset, piece)?;
+        writer.add(piece);
+    }
+    Ok(writer.finish() as u64)
 }
 
 fn refusal(error: io::Error) -> FileRefusal {

@@ -202,6 +202,18 @@ impl Attempts {
         before.chain([last.to_log(outcome)]).collect()
     }
 
+    /// Whether an endpoint may have got the request and has not answered, so that it may still act on it.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        use AttemptOutcome::{Cancelled, Invalid, Reset, Timeout};
+        let is_unanswered = |attempt: &EndpointAttempt| matches!(attempt.outcome, Some(Reset | Invalid | Timeout | Cancelled));
+        self.last.iter().any(|last| matches!(last.outcome, None | Some(AttemptOutcome::Closed)) || is_unanswered(last))
+            || self.earlier.iter().any(is_unanswered)
+    }
+
+    pub(crate) fn has_succeeded(&self) -> bool {
+        matches!(self.last.as_ref().and_then(|last| last.outcome), Some(AttemptOutcome::Answered(..400) | AttemptOutcome::BrokenOff(..400)))
+    }
+
     /// How long endpoints were waited for until the head of the response, or until `now` if there is none.
     pub(crate) fn waited(&self, now: Instant) -> Duration {
         self.earlier_duration + self.last.as_ref().map_or(Duration::ZERO, |attempt| attempt.head_duration(now))

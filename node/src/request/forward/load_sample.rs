@@ -1,10 +1,7 @@
 //! Counts a request as load of its service until the head of its response, and how long the service has taken for that.
 
 use super::{Attempts, Destination, ForwardContext};
-use crate::request::ResponseBody;
 use cluster::World;
-use http::{HeaderValue, Response, header};
-use http_body::Body as _;
 use std::time::Instant;
 
 /// A request that is dropped before [`LoadSample::answered`] has failed, or its caller has gone.
@@ -25,7 +22,7 @@ impl<'a> LoadSample<'a> {
 
     /// `status` is what the response counts as.
     #[inline]
-    pub(super) fn answered(&mut self, response: &Response<ResponseBody>, status: u16, attempts: &Attempts) {
+    pub(super) fn answered(&mut self, status: u16, attempts: &Attempts) {
         self.began = None;
         let Some((started, mut latency)) = attempts.last.as_ref().and_then(|last| Some((last.started, last.time_to_head?))) else { return };
         if let Some(upload) = &attempts.upload {
@@ -33,7 +30,7 @@ impl<'a> LoadSample<'a> {
             let Some(completed) = upload.completed_at() else { return };
             latency = latency.saturating_sub(completed.saturating_duration_since(started));
         }
-        if status >= 200 && !is_event_stream(response) {
+        if status >= 200 {
             self.to.load.record(latency, status >= 400);
         }
     }
@@ -47,10 +44,4 @@ impl Drop for LoadSample<'_> {
             self.to.service.load.fail(self.to.load, self.world.now().saturating_duration_since(began));
         }
     }
-}
-
-/// Its head may wait for the first event.
-fn is_event_stream(response: &Response<ResponseBody>) -> bool {
-    let is_events = |kind: &HeaderValue| kind.as_bytes().get(..17).is_some_and(|kind| kind.eq_ignore_ascii_case(b"text/event-stream"));
-    response.body().size_hint().exact().is_none() && response.headers().get(header::CONTENT_TYPE).is_some_and(is_events)
 }

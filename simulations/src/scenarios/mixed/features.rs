@@ -155,6 +155,7 @@ mod tests {
     const BROKERS: &str = "only for brokers, which the journeys have as real programs";
 
     const NOT_DRAWN: &[(&str, &str, &str)] = &[
+        ("route", "read_only_post", "every POST changes the data of the endpoints; a journey has one that does not"),
         ("service", "tls", "keys of TLS do not come from the seed; the journeys have it"),
         ("service", "grpc", "the endpoints are no services of gRPC; the journeys have those of grpc itself"),
         ("queue", "length", BROKERS),

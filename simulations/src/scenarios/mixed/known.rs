@@ -2,10 +2,7 @@
 //!
 //! A sweep of a whole round fails for an entry that it has not met, so that the list shrinks with each mend.
 
-use super::promises::{
-    Finding,
-    Promise::{self, Fresh, OwnAnswer},
-};
+use super::promises::{Finding, Promise};
 
 pub(super) struct KnownFailure {
     pub(super) promise: Promise,
@@ -15,15 +12,7 @@ pub(super) struct KnownFailure {
     pub(super) what: &'static str,
 }
 
-const fn known(promise: Promise, symptom: &'static str, with: &'static [&'static str], what: &'static str) -> KnownFailure {
-    KnownFailure { promise, symptom, with, what }
-}
-
-pub(super) const KNOWN_FAILURES: &[KnownFailure] = &[
-    known(Fresh, "after a delivery", &["cache", "cache.stale"], "a write that is delivered from a queue purges nothing"),
-    known(Fresh, "after a write without an answer", &["leaving"], "a write whose caller leaves purges nothing"),
-    known(OwnAnswer, "other range", &["cache", "cache.stale"], "a 200 to a request with `Range` is stored as the answer for all ranges"),
-];
+pub(super) const KNOWN_FAILURES: &[KnownFailure] = &[];
 
 pub(super) fn known_as(finding: &Finding) -> Option<&'static KnownFailure> {
     let is_it = |known: &&KnownFailure| {

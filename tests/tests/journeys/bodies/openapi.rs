@@ -181,7 +181,9 @@ async fn a_document_becomes_a_configuration_that_is_closed_where_the_document_is
     assert!(said(&["explain", "--on", &file, "GET", "http://a/v1/pets"]).await.contains("would forward"));
     assert!(said(&["explain", "--on", &file, "DELETE", "http://a/v1/pets/1"]).await.contains("would reject 401"));
     let routes = said(&["routes", &file]).await;
-    assert!(routes.contains("pet-shop:addPet") && routes.contains("unchecked: the pattern `^(?!x)`"), "{routes}");
+    assert!(routes.contains("image/* only by its type") && !routes.contains("unchecked"), "{routes}");
+    std::fs::write(&file, text.replace("thorough = true", "thorough = false")).expect("a file");
+    assert!(said(&["routes", &file]).await.contains("unchecked: the pattern `^(?!x)` looks ahead, behind or back, which needs `thorough"));
 }
 
 #[tokio::test]
@@ -200,4 +202,87 @@ async fn an_operation_has_policies_of_its_own() {
     send(gateway.main(), "POST /v1/pets", &[JSON], r#"{"kind":"dog"}"#).await;
     assert_eq!((send(gateway.main(), "GET /v1/pets", &[], "").await.status, origin.count()), (200, 4), "a write purges its path");
     assert_eq!(send(gateway.main(), "DELETE /v1/pets/1?why=old", &[], "").await.status, 403);
+}
+
+const FORMS: &str = r##"
+openapi: 3.2.0
+info: { title: Charges, version: "1" }
+paths:
+  /charges:
+    query:
+      requestBody: { content: { application/json: { schema: { properties: { at: { format: time }, mail: { format: email } } } } } }
+    post:
+      requestBody:
+        content:
+          application/x-www-form-urlencoded: { schema: { $ref: "#/components/schemas/Charge" }, encoding: { tags: { explode: false } } }
+          multipart/form-data: { schema: { $ref: "#/components/schemas/Charge" } }
+  /files/{name:path}:
+    get:
+      parameters: [{ name: name, in: path, required: true, schema: { maxLength: 5 } }, { name: n, in: cookie, schema: { type: integer } }]
+components:
+  schemas:
+    Charge:
+      required: [amount]
+      additionalProperties: false
+      properties:
+        amount: { type: integer, maximum: 18446744073709552000, minimum: -9223372036854776000 }
+        month: { type: string, enum: [01, 02] }
+        code: { type: string, pattern: "^(?!x)(?=.*[0-9])" }
+        tags: { type: array, items: { type: integer } }
+        items: { type: array, items: { properties: { price: { properties: { cents: { type: integer }, id: { type: string } } } } } }
+"##;
+
+#[tokio::test]
+async fn forms_and_patterns_that_look_ahead_are_checked_where_the_route_asks_for_it() {
+    let files = [("forms.yaml", FORMS)];
+    let (thorough, origin, _folder) = serving("openapi = { file = 'DIR/forms.yaml', thorough = true }", &files).await;
+    let (usual, _origin, _folder) = serving("openapi = 'DIR/forms.yaml'", &files).await;
+    let form = ["content-type: application/x-www-form-urlencoded"];
+    for (body, expected) in [
+        ("amount=5&month=01&code=a1&tags=1,2&items[0][price][cents]=7&items%5B0%5D%5Bprice%5D%5Bid%5D=8", "200"),
+        ("month=01", "body /amount"),
+        ("amount=5&amount=6", "body /amount"),
+        ("amount=5&month=1", "body /month"),
+        ("amount=5&code=x1", "body /code"),
+        ("amount=5&tags=1,b", "body /tags/1"),
+        ("amount=5&items[0][price][cents]=many", "body /items/0/price/cents"),
+        ("amount=5&admin=1", "body /admin"),
+    ] {
+        assert_eq!(outcome(&thorough, "POST /charges", &form, body).await, expected, "{body}");
+        assert_eq!(outcome(&usual, "POST /charges", &form, body).await, "200", "{body}");
+    }
+    assert!(last_body(&origin).ends_with("%5Bid%5D=8"), "the endpoint gets the form as it came");
+    let parts = |names: &str, amount: &str| format!("--b\r\ncontent-disposition: form-data; {names}\r\n\r\n{amount}\r\n--b--\r\n");
+    for (names, amount, status) in [("name=\"amount\"", "5", 200), ("name=amount", "five", 400), ("name=amount; name=admin", "5", 400)] {
+        let answer = send(thorough.main(), "POST /charges", &["content-type: multipart/form-data; boundary=b"], parts(names, amount)).await;
+        assert_eq!(answer.status, status, "{names} {amount}");
+    }
+    for (line, cookie, expected) in [("GET /files/a/b", "n=1; n=2", "200"), ("GET /files/a", "n=1; n=b", "cookie /n")] {
+        assert_eq!(outcome(&usual, line, &[&format!("cookie: {cookie}")], "").await, expected);
+    }
+}
+
+#[tokio::test]
+async fn formats_are_as_strict_as_the_route_says() {
+    for (formats, expected) in [
+        ("'lenient'", ["200", "body /mail"]),
+        ("'strict'", ["body /at", "body /mail"]),
+        ("'none'", ["200", "200"]),
+        ("{ default = 'strict', email = 'none' }", ["body /at", "200"]),
+    ] {
+        let keys = format!("openapi = {{ file = 'DIR/forms.yaml', formats = {formats} }}");
+        let (gateway, _origin, _folder) = serving(&keys, &[("forms.yaml", FORMS)]).await;
+        for (body, expected) in [r#"{"at":"10:30:00"}"#, r#"{"mail":"none"}"#].into_iter().zip(expected) {
+            assert_eq!(outcome(&gateway, "QUERY /charges", &[JSON], body).await, expected, "{formats} {body}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_base_path_of_a_service_is_a_part_of_that_of_its_document() {
+    let (_gateway, origin, folder) = serving("", FILES).await;
+    let service = format!("endpoints = ['{}']\nbase_path = '/v1'\nopenapi = {:?}", origin.url(), folder.path().join("api.yaml"));
+    let gateway = Gateway::start(&format!("[service.pets]\n{service}\n[[route]]\nmatch = '/**'\nservice = 'pets'")).await;
+    assert_eq!(outcome(&gateway, "GET /pets?limit=100", &[], "").await, "query /limit");
+    assert_eq!((outcome(&gateway, "GET /pets", &[], "").await, origin.request().target), ("200".into(), "/v1/pets".into()));
 }

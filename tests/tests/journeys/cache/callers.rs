@@ -211,3 +211,12 @@ async fn a_shared_response_is_private_once_an_external_service_has_added_a_cooki
     let fields = send(gateway.main(), "GET /", &["say: cache-control: public, max-age=60"]).await.fields;
     assert_eq!((fields.get("set-cookie"), fields.get("cache-control")), (Some("session=2"), Some("private, max-age=60")));
 }
+
+#[tokio::test]
+async fn a_token_names_its_caller_beside_a_service_that_only_decides() {
+    let (tokens, policy) = (Tokens::new().await, Origin::ok().await);
+    let service = format!("[auth.policy]\ntype = 'external'\nurl = '{}'\ntimeout = '10s'", policy.url());
+    let (gateway, _origin) = cached(&format!("cache = true\nauth.all = ['staff', 'policy']\n{}", tokens.provider(&service))).await;
+    let [ann, bob] = ["ann", "bob"].map(|name| tokens.header(json!({ "sub": name })));
+    assert_eq!(fetches(&gateway, &[&[&ann], &[&ann], &[&bob], &[&bob]]).await, "1 1 2 2");
+}

@@ -175,3 +175,52 @@ async fn a_response_that_the_endpoint_refuses_now_is_not_served_stale_any_more()
         assert_eq!(send(gateway.main(), "GET /", &[&format!("status: {status}")]).await.status, status);
     }
 }
+
+#[tokio::test]
+async fn a_stalled_fetch_holds_up_its_waiters_only_until_one_of_them_has_fetched() {
+    let count = std::sync::atomic::AtomicUsize::new(0);
+    let origin = Origin::start(move |exchange| {
+        let is_first = count.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0;
+        Box::pin(async move { if is_first { exchange.silence().await } else { exchange.answer("200 OK", "", "second").await } })
+    })
+    .await;
+    let gateway = Gateway::start(&in_front_of(&origin.url(), "cache.ttl = '1h'\ndeadlines = { first_byte = '10m', total = 'none' }")).await;
+    let _stalled = asking(gateway.main(), 1).await;
+    until("the fetch", || origin.count() == 1).await;
+    assert_eq!((bodies(&mut asking(gateway.main(), 10).await).await, origin.count()), (vec!["second".to_string(); 10], 2));
+}
+
+#[tokio::test]
+async fn waiters_get_a_slow_body_as_it_comes_also_if_it_turns_out_too_large_to_store() {
+    for last in [1, 5000] {
+        let end = Arc::new(Semaphore::new(0));
+        let may_end = end.clone();
+        let origin = Origin::start(move |exchange| {
+            let may_end = may_end.clone();
+            Box::pin(async move {
+                exchange.say("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await?;
+                for _ in 0..600 {
+                    exchange.chunk(".").await?;
+                    if tokio::time::timeout(Duration::from_millis(50), may_end.acquire()).await.is_ok() {
+                        break;
+                    }
+                }
+                exchange.chunk("!".repeat(last)).await?;
+                exchange.say("1\r\n$\r\n0\r\n\r\n").await
+            })
+        })
+        .await;
+        let gateway = Gateway::start(&in_front_of(&origin.url(), "cache.ttl = '1h'\n[cache]\nbody_max = '1KiB'")).await;
+        let mut callers = asking(gateway.main(), 5).await;
+        let begun = join_all(callers.iter_mut().map(Caller::begin)).await;
+        end.add_permits(1);
+        for (caller, (_, mut decoder)) in callers.iter_mut().zip(begun) {
+            let mut body = Vec::new();
+            while let Some(piece) = caller.piece(&mut decoder).await.expect("it does not break off") {
+                body.extend(piece);
+            }
+            assert_eq!(String::from_utf8_lossy(&body).trim_start_matches('.'), "!".repeat(last) + "$");
+        }
+        assert_eq!(origin.count(), 1);
+    }
+}

@@ -178,3 +178,57 @@ async fn a_route_that_gets_its_cache_back_does_not_serve_what_was_written_over_m
     gateway.reload(&in_front_of(&origin.url(), "cache = true")).await.expect("it is valid");
     assert_eq!(body(gateway.main(), "/", &[]).await, "3");
 }
+
+#[tokio::test]
+async fn a_write_without_an_answer_purges_at_once_and_again_when_it_may_have_been_made() {
+    let origin = Origin::start(|exchange| {
+        Box::pin(async move {
+            if exchange.request.method == "PUT" { exchange.silence().await } else { exchange.answer("200 OK", "", "").await }
+        })
+    })
+    .await;
+    let gateway = Gateway::start(&in_front_of(&origin.url(), "cache.ttl = '1h'")).await;
+    let is_missed = async || status(&send(gateway.main(), "GET /a", &[]).await) != "shoal; hit";
+    assert!(is_missed().await && !is_missed().await);
+    let mut writer = shoal_tests::Caller::connect_abrupt(gateway.main()).await;
+    writer.send(shoal_tests::request("PUT /a", &["content-length: 0"], "")).await;
+    until("the write", || origin.count() == 2).await;
+    drop(writer);
+    for _ in 0..2 {
+        eventually("a purge", is_missed).await;
+    }
+}
+
+#[tokio::test]
+async fn a_write_purges_when_a_queue_delivers_it() {
+    let (origin, folder) = (counter().await, tempfile::tempdir().expect("a folder"));
+    let queue = format!("[node]\nstate_dir = {:?}\n[queue.q]\ndeliver.service = 'shop'\n", folder.path());
+    let routes = "[[route]]\nmatch = 'POST /news/**'\nenqueue = 'q'\n\
+                  [[route]]\nmatch = 'POST /products/{id}'\nenqueue = 'q'\nrequest.path = '/import'\n\
+                  [[route]]\nmatch = 'POST /stock/{id}'\nenqueue = 'q'\npurge = 'product:{id}'\n";
+    let gateway = Gateway::start(&format!("{queue}{}{routes}", shop(&origin))).await;
+    for (path, expected) in [("/news/today", &PATHS[3..]), ("/products/1", &PATHS[..2]), ("/stock/2", &PATHS[2..3])] {
+        assert_eq!(order(&gateway, "POST /v1/queues/q/pause", json!({})).await.status, 200);
+        assert_eq!(send(gateway.main(), &format!("POST {path}"), &["content-length: 0"]).await.status, 202);
+        missed(&gateway).await;
+        order(&gateway, "POST /v1/queues/q/resume", json!({})).await;
+        let mut all = Vec::new();
+        eventually("the purge", async || (all.extend(missed(&gateway).await), expected.iter().all(|path| all.contains(path))).1).await;
+        assert!(all.iter().all(|path| expected.contains(path)), "{all:?}");
+    }
+    assert!(origin.requests().iter().all(|request| !request.fields.has("x-shoal-purge")));
+}
+
+#[tokio::test]
+async fn a_post_that_only_reads_purges_nothing_and_a_url_is_that_which_callers_know() {
+    let origin = counter().await;
+    let route = in_front_of(&origin.url(), "cache.ttl = '1h'\nread_only_post = true");
+    let gateway = Gateway::start(&format!("{ADMIN}[node]\ntrusted_proxies = ['127.0.0.1/32']\n{route}")).await;
+    let read = async |host: &str| body(gateway.main(), "/a", &[&format!("x-forwarded-host: {host}"), "x-forwarded-for: 10.0.0.1"]).await;
+    assert_eq!([read("a.example").await, read("b.example").await], ["1", "2"]);
+    send(gateway.main(), "POST /a", &["content-length: 0"]).await;
+    order(&gateway, "POST /v1/cache/purge", json!({ "urls": ["https://b.example/a"] })).await;
+    assert_eq!([read("a.example").await, read("b.example").await], ["1", "4"]);
+    send(gateway.main(), "PUT /a", &["content-length: 0"]).await;
+    assert_eq!(read("a.example").await, "6");
+}

@@ -145,3 +145,15 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
     redis.signal("CONT").await;
     nodes[0].until_page("/v1/cache", |page| page["redis_connected"] == true).await;
 }
+
+#[tokio::test]
+async fn a_write_at_a_node_without_a_cache_purges_that_of_another() {
+    let (cluster, origin) = (Cluster::new(), counter().await);
+    let plain = listener("") + &in_front_of(&origin.url(), "");
+    let (_seats, [with, without]) =
+        together([("a", text(&origin, "")), ("b", plain)].map(|(name, text)| cluster.enrolled(name, "eu").with(&text))).await;
+    let first = body(with.main(), "/a", &[MINUTE]).await;
+    assert_eq!(body(with.main(), "/a", &[]).await, first);
+    let write_and_read = async || (send(without.main(), "PUT /a", &["content-length: 0"]).await, body(with.main(), "/a", &[]).await).1;
+    eventually("the purge", async || write_and_read().await != first).await;
+}

@@ -142,7 +142,8 @@ fn headers(written: &Value) -> Result<HeaderMap, String> {
                 Value::Number(_) | Value::Bool(_) => value.to_string(),
                 _ => return Err(wrong()),
             };
-            headers.append(HeaderName::try_from(name).map_err(|_| wrong())?, HeaderValue::try_from(text).map_err(|_| wrong())?);
+            headers
+                .append(HeaderName::try_from(name).map_err(|_| wrong())?, HeaderValue::from_bytes(text.as_bytes()).map_err(|_| wrong())?);
         }
     }
     Ok(headers)

@@ -1,0 +1,86 @@
+//! Keeps what the members say of their routes with a cache. A node purges only for routes that it knows to have one, unless another member
+//! has others: one that tries a change, has got it first, or has another file.
+//!
+//! Each member has a digest of its routes. Digests travel among the positions, under ids that no log has and that earlier releases pass over.
+//! The id is the number of nodes that have passed the digest on, so that it reaches nodes without a link to its member, and does not circle.
+
+use proto::purges::LOGS_MAX;
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// Within a region, to another, and within that.
+const HOPS_MAX: u64 = 3;
+
+/// The most digests that a node tells. Two already say that there is one that differs from any other.
+const TOLD_MAX: usize = 4;
+
+/// How long the word of a silent peer counts.
+const REMEMBERED_FOR: Duration = Duration::from_secs(600);
+
+/// For each peer, its digests, and when it has told them.
+#[derive(Default)]
+pub struct OtherCaches(BTreeMap<Arc<str>, (Vec<Digest>, Instant)>);
+
+/// The number of nodes that have passed it on, and its value.
+type Digest = (u64, u64);
+
+impl OtherCaches {
+    pub fn hear(&mut self, peer: &Arc<str>, positions: &[(u64, u64)], now: Instant) {
+        let digests = positions.iter().filter(|(hops, _)| *hops < HOPS_MAX).take(TOLD_MAX).copied().collect();
+        self.0.insert(peer.clone(), (digests, now));
+    }
+
+    pub fn forget_silent(&mut self, now: Instant) {
+        self.0.retain(|_, (_, heard)| now < *heard + REMEMBERED_FOR);
+    }
+
+    /// What this node tells, as pairs of hops and digest. `own` is 0 if it has no cache.
+    pub fn told(&self, own: u64) -> Vec<(u64, u64)> {
+        let heard = self.digests().map(|(hops, digest)| (hops + 1, digest));
+        let mut told: Vec<_> = heard.chain([(0, own)]).filter(|(hops, digest)| *hops < HOPS_MAX && *digest != 0).collect();
+        told.sort_unstable_by_key(|(hops, digest)| (*digest, *hops));
+        told.dedup_by_key(|(_, digest)| *digest);
+        told.sort_unstable();
+        told.truncate(TOLD_MAX);
+        told
+    }
+
+    pub fn add_to(positions: &mut Vec<(u64, u64)>, told: &[(u64, u64)]) {
+        positions.truncate(LOGS_MAX - told.len());
+        positions.extend(told);
+    }
+
+    /// 0 if no other member has a cache, their digest if all have the same, and otherwise one that no node has.
+    pub fn summary(&self) -> u64 {
+        self.digests().map(|(_, digest)| digest).reduce(|all, digest| if all == digest { all } else { u64::MAX }).unwrap_or(0)
+    }
+
+    fn digests(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.0.values().flat_map(|(digests, _)| digests.iter().copied())
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "an instant to count from")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cache_is_known_three_links_away_and_forgotten_when_it_is_gone() {
+        let (mut nodes, now) = ([(); 4].map(|()| OtherCaches::default()), Instant::now());
+        let mut settle = |own: [u64; 4]| {
+            for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1), (2, 3), (3, 2)].repeat(4) {
+                let told = nodes[from].told(own[from]);
+                nodes[to].hear(&from.to_string().into(), &told, now);
+            }
+            nodes.each_ref().map(OtherCaches::summary)
+        };
+        assert_eq!(settle([7, 0, 0, 0]), [7; 4]);
+        assert_eq!(settle([7, 0, 0, 9]), [u64::MAX; 4]);
+        assert_eq!(settle([9; 4]), [9; 4]);
+        assert_eq!(settle([0; 4]), [0; 4]);
+    }
+}

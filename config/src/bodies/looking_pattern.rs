@@ -1,0 +1,64 @@
+//! Matches patterns that look ahead, behind or back. Their engine may take any time, so all matches for one value share a bound of work.
+//!
+//! In a schema such a pattern stands as a format, whose name is [`FORMAT_START`] and the pattern.
+
+use jsonschema::{PatternOptions, Validator, error::ValidationErrorKind};
+use serde_json::json;
+use std::cell::Cell;
+
+pub(super) const FORMAT_START: &str = "pattern ";
+
+/// How often the engine may go back in the first try, and in further ones.
+const STEPS: [usize; 3] = [32, 1024, 16_384];
+
+/// The work for one value, in bytes that are looked at. The first try for a short text is free.
+const WORK_MAX: usize = 1 << 25;
+
+thread_local! {
+    static WORK_LEFT: Cell<usize> = const { Cell::new(WORK_MAX) };
+}
+
+pub(super) struct LookingPattern(Vec<Validator>);
+
+/// Before each value.
+pub(super) fn renew_work() {
+    WORK_LEFT.set(WORK_MAX);
+}
+
+impl LookingPattern {
+    pub(super) fn new(pattern: &str) -> Option<Self> {
+        let options = |steps| jsonschema::options().with_pattern_options(PatternOptions::fancy_regex().backtrack_limit(steps));
+        STEPS.into_iter().map(|steps| options(steps).build(&json!({ "pattern": pattern })).ok()).collect::<Option<_>>().map(Self)
+    }
+
+    /// A text that takes too much work does not fit.
+    pub(super) fn fits(&self, text: &str) -> bool {
+        let (value, length) = (json!(text), text.len().max(16));
+        for (validator, steps) in self.0.iter().zip(STEPS) {
+            // Also without going back, it may look ahead from each character.
+            let work = length.saturating_mul(steps + length / 16).saturating_sub(2 * STEPS[0] * length);
+            let Some(left) = WORK_LEFT.get().checked_sub(work) else { return false };
+            WORK_LEFT.set(left);
+            match validator.validate(&value) {
+                Err(error) if matches!(error.kind(), ValidationErrorKind::BacktrackLimitExceeded { .. }) => {}
+                matched => return matched.is_ok(),
+            }
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usual_patterns_match_and_a_costly_one_uses_up_the_work() {
+        let password = LookingPattern::new(r"^(?=.*\d)(?!.*(.)\1\1).{8,}$").expect("a pattern");
+        assert!(password.fits("correct horse 1") && !password.fits("correct horse") && !password.fits("aaa horse 1"));
+        let costly = LookingPattern::new(r"^(a|a)*\1b").expect("a pattern");
+        assert!((0..1000).all(|_| !costly.fits(&"a".repeat(1000))) && WORK_LEFT.get() < WORK_MAX / 16);
+        renew_work();
+        assert!(LookingPattern::new(r"^(?!\s*$).+").expect("a pattern").fits(&"word ".repeat(3000)));
+    }
+}

@@ -1,0 +1,103 @@
+//! Reads YAML as the values of JSON, within bounds.
+
+use super::FileMistake;
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value};
+use serde_saphyr::{NonFiniteFloatPolicy, UserMessageFormatter};
+use std::fmt;
+
+/// What aliases may add to a file: values, and bytes of text. A few lines of aliases of aliases could otherwise fill all memory.
+const ALIASED_VALUES_MAX: usize = 1_000_000;
+const ALIASED_BYTES_MAX: usize = 64 << 20;
+
+/// How YAML of this length is read, with bounds on what its aliases expand to. An error quotes no line, which may have a secret.
+pub fn yaml_options(length: usize) -> serde_saphyr::Options {
+    // No value takes less than a byte, so these bounds refuse only what aliases add.
+    let values = length + ALIASED_VALUES_MAX;
+    serde_saphyr::options! {
+        budget: serde_saphyr::budget! {
+            max_events: 2 * values,
+            max_nodes: values,
+            max_aliases: values,
+            max_merge_keys: values,
+            max_total_scalar_bytes: length + ALIASED_BYTES_MAX,
+            enforce_alias_anchor_ratio: false,
+        },
+        alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: ALIASED_VALUES_MAX },
+        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
+        with_snippet: false,
+    }
+}
+
+/// A part of a message that only a programmer would understand, and what is said in its place.
+const REWORDED: [(&str, &str, &str); 7] = [
+    ("too large or too complex", "its aliases expand to too much", "use `$ref` in place of aliases of aliases"),
+    ("recursion limit", "it is nested too deeply", "use `$ref` for the inner parts"),
+    ("reference to unknown value", "this alias has no anchor before it", "add the anchor, or put a text that begins with * in quotes"),
+    ("only single YAML document", "the file has several documents", "remove the `---` and what follows it"),
+    ("expected string scalar", "a key has to be a text", "put it in quotes"),
+    ("null is not allowed", "a key has to be a text", "put it in quotes"),
+    ("invalid u128", "this is no whole number", "remove its tag, or put it in quotes"),
+];
+
+pub(super) fn parse(text: &str) -> Result<Value, FileMistake> {
+    let mut options = yaml_options(text.len());
+    // OpenAPI asks for YAML 1.2, in which `no` and `on` are text. Codes such as `01` are meant as texts, too.
+    (options.strict_booleans, options.leading_zero_numbers_as_strings) = (true, true);
+    serde_saphyr::from_str_with_options(text, options).map(|AnyValue(value)| value).map_err(|error| {
+        let (line, column) = error.location().map_or((1, 1), |at| (at.line() as usize, at.column() as usize));
+        let why = error.render_with_formatter(&UserMessageFormatter);
+        let why = why.split(" at line ").next().unwrap_or(&why);
+        let (why, help) =
+            REWORDED.iter().find(|(part, ..)| why.contains(part)).map_or((why, "correct the file"), |(_, why, help)| (why, help));
+        FileMistake { line: line.max(1), column: column.max(1), message: format!("this is not YAML: {why}"), help: help.into() }
+    })
+}
+
+/// Takes a number beyond 64 bits as the nearest fraction, as JSON is read. Published documents have such bounds.
+struct AnyValue(Value);
+
+impl<'de> Deserialize<'de> for AnyValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self(Value::Null)).map(Self)
+    }
+}
+
+macro_rules! visit {
+    ($($name:ident: $kind:ty $(as $wide:ty)?),*) => {
+        $(fn $name<E>(self, value: $kind) -> Result<Value, E> {
+            Ok(Value::from(value $(as $wide)?))
+        })*
+    };
+}
+
+impl<'de> Visitor<'de> for AnyValue {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value of JSON")
+    }
+
+    visit!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_i128: i128 as f64, visit_u128: u128 as f64, visit_str: &str);
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_none<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Value, E> {
+        Ok(String::from_utf8_lossy(bytes).into())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        std::iter::from_fn(|| access.next_element().map(|item| item.map(|Self(value)| value)).transpose()).collect()
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        let members = std::iter::from_fn(|| access.next_entry().map(|it| it.map(|(name, Self(value))| (name, value))).transpose());
+        members.collect::<Result<Map<_, _>, _>>().map(Value::Object)
+    }
+}

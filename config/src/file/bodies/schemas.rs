@@ -1,0 +1,187 @@
+//! The keys `validate` and `openapi`, whose files are compiled while they are read.
+
+use crate::{
+    ApiDocument, BodySchema, BodyValidation, DocumentRules, FormatRules, LimitMode, OpenApiUse, Strictness,
+    bodies::{hash_with, json_files::JsonFiles},
+    file::{
+        closest_match,
+        reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
+        section::section,
+        value::{OneOrMany, SpannedMap},
+        value_schema::ValueSchema,
+    },
+    problem::codes,
+    source_text::Span,
+};
+use std::{fmt, sync::Arc};
+use toml::de::DeValue;
+
+/// The most warnings about single operations of one document.
+const WARNINGS_MAX: usize = 20;
+
+section! {
+    /// A check of request bodies.
+    ValidateTable {
+        /// File with a JSON Schema, as JSON or YAML. `$ref` may name other local files.
+        schema: NamedFiles = required,
+        /// `shadow` lets invalid requests pass, and only counts and logs them.
+        mode: LimitMode = "enforce",
+        /// As in `openapi`.
+        formats: FormatRules = "lenient",
+    }
+}
+
+section! {
+    /// An OpenAPI document.
+    OpenApiTable {
+        /// File of OpenAPI 3.0 to 3.2, as JSON or YAML. `$ref` may name other local files.
+        file: NamedFiles = required,
+        /// `shadow` lets all requests pass, and only counts and logs those that do not fit.
+        mode: LimitMode = "enforce",
+        /// What stands before the document's paths, such as `/api/v1`. Default: the path of its first server.
+        base_path: SharedStr,
+        /// Whether forms are validated, too, and patterns that look ahead, behind or back.
+        thorough: bool = false,
+        /// `lenient` takes values as frameworks and browsers write them, such as times without an offset; `strict` only as their standards
+        /// do; `none` checks no `format`. A table chooses by format, as in `{ default = "strict", email = "none" }`.
+        formats: FormatRules = "lenient",
+        /// Parameters that may have slashes at the end of a path, although the document does not say so, as with `{name:path}` of FastAPI.
+        multi_segment: OneOrMany<SharedStr> = [],
+    }
+}
+
+/// A file as it is written, with all that it refers to.
+#[derive(Clone)]
+pub(crate) struct NamedFiles(Arc<str>, Arc<JsonFiles>);
+
+impl fmt::Debug for NamedFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl ConfigValue for NamedFiles {
+    fn schema() -> ValueSchema {
+        ValueSchema::text("a path", "orders.yaml")
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        let written = r.text(node, &Self::schema())?;
+        Some(Self(written.into(), Arc::new(JsonFiles::read(written, node.at, r)?)))
+    }
+}
+
+/// A word for all formats, or a table.
+impl ConfigValue for FormatRules {
+    fn schema() -> ValueSchema {
+        ValueSchema::Any(vec![Strictness::schema(), ValueSchema::Map(Box::new(Strictness::schema()))])
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        if !node.value.is_table() {
+            return Strictness::read(node, r).map(|default| Self { default, ..Self::default() });
+        }
+        let (mut rules, known) = (Self::default(), BodySchema::formats());
+        for (name, strictness) in SpannedMap::<Strictness>::read(node, r)?.0 {
+            if &*name.value == "default" {
+                rules.default = strictness.value;
+            } else if known.iter().any(|format| **format == *name.value) {
+                rules.single.insert(name.value, strictness.value);
+            } else {
+                let near = closest_match(&name, known.iter().map(String::as_str)).map(|near| format!("; did you mean `{near}`?"));
+                let message = format!("no format `{}` is checked{}", name.value, near.unwrap_or_default());
+                r.problems.error(codes::UNKNOWN_KEY, name.at, message).help(format!("write default, or one of {}", known.join(", ")));
+            }
+        }
+        Some(rules)
+    }
+}
+
+/// `"order.json"` or a table.
+impl ConfigValue for BodyValidation {
+    fn schema() -> ValueSchema {
+        ValueSchema::Any(vec![NamedFiles::schema(), ValidateTable::schema()])
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        let (NamedFiles(file, files), at, mode, formats) = if node.value.is_table() {
+            let ValidateTable { schema, mode, formats, meta } = ValidateTable::read(node, r)?;
+            let schema = schema.filter(|_| meta.is_valid())?;
+            (schema.value, schema.at, mode.value, formats.value)
+        } else {
+            (NamedFiles::read(node, r)?, node.at, LimitMode::Enforce, FormatRules::default())
+        };
+        let hash = hash_with(files.hash, &formats);
+        let schema = r.compiled.schemas.get(&hash).cloned().map_or_else(|| BodySchema::of_files(&files, &formats).map(Arc::new), Ok);
+        let report = |why| {
+            let problem = r.problems.error(codes::BAD_SCHEMA, at, format!("`{file}` is no JSON Schema that can be used: {why}"));
+            problem.help("correct it; `$schema` names its draft if that is not 2020-12");
+        };
+        let schema = schema.map_err(report).ok()?;
+        r.compiled.schemas.insert(hash, Arc::clone(&schema));
+        Some(Self { file, hash: format!("{hash:016x}").into(), mode, schema })
+    }
+}
+
+/// Warns of what is not checked, where the file is first named.
+pub(crate) fn compile_document(
+    written: &str,
+    files: &JsonFiles,
+    rules: &DocumentRules,
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) -> Option<Arc<ApiDocument>> {
+    let hash = hash_with(files.hash, rules);
+    if let Some(known) = r.compiled.documents.get(&hash) {
+        return Some(Arc::clone(known));
+    }
+    let report = |(message, help)| _ = r.problems.error(codes::BAD_SCHEMA, at, message).help(help);
+    let document = Arc::new(ApiDocument::of_files(written, files, rules).map_err(report).ok()?);
+    let gaps = document.operations.iter().filter(|operation| !operation.unchecked.is_empty());
+    let gaps = gaps.map(|it| format!("{} {} is not checked whole: {}", it.method, it.path.text, it.unchecked.join("; ")));
+    let gaps: Vec<String> = document.skipped.iter().cloned().chain(gaps).collect();
+    for gap in gaps.iter().take(WARNINGS_MAX) {
+        r.problems.warning(codes::UNCHECKED_OPERATION, at, gap).help("correct the document, or have the service check this itself");
+    }
+    if gaps.len() > WARNINGS_MAX {
+        let message = format!("{} more operations are not checked whole", gaps.len() - WARNINGS_MAX);
+        r.problems.warning(codes::UNCHECKED_OPERATION, at, message).help("`shoal routes` shows all");
+    }
+    let mut others = document.operations.iter().filter_map(|operation| Some((operation, operation.checked_by_type().next()?)));
+    if let Some((first, media_type)) = others.next() {
+        let more = Some(others.count()).filter(|more| *more > 0).map(|more| format!(" and {more} more")).unwrap_or_default();
+        let message = format!("bodies that are not JSON are checked for their type alone: {media_type} of {}{more}", first.name);
+        let help = match document.operations.iter().flat_map(|operation| &operation.bodies).any(|body| body.needs_thorough) {
+            true => format!("write openapi = {{ file = {written:?}, thorough = true }} to have forms validated"),
+            false => "have the service check their content".to_string(),
+        };
+        r.problems.warning(codes::UNCHECKED_BODIES, at, message).help(help);
+    }
+    r.compiled.documents.insert(hash, Arc::clone(&document));
+    Some(document)
+}
+
+/// `"orders.yaml"`, a table, or `"none"`.
+#[derive(Clone, Debug)]
+pub(crate) struct OpenApiChoice(pub(crate) Option<OpenApiUse>);
+
+impl ConfigValue for OpenApiChoice {
+    fn schema() -> ValueSchema {
+        ValueSchema::Any(vec![NamedFiles::schema(), OpenApiTable::schema()])
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        let (NamedFiles(written, files), at, rules, mode, base_path) = match node.value {
+            DeValue::String(text) if text == "none" => return Some(Self(None)),
+            DeValue::Table(_) => {
+                let OpenApiTable { file, mode, base_path, thorough, formats, multi_segment, meta } = OpenApiTable::read(node, r)?;
+                let (file, multi_segment) =
+                    (file.filter(|_| meta.is_valid())?, multi_segment.0.iter().map(|it| it.value.clone()).collect());
+                let rules = DocumentRules { thorough: thorough.value, formats: formats.value, multi_segment };
+                (file.value, file.at, rules, mode.value, base_path.map(|it| it.value))
+            }
+            _ => (NamedFiles::read(node, r)?, node.at, DocumentRules::default(), LimitMode::Enforce, None),
+        };
+        Some(Self(Some(OpenApiUse { document: compile_document(&written, &files, &rules, at, r)?, mode, base_path })))
+    }
+}

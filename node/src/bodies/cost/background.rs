@@ -1,0 +1,48 @@
+//! Remembers what has been charged for the work that models do in the background. Each request that asks for its result is told all tokens.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Mutex, PoisonError},
+};
+
+/// Beyond it, the oldest are forgotten.
+const REMEMBERED_MAX: usize = 100_000;
+
+/// What a response says of the work that it reports on.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(super) struct StoredWork {
+    /// A hash of its id.
+    pub(super) id: Option<u64>,
+    pub(super) is_background: bool,
+    pub(super) is_unfinished: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct ChargedWork(Mutex<Charges>);
+
+#[derive(Default)]
+struct Charges {
+    /// Tokens by the hash of an id.
+    tokens: BTreeMap<u64, u64>,
+    oldest_first: VecDeque<u64>,
+}
+
+impl ChargedWork {
+    pub(super) fn knows(&self, id: u64) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).tokens.contains_key(&id)
+    }
+
+    /// Notes that at least so many tokens are charged. Returns how many were before, if the work was known.
+    pub(crate) fn raise(&self, id: u64, tokens: u64) -> Option<u64> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = all.tokens.get(&id).copied();
+        all.tokens.insert(id, tokens.max(before.unwrap_or(0)));
+        all.oldest_first.extend(before.is_none().then_some(id));
+        if all.oldest_first.len() > REMEMBERED_MAX
+            && let Some(oldest) = all.oldest_first.pop_front()
+        {
+            all.tokens.remove(&oldest);
+        }
+        before
+    }
+}

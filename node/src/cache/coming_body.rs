@@ -1,0 +1,61 @@
+//! A body that is being fetched, for the requests that wait for it: each gets what has come, and then the rest as it comes.
+
+use bytes::Bytes;
+use http::HeaderMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
+
+pub(crate) enum BodyPiece {
+    Data(Bytes),
+    Trailers(HeaderMap),
+    /// The reader drops it when it has read all before.
+    Mark(oneshot::Sender<()>),
+    End,
+}
+
+/// Dropping it before the end breaks its body off.
+pub(crate) trait BodyReader: Send {
+    /// Returns whether the reader is still there.
+    fn send(&self, piece: BodyPiece) -> bool;
+}
+
+pub(crate) struct ComingBody {
+    pub(crate) length: Option<u64>,
+    /// `None` once the fetch has taken the readers.
+    state: Mutex<Option<Begun>>,
+}
+
+#[derive(Default)]
+struct Begun {
+    pieces: Vec<Bytes>,
+    readers: Vec<Box<dyn BodyReader>>,
+}
+
+impl ComingBody {
+    pub(crate) fn new(length: Option<u64>) -> Self {
+        Self { length, state: Mutex::new(Some(Begun::default())) }
+    }
+
+    pub(crate) fn push(&self, data: &Bytes) {
+        let Some(begun) = &mut *self.state() else { return };
+        begun.readers.retain(|reader| reader.send(BodyPiece::Data(data.clone())));
+        begun.pieces.push(data.clone());
+    }
+
+    /// Returns `false` if it is too late.
+    pub(crate) fn join(&self, reader: Box<dyn BodyReader>) -> bool {
+        let Some(begun) = &mut *self.state() else { return false };
+        begun.pieces.iter().for_each(|data| _ = reader.send(BodyPiece::Data(data.clone())));
+        begun.readers.push(reader);
+        true
+    }
+
+    /// No other can join after that.
+    pub(crate) fn take_readers(&self) -> Vec<Box<dyn BodyReader>> {
+        self.state().take().unwrap_or_default().readers
+    }
+
+    fn state(&self) -> MutexGuard<'_, Option<Begun>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

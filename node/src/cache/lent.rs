@@ -1,0 +1,74 @@
+//! Counts the bytes that the cache has let go and that responses to slow readers still hold.
+
+use bytes::Bytes;
+use std::{
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+#[derive(Clone, Default)]
+pub(crate) struct LentBytes(Arc<AtomicUsize>);
+
+/// A body that the cache has. Once the last clone is dropped, copies of its `Bytes` count as lent.
+#[derive(Clone)]
+pub(crate) struct KeptBytes(Arc<Keeper>);
+
+struct Keeper {
+    bytes: Bytes,
+    lent: LentBytes,
+}
+
+struct Owner {
+    bytes: Box<[u8]>,
+    lent: LentBytes,
+}
+
+impl LentBytes {
+    pub(crate) fn count(&self) -> usize {
+        self.0.load(Relaxed)
+    }
+
+    pub(crate) fn keep(&self, bytes: Box<[u8]>) -> KeptBytes {
+        KeptBytes(Arc::new(Keeper { bytes: Bytes::from_owner(Owner { bytes, lent: self.clone() }), lent: self.clone() }))
+    }
+
+    /// A copy that counts as lent from the start.
+    pub(crate) fn lend(&self, bytes: &[u8]) -> Bytes {
+        Bytes::clone(&self.keep(bytes.into()))
+    }
+}
+
+impl KeptBytes {
+    /// What the counting takes of memory.
+    pub(super) const OVERHEAD: usize = 112;
+}
+
+impl Deref for KeptBytes {
+    type Target = Bytes;
+
+    fn deref(&self) -> &Bytes {
+        &self.0.bytes
+    }
+}
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        self.lent.0.fetch_add(self.bytes.len(), Relaxed);
+    }
+}
+
+/// It is dropped after its keeper.
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.lent.0.fetch_sub(self.bytes.len(), Relaxed);
+    }
+}
+
+impl AsRef<[u8]> for Owner {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

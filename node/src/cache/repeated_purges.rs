@@ -1,0 +1,61 @@
+//! Decides when the purges of a write without an answer are made again. Its endpoint may carry it out later, and a reader may have stored
+//! the old response again by then.
+
+use super::tags::Tag;
+use cluster::purges::Purge;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+/// The time since the write doubles from one purge to the next.
+pub(super) const FIRST_AFTER: Duration = Duration::from_millis(250);
+const LAST_AFTER: Duration = Duration::from_secs(64);
+
+/// Further tags are purged only once.
+const TAGS_MAX: usize = 4096;
+
+/// For each tag, when its write has ended, and how long after that it is purged next.
+#[derive(Default)]
+pub(super) struct RepeatedPurges(BTreeMap<Tag, (Instant, Duration)>);
+
+impl RepeatedPurges {
+    pub(super) fn add(&mut self, tags: &[Tag], now: Instant) {
+        for tag in tags {
+            if self.0.len() < TAGS_MAX || self.0.contains_key(tag) {
+                self.0.insert(*tag, (now, FIRST_AFTER));
+            }
+        }
+    }
+
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<Purge> {
+        let mut due = Vec::new();
+        self.0.retain(|tag, (ended, after)| {
+            if now >= *ended + *after {
+                due.push(tag.purge(false));
+                *after *= 2;
+            }
+            *after <= LAST_AFTER
+        });
+        due
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "an instant to count from")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_without_an_answer_is_purged_again_for_a_minute() {
+        let (mut repeated, start) = (RepeatedPurges::default(), Instant::now());
+        repeated.add(&[Tag::named("a")], start);
+        let steps = (0..1000).filter(|step| !repeated.take_due(start + FIRST_AFTER * *step).is_empty());
+        assert_eq!(steps.collect::<Vec<_>>(), [1, 2, 4, 8, 16, 32, 64, 128, 256]);
+        assert!(repeated.is_empty());
+    }
+}

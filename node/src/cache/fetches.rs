@@ -19,7 +19,7 @@ use tokio::sync::watch;
 /// The most keys whose last fetch is remembered.
 const REMEMBERED_MAX: usize = 8192;
 
-/// After a request has waited this long, one of those that wait fetches, too. The first response is for all.
+/// After a request has waited this long, a second fetch begins. The first response is for all.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// What requests wait for together. Requests with credentials may not get what others do, and so wait apart.
@@ -79,6 +79,8 @@ pub(crate) struct FetchLead {
     key: CacheKey,
     progress: watch::Sender<FetchProgress>,
     pub(crate) began: Instant,
+    /// Whether it fetches beside another and has nothing to show yet. Its end then leaves the requests waiting for the other.
+    is_spare: bool,
 }
 
 pub(crate) struct AwaitedFetch(watch::Receiver<FetchProgress>);
@@ -111,7 +113,7 @@ impl Fetches {
         }
         let progress = watch::Sender::default();
         running.insert(key, RunningFetch { began: now, last_began: now, progress: progress.clone() });
-        Turn::Fetch(FetchLead { fetches: self.clone(), key, progress, began: now })
+        Turn::Fetch(FetchLead { fetches: self.clone(), key, progress, began: now, is_spare: false })
     }
 
     /// A second duty to fetch for the same requests, unless another has got one lately. The pauses between them double.
@@ -119,7 +121,7 @@ impl Fetches {
         let (mut running, key) = (self.running(), key.number());
         let fetch = running.get_mut(&key).filter(|it| now >= it.last_began + STALLED_AFTER.max(it.last_began - it.began))?;
         fetch.last_began = now;
-        Some(FetchLead { fetches: self.clone(), key, progress: fetch.progress.clone(), began: now })
+        Some(FetchLead { fetches: self.clone(), key, progress: fetch.progress.clone(), began: now, is_spare: true })
     }
 
     /// How the last fetch has failed, if that was lately.
@@ -133,7 +135,8 @@ impl Fetches {
             Some(failure) => self.failures.insert(key.number(), (failure, now + failure.remembered_for())),
             None => _ = self.failures.remove(&key.number()),
         }
-        if let Some(lead) = lead {
+        if let Some(mut lead) = lead.filter(|lead| !lead.is_spare || matches!(failure, Some(FetchFailure::Unstorable(_)))) {
+            lead.is_spare = false;
             lead.progress.send_if_modified(|progress| (progress.failure = failure, false).1);
         }
     }
@@ -145,7 +148,8 @@ impl Fetches {
 
 impl FetchLead {
     /// Wakes those that wait. A body that stalls is not offered again, so that no further request gets stuck with it.
-    pub(crate) fn offer(&self, offer: Offer) {
+    pub(crate) fn offer(&mut self, offer: Offer) {
+        self.is_spare = false;
         self.progress.send_modify(|progress| progress.offer = Some(offer));
     }
 
@@ -157,6 +161,9 @@ impl FetchLead {
 
 impl Drop for FetchLead {
     fn drop(&mut self) {
+        if self.is_spare {
+            return;
+        }
         let mut running = self.fetches.running();
         if running.get(&self.key).is_some_and(|fetch| fetch.progress.same_channel(&self.progress)) {
             running.remove(&self.key);

@@ -278,7 +278,7 @@ impl Fetch {
                     let data = cache.store.lent.lend(&data);
                     coming.push(&data);
                     relay.send(BodyPiece::Data(data));
-                    self.lead.iter().for_each(|lead| lead.offer(offer.clone()));
+                    self.lead.iter_mut().for_each(|lead| lead.offer(offer.clone()));
                 }
                 Some(Ok(Err(trailers))) => break (NotStored::Stream, trailers),
                 Some(Err(error)) => {
@@ -338,7 +338,7 @@ impl Fetch {
 
     fn store(&mut self, response: Arc<StoredResponse>) -> (Arc<StoredResponse>, Option<NotStored>) {
         let is_stored = self.environment.cache.insert(&response);
-        self.lead.iter().for_each(|lead| lead.offer(Offer { response: response.clone(), coming: None }));
+        self.lead.iter_mut().for_each(|lead| lead.offer(Offer { response: response.clone(), coming: None }));
         if !is_stored {
             self.count(NotStored::Purged);
             (self.lead, self.lease) = (None, None);

@@ -147,10 +147,13 @@ impl<'a> Miss<'a> {
             let Ok(progress) = timeout((looked + STALLED_AFTER).min(until).saturating_duration_since(self.now()), fetch.next()).await
             else {
                 looked = self.now();
-                match (looked < until).then(|| self.environment.cache.fetches.help(found.key, looked)).flatten() {
-                    Some(lead) => return Some(self.fetch(found, Some(lead), None).await),
-                    None => continue,
+                if let Some(lead) = (looked < until).then(|| self.environment.cache.fetches.help(found.key, looked)).flatten()
+                    && overload::check_before_fetch(self.forward, self.admitted, self.context).is_ok()
+                {
+                    let fetch = Fetch { lead: Some(lead), ..self.new_fetch(&found, false) };
+                    tokio::spawn(fetch.run(Arc::clone(&self.context.snapshot), oneshot::channel().0));
                 }
+                continue;
             };
             if let Some(offer) = progress.offer.filter(|offer| self.is_own_variant(offer, found.key)) {
                 match self.accept(&offer, joined) {

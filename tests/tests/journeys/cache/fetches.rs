@@ -177,7 +177,7 @@ async fn a_response_that_the_endpoint_refuses_now_is_not_served_stale_any_more()
 }
 
 #[tokio::test]
-async fn a_stalled_fetch_holds_up_its_waiters_only_until_one_of_them_has_fetched() {
+async fn a_stalled_fetch_holds_up_its_waiters_only_until_a_second_one_has_answered() {
     let count = std::sync::atomic::AtomicUsize::new(0);
     let origin = Origin::start(move |exchange| {
         let is_first = count.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0;

@@ -9,7 +9,7 @@ use super::{
     table::SHARD_BITS,
 };
 use cluster::limits::{
-    ItemHeader, LimitKey, QUOTA_USED_MAX, QuotaAccount, QuotaRow, QuotaUsed, WindowStart, placement, quota_ledger::MemberUsage,
+    ItemHeader, KeyOwners, LimitKey, QUOTA_USED_MAX, QuotaAccount, QuotaRow, QuotaUsed, WindowStart, placement, quota_ledger::MemberUsage,
 };
 use config::LimitScope;
 use std::{
@@ -109,7 +109,10 @@ impl Limiter {
     }
 
     /// Merges the [rows](Self::quota_rows_for_peer) of another node.
-    pub fn merge_peer_quotas(&self, me: &str, rows: &[QuotaRow], now: Instant) {
+    ///
+    /// The accounts that this node is to hold are taken over, too. It may have lacked their quotas when the earlier holders sent them.
+    pub fn merge_peer_quotas(&self, owners: &mut KeyOwners, rows: &[QuotaRow], now: Instant) {
+        let me = owners.own_name().clone();
         let mut accounts: BTreeMap<LimitKey, (ActiveQuota, QuotaAccount)> = BTreeMap::new();
         for QuotaRow { header, used: QuotaUsed { window_start, member, used } } in rows {
             let Some((limit_key, quota)) = self.open_quota(header, WindowStart(*window_start)).filter(|(_, quota)| quota.cluster_wide)
@@ -117,9 +120,18 @@ impl Limiter {
                 continue;
             };
             let (_, account) = accounts.entry(limit_key).or_insert_with(|| (quota, QuotaAccount::default()));
-            account.record(WindowStart(*window_start), MemberUsage { member: *member, used: (*used).min(QUOTA_USED_MAX) });
+            let usage = MemberUsage { member: *member, used: (*used).min(QUOTA_USED_MAX) };
+            account.record(WindowStart(*window_start), usage);
+            let shard = KeyHash::from_limit_key(limit_key).upper_bits(SHARD_BITS);
+            if owners.has_other_nodes()
+                && owners.quota_holders(limit_key.key).iter().any(|holder| holder.name == me)
+                && let Some(held) = self.quotas.ledger(shard).get_or_open(limit_key)
+            {
+                held.record(WindowStart(*window_start), usage);
+                self.quotas.mark_unsaved(shard);
+            }
         }
-        accounts.iter().for_each(|(limit_key, (quota, account))| self.merge_account(me, *limit_key, quota, account, now));
+        accounts.iter().for_each(|(limit_key, (quota, account))| self.merge_account(&me, *limit_key, quota, account, now));
     }
 
     fn open_quota(&self, header: &ItemHeader, window_start: WindowStart) -> Option<(LimitKey, ActiveQuota)> {

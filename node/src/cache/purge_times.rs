@@ -170,7 +170,9 @@ mod tests {
     #[test]
     fn purges_remove_almost_nothing_else_and_beyond_the_table_say_how_much() {
         let (times, start) = table();
-        let purged = |number: u64| Tag(number.wrapping_mul(0x2545_f491_4f6c_dd1d).rotate_left(29).wrapping_mul(0xd6e8_feb8_6659_fd93) & !1);
+        // Products alone would fill the buckets more evenly than hashes do.
+        let mixed = |bits: u64| (bits ^ bits >> 29).wrapping_mul(0xd6e8_feb8_6659_fd93);
+        let purged = |number: u64| Tag(mixed(mixed(mixed(number))) & !1);
         let purge =
             |numbers: std::ops::Range<u64>| times.record(&numbers.map(|it| purged(it).purge(false)).collect::<Vec<_>>(), start + SECOND);
         let tags = |number| [0, 1, 2, 3].map(|part| Tag::named(format!("{number} {part}")));

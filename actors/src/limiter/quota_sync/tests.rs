@@ -489,10 +489,25 @@ fn a_node_without_saved_counts_gets_them_from_its_peers() {
     let restarted = scene.node(3, 8, 2);
     for (peer, _) in (0..8).filter(|peer| *peer != 3).flat_map(|peer| [(peer, 1), (peer, 2)]) {
         let rows = scene.nodes[peer].limiter.quota_rows_for_peer(&name(peer), shard);
-        restarted.limiter.merge_peer_quotas(&name(3), &rows, scene.now);
+        restarted.limiter.merge_peer_quotas(&mut KeyOwners::new(name(3).into(), "eu".into()), &rows, scene.now);
     }
     scene.nodes[3] = restarted;
     assert_eq!(scene.left(3), 60);
+}
+
+#[test]
+fn a_new_node_passes_on_the_counts_that_it_has_fetched() {
+    let mut scene = Scene::within(&["eu"], 2, 100);
+    assert_eq!(scene.send_requests(0, 40), 40);
+    scene.run_for(12_000, nothing);
+    for (new, peer) in [(0, 1), (1, 0), (0, 1)] {
+        let (node, mut owners) = (scene.node(new, 2, 2), KeyOwners::new(name(new).into(), "eu".into()));
+        owners.apply_view(&node.view, scene.now);
+        let rows = scene.nodes[peer].limiter.quota_rows_for_peer(&name(peer), scene.key.upper_bits(SHARD_BITS));
+        node.limiter.merge_peer_quotas(&mut owners, &rows, scene.now);
+        scene.nodes[new] = node;
+        assert_eq!(scene.left(new), 60);
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use actors::limiter::SHARDS;
 use bytes::{BufMut, Bytes, BytesMut};
 use cluster::{
     gossip::Membership,
-    limits::QuotaRow,
+    limits::{KeyOwners, QuotaRow},
     offload,
     peers::{AskReply, AskRequest},
     planted,
@@ -140,8 +140,10 @@ impl ClusterNode {
                 result = PeerQuotas::StillStarting;
             }
             if let Some(rows) = QuotaRow::read_all(rows) {
-                let (limiter, world, me) = (self.limiter.clone(), self.world.clone(), self.node_config.name.clone());
-                offload(&*self.world, move || limiter.merge_peer_quotas(&me, &rows, world.now())).await;
+                let (limiter, world) = (self.limiter.clone(), self.world.clone());
+                let mut owners = KeyOwners::new(self.node_name().clone(), self.region().clone());
+                owners.apply_view(&self.gossip.view(), world.now());
+                offload(&*self.world, move || limiter.merge_peer_quotas(&mut owners, &rows, world.now())).await;
             }
         }
         Some(result)

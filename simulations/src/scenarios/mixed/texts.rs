@@ -111,8 +111,9 @@ fn try_document_text(document: &Document) -> Result<String, String> {
         format!("[service.{team}-{name}]\nendpoints = ['http://{STORE}:1']\n{credentials}\n")
     };
     // Each document uses its two secrets, whatever its routes have.
+    // The quota is by the week, because a month begins with the run, and for a node whose clock is behind some seconds into it.
     let mut whole = table(&format!(
-        "{}{}[limit.{team}-quota]\nquota = '{QUOTA}/month'\nkey = 'header:x-shopper'\nmissing = 'skip'\n\
+        "{}{}[limit.{team}-quota]\nquota = '{QUOTA}/week'\nkey = 'header:x-shopper'\nmissing = 'skip'\n\
          [limit.{team}-at-once]\nconcurrent = 200\n\
          [[route]]\nid = '{team}-stamp'\nmatch = '/{team}/stamp'\nauth = 'none'\nrespond.body = '{}'\nlimit = {}",
         audit("audit", format!("file = '{file}'")),

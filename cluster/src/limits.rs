@@ -30,7 +30,7 @@ pub mod placement;
 pub mod quota_ledger;
 mod small_map;
 
-pub use account::{Account, AccountContext, AccountOutput, AccountStatus};
+pub use account::{Account, AccountContext, AccountOutput, AccountStatus, LEASE_DEMAND_MIN};
 pub use account_ledger::AccountLedger;
 pub use key_owners::{KeyOwners, MissedNodes};
 pub use proto::limits::{

@@ -167,6 +167,6 @@ impl Limiter {
 }
 
 /// Whether the limit is so low that the other nodes have to know of every single token.
-fn is_low_rate(rule: BucketRule, nodes: u64) -> bool {
+pub(super) fn is_low_rate(rule: BucketRule, nodes: u64) -> bool {
     rule.interval > LOW_RATE_INTERVAL && rule.burst < 4 * nodes.max(5)
 }

@@ -3,6 +3,8 @@
 //! A key is watched from its first report until no more requests come for it. A watched key is checked a few times a
 //! second and reported if something has changed. It is reported at once if other nodes could otherwise admit tokens
 //! that are no longer there.
+//!
+//! A single request under a small limit tells nothing of a demand. Its watch ends early, and it is not reported at all if it was refused.
 
 use super::{
     Limiter,
@@ -11,9 +13,9 @@ use super::{
     lease::PackedLease,
     registry::RegisteredLimit,
     report_queues::ReportRequest,
-    shared_keys::UNREPORTED_RATE_DIVISOR,
+    shared_keys::{UNREPORTED_RATE_DIVISOR, is_low_rate},
 };
-use cluster::limits::{ItemStamp, Lease, LeaseGrant, LimitKey, REPORT_TIMEOUT, RateTerms, UsageReport, next_round};
+use cluster::limits::{ItemStamp, LEASE_DEMAND_MIN, Lease, LeaseGrant, LimitKey, REPORT_TIMEOUT, RateTerms, UsageReport, next_round};
 use config::PartitionPolicy;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,6 +34,9 @@ const STEADY_INTERVAL: Duration = Duration::from_millis(100);
 const UNCHANGED_INTERVAL: Duration = Duration::from_millis(250);
 /// While the owner reports more than half of a burst and the demand is low.
 const CALM_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a request counts as single at most. With few nodes it is less, because their requests together stay too rare for leases.
+const SINGLE_WITHIN_MAX: Duration = Duration::from_secs(5);
 
 /// Most keys of one shard that are watched at the same time. Further keys are limited by their local buckets alone.
 const WATCHED_MAX: usize = 1_024;
@@ -61,6 +66,8 @@ struct WatchedKey {
     checked_at: Instant,
     last_report: Option<(Instant, UsageReport)>,
     watched_since: Instant,
+    /// `offered` when the watch began. While it stays so, the key has had a single request.
+    single: Option<u64>,
     /// When the owner last answered, the stamp of that grant, and the level in it.
     last_grant: Option<(Instant, ItemStamp, f32)>,
     due: Instant,
@@ -175,11 +182,13 @@ impl UsageReporter {
             let unknown = admitted.wrapping_sub(cell.confirmed());
             cell.confirm(admitted.wrapping_sub(unknown.min(owed)));
         }
+        let offered = limiter.table.find(key).map(BucketCell::offered);
         let watch = WatchedKey {
             limit,
+            single: offered,
             demand: DemandEstimate::new(),
             // Without the request that caused this call, so that it counts as demand.
-            offered: limiter.table.find(key).map_or(0, |cell| cell.offered().saturating_sub(1)),
+            offered: offered.unwrap_or_default().saturating_sub(1),
             checked_at: now,
             last_report: None,
             watched_since: now,
@@ -201,6 +210,24 @@ impl UsageReporter {
             return None;
         };
         let (rule, id) = (limit.rule, limit.id);
+        let is_small = is_low_rate(rule, (1.0 / alone).round() as u64) && !limit.terms().carries_debt;
+        let single_until = watch.watched_since + Duration::from_secs_f64(1.0 / alone / LEASE_DEMAND_MIN).min(SINGLE_WITHIN_MAX);
+        let single = watch.single;
+        let is_single = || is_small && single == Some(cell.offered()) && !cell.packed_lease().is_binding(ticks);
+        let has_used_nothing = || cell.admitted() as u32 == cell.confirmed();
+        if watch.last_report.is_none() && is_single() && has_used_nothing() && cell.packed_lease() == PackedLease::NONE {
+            cell.clear_flags(if now < single_until { REPORT_DUE } else { WATCHED | REPORT_DUE });
+            // A request may have come before the flags were cleared, and found them set.
+            if is_single() {
+                return (now < single_until).then(|| next_round(single_until, limiter.clock.epoch(), true));
+            }
+            cell.set_flags(WATCHED | REPORT_DUE);
+        }
+        if watch.last_report.is_none() {
+            watch.watched_since = now;
+        } else if now >= single_until && is_single() && has_used_nothing() {
+            watch.demand = DemandEstimate::new();
+        }
         let offered = cell.offered();
         watch.demand.add(offered.saturating_sub(watch.offered), now.saturating_duration_since(watch.checked_at));
         watch.checked_at = now;
@@ -268,6 +295,7 @@ impl UsageReporter {
         let reported_at = watch.last_report.map_or(now, |(at, _)| at);
         let next = match watch.demand.is_settled() {
             _ if is_calm => rest,
+            _ if is_single() => UNCHANGED_INTERVAL,
             true => STEADY_INTERVAL,
             false => CHANGING_INTERVAL,
         };
@@ -277,7 +305,7 @@ impl UsageReporter {
 
 impl WatchedKey {
     fn is_unanswered(&self, now: Instant) -> bool {
-        now >= self.last_grant.map_or(self.watched_since, |(granted_at, ..)| granted_at) + REPORT_TIMEOUT
+        self.last_report.is_some() && now >= self.last_grant.map_or(self.watched_since, |(granted_at, ..)| granted_at) + REPORT_TIMEOUT
     }
 
     /// Sets the lease of a key whose owner does not answer: the rate of the last lease, or else this node's part of the

@@ -68,7 +68,7 @@ const MESSAGE_DELAY: f64 = 0.05;
 
 /// Below this number of requested tokens per second, requests that arrive before the previous one has been reported are
 /// too rare to need leases.
-const LEASE_DEMAND_MIN: f64 = 3.3;
+pub const LEASE_DEMAND_MIN: f64 = 3.3;
 
 /// Leases exceed the last reported demand by this factor, so that growing demand is not refused.
 const LEASE_MARGIN: f64 = 1.15;
@@ -357,7 +357,9 @@ impl Account {
         self.has_new_charges = false;
         let full_in = Duration::try_from_secs_f64((burst - level) / rate).unwrap_or(Duration::MAX);
         let closes = (self.last_report_at + CLOSE_AFTER).max(now.checked_add(full_in).unwrap_or(now));
-        let soon = if self.far_from_limit { GRANT_INTERVAL_MAX } else { TICK };
+        // Nothing is predicted or leased for rare requests under a small limit, and each token that is used causes a step at once.
+        let is_rare = small && total_demand <= LEASE_DEMAND_MIN && !self.partitioned && !self.terms.carries_debt;
+        let soon = if self.far_from_limit || is_rare { GRANT_INTERVAL_MAX } else { TICK };
         let rest = || closes.min(now + self.rest(total_demand > 0.0, context));
         output.next_step_at = if demand > 0.0 { Some(now + soon) } else { (now < closes).then(rest) };
         output

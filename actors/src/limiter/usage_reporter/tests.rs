@@ -82,6 +82,23 @@ fn the_first_request_for_a_key_is_reported_at_once_and_an_idle_key_never() {
 }
 
 #[test]
+fn a_caller_that_stays_over_a_small_limit_is_reported_only_while_its_requests_come_often() {
+    let mut scene = Scene::calm();
+    let rate = Rate { count: 1, per: Duration::from_secs(600) };
+    scene.policy = scene.limiter.policy(&Limit { scope: LimitScope::Cluster, ..Limit::new("b".into(), rate, 1) });
+    scene.key = scene.policy.key_hasher().finish();
+    scene.reporter = UsageReporter::new(&scene.limiter, scene.key.upper_bits(6));
+    let mut reports_after_request = |millis: u64| {
+        scene.send_requests(1);
+        let step = |_| scene.run_for(10).iter().map(|report| scene.receive_grant(level(0.0, report.admitted))).count();
+        (0..millis / 10).map(step).sum::<usize>()
+    };
+    assert!(reports_after_request(10_000) > 0, "the token that was used is reported");
+    assert_eq!([10_000, 2_000, 500].map(&mut reports_after_request), [0; 3]);
+    assert!(reports_after_request(100) > 0, "two requests within a second are a demand");
+}
+
+#[test]
 fn a_small_part_of_a_limit_is_not_reported() {
     let mut scene = Scene::calm();
     // An eighth of the burst at once, and then an eighth of the rate.

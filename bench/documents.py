@@ -5,7 +5,9 @@ Three nodes get 50 changes a minute through the first, each with a trial of one 
 the processor time of each process, less that of an equally long time without changes. A fourth node reloads the same routes from
 files; BEFORE names another build for it.
 
-    SHOAL=target/release/shoal bench/documents.py
+With --many, one node gets 5,000 documents with a route and a service each, and then 50 changes of an endpoint, one after the other.
+
+    SHOAL=target/release/shoal bench/documents.py [--many]
 """
 
 import http.client
@@ -23,6 +25,7 @@ from functools import partial
 DOCUMENTS, ROUTES = 100, 100
 CHANGES, INTERVAL = 25, 1.2
 RELOADS = 5
+MANY, CHANGES_OF_MANY, MANY_MS_MAX = 5_000, 50, 20
 TOKEN = "a-token-for-this-measurement-only"
 LISTENER, ADMIN, PEERS = 18100, 18200, 18300
 
@@ -131,12 +134,29 @@ def measure(folder: pathlib.Path, nodes: list[subprocess.Popen[bytes]], ended: t
     return failed == 0
 
 
+def measure_many(folder: pathlib.Path, nodes: list[subprocess.Popen[bytes]]) -> bool:
+    def put(numbers: range, port: int) -> None:
+        for number in numbers:
+            text = f'[service.s{number}]\nendpoints = ["http://127.0.0.1:{port}"]\n[[route]]\nmatch = "/{number}/**"\nservice = "s{number}"\n'
+            status, body = ask(ADMIN, "PUT", f"/v1/documents/d{number}?now", text)
+            if status not in (200, 201):
+                sys.exit(f"{status}: {body.decode()}")
+
+    nodes.append(start(os.environ["SHOAL"], folder, 0, "", '[config]\nsource = "cluster"\n'))
+    until("the admin API", lambda: ask(ADMIN, "GET", "/v1/documents")[0] == 200)
+    put(range(MANY - CHANGES_OF_MANY), 1)
+    [added], _ = cost(nodes, lambda: put(range(MANY - CHANGES_OF_MANY, MANY), 1))
+    [changed], _ = cost(nodes, lambda: put(range(0, MANY, MANY // CHANGES_OF_MANY), 2))
+    print(f"among {MANY:,} documents, a change takes {changed / CHANGES_OF_MANY:.0f} ms, and a new one {added / CHANGES_OF_MANY:.0f} ms")
+    return changed / CHANGES_OF_MANY <= MANY_MS_MAX
+
+
 def main() -> None:
     nodes: list[subprocess.Popen[bytes]] = []
     ended = threading.Event()
     with tempfile.TemporaryDirectory(prefix="shoal-") as folder:
         try:
-            is_kept = measure(pathlib.Path(folder), nodes, ended)
+            is_kept = measure_many(pathlib.Path(folder), nodes) if "--many" in sys.argv else measure(pathlib.Path(folder), nodes, ended)
         finally:
             ended.set()
             for node in nodes:

@@ -6,6 +6,7 @@
 //! stays visible on every node. `merge.rs` says what is served.
 
 mod blob;
+mod by_document;
 mod crash_guard;
 mod library;
 mod list;

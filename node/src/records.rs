@@ -64,6 +64,8 @@ pub struct ReplicatedRecords {
     pub(crate) keys: Arc<ApiKeyRegistry>,
     /// The records of documents, decoded.
     documents: Mutex<BTreeMap<RecordId, ChangeRecord>>,
+    /// Those of them whose changes the node may not have yet.
+    unfollowed: Mutex<BTreeMap<RecordId, ChangeRecord>>,
     /// Wakes the task that follows them.
     pub(crate) document_changed: Notify,
     /// The records of ACME, and what wakes the task that follows them.
@@ -192,6 +194,7 @@ impl ReplicatedRecords {
             audit_number_on_disk: AtomicU64::new(0),
             is_audit_full: AtomicBool::new(false),
             keys,
+            unfollowed: Mutex::new(documents.clone()),
             documents: Mutex::new(documents),
             document_changed: Notify::new(),
             acme: Mutex::new(acme),
@@ -332,6 +335,7 @@ impl ReplicatedRecords {
     fn publish(&self, state: &RecordState, records: &[Record]) {
         self.keys.apply_records(records);
         for change in records.iter().filter_map(ChangeRecord::of) {
+            self.unfollowed.lock().unwrap_or_else(PoisonError::into_inner).insert(change.id(), change.clone());
             self.documents.lock().unwrap_or_else(PoisonError::into_inner).insert(change.id(), change);
             self.document_changed.notify_one();
         }
@@ -375,6 +379,13 @@ impl ReplicatedRecords {
 
     pub(crate) fn with_document_records<T>(&self, look: impl FnOnce(&BTreeMap<RecordId, ChangeRecord>) -> T) -> T {
         look(&self.documents.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The records of documents whose changes the node lacks. One that it has is not asked about again.
+    pub(crate) fn unfollowed_changes(&self, has: impl Fn(&ChangeRecord) -> bool) -> Vec<ChangeRecord> {
+        let mut unfollowed = self.unfollowed.lock().unwrap_or_else(PoisonError::into_inner);
+        unfollowed.retain(|_, change| !has(change));
+        unfollowed.values().cloned().collect()
     }
 
     pub(crate) fn with_replica<T>(&self, look: impl FnOnce(&Replica) -> T) -> T {

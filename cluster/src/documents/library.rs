@@ -3,14 +3,14 @@
 //! A change is admitted only with all blobs that serving it needs, so the library always gives a whole configuration. Other blobs, such
 //! as those of drafts, stay in memory for [`UNUSED_KEPT`].
 
-use super::{BlobId, Contents, CrashGuard, DocumentList, Head, Heads, blob::to_json, decode_content};
+use super::{BlobId, Contents, CrashGuard, DocumentList, Head, Heads, blob::to_json, decode_content, list::ListPart};
 use crate::store::{DocumentStore, StoreError};
 use bytes::Bytes;
 use config::{Document, DocumentContent};
 use std::{
-    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, VecDeque},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -25,6 +25,9 @@ const BYTES_MAX: usize = 512 << 20;
 
 const UNUSED_KEPT: Duration = Duration::from_secs(2 * 60);
 
+/// Enough for the current list and those of nearly 200 changes before it.
+const DECODED_PARTS_MAX: usize = 256;
+
 const BLOB: &str = "blob/";
 const HEAD: &str = "head/";
 pub(crate) const GUARD: &str = "guard";
@@ -38,8 +41,10 @@ pub struct Library {
 
 #[derive(Default)]
 struct LibraryState {
-    blobs: BTreeMap<BlobId, Blob>,
+    blobs: HashMap<BlobId, Blob>,
     bytes: usize,
+    /// The parts of lists that are kept decoded, the oldest first.
+    decoded_parts: VecDeque<BlobId>,
     heads: Heads,
     /// Counts the changes of `heads`.
     generation: u64,
@@ -57,6 +62,20 @@ struct Blob {
     is_kept: bool,
     /// Kept while it is in use, so that an unchanged document is known by its address. No bound counts this copy.
     content: Option<Arc<DocumentContent>>,
+    /// The same for a part of a list. `None` inside if it is invalid.
+    part: OnceLock<Option<Arc<ListPart>>>,
+    /// Whether it is a part of a list, and all contents that it names are kept. A change then need not look at them.
+    is_whole: bool,
+}
+
+impl Blob {
+    fn new(bytes: Bytes, used: Instant, is_kept: bool) -> Self {
+        Self { bytes, used, is_kept, content: None, part: OnceLock::new(), is_whole: false }
+    }
+
+    fn decoded_part(&self) -> Option<&Arc<ListPart>> {
+        self.part.get()?.as_ref()
+    }
 }
 
 /// There is no room for another blob.
@@ -77,9 +96,7 @@ impl Library {
         let read = store.each(|name, bytes| {
             if name.starts_with(BLOB) {
                 state.bytes += bytes.len();
-                state
-                    .blobs
-                    .insert(BlobId::of(bytes), Blob { bytes: Bytes::copy_from_slice(bytes), used: now, is_kept: true, content: None });
+                state.blobs.insert(BlobId::of(bytes), Blob::new(Bytes::copy_from_slice(bytes), now, true));
             } else if name.starts_with(HEAD) {
                 heads.extend(bytes.try_into().ok().map(BlobId));
             } else if name == GUARD {
@@ -105,9 +122,21 @@ impl Library {
     }
 
     pub fn add_list(&self, list: &DocumentList, now: Instant) -> Result<BlobId, LibraryFull> {
-        let (id, blobs) = list.encode();
+        let (id, index) = list.encode();
         let mut state = self.state();
-        blobs.into_iter().try_for_each(|(id, bytes)| state.add(id, bytes, now)).map(|()| id)
+        for part in list.filled_parts() {
+            let (id, bytes) = part.encode();
+            state.add(*id, bytes.clone(), now)?;
+            if state.blobs[id].part.set(Some(part.clone())).is_ok() {
+                state.decoded_parts.push_back(*id);
+            }
+        }
+        while state.decoded_parts.len() > DECODED_PARTS_MAX
+            && let Some(oldest) = state.decoded_parts.pop_front()
+        {
+            state.blobs.entry(oldest).and_modify(|blob| (blob.part, blob.is_whole) = (OnceLock::new(), false));
+        }
+        state.add(id, index, now).map(|()| id)
     }
 
     pub fn blob(&self, id: BlobId) -> Option<Bytes> {
@@ -123,18 +152,15 @@ impl Library {
     }
 
     pub fn content(&self, id: BlobId) -> Option<Arc<DocumentContent>> {
-        let mut state = self.state();
-        let blob = state.blobs.get_mut(&id)?;
-        if blob.content.is_none() {
-            blob.content = decode_content(&blob.bytes).map(Arc::new);
-        }
-        blob.content.clone()
+        self.state().content(id)
     }
 
     /// `Err` has the name of a document whose content is missing or cannot be read.
     pub fn documents(&self, contents: &Contents) -> Result<Vec<Document>, Arc<str>> {
-        let document =
-            |(name, id): (&Arc<str>, &BlobId)| Ok(Document { name: name.clone(), content: self.content(*id).ok_or(name.clone())? });
+        let mut state = self.state();
+        let document = |(name, id): (&Arc<str>, &BlobId)| {
+            Ok(Document { name: name.clone(), content: state.content(*id).ok_or_else(|| name.clone())? })
+        };
         contents.iter().map(document).collect()
     }
 
@@ -203,6 +229,12 @@ impl Library {
     /// Forgets what nothing needs. Returns the blobs of the history that are missing, which peers may have.
     pub fn tidy(&self, now: Instant) -> Vec<BlobId> {
         let mut state = self.state();
+        state.blobs.values_mut().for_each(|blob| blob.is_whole = false);
+        // The contents of a list are in use for as long as its parts are.
+        let parts: Vec<_> = state.blobs.values().filter_map(|blob| Some((blob.decoded_part()?.clone(), blob.used))).collect();
+        for (part, used) in parts {
+            part.contents().for_each(|(_, id)| _ = state.blobs.entry(id).and_modify(|blob| blob.used = blob.used.max(used)));
+        }
         let mut kept: BTreeSet<BlobId> = state.heads.iter().flat_map(|head| state.needed(head.id, false)).collect();
         kept.extend(state.heads.latest().into_iter().flat_map(|latest| state.needed(latest.id, true)));
         kept.extend(state.guard.lists().flat_map(|list| state.needed_by_list(list, None)));
@@ -284,18 +316,37 @@ impl LibraryState {
             return Err(LibraryFull);
         } else {
             self.bytes += bytes.len();
-            self.blobs.insert(id, Blob { bytes, used: now, is_kept: false, content: None });
+            self.blobs.insert(id, Blob::new(bytes, now, false));
         }
         Ok(())
     }
 
     fn keep(&mut self, ids: impl IntoIterator<Item = BlobId>) {
+        let mut parts = Vec::new();
         for id in ids {
-            if let Some(blob) = self.blobs.get_mut(&id).filter(|blob| !blob.is_kept) {
-                blob.is_kept = true;
+            let Some(blob) = self.blobs.get_mut(&id) else { continue };
+            if !std::mem::replace(&mut blob.is_kept, true) {
                 self.unwritten.insert(format!("{BLOB}{id}"), Some(blob.bytes.clone()));
             }
+            parts.extend(blob.decoded_part().filter(|_| !blob.is_whole).map(|part| (id, part.clone())));
         }
+        for (id, part) in parts {
+            let is_whole = part.contents().all(|(_, content)| self.blobs.get(&content).is_some_and(|blob| blob.is_kept));
+            self.blobs.entry(id).and_modify(|blob| blob.is_whole = is_whole);
+        }
+    }
+
+    fn content(&mut self, id: BlobId) -> Option<Arc<DocumentContent>> {
+        let blob = self.blobs.get_mut(&id)?;
+        if blob.content.is_none() {
+            blob.content = decode_content(&blob.bytes).map(Arc::new);
+        }
+        blob.content.clone()
+    }
+
+    fn part(&self, id: BlobId) -> Option<&Arc<ListPart>> {
+        let blob = self.blobs.get(&id)?;
+        blob.part.get_or_init(|| ListPart::decode(id, &blob.bytes).map(Arc::new)).as_ref()
     }
 
     fn blob(&self, id: BlobId) -> Option<&Bytes> {
@@ -307,7 +358,7 @@ impl LibraryState {
     }
 
     fn list(&self, id: BlobId) -> Option<DocumentList> {
-        DocumentList::decode(id, |part| self.blob(part))
+        DocumentList::of_parts(DocumentList::parts(self.blob(id)?)?.into_iter().map(|part| self.part(part)))
     }
 
     fn missing(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
@@ -326,12 +377,12 @@ impl LibraryState {
         needed
     }
 
-    /// The content of `replaced` is not needed.
+    /// The content of `replaced` is not needed. Those of parts that are whole are left out.
     fn needed_by_list(&self, id: BlobId, replaced: Option<&str>) -> Vec<BlobId> {
         let parts = self.blob(id).and_then(|index| DocumentList::parts(index)).unwrap_or_default();
-        let contents = self.list(id).unwrap_or_default().contents();
-        let contents = contents.into_iter().filter(|(name, _)| Some(&**name) != replaced).map(|(_, content)| content);
-        [id].into_iter().chain(parts).chain(contents).collect()
+        let open = parts.iter().filter(|part| self.blobs.get(part).is_some_and(|blob| !blob.is_whole)).filter_map(|part| self.part(*part));
+        let contents = open.flat_map(|part| part.contents()).filter(|(name, _)| Some(&***name) != replaced).map(|(_, content)| content);
+        [id].into_iter().chain(parts.iter().copied()).chain(contents).collect()
     }
 
     /// Also returns the revisions that would belong to it and are not here.

@@ -1,17 +1,27 @@
 //! The version of every document at one time. It is stored in parts, so that a change writes one part and not the whole list.
 
-use super::{BlobId, Head, blob::to_json};
+use super::{
+    BlobId, Head,
+    blob::to_json,
+    by_document::{ByDocument, PARTS, Part, part_of},
+};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
-const PARTS: u8 = 64;
-
 /// The content of each document that exists. Equal contents are equal configurations.
 pub type Contents = BTreeMap<Arc<str>, BlobId>;
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct DocumentList(pub BTreeMap<Arc<str>, ListEntry>);
+#[derive(Clone, Debug, Default)]
+pub struct DocumentList(pub(super) ByDocument<ListEntry>);
+
+pub(super) type ListPart = Part<ListEntry>;
+
+impl PartialEq for DocumentList {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.iter().eq(other.0.iter())
+    }
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ListEntry {
@@ -33,9 +43,69 @@ pub struct ServedVersion {
     pub node: Arc<str>,
 }
 
+impl ListEntry {
+    pub(super) fn knows(&self, node: &str, stamp: u64) -> bool {
+        self.known.get(node).is_some_and(|known| *known >= stamp)
+    }
+}
+
+impl ListPart {
+    /// `None` if the blob is no part of a list.
+    pub(super) fn decode(id: BlobId, blob: &Bytes) -> Option<Self> {
+        let entries: BTreeMap<Arc<str>, ListEntry> = serde_json::from_slice(blob).ok()?;
+        let part = part_of(entries.keys().next()?);
+        entries.keys().all(|name| part_of(name) == part).then(|| Self { entries, blob: (id, blob.clone()).into() })
+    }
+
+    pub(super) fn encode(&self) -> &(BlobId, Bytes) {
+        self.blob.get_or_init(|| {
+            let bytes = to_json(&self.entries);
+            (BlobId::of(&bytes), bytes)
+        })
+    }
+
+    pub(super) fn contents(&self) -> impl Iterator<Item = (&Arc<str>, BlobId)> {
+        self.entries.iter().filter_map(|(name, entry)| Some((name, entry.served.as_ref()?.content?)))
+    }
+}
+
 impl DocumentList {
+    /// The number of names, with those of documents that were removed.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn has(&self, document: &str) -> bool {
+        self.0.get(document).is_some()
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.0.iter().map(|(name, _)| name)
+    }
+
+    /// The documents of this list that have another version in `other`, each with its version here and there.
+    pub fn differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a Arc<str>, [Option<&'a ServedVersion>; 2])> {
+        let parts = self.0.0.iter().zip(&other.0.0).filter(|(own, other)| !Arc::ptr_eq(own, other));
+        let versions = |(name, own, other): (_, &'a ListEntry, Option<&'a ListEntry>)| {
+            (name, [own.served.as_ref(), other.and_then(|other| other.served.as_ref())])
+        };
+        parts.flat_map(|(own, other)| own.beside(other)).map(versions).filter(|(_, [own, other])| own != other)
+    }
+
+    /// The same as [`DocumentList::contents`], for less if another list with nearly the same is at hand.
+    pub fn contents_after(&self, before: &Self, contents: &Contents) -> Contents {
+        let mut contents = contents.clone();
+        before.differing(self).for_each(|(name, _)| _ = contents.remove(name));
+        contents.extend(self.differing(before).filter_map(|(name, [own, _])| Some((name.clone(), own?.content?))));
+        contents
+    }
+
     pub fn contents(&self) -> Contents {
-        self.0.iter().filter_map(|(name, entry)| Some((name.clone(), entry.served.as_ref()?.content?))).collect()
+        self.0.0.iter().flat_map(|part| part.contents()).map(|(name, content)| (name.clone(), content)).collect()
     }
 
     pub fn version(&self, document: &str) -> Option<&ServedVersion> {
@@ -53,7 +123,7 @@ impl DocumentList {
     /// Notes that a change has been decided on, with all that its author knew of the document.
     pub(super) fn note(&mut self, head: &Head) -> &mut ListEntry {
         let revision = &head.revision;
-        let entry = self.0.entry(revision.document.clone()).or_default();
+        let entry = self.0.get_or_add(&revision.document);
         for (node, stamp) in revision.knew.iter().chain([(&revision.node, &revision.stamp)]) {
             let known = entry.known.entry(node.clone()).or_default();
             *known = (*known).max(*stamp);
@@ -62,32 +132,30 @@ impl DocumentList {
     }
 
     pub fn knows(&self, document: &str, node: &str, stamp: u64) -> bool {
-        self.0.get(document).and_then(|entry| entry.known.get(node)).is_some_and(|known| *known >= stamp)
+        self.0.get(document).is_some_and(|entry| entry.knows(node, stamp))
     }
 
-    /// Returns the hash of the list, and its blobs.
-    pub fn encode(&self) -> (BlobId, Vec<(BlobId, Bytes)>) {
-        let mut parts: BTreeMap<u8, BTreeMap<&str, &ListEntry>> = BTreeMap::new();
-        for (name, entry) in &self.0 {
-            parts.entry(BlobId::of(name.as_bytes()).0[0] % PARTS).or_default().insert(name, entry);
-        }
-        let mut blobs: Vec<(BlobId, Bytes)> = parts.values().map(to_json).map(|part| (BlobId::of(&part), part)).collect();
-        let index = to_json(&blobs.iter().map(|(id, _)| *id).collect::<Vec<_>>());
-        let id = BlobId::of(&index);
-        blobs.push((id, index));
-        (id, blobs)
+    /// Returns the hash of the list, and the blob that names its parts.
+    pub fn encode(&self) -> (BlobId, Bytes) {
+        let index = to_json(&self.filled_parts().map(|part| part.encode().0).collect::<Vec<_>>());
+        (BlobId::of(&index), index)
+    }
+
+    pub(super) fn filled_parts(&self) -> impl Iterator<Item = &Arc<ListPart>> {
+        self.0.0.iter().filter(|part| !part.entries.is_empty())
     }
 
     /// The parts that the blob of a list names.
     pub(super) fn parts(index: &[u8]) -> Option<Vec<BlobId>> {
-        serde_json::from_slice(index).ok().filter(|parts: &Vec<BlobId>| parts.len() <= PARTS.into())
+        serde_json::from_slice(index).ok().filter(|parts: &Vec<BlobId>| parts.len() <= PARTS)
     }
 
-    /// `None` if a blob is missing or invalid.
-    pub(super) fn decode<'b>(id: BlobId, blob: impl Fn(BlobId) -> Option<&'b Bytes>) -> Option<Self> {
+    /// `None` if a part is missing or invalid.
+    pub(super) fn of_parts<'p>(parts: impl Iterator<Item = Option<&'p Arc<ListPart>>>) -> Option<Self> {
         let mut list = Self::default();
-        for part in Self::parts(blob(id)?)? {
-            list.0.extend(serde_json::from_slice::<BTreeMap<Arc<str>, ListEntry>>(blob(part)?).ok()?);
+        for part in parts {
+            let part = part?;
+            list.0.0[part_of(part.entries.keys().next()?)] = part.clone();
         }
         Some(list)
     }

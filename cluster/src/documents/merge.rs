@@ -3,17 +3,20 @@
 //! The latest change was checked with its list, so both together are a valid configuration. Changes that its author did not know are
 //! added if they fit. The others are set aside, and stay so until their document is changed again.
 
-use super::{BlobId, Contents, DocumentList, DocumentRevision, Head};
+use super::{BlobId, Contents, DocumentList, DocumentRevision, Head, ListEntry, ServedVersion, by_document::ByDocument};
 use crate::{hybrid_clock::Hlc, planted};
 use std::{
-    collections::BTreeMap,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
 /// For each document, the latest change of each node.
 #[derive(Clone, Default, Debug)]
-pub struct Heads(BTreeMap<Arc<str>, BTreeMap<Arc<str>, Arc<Head>>>);
+pub struct Heads {
+    /// Those of one document are sorted by their node.
+    all: ByDocument<Vec<Arc<Head>>>,
+    latest: Option<Arc<Head>>,
+}
 
 /// What follows from a set of changes.
 #[derive(Clone, Default, Debug)]
@@ -42,30 +45,36 @@ impl Heads {
     pub fn insert(&mut self, head: Arc<Head>) -> bool {
         let is_new = !self.has(&head.revision.document, &head.revision.node, head.revision.stamp);
         if is_new {
-            self.0.entry(head.revision.document.clone()).or_default().insert(head.revision.node.clone(), head);
+            if self.latest.as_ref().is_none_or(|latest| head.order() > latest.order()) {
+                self.latest = Some(head.clone());
+            }
+            let heads = self.all.get_or_add(&head.revision.document);
+            heads.retain(|other| other.revision.node != head.revision.node);
+            heads.reserve_exact(1);
+            heads.insert(heads.partition_point(|other| other.revision.node < head.revision.node), head);
         }
         is_new
     }
 
     /// Whether this change or a later one of the same node is here.
     pub fn has(&self, document: &str, node: &str, stamp: u64) -> bool {
-        self.0.get(document).and_then(|heads| heads.get(node)).is_some_and(|head| head.revision.stamp >= stamp)
+        self.of(document).any(|head| *head.revision.node == *node && head.revision.stamp >= stamp)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Head>> {
-        self.0.values().flat_map(BTreeMap::values)
+        self.all.iter().flat_map(|(_, heads)| heads)
     }
 
     pub fn of(&self, document: &str) -> impl Iterator<Item = &Arc<Head>> {
-        self.0.get(document).into_iter().flat_map(BTreeMap::values)
+        self.all.get(document).into_iter().flatten()
     }
 
     pub fn documents(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.0.keys()
+        self.all.iter().map(|(document, _)| document)
     }
 
     pub fn latest(&self) -> Option<&Arc<Head>> {
-        self.iter().max_by_key(|head| head.order())
+        self.latest.as_ref()
     }
 
     /// The changes of a document that no other has replaced.
@@ -77,7 +86,11 @@ impl Heads {
     /// answer alike on all nodes.
     pub fn merge(self, mut list: DocumentList, mut fits: impl FnMut(&Contents, &Contents, &[Arc<Head>]) -> Result<(), String>) -> Merged {
         self.latest().into_iter().for_each(|latest| list.serve(latest));
-        let mut waiting: Vec<Arc<Head>> = self.documents().filter_map(|document| self.successor(document, &list).cloned()).collect();
+        let is_unknown =
+            |head: &Arc<Head>, entry: Option<&ListEntry>| entry.is_none_or(|it| !it.knows(&head.revision.node, head.revision.stamp));
+        let undecided = self.all.beside(&list.0).filter(|(_, heads, entry)| heads.iter().any(|head| is_unknown(head, *entry)));
+        let undecided: Vec<Arc<str>> = undecided.map(|(document, ..)| document.clone()).collect();
+        let mut waiting: Vec<Arc<Head>> = undecided.iter().filter_map(|document| self.successor(document, &list).cloned()).collect();
         waiting.sort_by(|a, b| a.order().cmp(&b.order()));
         let mut add = |list: &mut DocumentList, changes: &[Arc<Head>]| {
             let mut next = list.clone();
@@ -102,7 +115,7 @@ impl Heads {
                 break;
             }
         }
-        self.iter().for_each(|head| _ = list.note(head));
+        undecided.iter().flat_map(|document| self.of(document)).for_each(|head| _ = list.note(head));
         Merged { heads: self, list }
     }
 
@@ -116,7 +129,20 @@ impl Heads {
 
 impl Merged {
     pub fn conflicts(&self) -> Vec<Conflict> {
-        self.heads.documents().flat_map(|document| self.conflicts_of(document)).collect()
+        let is_served =
+            |head: &Arc<Head>, entry: Option<&ListEntry>| entry.and_then(|it| it.served.as_ref()).is_some_and(|it| it.revision == head.id);
+        let others = self.heads.all.beside(&self.list.0).filter(|(_, heads, entry)| !heads.iter().all(|head| is_served(head, *entry)));
+        let mut conflicts: Vec<_> = others.flat_map(|(document, ..)| self.conflicts_of(document)).collect();
+        conflicts.sort_by(|a, b| a.change.revision.document.cmp(&b.change.revision.document));
+        conflicts
+    }
+
+    /// Each document that exists with its version, and with the change that has made it if that is still the latest of its node.
+    pub fn served(&self) -> impl Iterator<Item = (&Arc<str>, &ServedVersion, Option<&Arc<Head>>)> {
+        self.list.0.beside(&self.heads.all).filter_map(|(document, entry, heads)| {
+            let version = entry.served.as_ref().filter(|version| version.content.is_some())?;
+            Some((document, version, heads.into_iter().flatten().find(|head| head.id == version.revision)))
+        })
     }
 
     pub fn conflicts_of(&self, document: &str) -> Vec<Conflict> {

@@ -199,12 +199,15 @@ proptest! {
         let mut acknowledged = Vec::new();
         for (kind, node, other, text, clock, some) in steps {
             let (document, text) = (["a", "b", "c"][other], ["", "+x", "+y", "x", "y", "+x y", "x y"][text]);
+            let before = all[node].merged().list;
             match kind {
                 0..6 => acknowledged.extend(all[node].apply(document, text, clock).and_then(|id| all[node].library.head(id))),
                 6..9 => all[node].hear(&all[other], some),
                 _ => all[node].tidy_and_restart(),
             }
-            prop_assert_eq!(all[node].check(&all[node].merged().list.contents()), Ok(()));
+            let list = all[node].merged().list;
+            prop_assert_eq!(all[node].check(&list.contents()), Ok(()));
+            prop_assert_eq!(list.contents_after(&before, &before.contents()), list.contents());
         }
         heal(&all);
         let merged = all[3].merged();

@@ -2,7 +2,7 @@
 
 use super::lock;
 use crate::live::snapshot::Confinements;
-use cluster::documents::{BlobId, Contents, DocumentList, Head, Heads, Library, Merged};
+use cluster::documents::{BlobId, Contents, DocumentList, Head, Heads, Library, Merged, ServedVersion};
 use config::{Assembler, ConfigProblem, ConfigSource, Fallbacks, GatewayConfig, LoadResult, NewerProtection};
 use std::{
     collections::BTreeSet,
@@ -101,7 +101,7 @@ impl Composer {
         if let Some((_, version)) = current.as_ref().filter(|(of, _)| *of == generation) {
             return version.clone();
         }
-        let version = self.merge(self.library.with_heads(Heads::clone), now);
+        let version = self.merge(self.library.with_heads(Heads::clone), current.as_ref().map(|(_, before)| &**before), now);
         current.insert((generation, version)).1.clone()
     }
 
@@ -109,32 +109,34 @@ impl Composer {
     pub(super) fn with_drafts(&self, drafts: &[Arc<Head>], now: Instant) -> Arc<Version> {
         let current = self.current(now);
         let keeps_stored = |version: &Arc<Version>| {
-            let stamp = |of: &Version, name: &str| of.merged.list.version(name).map(|served| served.stamp);
-            current.merged.list.0.keys().all(|name| stamp(version, name) >= stamp(&current, name))
+            let stamp = |version: Option<&ServedVersion>| version.map(|served| served.stamp);
+            current.merged.list.differing(&version.merged.list).all(|(_, [stored, with_drafts])| stamp(with_drafts) >= stamp(stored))
         };
         let merged = |drafts: &[Arc<Head>]| {
             let mut heads = current.merged.heads.clone();
             let added = drafts.iter().filter(|draft| heads.insert(Arc::clone(draft))).count();
-            (added > 0).then(|| self.merge(heads, now)).filter(keeps_stored)
+            (added > 0).then(|| self.merge(heads, Some(&current), now)).filter(keeps_stored)
         };
         let fitting = || drafts.iter().filter(|draft| merged(std::slice::from_ref(draft)).is_some()).cloned().collect::<Vec<_>>();
         merged(drafts).or_else(|| merged(&fitting())).unwrap_or_else(|| current.clone())
     }
 
-    fn merge(&self, heads: Heads, now: Instant) -> Arc<Version> {
+    /// `similar` only saves time.
+    fn merge(&self, heads: Heads, similar: Option<&Version>, now: Instant) -> Arc<Version> {
         let list = heads.latest().and_then(|latest| self.library.list(latest.revision.list)).unwrap_or_default();
-        Arc::new(self.version(heads.merge(list, |before, after, changes| self.fits(before, after, changes)), now))
+        Arc::new(self.version(heads.merge(list, |before, after, changes| self.fits(before, after, changes)), similar, now))
     }
 
     /// A configuration that was served earlier.
     pub(super) fn earlier(&self, list: DocumentList, now: Instant) -> Arc<Version> {
-        Arc::new(self.version(Merged { heads: Heads::default(), list }, now))
+        Arc::new(self.version(Merged { heads: Heads::default(), list }, None, now))
     }
 
-    fn version(&self, merged: Merged, now: Instant) -> Version {
+    fn version(&self, merged: Merged, similar: Option<&Version>, now: Instant) -> Version {
         // Without room the list is served all the same, but the node cannot return to it.
         let id = self.library.add_list(&merged.list, now).unwrap_or_else(|_| merged.list.encode().0);
-        Version { id, contents: merged.list.contents(), merged }
+        let contents = similar.map_or_else(|| merged.list.contents(), |it| merged.list.contents_after(&it.merged.list, &it.contents));
+        Version { id, contents, merged }
     }
 
     /// Whether changes fit documents that their authors did not know. Nothing here depends on the node.
@@ -198,11 +200,15 @@ impl Composer {
 
     /// The documents of a version that confined operators have written. One whose revision has not come yet counts as confined to itself.
     pub(super) fn confinements(&self, version: &Version) -> Confinements {
-        let patterns = |name: &Arc<str>| match self.library.head(version.merged.list.version(name)?.revision) {
+        let patterns = |name: &Arc<str>, head: Option<&Arc<Head>>| match head {
             Some(head) => (!head.revision.confinement.is_empty()).then(|| head.revision.confinement.as_slice().into()),
             None => Some([name.clone()].into()),
         };
-        version.contents.keys().filter_map(|name| Some((name.clone(), patterns(name)?))).collect()
+        let confined = version.merged.served().filter_map(|(name, served, head)| {
+            let replaced = if head.is_none() { self.library.head(served.revision) } else { None };
+            patterns(name, head.or(replaced.as_ref())).map(|patterns| (name.clone(), patterns))
+        });
+        confined.collect()
     }
 
     /// What the `current` documents protect, if the node serves others. A node that may crash with them does not read them.

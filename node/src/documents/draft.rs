@@ -95,7 +95,7 @@ impl Documents {
                 earlier.max_by_key(|head| head.revision.stamp)?.revision.content
             }
         };
-        let contents = base.merged.list.0.keys().filter_map(|name| Some((name.clone(), then(name)?))).collect();
+        let contents = base.merged.list.names().filter_map(|name| Some((name.clone(), then(name)?))).collect();
         Some(self.composer.check(&contents, None).ok()?.gateway)
     }
 
@@ -145,7 +145,7 @@ fn with_content(base: &Version, name: &Arc<str>, content: Option<BlobId>) -> Res
         return Ok(contents);
     };
     let is_new = contents.insert(name.clone(), content).is_none();
-    if is_new && (contents.len() > DOCUMENTS_MAX || base.merged.list.0.len() >= NAMES_MAX && !base.merged.list.0.contains_key(name)) {
+    if is_new && (contents.len() > DOCUMENTS_MAX || base.merged.list.len() >= NAMES_MAX && !base.merged.list.has(name)) {
         let limit = format!("a cluster has at most {DOCUMENTS_MAX} documents, and {NAMES_MAX} names with those that were removed");
         return Err(ChangeError::NotWritten(format!("{limit}; put several routes into one document, or use a name again")));
     }

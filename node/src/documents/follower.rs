@@ -79,9 +79,7 @@ impl Documents {
 
     /// Records whose change is not in the library.
     pub(super) fn pending_changes(&self) -> Vec<ChangeRecord> {
-        self.node.records.with_document_records(|records| {
-            self.library.with_heads(|heads| records.values().filter(|it| !heads.has(&it.document, &it.node, it.stamp)).cloned().collect())
-        })
+        self.node.records.unfollowed_changes(|it| self.library.with_heads(|heads| heads.has(&it.document, &it.node, it.stamp)))
     }
 
     /// `pending` has the latest first.

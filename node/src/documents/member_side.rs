@@ -255,7 +255,8 @@ impl Documents {
             it.library.touch(draft.id, now);
             let mut list = it.library.list(draft.revision.list)?;
             list.serve(&draft);
-            Some(list.contents())
+            let current = it.composer.current(now);
+            Some(list.contents_after(&current.merged.list, &current.contents))
         });
         let (contents, document) = (contents.await.ok_or("it cannot read the list of the change")?, &head.revision.document);
         self.assemble_served(&contents, unprepared, Some(document.clone())).await.map_err(|unusable| {

@@ -242,7 +242,7 @@ impl Documents {
 
     /// Notes that a version is served.
     fn settle(&self, version: Arc<Version>, is_trial: bool) {
-        let (id, now, exists) = (version.id, self.world.now(), !version.merged.list.0.is_empty());
+        let (id, now, exists) = (version.id, self.world.now(), !version.merged.list.is_empty());
         let held = {
             let mut state = self.serving.state();
             state.served = exists.then_some(version);
@@ -326,9 +326,8 @@ impl Documents {
     }
 
     fn log_served(&self, before: Option<&Version>, now: &Version, diff: &ConfigDiff, is_trial: bool) {
-        let before = before.map(|before| &before.merged.list);
-        let changed = now.merged.list.0.iter().filter(|(name, entry)| entry.served.as_ref() != before.and_then(|list| list.version(name)));
-        let changed: Vec<BlobId> = changed.filter_map(|(_, entry)| Some(entry.served.as_ref()?.revision)).collect();
+        let before = before.map(|before| before.merged.list.clone()).unwrap_or_default();
+        let changed: Vec<BlobId> = now.merged.list.differing(&before).filter_map(|(_, [served, _])| Some(served?.revision)).collect();
         let what = match changed.first().and_then(|id| self.library.head(*id)) {
             Some(head) if changed.len() == 1 => describe(&head),
             _ => format!("{} documents", now.contents.len()),
@@ -352,7 +351,7 @@ impl Documents {
             return Ok(reload);
         }
         let version = if self.is_source() { self.serving.state().served.clone() } else { Some(self.wanted().await.0) };
-        reload.version = version.filter(|version| !version.merged.list.0.is_empty());
+        reload.version = version.filter(|version| !version.merged.list.is_empty());
         let mut assembled = self.add_documents(&mut reload).await;
         if assembled.is_err() && self.serving.state().hold.as_ref().is_some_and(|hold| !hold.is_after_crashes()) {
             // The new file may be made for the change that this node holds back.

@@ -90,7 +90,7 @@ impl Composer {
     /// What the author of the latest change had served.
     fn before_latest_change(&self, current: &Version, now: Instant) -> Option<Arc<Version>> {
         let list = self.library.list(current.merged.heads.latest()?.revision.list)?;
-        (!list.0.is_empty()).then(|| self.earlier(list, now))
+        (!list.is_empty()).then(|| self.earlier(list, now))
     }
 
     fn note(&self, change: impl FnOnce(&mut CrashGuard)) {

@@ -1,0 +1,68 @@
+//! A map by the name of a document, in parts that its copies share. A change copies one part, and a comparison skips the shared ones.
+
+use super::BlobId;
+use bytes::Bytes;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
+
+/// Lists are stored in these parts, so neither their number nor [`part_of`] may change.
+pub(super) const PARTS: usize = 64;
+
+#[derive(Clone, Debug)]
+pub(super) struct ByDocument<V>(pub(super) Box<[Arc<Part<V>>]>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Part<V> {
+    pub(super) entries: BTreeMap<Arc<str>, V>,
+    /// The blob of the entries, once it has been made or read.
+    pub(super) blob: OnceLock<(BlobId, Bytes)>,
+}
+
+pub(super) fn part_of(document: &str) -> usize {
+    usize::from(BlobId::of(document.as_bytes()).0[0]) % PARTS
+}
+
+impl<V> Default for ByDocument<V> {
+    fn default() -> Self {
+        let empty = Arc::new(Part { entries: BTreeMap::new(), blob: OnceLock::new() });
+        Self(vec![empty; PARTS].into())
+    }
+}
+
+impl<V: Clone + Default> ByDocument<V> {
+    pub(super) fn get(&self, document: &str) -> Option<&V> {
+        self.0[part_of(document)].entries.get(document)
+    }
+
+    pub(super) fn get_or_add(&mut self, document: &Arc<str>) -> &mut V {
+        let part = Arc::make_mut(&mut self.0[part_of(document)]);
+        part.blob.take();
+        part.entries.entry(document.clone()).or_default()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.iter().map(|part| part.entries.len()).sum()
+    }
+
+    /// In the same order on every node, but not in that of the names.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &V)> {
+        self.0.iter().flat_map(|part| &part.entries)
+    }
+
+    /// Each entry with that of the same document in `other`, without the cost of looking each up.
+    pub(super) fn beside<'a, W>(&'a self, other: &'a ByDocument<W>) -> impl Iterator<Item = (&'a Arc<str>, &'a V, Option<&'a W>)> {
+        self.0.iter().zip(&other.0).flat_map(|(own, other)| own.beside(other))
+    }
+}
+
+impl<V> Part<V> {
+    pub(super) fn beside<'a, W>(&'a self, other: &'a Part<W>) -> impl Iterator<Item = (&'a Arc<str>, &'a V, Option<&'a W>)> {
+        let mut others = other.entries.iter().peekable();
+        self.entries.iter().map(move |(name, value)| {
+            while others.next_if(|(other, _)| *other < name).is_some() {}
+            (name, value, others.next_if(|(other, _)| *other == name).map(|(_, value)| value))
+        })
+    }
+}

@@ -54,6 +54,8 @@ pub enum WorkQueue {
     Documents,
     /// Writes and reads the files of usage, and may hang with the disk.
     Usage,
+    /// Writes the access log, and may hang with the disk or with what reads standard output.
+    AccessLog,
 }
 
 pub trait World: Send + Sync + 'static {

@@ -21,7 +21,7 @@ use super::{
     metrics::Counter,
     otlp::{ExportQueue, encode_audit_line, encode_line, encode_unreadable_line},
 };
-use cluster::{Disk, World, offload, per_worker::WORKER_SLOTS};
+use cluster::{Disk, WorkQueue, World, offload_in_order, per_worker::WORKER_SLOTS};
 use config::AccessLogTarget;
 use std::{
     cell::RefCell,
@@ -203,6 +203,10 @@ impl AccessLog {
     /// Writes buffered lines until the future is dropped. Calls `on_error` for the first error after a success.
     pub async fn run(&self, world: &dyn World, on_error: impl Fn(&io::Error)) {
         let mut failing = false;
+        // A task that was restarted may have taken the notice of lines that it has not written.
+        if self.buffers.iter().any(|buffer| !lock(&buffer.0).is_empty()) {
+            self.work_available.notify_one();
+        }
         loop {
             self.work_available.notified().await;
             // The timeout and enough lines are handled alike.
@@ -226,7 +230,7 @@ impl AccessLog {
             return Ok(());
         }
         let (disk, target, dropped) = (world.disk(), lock(&self.target).clone(), self.dropped.clone());
-        offload(world, move || {
+        offload_in_order(world, WorkQueue::AccessLog, move || {
             let mut outcome = Ok(());
             for lines in taken {
                 if let Err(error) = target.append(&*disk, &lines) {

@@ -1,5 +1,6 @@
 //! The threads that do blocking work: tokio's pool, one for each [`WorkQueue`], and a spare one for when the system starts no more.
 
+use arc_swap::ArcSwapOption;
 use cluster::WorkQueue;
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -20,10 +21,10 @@ pub(super) type BlockingJob = Box<dyn FnOnce() + Send>;
 #[derive(Default)]
 pub(super) struct BlockingThreads {
     /// `None` if the system could not start the thread.
-    of_queues: [OnceLock<Option<SerialThread>>; 4],
+    of_queues: [OnceLock<Option<SerialThread>>; 5],
     /// Started with the first work, because it is too late when it is needed.
     spare: OnceLock<Option<SerialThread>>,
-    pool_paused_until: Mutex<Option<Instant>>,
+    pool_paused_until: ArcSwapOption<Instant>,
 }
 
 /// The thread ends when this is dropped.
@@ -32,8 +33,9 @@ struct SerialThread(mpsc::Sender<BlockingJob>);
 impl BlockingThreads {
     pub(super) async fn run(&self, work: BlockingJob) {
         let spare = self.spare.get_or_init(|| SerialThread::start("spare"));
-        let paused_until = || self.pool_paused_until.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(spare) = spare.as_ref().filter(|_| paused_until().is_some_and(|until| Instant::now() < until)) {
+        if let Some(spare) =
+            spare.as_ref().filter(|_| self.pool_paused_until.load().as_deref().is_some_and(|until| Instant::now() < *until))
+        {
             return spare.run(work).await;
         }
         // tokio panics if its pool has no thread and gets none. It keeps the job all the same, and runs it once it has one.
@@ -47,7 +49,7 @@ impl BlockingThreads {
             },
             Err(panic) => {
                 let Some(spare) = spare else { resume_unwind(panic) };
-                *paused_until() = Some(Instant::now() + POOL_PAUSE);
+                self.pool_paused_until.store(Some(Arc::new(Instant::now() + POOL_PAUSE)));
                 spare.run(Box::new(unless_taken(work))).await;
             }
         }
@@ -59,6 +61,7 @@ impl BlockingThreads {
             WorkQueue::RecordStore => &self.of_queues[1],
             WorkQueue::Documents => &self.of_queues[2],
             WorkQueue::Usage => &self.of_queues[3],
+            WorkQueue::AccessLog => &self.of_queues[4],
         };
         match thread.get_or_init(|| SerialThread::start("in-turn")) {
             Some(thread) => thread.run(work).await,

@@ -3,7 +3,7 @@
 
   file       resident memory with 10,000 routes in one file, and after a reload that changes a tenth of them: at most 80 MB
   documents  the same routes in 100 documents: after they were applied, after a start from the disk, and after a reload
-  services   the share of a core with 1,000 services without probes, from 10 s after ready: at most 1 %
+  services   5,000 routes with a service each, without probes: at most 100 MB, and 1 % of a core from 10 s after ready
 
 Memory is read 15 s after each step, because the allocator keeps freed pages for some seconds. A MB is 1,000,000 bytes.
 The peak is the most that the process has had since its start, and is not judged.
@@ -25,7 +25,7 @@ import node
 
 MB_MAX = 80
 CORE_MAX = 0.01
-SERVICES = 1_000
+SERVICES, SERVICES_MB_MAX = 5_000, 100
 
 
 class Site:
@@ -104,7 +104,7 @@ def idle_services(site: Site, promises: node.Promises) -> None:
         time.sleep(site.options.seconds)
         share = (machine.cpu_seconds(running.pid) - before) / (time.monotonic() - begun)
         resident = running.resident_mib()[0] * 2**20 / 1e6
-        promises.keep(share <= CORE_MAX, f"{SERVICES:,} idle services: {100 * share:.2f} % of a core over {site.options.seconds:g} s, {resident:.1f} MB resident")
+        promises.keep(share <= CORE_MAX and resident <= SERVICES_MB_MAX, f"{SERVICES:,} idle services: {100 * share:.2f} % of a core over {site.options.seconds:g} s, {resident:.1f} MB resident")
 
 
 def main() -> None:

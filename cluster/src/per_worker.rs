@@ -2,7 +2,10 @@
 
 use std::{
     cell::Cell,
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    sync::{
+        OnceLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 /// Further threads share a slot with another one.
@@ -30,6 +33,25 @@ impl<T> PerWorker<T> {
 
     pub fn all(&self) -> impl Iterator<Item = &T> {
         self.0.iter().map(|line| &line.0)
+    }
+}
+
+/// The same for objects of which there may be thousands that get no requests: the values are made at the first write.
+#[derive(Debug, Default)]
+pub struct LazyPerWorker<T>(OnceLock<Box<PerWorker<T>>>);
+
+impl<T: Default> LazyPerWorker<T> {
+    #[inline]
+    pub fn own(&self) -> &T {
+        self.0.get_or_init(Box::default).own()
+    }
+
+    pub fn others(&self) -> impl Iterator<Item = &T> {
+        self.0.get().into_iter().flat_map(|values| values.others())
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &T> {
+        self.0.get().into_iter().flat_map(|values| values.all())
     }
 }
 

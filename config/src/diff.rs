@@ -148,7 +148,7 @@ fn routes_that_may_differ<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig) ->
 }
 
 /// Leaves out what both lists begin and end with. After a change of one document, that is all but its parts.
-fn without_common_ends<T>((old, new): Pair<'_, T>, is_common: fn(&Arc<T>, &Arc<T>) -> bool) -> Pair<'_, T> {
+pub fn without_common_ends<T>((old, new): Pair<'_, T>, is_common: fn(&Arc<T>, &Arc<T>) -> bool) -> Pair<'_, T> {
     let start = old.iter().zip(new).take_while(|(a, b)| is_common(a, b)).count();
     let (old, new) = (&old[start..], &new[start..]);
     let end = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| is_common(a, b)).count();

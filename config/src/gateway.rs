@@ -125,7 +125,8 @@ impl GatewayConfig {
         let of_vault = self.key_vault.iter().map(|vault| match &vault.identity {
             VaultIdentity::Written(credentials) | VaultIdentity::Found(credentials) => credentials,
         });
-        let of_parts = self.services.iter().flat_map(|it| &it.credentials).chain(self.redis.iter().flat_map(|it| &it.credentials));
+        let of_parts =
+            self.services.iter().flat_map(|it| it.credentials.as_deref()).chain(self.redis.iter().flat_map(|it| &it.credentials));
         let tokens = of_parts.chain(of_vault).filter_map(|credentials| match credentials {
             UpstreamCredentials::AzureWorkloadIdentity(identity) => {
                 Some([&identity.token_file].into_iter().chain(&identity.from_environment.token_file))

@@ -43,7 +43,7 @@ pub use bodies::{
 };
 pub use check::key_vault_access;
 pub use descriptor_table::DescriptorTable;
-pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_by_change, opened_routes, taken_ids};
+pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_by_change, opened_routes, taken_ids, without_common_ends};
 pub use documents::{
     CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, PackedDocument, check_document_name, is_within_confinement,
     matches_document, pack_document,

@@ -93,14 +93,15 @@ pub(crate) type Admission<'a> = Result<AdmittedRequest<'a>, EarlyAnswer<'a>>;
 pub(crate) async fn admit<'a>(
     parts: &mut Parts,
     body: &mut IncomingBody,
-    arrival: &Arrival<'a>,
+    arrival: &Arrival<'a, '_>,
+    kept: &'a mut routing::KeptRoute,
     hooks: &mut impl AdmitHooks,
 ) -> Admission<'a> {
     let mut checked = head::check(parts, arrival, hooks)?;
     if let Some(page) = ListenerPage::of(&checked, arrival.connection.listener, &arrival.snapshot.gateway.tokens) {
         return Err(EarlyAnswer::Page(page, Box::new(checked)));
     }
-    let live = routing::find_route(&mut checked, parts, arrival, hooks)?;
+    let live = routing::find_route(&mut checked, parts, arrival, kept, hooks)?;
     sent_values::keep(live, &mut checked, parts);
     let live = routing::choose_version(live, &checked, parts, hooks)?;
     routing::check_route(live, &mut checked, parts, arrival, hooks)?;
@@ -121,9 +122,10 @@ pub(crate) async fn admit<'a>(
 }
 
 async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut RequestContext, connection: &ConnectionContext) -> Answer {
-    let (snapshot, uri) = (context.snapshot.clone(), parts.uri.clone());
+    let (snapshot, uri, mut route) = (context.snapshot.clone(), parts.uri.clone(), None);
     let arrival = Arrival { uri: &uri, declared_length: body.size_hint().exact(), connection: connection.info(), snapshot: &snapshot };
-    let mut admission = admit(parts, &mut body, &arrival, context).await;
+    let mut admission = admit(parts, &mut body, &arrival, &mut route, context).await;
+    drop(snapshot);
 
     // Prepare: deals with the body, and builds what the action needs.
     when(caller_body::is_unneeded(&body, &admission), || caller_body::discard(&mut body, parts, context)).await;
@@ -145,6 +147,8 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
         PreparedAction::Redirect(status, location) => redirect::response(*status, location.clone()),
         PreparedAction::Answered(response) => response.take().expect("an earlier step has put it there"),
         PreparedAction::Forward(prepared) => {
+            // An endpoint may take minutes, in which the request would keep all routes of a replaced revision in memory.
+            context.snapshot.keep_only_for_report();
             let context = &mut context.for_forwarding(prepared, &admitted.checked);
             forward::forward(&prepared.to, &mut prepared.request, context).await.inspect_err(|_| prepared.return_headers(parts))?
         }

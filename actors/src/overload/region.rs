@@ -6,11 +6,12 @@
 use super::{
     ServiceLoad,
     controller::{Controller, Tick},
+    service_load::{NewlyUsed, lock},
 };
 use cluster::load::{LoadDecision, LoadMessage, LoadReport};
 use config::{LimitMode, OverloadPolicy};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -47,7 +48,12 @@ pub enum Outgoing {
 
 #[derive(Debug, Default)]
 pub struct RegionLoad {
-    services: BTreeMap<u64, WatchedService>,
+    configured: BTreeMap<u64, (Arc<ServiceLoad>, Option<OverloadPolicy>)>,
+    /// Those that have had a request, here or at another node. They keep what they have learned.
+    services: BTreeMap<u64, Box<WatchedService>>,
+    /// Those of `services` that ticks look at.
+    busy: BTreeSet<u64>,
+    newly_used: NewlyUsed,
     decider: Option<Arc<str>>,
     last_tick: Option<Instant>,
 }
@@ -68,23 +74,52 @@ struct WatchedService {
 }
 
 impl RegionLoad {
-    /// Sets the services of a revision. Those without a policy are only watched, by each node for itself.
-    pub fn set_services(&mut self, services: impl Iterator<Item = (Arc<ServiceLoad>, Option<OverloadPolicy>)>) {
-        let mut before = std::mem::take(&mut self.services);
-        for (load, policy) in services {
-            load.forget_unused_routes();
-            let known = before.remove(&load.id());
-            let (controller, reports, unreported) = known.map(|it| (it.controller, it.reports, it.unreported)).unwrap_or_default();
-            let service = WatchedService { load, policy, controller, reports, waiting_since: None, was_busy: true, unreported };
-            self.services.insert(service.load.id(), service);
+    /// Adds a service, or changes it. One without a policy is only watched, by each node for itself.
+    pub fn set_service(&mut self, load: &Arc<ServiceLoad>, policy: Option<OverloadPolicy>) {
+        load.report_use_to(&self.newly_used);
+        self.configured.insert(load.id(), (load.clone(), policy));
+        if (load.is_used() || self.services.contains_key(&load.id()))
+            && let Some(service) = self.wake(load.id())
+        {
+            (service.load, service.policy, service.waiting_since, service.was_busy) = (load.clone(), policy, None, true);
         }
+    }
+
+    pub fn remove_service(&mut self, load: &ServiceLoad) {
+        self.configured.remove(&load.id());
+        self.services.remove(&load.id());
+    }
+
+    /// Has ticks look at a service until nothing is left to decide.
+    fn wake(&mut self, id: u64) -> Option<&mut WatchedService> {
+        let (load, policy) = self.configured.get(&id)?;
+        self.busy.insert(id);
+        let new = || {
+            let (controller, reports, unreported) = Default::default();
+            Box::new(WatchedService {
+                load: load.clone(),
+                policy: *policy,
+                controller,
+                reports,
+                waiting_since: None,
+                was_busy: true,
+                unreported,
+            })
+        };
+        Some(self.services.entry(id).or_insert_with(new))
     }
 
     pub fn tick(&mut self, members: &RegionMembers, now: Instant, wall: SystemTime) -> Outgoing {
         let passed = self.last_tick.replace(now).map_or(TICK, |last| now.saturating_duration_since(last));
         self.decider.clone_from(&members.decider);
         let (mut reports, mut decisions) = (Vec::new(), Vec::new());
-        for (id, service) in &mut self.services {
+        let newly_used = std::mem::take(&mut *lock(&self.newly_used));
+        newly_used.into_iter().for_each(|id| _ = self.wake(id));
+        for id in &self.busy.clone() {
+            let Some(service) = self.services.get_mut(id) else {
+                self.busy.remove(id);
+                continue;
+            };
             service.unreported += passed;
             if service.policy.is_none() && service.unreported < CALM_WATCH_INTERVAL && service.controller.is_calm() {
                 continue;
@@ -95,6 +130,9 @@ impl RegionLoad {
             service.reports.retain(|_, (at, _)| now.saturating_duration_since(*at) <= REPORT_LASTS);
             if own.is_none() && !was_busy && service.reports.is_empty() && !service.controller.is_overloaded() {
                 service.waiting_since = None;
+                if !service.load.is_used() {
+                    self.busy.remove(id);
+                }
                 continue;
             }
             let is_shared = service.policy.is_some();
@@ -145,7 +183,8 @@ impl RegionLoad {
     }
 
     fn shared_service(&mut self, id: u64) -> Option<&mut WatchedService> {
-        self.services.get_mut(&id).filter(|service| service.policy.is_some())
+        self.configured.get(&id)?.1?;
+        self.wake(id)
     }
 }
 

@@ -4,12 +4,12 @@ use super::baseline::LONG_POLL;
 use arc_swap::ArcSwapOption;
 use cluster::{
     load::{CLASSES, COHORTS, LoadDecision, LoadReport, ROUTES_MAX, RouteTimes},
-    per_worker::PerWorker,
+    per_worker::LazyPerWorker,
     stable_hash,
 };
 use config::Importance;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{
@@ -32,15 +32,21 @@ const SUM_BITS: u32 = 44;
 /// A longer sample counts as this long, so that the sum does not run into the number.
 const SAMPLE_MAX: u64 = 600_000_000;
 
+/// The ids of services that have got a request after a rest.
+pub(super) type NewlyUsed = Arc<Mutex<BTreeSet<u64>>>;
+
 #[derive(Debug)]
 pub struct ServiceLoad {
     id: u64,
-    counts: PerWorker<WorkerCounts>,
+    counts: LazyPerWorker<WorkerCounts>,
     routes: Mutex<BTreeMap<u64, Arc<RouteLoad>>>,
     /// Spares requests the look at `applied` in calm times.
     is_limiting: AtomicBool,
-    /// Set by requests, and cleared by a report that finds nothing. It spares ticks the counters of a service without requests.
+    /// Set by requests, and cleared by a report that finds nothing. Ticks leave a service without it alone.
     is_used: AtomicBool,
+    /// Where the request that sets it says so.
+    newly_used: OnceLock<NewlyUsed>,
+    has_been_overloaded: AtomicBool,
     applied: ArcSwapOption<AppliedDecision>,
     history: Mutex<History>,
 }
@@ -63,8 +69,8 @@ pub struct RouteLoad {
     base: AtomicU32,
     /// From how many microseconds on a request is no sample; 0 while that is not known.
     longest: AtomicU32,
-    /// Since the last report. Made at the first request, because there may be very many routes.
-    samples: OnceLock<Box<PerWorker<AtomicU64>>>,
+    /// Since the last report.
+    samples: LazyPerWorker<AtomicU64>,
 }
 
 #[derive(Debug)]
@@ -111,10 +117,12 @@ impl ServiceLoad {
     pub fn new(name: &str) -> Arc<Self> {
         Arc::new(Self {
             id: stable_hash(&[name.as_bytes()]),
-            counts: PerWorker::default(),
+            counts: LazyPerWorker::default(),
             routes: Mutex::default(),
             is_limiting: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
+            newly_used: OnceLock::new(),
+            has_been_overloaded: AtomicBool::new(false),
             applied: ArcSwapOption::empty(),
             history: Mutex::default(),
         })
@@ -126,13 +134,14 @@ impl ServiceLoad {
 
     /// The same for every revision that has a route of this id.
     pub fn route(&self, id: &str) -> Arc<RouteLoad> {
-        let fresh = || Arc::new(RouteLoad { base: AtomicU32::new(0), longest: AtomicU32::new(0), samples: OnceLock::new() });
-        lock(&self.routes).entry(stable_hash(&[id.as_bytes()])).or_insert_with(fresh).clone()
-    }
-
-    /// Forgets the routes that no revision has any more.
-    pub fn forget_unused_routes(&self) {
-        lock(&self.routes).retain(|_, route| Arc::strong_count(route) > 1);
+        let id = stable_hash(&[id.as_bytes()]);
+        let fresh = || Arc::new(RouteLoad { base: AtomicU32::new(0), longest: AtomicU32::new(0), samples: LazyPerWorker::default() });
+        let mut routes = lock(&self.routes);
+        // Those that no revision has any more are forgotten now and then: a pass for each would take the square of their number.
+        if routes.len().is_multiple_of((routes.len() / 4).next_power_of_two()) && !routes.contains_key(&id) {
+            routes.retain(|_, route| Arc::strong_count(route) > 1);
+        }
+        routes.entry(id).or_insert_with(fresh).clone()
     }
 
     /// Counts a request that wants to go to the service, and decides it. `caller` is a hash of its name or address.
@@ -190,8 +199,26 @@ impl ServiceLoad {
     #[inline]
     fn note_use(&self) {
         if !self.is_used.load(Relaxed) {
-            self.is_used.store(true, Relaxed);
+            self.end_rest();
         }
+    }
+
+    #[cold]
+    fn end_rest(&self) {
+        self.is_used.store(true, SeqCst);
+        self.newly_used.get().into_iter().for_each(|list| _ = lock(list).insert(self.id));
+    }
+
+    pub(super) fn report_use_to(&self, list: &NewlyUsed) {
+        self.newly_used.get_or_init(|| list.clone());
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(SeqCst)
+    }
+
+    pub fn has_been_overloaded(&self) -> bool {
+        self.has_been_overloaded.load(Relaxed)
     }
 
     /// The head of its response has come, or none will.
@@ -260,7 +287,7 @@ impl ServiceLoad {
     fn take_samples(&self) -> Vec<RouteTimes> {
         let mut all = Vec::new();
         for (route, load) in lock(&self.routes).iter() {
-            let written = load.samples.get().into_iter().flat_map(|samples| samples.all()).filter(|packed| packed.load(Relaxed) > 0);
+            let written = load.samples.all().filter(|packed| packed.load(Relaxed) > 0);
             let (count, micros) = written
                 .map(|packed| packed.swap(0, Relaxed))
                 .fold((0, 0), |(count, micros), packed| (count + (packed >> SUM_BITS) as u32, micros + (packed & ((1 << SUM_BITS) - 1))));
@@ -290,6 +317,7 @@ impl ServiceLoad {
         let applied = Arc::new(AppliedDecision { decision, in_flight_max, background_max });
         let is_limiting = applied.decision.limit.is_some();
         self.applied.store(Some(applied.clone()));
+        self.has_been_overloaded.fetch_or(is_limiting, Relaxed);
         let was_limiting = self.is_limiting.swap(is_limiting, Relaxed);
         match &mut history.overloaded {
             _ if !is_limiting => {}
@@ -334,7 +362,7 @@ impl RouteLoad {
 
     #[inline]
     fn add(&self, latency: Duration) {
-        self.samples.get_or_init(Box::default).own().fetch_add(1 << SUM_BITS | (latency.as_micros() as u64).min(SAMPLE_MAX), Relaxed);
+        self.samples.own().fetch_add(1 << SUM_BITS | (latency.as_micros() as u64).min(SAMPLE_MAX), Relaxed);
     }
 }
 
@@ -342,6 +370,6 @@ fn cohort(caller: u64) -> usize {
     (caller >> (u64::BITS - COHORTS.ilog2())) as usize
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

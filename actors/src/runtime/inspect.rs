@@ -141,6 +141,10 @@ struct SlotRecord {
     /// Why the actor is about to be killed.
     kill_reason: Option<&'static str>,
     history: ActorHistory,
+    /// Whether it is about to begin after a rest. Drills and inspections then wait for it.
+    is_waking: bool,
+    /// Whether it ends only to rest, so that the next one need not know of it.
+    is_going_to_rest: bool,
 }
 
 #[derive(Default)]
@@ -176,7 +180,10 @@ impl ActorSlot {
     }
 
     pub fn status(&self) -> ActorStatus {
-        let record = self.record().clone();
+        let mut record = self.record().clone();
+        if record.is_waking {
+            (record.state, record.incarnation) = (ActorState::Running, record.incarnation + 1);
+        }
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         let failed = |incarnation: &ActorIncarnation| incarnation.ended.clone().filter(|(_, exit)| exit.is_failure());
         ActorStatus {
@@ -207,7 +214,7 @@ impl ActorSlot {
     pub fn drill(&self, drill: Drill) -> Result<(), ActorState> {
         {
             let record = self.record();
-            if record.current_incarnation().is_none() {
+            if record.current_incarnation().is_none() && !record.is_waking {
                 return Err(record.state);
             }
             // Under the lock, so that the order cannot reach the next incarnation.
@@ -215,6 +222,26 @@ impl ActorSlot {
         }
         self.waker.wake();
         Ok(())
+    }
+}
+
+/// Actors that have nothing to do may rest: they are then not in the tree, and whatever has taken them out lists them.
+impl ActorSlot {
+    /// What is shown of an actor that rests. To operators it runs, because it does as soon as it has work.
+    pub fn resting_status(id: ActorPath, kind: &'static str, bound: u64) -> ActorStatus {
+        let status = Self::new(id, kind).status();
+        ActorStatus { state: ActorState::Running, incarnation: 1, last_activity: Some("rest"), bound, ..status }
+    }
+
+    /// For a slot whose supervisor starts it in a moment.
+    pub fn mark_waking(&self) {
+        let mut record = self.record();
+        record.is_waking = record.incarnation == 0;
+    }
+
+    /// Has the tree forget this actor and those below it when they are removed.
+    pub fn mark_going_to_rest(&self) {
+        self.record().is_going_to_rest = true;
     }
 }
 
@@ -274,7 +301,9 @@ impl ActorSlot {
         record.until = None;
         record.kill_reason = None;
         record.busy = Some(ActorActivity { since: now, name: "start" });
-        self.drills.clear();
+        if !std::mem::take(&mut record.is_waking) {
+            self.drills.clear();
+        }
         self.stop_requested.store(false, Relaxed);
         Ok((incarnation, previous))
     }

@@ -163,7 +163,7 @@ impl ServiceActor {
             unreachable: BTreeMap::new(),
             outlier: OutlierDetector::new(endpoint_set.service.outlier.as_ref(), Arc::clone(state.breaker()), now),
             levels,
-            verdicts: state.report(now),
+            verdicts: if state.set_unwatched(false) { ServiceReport::default() } else { state.report(now) },
             next_check: now + CHECK_INTERVAL,
             last_check: now,
             picks: 0,

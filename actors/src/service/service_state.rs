@@ -21,7 +21,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
 };
@@ -85,6 +85,8 @@ pub struct ServiceState {
     passed: AtomicU64,
     failed: AtomicU64,
     ejections: [AtomicU64; VerdictReason::ALL.len()],
+    /// Whether no actor has looked since all endpoints were in rotation, so that the next one has to count their ejections.
+    is_unwatched: AtomicBool,
 }
 
 /// What is known about the names of a service's endpoints.
@@ -117,6 +119,7 @@ impl ServiceState {
             passed: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             ejections: Default::default(),
+            is_unwatched: AtomicBool::new(true),
         };
         let endpoint_set = state.endpoint_set();
         endpoint_set.endpoints.iter().for_each(|target| target.load.set_withdrawn(target.drain));
@@ -152,6 +155,11 @@ impl ServiceState {
         self.breaker.reconfigure(&service.breaker, service.outlier.as_ref());
         let remaining = endpoint_set.weighted().filter(|target| !target.is_draining()).count();
         self.breaker.set_endpoints(remaining, service.spread.panic_threshold);
+    }
+
+    /// Returns what was set before.
+    pub fn set_unwatched(&self, is_unwatched: bool) -> bool {
+        self.is_unwatched.swap(is_unwatched, Relaxed)
     }
 
     pub fn breaker(&self) -> &Arc<Breaker> {

@@ -195,7 +195,7 @@ impl PackedFailure {
 }
 
 /// The verdicts about all endpoints of a service, in the order of their names.
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct ServiceReport {
     /// Endpoints that are out of rotation for any reason, and how many may be put out because of failed requests.
     /// Draining endpoints are not counted.

@@ -33,6 +33,7 @@ pub(super) fn sources(service: &str, table: &ServiceTable, r: &mut ConfigReader<
                 WrittenEndpoint::Pods(pods) => sources.pods.push(pods),
             }
         }
+        sources.endpoints.shrink_to_fit();
         sources
     };
     let Some(discovery) = &table.discovery else {

@@ -37,10 +37,10 @@ pub struct ServiceConfig {
     pub breaker: BreakerPolicy,
     /// Left out where there are none, so that nodes of earlier versions compute the same revision.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub credentials: Option<UpstreamCredentials>,
+    pub credentials: Option<Box<UpstreamCredentials>>,
     /// `None` if only calls of gRPC reach the endpoints as such. Left out then, for the same reason.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub grpc: Option<GrpcTranscoding>,
+    pub grpc: Option<Box<GrpcTranscoding>>,
     /// `None` if nothing is refused for the service's sake. Left out then, for the same reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overload: Option<OverloadPolicy>,

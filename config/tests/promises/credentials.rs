@@ -24,7 +24,7 @@ fn credentials(lines: &str) -> UpstreamCredentials {
     let gateway = loaded.gateway.unwrap_or_else(|| panic!("{:#?}", loaded.problems));
     let service = gateway.services.iter().find(|service| service.name.as_str() == "x").expect("x is a service");
     assert!(!gateway.describe().to_string().contains(SECRET) && !format!("{service:?}").contains(SECRET));
-    service.credentials.clone().expect("it has credentials")
+    *service.credentials.clone().expect("it has credentials")
 }
 
 #[track_caller]

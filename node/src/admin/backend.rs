@@ -187,11 +187,11 @@ impl AdminBackend for NodeBackend {
     }
 
     fn actors(&self) -> Vec<ActorStatus> {
-        self.node.supervision.tree().statuses()
+        self.node.supervision.statuses()
     }
 
     fn actor(&self, id: &ActorPath) -> Option<TreeEntry> {
-        self.node.supervision.tree().find(id)
+        self.node.supervision.find(id)
     }
 
     fn drills_allowed(&self) -> bool {

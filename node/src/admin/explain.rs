@@ -128,8 +128,9 @@ impl ExplainContext<'_> {
             trace: DecisionTrace::default(),
         };
         let uri = parsed.parts.uri.clone();
+        let mut kept = None;
         let arrival = Arrival { uri: &uri, declared_length: parsed.declared, connection, snapshot: self.snapshot };
-        let mut decision = admit(&mut parsed.parts, &mut IncomingBody::Empty, &arrival, &mut hooks).now_or_never();
+        let mut decision = admit(&mut parsed.parts, &mut IncomingBody::Empty, &arrival, &mut kept, &mut hooks).now_or_never();
         let (mut prospect, mut errors) = Default::default();
         if let Some(Ok(admitted)) = &decision {
             match body_prospect(admitted, &parsed.parts, &hooks.request_id, request.body.clone().map(Into::into)) {

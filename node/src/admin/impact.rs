@@ -20,8 +20,6 @@ pub(crate) fn judge(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactRepo
     let served = node.snapshot.load_full();
     let mut report = replay_sample(node, &served, &PreparedDraft::new(node, &served, draft.clone())?);
     report.add_unjudged(unjudged::changes(&served.gateway, &draft));
-    // The draft's routes have made themselves known to the services that it leaves as they are.
-    served.services.iter().for_each(|service| service.load.forget_unused_routes());
     Ok(report)
 }
 

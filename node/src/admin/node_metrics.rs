@@ -1,13 +1,13 @@
 //! Updates the metrics whose values are counted elsewhere, and removes those of what a revision no longer has.
 
 use crate::{
-    live::snapshot::LiveService,
+    live::snapshot::{LiveRoute, LiveService, Snapshot, differing},
     node::Node,
     outbound::key_vault::SecretStatus,
     telemetry::metrics::{
-        ACME_CERT_NOT_AFTER, ACME_FAILURES, API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, BODY_MEMORY_USED, CACHE_MEMORY,
-        CACHE_PURGE_COLLISIONS, CACHE_USED, ConfigObject, LimitMetrics, OVERLOADED, RATELIMIT_DECISIONS, RATELIMIT_IN_FLIGHT,
-        RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE, VAULT_AGE, VAULT_FAILING,
+        ACME_CERT_NOT_AFTER, ACME_FAILURES, API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, BODY_MEMORY_USED, BREAKER_OPEN, CACHE_MEMORY,
+        CACHE_PURGE_COLLISIONS, CACHE_USED, ConfigObject, HTTP_CLIENT_OPEN_CONNECTIONS, LimitMetrics, OVERLOADED, RATELIMIT_DECISIONS,
+        RATELIMIT_IN_FLIGHT, RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE, UPSTREAM_PANIC, VAULT_AGE, VAULT_FAILING,
     },
 };
 use actors::{
@@ -17,6 +17,7 @@ use actors::{
 use cluster::store::StoreError;
 use config::{Limit, LimitBackend, LimitScope};
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
     time::UNIX_EPOCH,
@@ -29,7 +30,7 @@ const CLASSES: [&str; 5] = ["duty", "pool", "service", "shard", "supervisor"];
 pub(crate) fn update_metrics(node: &Node) {
     node.telemetry.stats.process.observe(&*node.world.disk());
     let snapshot = node.snapshot.load();
-    for live in &snapshot.services {
+    for live in snapshot.services.iter() {
         update_service_metrics(node, live, &snapshot.gateway.node.region);
     }
     update_actor_metrics(node);
@@ -98,9 +99,9 @@ fn update_vault_metrics(node: &Node) {
 fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
     let endpoints = live.endpoints.load();
     let open: usize = endpoints.upstreams.iter().map(|upstream| upstream.open_connections()).sum();
-    live.metrics.open_connections.set(open as f64);
+    live.metrics.set_gauge(&HTTP_CLIENT_OPEN_CONNECTIONS, open);
     let limit = live.load.status().decision.and_then(|decision| decision.limit);
-    node.telemetry.metrics.gauge(&OVERLOADED, &[live.service.name.as_str()]).set(f64::from(u8::from(limit.is_some())));
+    live.metrics.set_gauge(&OVERLOADED, limit.is_some().into());
     if let Some(metrics) = &live.overload_metrics {
         metrics.limit.set(limit.map_or(0.0, |limit| limit.in_flight.round().into()));
     }
@@ -118,7 +119,8 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
     let shares = endpoints.balancer.shares();
     let panicking = (0..LEVELS_MAX).filter(|level| shares.is_panicking(*level)).count();
     let open = verdicts.endpoints.iter().filter(|report| report.verdict == EndpointVerdict::Open).count();
-    live.metrics.set_health(panicking, open);
+    live.metrics.set_gauge(&UPSTREAM_PANIC, panicking);
+    live.metrics.set_gauge(&BREAKER_OPEN, open);
     let ServiceCounters { probes_passed, probes_failed, ejections } = live.state.counters();
     if live.service.health.is_some() {
         live.metrics.set_probes(probes_passed, probes_failed);
@@ -148,18 +150,28 @@ fn update_actor_metrics(node: &Node) {
 }
 
 /// Removes the series of routes, services, limits, listeners, providers, queues and certificates that the revision does not have.
-pub(crate) fn remove_stale_series(node: &Node) {
+pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
     let snapshot = node.snapshot.load_full();
     let gateway = &snapshot.gateway;
     let limits: HashMap<&str, &Limit> = snapshot.limits().map(|it| (it.limit.name.as_str(), &*it.limit)).collect();
-    let services: HashSet<&str> = gateway.services.iter().map(|service| service.name.as_str()).collect();
+    let metrics = &node.telemetry.metrics;
+    for live in differing(&replaced.services, &snapshot.services).0 {
+        metrics.check_again(ConfigObject::Service, live.service.name.as_str());
+    }
+    // Most are only copied to another position.
+    let is_served = |id: &str| gateway.routes.with_id(id).iter().any(|route| route.versions.is_none());
+    for live in differing(&replaced.routes, &snapshot.routes).0.into_iter().flat_map(LiveRoute::with_inner) {
+        if !is_served(live.route.id.as_str()) {
+            metrics.check_again(ConfigObject::Route, live.route.id.as_str());
+        }
+    }
     let listeners: HashSet<&str> = gateway.listeners.iter().map(|listener| listener.name.as_str()).collect();
-    let routes: HashSet<&str> = snapshot.served_routes().map(|live| live.route.id.as_str()).collect();
+    let routes = LazyCell::new(|| snapshot.served_routes().map(|live| live.route.id.as_str()).collect::<HashSet<_>>());
     let mut certificates = node.telemetry.stats.certificates();
     certificates.extend(gateway.acme.iter().flat_map(|acme| acme.names.iter()).map(|name| name.to_string()));
     node.telemetry.metrics.remove_objects(|noun, name| match noun {
-        ConfigObject::Route => !routes.contains(name),
-        ConfigObject::Service => !services.contains(name),
+        ConfigObject::Route => !is_served(name) && !routes.contains(name),
+        ConfigObject::Service => snapshot.service(&name.into()).is_none(),
         ConfigObject::Limit => !limits.contains_key(name),
         ConfigObject::Listener => !listeners.contains(name),
         ConfigObject::Provider => !gateway.providers.iter().any(|provider| provider.name.as_str() == name),

@@ -130,7 +130,7 @@ impl NodeWatch {
     }
 
     fn look_at_endpoints(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
-        for live in &snapshot.services {
+        for live in parts.supervision.awake(snapshot) {
             let name = &live.service.name;
             let mut report = None;
             for target in &live.state.endpoint_set().endpoints {
@@ -153,7 +153,7 @@ impl NodeWatch {
 
     fn look_at_overloads(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
         let mut before = std::mem::take(&mut self.overloads);
-        for live in &snapshot.services {
+        for live in snapshot.services.iter().filter(|live| live.load.has_been_overloaded()) {
             let (name, status) = (&live.service.name, live.load.status());
             let Some((since, last, _)) = &status.overloaded else { continue };
             let is_overloaded = status.decision.as_ref().is_some_and(|decision| decision.limit.is_some());

@@ -156,7 +156,7 @@ fn keys_of_wrong_size(snapshot: &Snapshot, wall: SystemTime) -> Vec<ConfigProble
 fn unmapped_paths(snapshot: &Snapshot) -> Vec<ConfigProblem> {
     const HELP: &str = "correct the option `google.api.http`; until then, callers reach the method by POST /package.Service/Method";
     let mut found = Vec::new();
-    for live in &snapshot.services {
+    for live in snapshot.services.iter() {
         let Some(transcoder) = live.methods.as_ref().and_then(GrpcMethods::transcoder) else { continue };
         found.extend(transcoder.unmapped_paths().iter().map(|path| {
             let place = path.place.as_ref().unwrap_or(&live.service.place);

@@ -129,7 +129,7 @@ impl Rollout {
         let world = node.world.clone();
         offload(&*world, move || {
             supervision::log_unsupervised(&node.supervision.apply());
-            remove_stale_series(&node);
+            remove_stale_series(&node, &replaced);
             drop(replaced);
         })
         .await;

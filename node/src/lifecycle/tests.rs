@@ -2,6 +2,7 @@
 
 mod documents;
 mod impact;
+mod resting;
 
 use crate::{
     admin::explain::*,
@@ -86,8 +87,9 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
     let (mut parts, uri) = (parsed.parts.clone(), parsed.parts.uri.clone());
     let snapshot = node.snapshot.load_full();
     let mut request_context = RequestContext::new(&caller, &parts, None);
+    let mut kept = None;
     let arrival = Arrival { uri: &uri, declared_length: parsed.declared, connection: caller.info(), snapshot: &snapshot };
-    let decision = admit(&mut parts, &mut IncomingBody::Empty, &arrival, &mut *request_context).now_or_never();
+    let decision = admit(&mut parts, &mut IncomingBody::Empty, &arrival, &mut kept, &mut *request_context).now_or_never();
 
     let (chosen, path) = match &decision {
         Some(Ok(AdmittedRequest { action: ResolvedAction::Forward(target), .. })) => {
@@ -436,8 +438,11 @@ impl World for OfflineWorld {
         Box::pin(async move { Ok(Box::new(SilentListener(address)) as Box<dyn Listener>) })
     }
 
-    fn connect(&self, _: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
+    /// Port 504 never answers, and all others refuse.
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
+        Box::pin(
+            async move { if address.port() == 504 { std::future::pending().await } else { Err(io::ErrorKind::ConnectionRefused.into()) } },
+        )
     }
 
     fn lookup<'a>(&'a self, _: &'a [SocketAddr], _: &'a dns::DnsQuery) -> BoxFuture<'a, dns::DnsResponse> {

@@ -34,7 +34,7 @@ pub(crate) enum RequestSnapshot {
 }
 
 impl RequestSnapshot {
-    /// For a request whose steps are all done. Its response may go on for days, and would keep all routes of its revision in memory.
+    /// For a request whose further steps need only its route. Its response may go on for days, and would keep all routes of its revision in memory.
     pub(crate) fn keep_only_for_report(&mut self) {
         if let Self::Whole(snapshot) = self {
             *self = Self::ForReport(snapshot.reporting.clone());
@@ -55,7 +55,7 @@ impl Deref for RequestSnapshot {
 
     #[inline]
     fn deref(&self) -> &Self::Target {
-        let Self::Whole(snapshot) = self else { unreachable!("no step sees a request after its response's body has taken it") };
+        let Self::Whole(snapshot) = self else { unreachable!("no step looks at the snapshot after the request has been sent or answered") };
         &snapshot.whole
     }
 }

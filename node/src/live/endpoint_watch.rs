@@ -79,7 +79,8 @@ impl EndpointWatch {
             (key(&state), KnownEndpoint { service, state, before, was_used, earlier_requests: before.in_flight })
         });
         let durations = services.iter().filter_map(|name| served.service(name));
-        let durations = durations.map(|live| (live.service.name.clone(), live.metrics.request_duration.snapshot().cumulative)).collect();
+        let durations =
+            durations.map(|live| (live.service.name.clone(), live.metrics.cells().request_duration.snapshot().cumulative)).collect();
         Self { services, known: known.collect(), durations }
     }
 

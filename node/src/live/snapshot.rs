@@ -17,6 +17,7 @@ mod live_queue;
 mod live_route;
 mod live_service;
 mod purge_scopes;
+mod services_by_name;
 
 pub(crate) use live_bodies::{BodyResult, LiveBodies};
 pub(crate) use live_cache::LiveCache;
@@ -40,8 +41,9 @@ use cluster::World;
 use config::{GatewayConfig, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable, ServiceName};
 use fnv::FnvHasher;
 use purge_scopes::PurgeScopes;
+use services_by_name::ServicesByName;
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     hash::Hasher,
     net::IpAddr,
     path::Path,
@@ -54,7 +56,7 @@ pub(crate) struct Snapshot {
     /// By `Route::index`.
     pub(crate) routes: Vec<Arc<LiveRoute>>,
     pub(crate) providers: Vec<Arc<LiveProvider>>,
-    pub(crate) services: Vec<Arc<LiveService>>,
+    pub(crate) services: Arc<[Arc<LiveService>]>,
     services_by_name: ServicesByName,
     pub(crate) queues: Vec<Arc<LiveQueue>>,
     pub(crate) envoy: EnvoyLimits,
@@ -80,8 +82,6 @@ pub(crate) struct ReportSettings {
     /// Whether usage names the callers of versions by their address if they have no client.
     pub(crate) keeps_addresses: bool,
 }
-
-type ServicesByName = HashMap<ServiceName, Arc<LiveService>>;
 
 /// The parts of a node that outlive a revision. The next snapshot takes its connections, counters and health from them.
 pub(crate) struct SharedState<'a> {
@@ -126,16 +126,22 @@ impl Snapshot {
     ) -> Result<Self, Vec<StartProblem>> {
         // Services and providers also depend on these sections.
         let previous = other.filter(|it| it.gateway.node == gateway.node && it.gateway.kubernetes == gateway.kubernetes);
-        let mut services = ServicesByName::with_capacity(gateway.services.len());
-        let mut problems = Vec::new();
+        let (mut services, mut problems) = (Vec::with_capacity(gateway.services.len()), Vec::new());
+        // Whether a service may be new to routes that have not changed.
+        let mut has_renewed = false;
         for service in gateway.services.iter().chain(gateway.queues.iter().filter_map(|queue| queue.unserved.as_ref())) {
+            let in_same_place = previous.and_then(|it| it.services.get(services.len())).filter(|live| live.is_of(service));
+            let before = in_same_place.or_else(|| previous?.service(&service.name)).filter(|live| live.is_of(service));
             let read = &|path: &Path| gateway.kept_file(&service.place, path).unwrap_or_else(|| read(path));
-            let prepare = || match previous.and_then(|it| it.service(&service.name)).filter(|live| live.is_current(service, read)) {
+            let prepare = || match before.filter(|live| live.files.are_unchanged(read)) {
                 Some(live) => Ok(live.clone()),
-                None => LiveService::prepare(service, &gateway, shared, read, wall).map(Arc::new),
+                None => {
+                    has_renewed |= before.is_some();
+                    LiveService::prepare(service, &gateway, shared, read, wall).map(Arc::new)
+                }
             };
             match prepare_part(format_args!("[service.{}]", service.name), prepare) {
-                Ok(live) => drop(services.insert(service.name.clone(), live)),
+                Ok(live) => services.push(live),
                 Err(error) => {
                     let place = if let StartError::Definitions { place: Some(place), .. } = &error { place } else { &service.place };
                     problems.push(StartProblem { place: Some(place.clone()), error: error.at(&service.place) });
@@ -162,6 +168,7 @@ impl Snapshot {
         if !problems.is_empty() {
             return Err(problems);
         }
+        let services = ServicesByName::new(services, gateway.services.len(), previous.map(|it| &it.services_by_name));
         let setup = RouteSetup {
             services: &services,
             providers: route_providers(&providers),
@@ -173,13 +180,13 @@ impl Snapshot {
         // Each route knows of all providers, whose credentials it removes.
         let previous = previous.filter(|it| it.route_providers().iter().map(Arc::as_ptr).eq(setup.providers.iter().map(Arc::as_ptr)));
         let live = |route: &Arc<Route>| match previous.and_then(|previous| previous.original_of(route)) {
+            Some(original) if !has_renewed && Arc::ptr_eq(&original.route, route) => original.clone(),
             Some(original) => LiveRoute::take_over(original, route, &services),
             None => Arc::new(LiveRoute::prepare(route, &setup)),
         };
         let routes: Vec<_> = gateway.routes.iter().map(live).collect();
         let queue = |it: &QueueWithRoute| Arc::new(LiveQueue { config: it.config.clone(), route: LiveRoute::prepare(&it.route, &setup) });
         let queues = gateway.queues.iter().map(queue).collect();
-        let in_order = gateway.services.iter().map(|service| services[&service.name].clone()).collect();
         let collector = gateway.telemetry.otlp.as_ref().filter(|_| otlp.sends_logs());
         let log = access_log::AccessLogPolicy::new(&gateway.telemetry.access_log, &gateway.node, &gateway.revision, collector);
         let routes_by_added_header =
@@ -206,7 +213,7 @@ impl Snapshot {
             gateway,
             routes,
             queues,
-            services: in_order,
+            services: services.configured.clone(),
             services_by_name: services,
             providers,
         })
@@ -234,8 +241,7 @@ impl Snapshot {
     /// Keeps the responses of the services and routes that differ from those of `served` apart in the cache. To be called before the
     /// snapshot serves.
     pub(crate) fn begin_trial(&self, served: &Self, random: u64) {
-        let is_changed = |live: &&Arc<LiveService>| served.service(&live.service.name).is_none_or(|before| !Arc::ptr_eq(before, live));
-        self.services.iter().filter(is_changed).for_each(|live| live.trial.store(random | 1, Relaxed));
+        differing(&served.services, &self.services).1.iter().for_each(|live| live.trial.store(random | 1, Relaxed));
         for live in self.routes.iter().filter(|live| live.route.has_cache()) {
             let mut before = served.gateway.routes.with_id(live.route.id.as_str()).iter();
             if !before.any(|before| before.is_copy_of(&live.route) || before.eq_ignoring_place(&live.route)) {
@@ -294,6 +300,16 @@ impl Snapshot {
     pub(crate) fn service(&self, name: &ServiceName) -> Option<&Arc<LiveService>> {
         self.services_by_name.get(name)
     }
+}
+
+/// What only the first list has, and what only the second has. The cost follows the distance between the first and the last difference.
+pub(crate) fn differing<'a, T>(old: &'a [Arc<T>], new: &'a [Arc<T>]) -> (Vec<&'a Arc<T>>, Vec<&'a Arc<T>>) {
+    let (old, new) = config::without_common_ends((old, new), Arc::ptr_eq);
+    let only = |own: &'a [Arc<T>], other: &[Arc<T>]| {
+        let other: HashSet<*const T> = other.iter().map(Arc::as_ptr).collect();
+        own.iter().filter(|it| !other.contains(&Arc::as_ptr(it))).collect()
+    };
+    (only(old, new), only(new, old))
 }
 
 /// Leaves out the providers that are only for operators, which come last.

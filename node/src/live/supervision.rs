@@ -4,7 +4,7 @@
 //! cells, which outlive the actors. An actor keeps its id in the tree through reloads and restarts.
 //!
 //! The actor of a pool whose endpoint is gone stays until the last connection has ended, and the branch of a service that is gone stays until
-//! its last pool has.
+//! its last pool has. A service that has nothing to do has no actors, but is listed with them (`resting.rs`).
 
 mod pool_slot;
 mod resting;
@@ -16,7 +16,7 @@ use crate::{
         current_snapshot::CurrentSnapshot,
         grpc_methods::GrpcMethods,
         grpc_reflection::{ReflectedMethods, ReflectionTask},
-        snapshot::LiveService,
+        snapshot::{LiveService, differing},
     },
     outbound::{
         Outbound,
@@ -55,6 +55,9 @@ const STOP_ROOT: Duration = Duration::from_secs(10);
 /// DNS response lists only some of the addresses.
 const REMOVED_ENDPOINT_DRAIN: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Most services that have actors at the same time.
+const SERVICES_MAX: usize = 50_000;
+
 pub(crate) struct Supervision {
     environment: ActorEnvironment,
     snapshot: Arc<CurrentSnapshot>,
@@ -64,7 +67,10 @@ pub(crate) struct Supervision {
     services: Arc<SupervisorHandle>,
     /// The actors of the limiter, one for each shard.
     pub(crate) shards: ShardHandles,
+    /// Those that do not rest.
     services_by_name: Mutex<BTreeMap<ServiceName, ServiceActors>>,
+    /// The services of the revision that was applied last. Locked after `services_by_name`.
+    applied: Mutex<Arc<[Arc<LiveService>]>>,
 }
 
 /// The actors of one service.
@@ -117,7 +123,8 @@ impl Supervision {
         let within = |stop_within| SupervisorPolicy { stop_within, ..SupervisorPolicy::default() };
         let root = SupervisorHandle::new(ActorPath::root(), within(STOP_ROOT));
         let limits = SupervisorHandle::new(root.id().child("limits"), within(STOP_GROUP));
-        let services = SupervisorHandle::new(root.id().child("services"), within(STOP_GROUP));
+        let services =
+            SupervisorHandle::new(root.id().child("services"), SupervisorPolicy { children_max: SERVICES_MAX, ..within(STOP_GROUP) });
         let add_shard = |shard| {
             let (child, shard) = limiter::child(&limits, limiter, shard, cluster.clone());
             limits.add(child).expect("a new branch has room for the shards");
@@ -128,7 +135,17 @@ impl Supervision {
             root.add(Child::supervisor(branch)).expect("a new branch has room for two others");
         }
         let environment = ActorEnvironment { world: outbound.world.clone(), tree: Arc::new(ActorTree::new()) };
-        Arc::new(Self { environment, snapshot, outbound, cluster, root, services, shards, services_by_name: Mutex::default() })
+        Arc::new(Self {
+            environment,
+            snapshot,
+            outbound,
+            cluster,
+            root,
+            services,
+            shards,
+            services_by_name: Mutex::default(),
+            applied: Mutex::default(),
+        })
     }
 
     /// Adds a task that runs for as long as the node does.
@@ -163,7 +180,12 @@ impl Supervision {
         let mut failed = Vec::new();
         let mut services = self.lock_services();
         let snapshot = self.snapshot.load_full();
-        for (_, entry) in services.iter_mut().filter(|(name, _)| snapshot.service(name).is_none()) {
+        let before = std::mem::replace(&mut *self.applied.lock().unwrap_or_else(PoisonError::into_inner), snapshot.services.clone());
+        let (gone, new) = differing(&before, &snapshot.services);
+        for live in gone {
+            let current = snapshot.service(&live.service.name);
+            self.retire_without_actors(live, current, services.get(&live.service.name), now);
+            let Some(entry) = services.get_mut(&live.service.name).filter(|_| current.is_none()) else { continue };
             entry.is_configured = false;
             entry.applied = Weak::new();
             if let Some(actor) = entry.service_actor.take() {
@@ -179,8 +201,14 @@ impl Supervision {
             entry.pools.values().map(|slot| slot.upstream()).for_each(|upstream| upstream.retire(now, upstream.drain_time()));
             self.update_pools(entry, &[], None, now, &mut failed);
         }
-        for live in &snapshot.services {
-            self.update_service(&mut services, live, now, &mut failed);
+        let incomplete =
+            services.iter().filter(|(_, entry)| entry.applied.strong_count() == 0).filter_map(|(name, _)| snapshot.service(name));
+        for live in new.into_iter().chain(incomplete).collect::<Vec<_>>() {
+            if services.contains_key(&live.service.name) || !resting::try_rest(live) {
+                self.update_service(&mut services, live, now, &mut failed);
+            } else {
+                self.activate(live);
+            }
         }
         self.remove_unused_services(&mut services);
         failed
@@ -305,8 +333,9 @@ impl Supervision {
     }
 
     /// Carries out an operator's command for one endpoint. The actor of its service then distributes the requests anew.
-    pub(crate) fn drain(&self, live: &LiveService, endpoint: &str, command: DrainCommand) -> Result<DrainResult, DrainError> {
+    pub(crate) fn drain(self: &Arc<Self>, live: &LiveService, endpoint: &str, command: DrainCommand) -> Result<DrainResult, DrainError> {
         let drained = live.state.drain(endpoint, command, self.environment.world.now())?;
+        self.wake([live.service.name.clone()]);
         if let Some(entry) = self.lock_services().get(&live.service.name) {
             // Fails only if the supervisor has stopped, with the node.
             let _ = entry.service_actor.as_ref().map(|actor| actor.send(service::ServiceCommand::EndpointsChanged));
@@ -330,6 +359,8 @@ impl Supervision {
                 self.update_endpoints(entry, live, None, now, &mut failed);
                 // The actor decides the shares of priority levels. It is gone only if the node ends.
                 let _ = entry.service_actor.as_ref().map(|actor| actor.send(service::ServiceCommand::EndpointsChanged));
+            } else {
+                self.activate(live);
             }
         }
         failed
@@ -346,6 +377,12 @@ impl Supervision {
         now: Instant,
         failed: &mut Vec<UnsupervisedActor>,
     ) {
+        self.activate(live);
+        self.update_pools(entry, &live.endpoints.load().upstreams, within, now, failed);
+    }
+
+    /// What a service needs whether or not it has actors.
+    fn activate(&self, live: &LiveService) {
         live.activate(&self.environment.world);
         let endpoints = live.endpoints.load();
         for (at, upstream) in endpoints.upstreams.iter().enumerate() {
@@ -353,8 +390,8 @@ impl Supervision {
             // An endpoint without weight gets no requests, and needs no idle connections.
             let gets_requests = endpoints.balancer.level_of(at).is_some();
             upstream.reconfigure(if gets_requests { pool } else { PoolPolicy { warm: 0, ..pool } });
+            upstream.reinstate();
         }
-        self.update_pools(entry, &endpoints.upstreams, within, now, failed);
     }
 
     /// Gives each of these upstreams a pool actor, and retires the other upstreams of the service.
@@ -371,21 +408,20 @@ impl Supervision {
             let endpoint = upstream.target.endpoint_name();
             let slot = match others.remove(&endpoint) {
                 Some(slot) if Arc::ptr_eq(slot.upstream(), upstream) => {
-                    upstream.reinstate();
                     slot.wake();
                     Ok(slot)
                 }
                 Some(before) => {
                     // The way to connect has changed, for instance its TLS: the new connections get the actor's id.
                     entry.branch.remove(before.id());
-                    before.drain_detached(now, self.environment.world.clone());
+                    pool_slot::drain_detached(before.upstream().clone(), now, self.environment.world.clone());
                     PoolSlot::add(self, &entry.branch, &endpoint, upstream)
                 }
                 None => PoolSlot::add(self, &entry.branch, &endpoint, upstream),
             };
             match slot {
                 Ok(slot) => drop(entry.pools.insert(endpoint, slot)),
-                Err(why) => failed.push(UnsupervisedActor { id: pool_slot::pool_id(&entry.branch, &endpoint), why }),
+                Err(why) => failed.push(UnsupervisedActor { id: pool_slot::pool_id(entry.branch.id(), &endpoint), why }),
             }
         }
         for (endpoint, slot) in others {

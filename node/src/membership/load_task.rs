@@ -1,7 +1,10 @@
 //! Reports the load of services to the member that decides for the region, or decides and tells the others.
 
 use super::cluster_node::ClusterNode;
-use crate::live::current_snapshot::CurrentSnapshot;
+use crate::live::{
+    current_snapshot::CurrentSnapshot,
+    snapshot::{LiveService, differing},
+};
 use actors::{
     overload::{Outgoing, RegionLoad, RegionMembers, TICK},
     runtime::background_task::BackgroundTask,
@@ -21,18 +24,26 @@ pub(crate) struct LoadTask {
     pub(crate) cluster_node: Option<Arc<ClusterNode>>,
 }
 
+#[derive(Default)]
+struct FollowedServices {
+    all: Arc<[Arc<LiveService>]>,
+    /// How many have `overload`. Only those concern other nodes.
+    with_policy: usize,
+}
+
 impl BackgroundTask for LoadTask {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         Box::pin(async move {
             let mut revisions = self.snapshot.changes();
-            let mut is_shared = self.set_services();
+            let mut followed = FollowedServices::default();
+            self.follow(&mut followed);
             loop {
                 tokio::time::sleep(TICK).await;
                 if revisions.has_changed().unwrap_or_default() {
                     revisions.mark_unchanged();
-                    is_shared = self.set_services();
+                    self.follow(&mut followed);
                 }
-                self.tick(self.cluster_node.as_deref().filter(|_| is_shared));
+                self.tick(self.cluster_node.as_deref().filter(|_| followed.with_policy > 0));
             }
         })
     }
@@ -44,12 +55,14 @@ impl BackgroundTask for LoadTask {
 }
 
 impl LoadTask {
-    /// Returns whether any service has `overload`. Only those concern other nodes.
-    fn set_services(&self) -> bool {
-        let snapshot = self.snapshot.load_full();
-        let services = snapshot.services.iter().map(|live| (live.load.clone(), live.service.overload));
-        self.region.lock().unwrap_or_else(PoisonError::into_inner).set_services(services);
-        snapshot.services.iter().any(|live| live.service.overload.is_some())
+    fn follow(&self, followed: &mut FollowedServices) {
+        let (snapshot, mut region) = (self.snapshot.load_full(), self.region.lock().unwrap_or_else(PoisonError::into_inner));
+        let (gone, new) = differing(&followed.all, &snapshot.services);
+        gone.iter().filter(|live| snapshot.service(&live.service.name).is_none()).for_each(|live| region.remove_service(&live.load));
+        new.iter().for_each(|live| region.set_service(&live.load, live.service.overload));
+        let with_policy = |services: &[&Arc<LiveService>]| services.iter().filter(|live| live.service.overload.is_some()).count();
+        followed.with_policy = followed.with_policy + with_policy(&new) - with_policy(&gone);
+        followed.all = snapshot.services.clone();
     }
 
     fn tick(&self, cluster_node: Option<&ClusterNode>) {

@@ -8,6 +8,7 @@
 //! requests, and each has a task.
 
 mod connect;
+mod first_use;
 mod h1;
 mod h2;
 mod outage;
@@ -52,7 +53,7 @@ struct UpstreamKey {
     address: Option<SocketAddr>,
     fallback_address: Option<SocketAddr>,
     protocol: EndpointProtocol,
-    tls: Option<EndpointTls>,
+    tls: Option<Box<EndpointTls>>,
     proxy_protocol: Option<ProxyProtocolVersion>,
 }
 
@@ -60,7 +61,7 @@ struct UpstreamKey {
 #[derive(Default)]
 pub(crate) struct Upstreams {
     // Weak, so that an upstream closes its connections once no revision and no request uses it.
-    known: Mutex<HashMap<UpstreamKey, Weak<Upstream>>>,
+    known: Mutex<HashMap<Box<UpstreamKey>, Weak<Upstream>>>,
     pub(crate) name_servers: NameServers,
     /// Regions whose members report the service as unhealthy there, by service.
     pub(crate) unhealthy_regions: ArcSwap<UnhealthyRegions>,
@@ -69,6 +70,7 @@ pub(crate) struct Upstreams {
     /// Bounds the growth of all HTTP/2 windows of the node, including those of callers' connections.
     pub(crate) windows: Arc<WindowBudget>,
     events: Arc<EventLog>,
+    pub(crate) used: Arc<first_use::UsedServices>,
 }
 
 /// Names of regions by the name of the service.
@@ -100,7 +102,7 @@ impl Upstreams {
     ) -> Arc<Upstream> {
         let key = UpstreamKey {
             service: service.name.clone(),
-            tls: located.endpoint.tls.then(|| service.tls.clone()),
+            tls: located.endpoint.tls.then(|| Box::new(service.tls.clone())),
             endpoint: located.endpoint.identity(),
             address: located.address,
             fallback_address: located.fallback_address,
@@ -124,7 +126,7 @@ impl Upstreams {
         target.proxy_protocol = service.proxy_protocol;
         let load = Arc::new(EndpointState::with_breaker(breaker.clone(), now));
         let upstream = Arc::new(Upstream::new(target, tls, service, load, self));
-        known.insert(key, Arc::downgrade(&upstream));
+        known.insert(Box::new(key), Arc::downgrade(&upstream));
         upstream
     }
 

@@ -69,7 +69,7 @@ pub(super) fn resolve<'a>(
     checked: &CheckedRequest<'_>,
     identity: Option<&Identity>,
     parts: &Parts,
-    arrival: &Arrival<'_>,
+    arrival: &Arrival<'_, '_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<ResolvedAction<'a>, Rejection> {
     let (route, uri, declared_length) = (&live.route, arrival.uri, arrival.declared_length);

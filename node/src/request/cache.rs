@@ -127,7 +127,8 @@ pub(super) fn is_anywhere(snapshot: &Snapshot, environment: &RequestEnvironment)
 /// Notes what a write has to purge, in case it ends without an answer.
 #[inline(always)]
 pub(super) fn begin(admitted: &AdmittedRequest<'_>, context: &mut RequestContext) {
-    if is_write(context.method(), &admitted.live_route.route) && is_anywhere(&context.snapshot, &context.connection.environment) {
+    let environment = &context.connection.environment;
+    if is_write(context.method(), &admitted.live_route.route) && is_anywhere(&environment.snapshot.load(), environment) {
         context.write = Some(Box::new(Write::of_request(admitted, context)));
     }
 }

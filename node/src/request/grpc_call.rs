@@ -9,7 +9,7 @@ pub(crate) use translated_body::TranslatedBody;
 use crate::{
     live::{
         grpc_methods::GrpcMethods,
-        snapshot::{LiveAction, LiveRoute, LiveService, Snapshot},
+        snapshot::{LiveAction, LiveRoute, LiveService},
     },
     outbound::request_body::{ReplayBuffer, UploadBody, UploadStatus},
     protocol::{
@@ -65,14 +65,15 @@ struct CallRequest<'a> {
 /// What a call needs of the request that it is made for.
 #[derive(Clone, Copy)]
 pub(super) struct CallContext<'a> {
-    pub(super) snapshot: &'a Snapshot,
+    /// Only a request needs them.
+    pub(super) apis: &'a [Arc<config::ApiConfig>],
     pub(super) upload: Option<&'a Arc<UploadStatus>>,
     pub(super) request_id: &'a RequestId,
 }
 
 impl<'a> CallContext<'a> {
     fn of(context: &'a RequestContext) -> Self {
-        Self { snapshot: &context.snapshot, upload: context.attempts.upload.as_ref(), request_id: context.request_id() }
+        Self { apis: &[], upload: context.attempts.upload.as_ref(), request_id: context.request_id() }
     }
 }
 
@@ -85,7 +86,8 @@ pub(super) fn is_wanted(action: &PreparedAction<'_>) -> bool {
 /// Makes the request a call, once its body has come or its first message can.
 pub(super) async fn begin(action: &mut PreparedAction<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
     let PreparedAction::Forward(forward) = action else { return Ok(()) };
-    let begun = begin_request(&forward.to, &mut forward.request, CallContext::of(context), &mut parts.extensions).await;
+    let context = CallContext { apis: &context.snapshot.gateway.apis, ..CallContext::of(context) };
+    let begun = begin_request(&forward.to, &mut forward.request, context, &mut parts.extensions).await;
     forward.call = begun.inspect_err(|_| forward.return_headers(parts))?.map(Box::new);
     Ok(())
 }
@@ -153,7 +155,7 @@ impl CallRequest<'_> {
 
     /// `method` is `None` where the service has no definitions.
     async fn begin_connect(mut self, form: ConnectForm, method: Option<GrpcCall>) -> Result<PendingCall, Rejection> {
-        let message_max = self.service.service.grpc.as_ref().map_or(0, transcoding::message_max);
+        let message_max = self.service.service.grpc.as_deref().map_or(0, transcoding::message_max);
         let takes_stream = method.as_ref().is_some_and(GrpcCall::takes_stream);
         let call = ConnectCall::new(form, (&self.request.method, &self.request.headers), method, message_max)?;
         let timeout = transcoding::connect_timeout(&self.request.headers)?;
@@ -190,7 +192,7 @@ impl CallRequest<'_> {
     /// The parameters in which callers name the version of the route's API.
     fn version_parameters(&self) -> Vec<Arc<str>> {
         let Some((name, _)) = self.live.version.as_deref() else { return Vec::new() };
-        let sources = self.context.snapshot.gateway.apis.iter().filter(|api| api.name == *name).flat_map(|api| &api.sources);
+        let sources = self.context.apis.iter().filter(|api| api.name == *name).flat_map(|api| &api.sources);
         sources.filter_map(|source| if let VersionSource::Query(name) = source { Some(name.clone()) } else { None }).collect()
     }
 

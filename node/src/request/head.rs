@@ -16,12 +16,12 @@ use http::{HeaderMap, HeaderName, Method, Uri, request::Parts};
 use std::borrow::Cow;
 
 /// What is known of a request beside its head.
-pub(crate) struct Arrival<'a> {
+pub(crate) struct Arrival<'a, 's> {
     /// The target of the head, on its own because what is decided outlives the head.
     pub(crate) uri: &'a Uri,
     pub(crate) declared_length: Option<u64>,
     pub(crate) connection: ConnectionInfo<'a>,
-    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) snapshot: &'s Snapshot,
 }
 
 /// A request whose head has been checked.
@@ -93,7 +93,11 @@ impl CheckedRequest<'_> {
 
 /// Also removes the headers that only shoal or a trusted proxy may set.
 #[inline(always)]
-pub(super) fn check<'a>(parts: &mut Parts, arrival: &Arrival<'a>, hooks: &mut impl AdmitHooks) -> Result<CheckedRequest<'a>, Rejection> {
+pub(super) fn check<'a>(
+    parts: &mut Parts,
+    arrival: &Arrival<'a, '_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<CheckedRequest<'a>, Rejection> {
     let Arrival { uri, connection, snapshot, .. } = arrival;
     let underscores = connection.listener.underscores_in_headers;
     let head = head_checks::check_head(parts, &connection.listener.bounds, underscores)

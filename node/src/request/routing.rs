@@ -20,12 +20,16 @@ use config::{LimitMode, Route, RouteOperations, RoutingRequest};
 use http::{Method, request::Parts};
 use std::{borrow::Cow, sync::Arc};
 
+/// Holds the route of a request, so that what is decided outlives the snapshot.
+pub(crate) type KeptRoute = Option<Arc<LiveRoute>>;
+
 /// Ends the request early if it is a preflight of CORS, or has to come by https.
 #[inline(always)]
 pub(super) fn find_route<'a>(
     checked: &mut CheckedRequest<'a>,
     parts: &mut Parts,
-    arrival: &Arrival<'a>,
+    arrival: &Arrival<'a, '_>,
+    kept: &'a mut KeptRoute,
     hooks: &mut impl AdmitHooks,
 ) -> Result<&'a Arc<LiveRoute>, EarlyAnswer<'a>> {
     let Arrival { connection, snapshot, .. } = arrival;
@@ -34,8 +38,9 @@ pub(super) fn find_route<'a>(
     // A preflight is sent with `OPTIONS` and names the method that it asks about.
     if let Some(method) = cors::preflight_method(parts) {
         let candidate = hooks.find_route(snapshot.routing_table(), &RoutingRequest { method: &method, ..routing });
-        if let Some((route, cors)) = candidate.and_then(|route| Some((route, route.cors.as_deref()?))) {
-            let live = snapshot.live_route(route);
+        if let Some(route) = candidate.filter(|route| route.cors.is_some()) {
+            let live = &*kept.insert(snapshot.live_route(route).clone());
+            let cors = live.route.cors.as_deref().expect("it is the route that was found");
             hooks.route_found(live, &parts.headers);
             hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest { route: Some(route), checked, parts, arrival });
             limits::check_network(&route.networks, checked.origin.client_ip)?;
@@ -51,7 +56,7 @@ pub(super) fn find_route<'a>(
         let (status, location) = redirect::to_https(connection.listener, checked)?;
         return Err(EarlyAnswer::RedirectToHttps { status, location });
     };
-    let live = snapshot.live_route(route);
+    let live = &*kept.insert(snapshot.live_route(route).clone());
     hooks.route_found(live, &parts.headers);
     hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest { route: Some(route), checked, parts, arrival });
     if snapshot.closed.are_possible() && snapshot.closed.refuse(&snapshot.gateway, route, &routing) {
@@ -124,7 +129,7 @@ pub(super) fn check_route<'a>(
     live: &LiveRoute,
     checked: &mut CheckedRequest<'a>,
     parts: &Parts,
-    arrival: &Arrival<'a>,
+    arrival: &Arrival<'a, '_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
     let (route, listener) = (&live.route, arrival.connection.listener);

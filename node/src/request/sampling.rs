@@ -29,7 +29,7 @@ pub(crate) struct RoutedRequest<'a> {
     pub(super) route: Option<&'a Route>,
     pub(super) checked: &'a CheckedRequest<'a>,
     pub(super) parts: &'a Parts,
-    pub(super) arrival: &'a Arrival<'a>,
+    pub(super) arrival: &'a Arrival<'a, 'a>,
 }
 
 /// Adds a request that was drawn to the sample.

@@ -28,6 +28,7 @@ pub use process::*;
 use self::{cells::MetricCell, family_series::FamilySeries};
 use crate::telemetry::histogram::Histogram;
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -49,12 +50,21 @@ pub struct Metrics {
     series_max: AtomicUsize,
     /// A copy of the cell in its family, so that counting a dropped series needs no look-up.
     dropped: Counter,
+    /// The objects that have series and may be gone. Routes and services, of which there are thousands, are here only until they are
+    /// found in a revision.
+    to_check: Mutex<BTreeSet<(ConfigObject, Box<str>)>>,
 }
 
 impl Metrics {
     pub fn new(series_max: usize) -> Self {
         let families: Vec<_> = FAMILIES.iter().copied().map(FamilySeries::new).collect();
-        let metrics = Self { families, series: AtomicUsize::new(0), series_max: AtomicUsize::new(series_max), dropped: Counter::default() };
+        let metrics = Self {
+            families,
+            series: AtomicUsize::new(0),
+            series_max: AtomicUsize::new(series_max),
+            dropped: Counter::default(),
+            to_check: Mutex::default(),
+        };
         metrics.series.fetch_add(1, Relaxed);
         metrics.family_series(&METRICS_SERIES_DROPPED).insert(Box::default(), MetricCell::Counter(metrics.dropped.clone()));
         metrics
@@ -89,7 +99,7 @@ impl Metrics {
 
     /// Returns all gauges of a family whose first label has this value, with the values of all labels.
     fn gauges(&self, family: &'static MetricFamily, first: &str) -> Vec<(Box<[Box<str>]>, Gauge)> {
-        let cells = self.family_series(family).cells(|values, _| values.first().is_some_and(|value| **value == *first));
+        let cells = self.family_series(family).cells_by_first(first);
         cells
             .into_iter()
             .filter_map(|(values, cell)| if let MetricCell::Gauge(gauge) = cell { Some((values, gauge)) } else { None })
@@ -114,19 +124,24 @@ impl Metrics {
     /// Removes the series of objects that are no longer configured, once the new revision is served. Handles of the old revision still
     /// count, but into cells that are not shown. If an object returns, its series start at zero.
     pub fn remove_objects(&self, mut is_gone: impl FnMut(ConfigObject, &str) -> bool) {
-        for series in &self.families {
-            if !series.family.has_names() {
-                continue;
-            }
-            let labels = series.family.labels;
-            let removed = series.remove(|values| {
-                labels.iter().zip(values).any(|(label, value)| match label.values {
-                    LabelValues::Named(object) => **value != *NO_ROUTE && is_gone(object, value),
-                    LabelValues::Derived | LabelValues::Fixed => false,
-                })
-            });
+        let to_check = std::mem::take(&mut *lock(&self.to_check));
+        let (gone, there): (BTreeSet<_>, _) =
+            to_check.into_iter().partition(|(object, name)| **name != *NO_ROUTE && is_gone(*object, name));
+        lock(&self.to_check).extend(there.into_iter().filter(|(object, _)| !matches!(object, ConfigObject::Route | ConfigObject::Service)));
+        for (series, (at, object)) in self.families.iter().flat_map(|series| series.family.names().map(move |label| (series, label))) {
+            let names: BTreeSet<&str> = gone.iter().filter(|(of, _)| *of == object).map(|(_, name)| &**name).collect();
+            let removed = if at == 0 || names.is_empty() {
+                names.iter().map(|name| series.remove_by_first(name)).sum()
+            } else {
+                series.remove(|values| names.contains(&*values[at]))
+            };
             self.series.fetch_sub(removed * series.family.kind.weight(), Relaxed);
         }
+    }
+
+    /// Has the next [`Metrics::remove_objects`] ask about a route or service that was found earlier.
+    pub fn check_again(&self, object: ConfigObject, name: &str) {
+        lock(&self.to_check).insert((object, name.into()));
     }
 
     /// Removes series of a family by their label values. They are created again when they are requested.
@@ -143,6 +158,7 @@ impl Metrics {
     fn cell(&self, family: &'static MetricFamily, values: &[&str]) -> MetricCell {
         assert_eq!(values.len(), family.labels.len(), "{} has a value for each label", family.name);
         let weight = family.kind.weight();
+        let mut is_new = false;
         let reserve = || {
             if family.has_names() {
                 return self.reserve(weight);
@@ -150,7 +166,9 @@ impl Metrics {
             self.series.fetch_add(weight, Relaxed);
             true
         };
-        self.family_series(family).cell(values, reserve).unwrap_or_else(|shared| {
+        let cell = self.family_series(family).cell(values, reserve, &mut is_new);
+        family.names().filter(|_| is_new).for_each(|(at, object)| self.check_again(object, values[at]));
+        cell.unwrap_or_else(|shared| {
             self.dropped.add(1);
             shared
         })
@@ -159,6 +177,10 @@ impl Metrics {
     /// Whether there is space for series that may never count anything.
     fn has_room(&self) -> bool {
         self.series.load(Relaxed) < self.series_max.load(Relaxed) / 4
+    }
+
+    fn is_full(&self) -> bool {
+        self.series.load(Relaxed) >= self.series_max.load(Relaxed)
     }
 
     fn reserve(&self, weight: usize) -> bool {
@@ -173,7 +195,13 @@ impl Metrics {
 
 impl MetricFamily {
     fn has_names(&self) -> bool {
-        self.labels.iter().any(|label| matches!(label.values, LabelValues::Named(_)))
+        self.names().next().is_some()
+    }
+
+    /// The positions of the labels whose values name objects.
+    fn names(&self) -> impl Iterator<Item = (usize, ConfigObject)> {
+        let labels = self.labels.iter().enumerate();
+        labels.filter_map(|(at, label)| if let LabelValues::Named(object) = label.values { Some((at, object)) } else { None })
     }
 }
 

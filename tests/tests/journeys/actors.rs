@@ -271,6 +271,21 @@ async fn places_follow_the_configuration_and_keep_their_ids() {
 }
 
 #[tokio::test]
+async fn an_ejection_by_the_first_requests_of_a_service_is_counted() {
+    let (origin, dead) = (Origin::ok().await, shoal_tests::ports::unused_address());
+    let service = format!("[service.a]\nendpoints = ['{}', 'http://{dead}']\n[[route]]\nmatch = '/'\nservice = 'a'\n", origin.url());
+    let gateway = Gateway::start(&(ADMIN.to_string() + &service)).await;
+    assert_eq!(actors(&gateway).await["root/services/a/service"]["last"], "rest");
+    eventually("the ejection in the metrics", async || {
+        assert_eq!(get(gateway.main(), "/").await.status, 200);
+        let metrics = call(&gateway, "GET /metrics", "").await;
+        metrics.text().lines().any(|line| line.starts_with("shoal_upstream_ejections_total") && !line.ends_with(" 0"))
+    })
+    .await;
+    assert_ne!(actors(&gateway).await["root/services/a/service"]["last"], "rest");
+}
+
+#[tokio::test]
 async fn connections_that_should_be_warm_are_there_before_a_request() {
     let origin = Origin::ok().await;
     let text = in_front_of(&origin.url(), "").replace("\n\n[[route]]", "\npool = { warm = 3 }\n\n[[route]]");

@@ -190,7 +190,7 @@ impl Model {
     fn node(&self, number: usize, random: &mut Random) -> ModelNode {
         let (load, mut region) = (ServiceLoad::new("shop"), RegionLoad::default());
         let routes = ["first", "second"].map(|route| load.route(route));
-        region.set_services([(load.clone(), self.policy)].into_iter());
+        region.set_service(&load, self.policy);
         ModelNode { name: number.to_string().into(), load, routes, region, phase: random.below(TICK.as_millis() as u64) }
     }
 }

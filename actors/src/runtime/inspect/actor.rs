@@ -9,7 +9,7 @@ pub const INSPECTION_TIMEOUT: Duration = Duration::from_millis(100);
 /// The internal state of an actor, if it responds within [`INSPECTION_TIMEOUT`]. Many actors can be asked at the same
 /// time.
 pub async fn inspect_actor(slot: &ActorSlot) -> ActorInspection {
-    if !slot.is_occupied() {
+    if !slot.record().is_waking && !slot.is_occupied() {
         return ActorInspection::Stale(slot.last_response());
     }
     let responses = slot.request_inspection();

@@ -102,6 +102,8 @@ impl ActorHistory {
         if self.incarnations.len() == INCARNATIONS_MAX {
             self.incarnations.pop_front();
         }
+        // Most actors have only one.
+        self.incarnations.reserve_exact(1);
         self.incarnations.push_back(ActorIncarnation { number: incarnation, started: now, ended: None });
     }
 

@@ -84,15 +84,18 @@ impl ActorTree {
         if !present.get(slot.id()).is_some_and(|present| Arc::ptr_eq(present, slot)) {
             return;
         }
-        let mut subtree = present.split_off(slot.id());
-        let mut after = BTreeMap::new();
-        if let Some(next) = subtree.keys().find(|id| !slot.id().covers(id)).cloned() {
-            after = subtree.split_off(&next);
-        }
-        present.append(&mut after);
-        removed.extend(subtree.into_values());
-        while removed.len() > REMOVED_MAX {
-            removed.pop_front();
+        let subtree: Vec<_> = present.range(slot.id().clone()..).map(|(id, _)| id.clone()).take_while(|id| slot.id().covers(id)).collect();
+        let is_remembered = !slot.record().is_going_to_rest;
+        removed.extend(subtree.iter().filter_map(|id| present.remove(id)).filter(|_| is_remembered));
+        removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
+    }
+
+    /// Remembers an actor that was removed while it rested.
+    pub fn note_removed(&self, id: ActorPath, kind: &'static str) {
+        let TreeSlots { present, removed } = &mut *self.locked();
+        if !present.contains_key(&id) && removed.iter().all(|slot| *slot.id() != id) {
+            removed.push_back(Arc::new(ActorSlot::new(id, kind)));
+            removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
         }
     }
 

@@ -111,11 +111,12 @@ impl<'a> Replayer<'a> {
         let uri = parts.uri.clone();
         // The certificate has covered the host when the request was sampled.
         let connection = ConnectionInfo { listener, facts: request.connection, tls: None };
+        let mut kept = None;
         let arrival = Arrival { uri: &uri, declared_length: request.declared_length, connection, snapshot: self.snapshot };
         let request_id = RequestId::new(UNIX_EPOCH, [0, 0]);
         let mut hooks = ReplayHooks { replayer: self, request, request_id, steps: ReplaySteps::default() };
         let admission =
-            admit(&mut parts, &mut IncomingBody::Empty, &arrival, &mut hooks).now_or_never().expect("no hook of a replay waits");
+            admit(&mut parts, &mut IncomingBody::Empty, &arrival, &mut kept, &mut hooks).now_or_never().expect("no hook of a replay waits");
         Some(Replay { outcome: Outcome::of(admission), steps: hooks.steps })
     }
 

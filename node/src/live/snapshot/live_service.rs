@@ -34,11 +34,11 @@ use std::{
 };
 
 pub(crate) struct LiveService {
-    /// A copy that no other `LiveService` has. By that the actor of the service knows that it has to publish its endpoints again.
+    /// Never the same object as in the `LiveService` before. By that the actor of the service knows that it has to publish its endpoints again.
     pub(crate) service: Arc<ServiceConfig>,
     /// The service as the configuration has it.
     original: Arc<ServiceConfig>,
-    files: FilesRead,
+    pub(super) files: FilesRead,
     /// Changes with DNS. Each attempt of a request loads it once.
     pub(crate) endpoints: ArcSwap<Endpoints>,
     /// `None` if no endpoint speaks TLS.
@@ -68,9 +68,9 @@ pub(crate) struct Endpoints {
 }
 
 impl LiveService {
-    /// Whether preparing the service again would give the same. Blocks on files.
-    pub(super) fn is_current(&self, service: &Arc<ServiceConfig>, read: ReadFile<'_>) -> bool {
-        Arc::ptr_eq(&self.original, service) && self.files.are_unchanged(read)
+    /// Whether preparing the service again would give the same, as long as its files do not change.
+    pub(super) fn is_of(&self, service: &Arc<ServiceConfig>) -> bool {
+        Arc::ptr_eq(&self.original, service)
     }
 
     pub(super) fn prepare(
@@ -80,7 +80,9 @@ impl LiveService {
         read: ReadFile<'_>,
         wall: SystemTime,
     ) -> Result<Self, StartError> {
-        let service = &Arc::new(ServiceConfig::clone(original));
+        let before = shared.previous.and_then(|before| before.service(&original.name));
+        let is_taken = before.is_some_and(|before| Arc::ptr_eq(&before.service, original));
+        let service = &if is_taken { Arc::new(ServiceConfig::clone(original)) } else { original.clone() };
         let files = FileLog::new(read);
         let read: ReadFile<'_> = &|path| files.read(path);
         let failed = |key: &'static str| move |error| StartError::Tls { part: format!("[service.{}] {key}", service.name), error };
@@ -90,13 +92,12 @@ impl LiveService {
         } else {
             None
         };
-        let before = shared.previous.and_then(|before| before.service(&service.name));
         let tokens_before = before.and_then(|before| before.credentials.as_ref());
         let prepare = |credentials| ServiceCredentials::prepare(credentials, tokens_before, shared.roots, read, wall, shared.now);
-        let credentials = service.credentials.as_ref().map(prepare).transpose().map_err(failed("credentials"))?;
+        let credentials = service.credentials.as_deref().map(prepare).transpose().map_err(failed("credentials"))?;
         let methods_before = before.and_then(|before| before.methods.as_ref());
         let prepare = |settings| GrpcMethods::prepare(settings, service, methods_before, gateway, &*shared.world.disk(), read);
-        let methods = service.grpc.as_ref().map(prepare).transpose().map_err(|DefinitionError { place, message: why }| {
+        let methods = service.grpc.as_deref().map(prepare).transpose().map_err(|DefinitionError { place, message: why }| {
             let part = format!("[service.{}] grpc", service.name);
             StartError::Definitions { part, place, why }
         })?;

@@ -5,7 +5,7 @@ use crate::outbound::upstream::Upstream;
 use actors::{
     pool_controller::{self, ConnectionPool, PoolCommand, PoolObservation, ReapCriteria},
     runtime::{
-        inspect::ActorPath,
+        inspect::{ActorPath, ActorSlot},
         mailbox::MailboxSender,
         supervisor::{AddChildError, SupervisorHandle},
     },
@@ -35,8 +35,8 @@ struct UpstreamConnectionPool {
     supervision: Weak<Supervision>,
 }
 
-pub(super) fn pool_id(service: &SupervisorHandle, endpoint: &str) -> ActorPath {
-    service.id().child(&format!("pool:{endpoint}"))
+pub(super) fn pool_id(service: &ActorPath, endpoint: &str) -> ActorPath {
+    service.child(&format!("pool:{endpoint}"))
 }
 
 impl PoolSlot {
@@ -47,19 +47,22 @@ impl PoolSlot {
         upstream: &Arc<Upstream>,
     ) -> Result<Arc<Self>, AddChildError> {
         let connections = UpstreamConnectionPool {
-            id: pool_id(service, endpoint),
+            id: pool_id(service.id(), endpoint),
             upstream: upstream.clone(),
             world: supervision.environment.world.clone(),
             supervision: Arc::downgrade(supervision),
         };
         let (child, actor) = pool_controller::child(service, endpoint, Arc::new(connections));
         service.add(child)?;
-        upstream.reinstate();
         Ok(Arc::new(Self { upstream: upstream.clone(), actor, use_watch: Mutex::default() }))
     }
 
     pub(super) fn id(&self) -> &ActorPath {
         self.actor.id()
+    }
+
+    pub(super) fn slot(&self) -> &Arc<ActorSlot> {
+        self.actor.slot()
     }
 
     pub(super) fn upstream(&self) -> &Arc<Upstream> {
@@ -74,22 +77,25 @@ impl PoolSlot {
         // Fails only if the supervisor has stopped, with the node.
         let _ = self.actor.send(PoolCommand::ConnectionsChanged);
     }
+}
 
-    /// Ends the connections as the actor would. It is gone, because another pool has taken its id.
-    pub(super) fn drain_detached(&self, now: Instant, world: Arc<dyn World>) {
-        let upstream = self.upstream.clone();
-        upstream.retire(now, upstream.drain_time());
-        let until = now + upstream.drain_time();
-        tokio::spawn(async move {
-            while upstream.retired_at().is_some() && upstream.open_connections() > 0 {
-                if world.now() >= until {
-                    return upstream.close_all();
-                }
-                upstream.close_idle(ReapCriteria::ALL);
-                tokio::time::sleep(pool_controller::OBSERVE_INTERVAL).await;
-            }
-        });
+/// Ends the connections of an endpoint that is gone, as its actor would.
+/// There is none, because it rests or another pool has taken its id.
+pub(super) fn drain_detached(upstream: Arc<Upstream>, now: Instant, world: Arc<dyn World>) {
+    upstream.retire(now, upstream.drain_time());
+    if upstream.open_connections() == 0 {
+        return;
     }
+    let until = now + upstream.drain_time();
+    tokio::spawn(async move {
+        while upstream.retired_at().is_some() && upstream.open_connections() > 0 {
+            if world.now() >= until {
+                return upstream.close_all();
+            }
+            upstream.close_idle(ReapCriteria::ALL);
+            tokio::time::sleep(pool_controller::OBSERVE_INTERVAL).await;
+        }
+    });
 }
 
 impl ConnectionPool for UpstreamConnectionPool {

@@ -1,13 +1,32 @@
-//! Wakes the resting actors of services and pools when requests come again. Requests do not tell them, so they pay nothing for it.
+//! Lets the actors of unused services and pools rest, and wakes them when requests come. Requests pay nothing for it.
+//!
+//! After some seconds, actors only look less often. A service that needs no probes, lookups or warm connections has no actors at all
+//! before its first request and after a long rest. They are listed all the same, and start when an operator asks for one of them.
 
-use super::Supervision;
-use actors::service::{REST_AFTER, ServiceCommand};
-use std::{sync::Arc, time::Duration};
+use super::{
+    ServiceActors, Supervision, log_unsupervised,
+    pool_slot::{drain_detached, pool_id},
+};
+use crate::live::snapshot::{LiveService, Snapshot};
+use actors::{
+    runtime::inspect::{ActorPath, ActorSlot, ActorState, ActorStatus, TreeEntry},
+    service::{EndpointVerdict, REST_AFTER, ServiceCommand},
+};
+use cluster::offload;
+use config::ServiceName;
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// An actor may rest after so many looks without a request. That is half of its own time, because the two do not look at the same moments.
 const QUIET_LOOKS: u32 = (REST_AFTER.as_millis() / INTERVAL.as_millis() / 2) as u32;
+
+/// The actors of a service end after so many: five minutes.
+const UNUSED_LOOKS: u32 = 600;
 
 /// Decides from a count of requests when an actor has to be woken.
 #[derive(Default)]
@@ -27,26 +46,153 @@ impl UseWatch {
     }
 }
 
+/// Returns whether the service can do without actors until its next connection, which is then reported.
+pub(super) fn try_rest(live: &LiveService) -> bool {
+    let service = &live.service;
+    let finds_endpoints = !service.pods.is_empty()
+        || service.discovery.srv.is_some()
+        || service.endpoints.iter().any(|endpoint| endpoint.address().is_none());
+    let has_tasks = live.credentials.iter().any(|it| it.tokens().is_some()) || live.methods.iter().any(|it| it.reflected().is_some());
+    if finds_endpoints || has_tasks || service.health.is_some() || service.pool.warm > 0 {
+        return false;
+    }
+    let upstreams = &live.endpoints.load().upstreams;
+    upstreams.iter().for_each(|upstream| upstream.first_use.expect());
+    upstreams.iter().all(|upstream| upstream.open_connections() == 0)
+}
+
+impl ServiceActors {
+    fn slots(&self) -> impl Iterator<Item = &Arc<ActorSlot>> {
+        let service = self.service_actor.iter().map(|actor| actor.slot());
+        [self.branch.slot()].into_iter().chain(service).chain(self.pools.values().map(|pool| pool.slot()))
+    }
+
+    /// Whether nothing would be lost with these actors: no ejection to end, no pool to drain, no failure to tell of.
+    fn are_needless(&self, live: &LiveService, now: Instant) -> bool {
+        let is_uneventful = |status: ActorStatus| status.restarts == 0 && status.state == ActorState::Running && status.busy.is_none();
+        self.pools.values().all(|pool| pool.upstream().retired_at().is_none())
+            && self.slots().map(|slot| slot.status()).all(is_uneventful)
+            && live.state.report(now).endpoints.iter().all(|report| report.verdict == EndpointVerdict::Healthy)
+    }
+}
+
 impl Supervision {
     /// Runs for as long as the node does.
     pub(crate) async fn wake_used(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            for entry in self.lock_services().values_mut() {
-                let mut all = 0;
-                for slot in entry.pools.values() {
-                    let picks = slot.upstream().load.picks();
-                    all += picks;
-                    if slot.use_watch().update(picks) {
-                        slot.wake();
-                    }
-                }
-                if entry.use_watch.update(all) {
-                    // Fails only if the supervisor has stopped, with the node.
-                    let _ = entry.service_actor.as_ref().map(|actor| actor.send(ServiceCommand::EndpointsChanged));
+        let used = &self.outbound.upstreams.used;
+        let start_actors = async {
+            loop {
+                let it = self.clone();
+                // This may wait for a reload that is being applied.
+                offload(&*self.environment.world, move || it.wake(it.outbound.upstreams.used.take())).await;
+                used.wait().await;
+            }
+        };
+        let look = async {
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                self.look_at_use();
+            }
+        };
+        tokio::join!(start_actors, look);
+    }
+
+    fn look_at_use(&self) {
+        let now = self.environment.world.now();
+        self.lock_services().retain(|_, entry| {
+            let mut all = 0;
+            for slot in entry.pools.values() {
+                let picks = slot.upstream().load.picks();
+                all += picks;
+                if slot.use_watch().update(picks) {
+                    slot.wake();
                 }
             }
+            if entry.use_watch.update(all) {
+                // Fails only if the supervisor has stopped, with the node.
+                let _ = entry.service_actor.as_ref().map(|actor| actor.send(ServiceCommand::EndpointsChanged));
+            }
+            let quiet_looks = entry.use_watch.quiet_looks;
+            let unused = (quiet_looks > 0 && quiet_looks.is_multiple_of(UNUSED_LOOKS)).then(|| entry.applied.upgrade()).flatten();
+            let Some(live) = unused.filter(|live| entry.are_needless(live, now) && try_rest(live)) else { return true };
+            live.state.set_unwatched(true);
+            entry.branch.slot().mark_going_to_rest();
+            self.services.remove(entry.branch.id());
+            false
+        });
+    }
+
+    /// Gives those of the services actors that have none.
+    pub(super) fn wake(self: &Arc<Self>, names: impl IntoIterator<Item = ServiceName>) {
+        let (now, mut failed) = (self.environment.world.now(), Vec::new());
+        let mut services = self.lock_services();
+        let (snapshot, start_at_once) = (self.snapshot.load_full(), self.services.slot().status().state == ActorState::Running);
+        for name in names {
+            if let Some(live) = snapshot.service(&name).filter(|_| !services.contains_key(&name)) {
+                self.update_service(&mut services, live, now, &mut failed);
+                services
+                    .get(&name)
+                    .filter(|_| start_at_once)
+                    .into_iter()
+                    .flat_map(ServiceActors::slots)
+                    .for_each(|slot| slot.mark_waking());
+            }
         }
+        log_unsupervised(&failed);
+    }
+
+    /// A revision has changed or removed a service. This does for its endpoints what their actors would, if they had not rested.
+    pub(super) fn retire_without_actors(
+        &self,
+        before: &LiveService,
+        current: Option<&Arc<LiveService>>,
+        actors: Option<&ServiceActors>,
+        now: Instant,
+    ) {
+        let (mut kept, ids) = current.map(|live| (live.endpoints.load().upstreams.clone(), self.actors_of(live))).unwrap_or_default();
+        kept.extend(actors.iter().flat_map(|actors| actors.pools.values()).map(|pool| pool.upstream().clone()));
+        let kept: BTreeSet<_> = kept.iter().map(Arc::as_ptr).collect();
+        // The first connection may have come just now.
+        for upstream in before.endpoints.load().upstreams.iter().filter(|upstream| !kept.contains(&Arc::as_ptr(upstream))) {
+            drain_detached(upstream.clone(), now, self.environment.world.clone());
+        }
+        for (id, kind, _) in self.actors_of(before).into_iter().filter(|actor| actors.is_none() && !ids.contains(actor)) {
+            self.tree().note_removed(id, kind);
+        }
+    }
+
+    /// The id, the kind and the bound of the mailbox of each actor that a service has after its rest.
+    fn actors_of(&self, live: &LiveService) -> Vec<(ActorPath, &'static str, u64)> {
+        let (branch, endpoints) = (self.services.id().child(live.service.name.as_str()), live.endpoints.load());
+        let pools = endpoints.upstreams.iter().map(|upstream| (pool_id(&branch, &upstream.target.endpoint_name()), "pool", 1));
+        pools.chain([(branch.child("service"), "service", 1), (branch.clone(), "supervisor", 0)]).collect()
+    }
+
+    /// The services of a snapshot whose actors do not rest. The others have all their endpoints in rotation.
+    pub(crate) fn awake<'s>(&self, snapshot: &'s Snapshot) -> Vec<&'s Arc<LiveService>> {
+        self.lock_services().keys().filter_map(|name| snapshot.service(name)).collect()
+    }
+
+    /// Those of all actors, also of those that rest. Parents come before their children, siblings are sorted by name.
+    pub(crate) fn statuses(&self) -> Vec<ActorStatus> {
+        let mut all = self.tree().statuses();
+        let present: BTreeSet<ActorPath> = all.iter().map(|status| status.id.clone()).collect();
+        let snapshot = self.snapshot.load_full();
+        let resting = snapshot.services.iter().flat_map(|live| self.actors_of(live)).filter(|(id, ..)| !present.contains(id));
+        all.extend(resting.map(|(id, kind, bound)| ActorSlot::resting_status(id, kind, bound)));
+        all.sort_by(|a, b| a.id.cmp(&b.id));
+        all
+    }
+
+    /// Wakes the actor if it rests.
+    pub(crate) fn find(self: &Arc<Self>, id: &ActorPath) -> Option<TreeEntry> {
+        let (snapshot, name) = (self.snapshot.load_full(), id.segments().nth(2).filter(|_| self.services.id().covers(id)));
+        let live = snapshot.services.iter().find(|live| Some(live.service.name.as_str()) == name);
+        let slot = live.and_then(|live| {
+            self.wake([live.service.name.clone()]);
+            self.lock_services().get(&live.service.name)?.slots().find(|slot| slot.id() == id).cloned()
+        });
+        slot.map(TreeEntry::Present).or_else(|| self.tree().find(id))
     }
 }
 

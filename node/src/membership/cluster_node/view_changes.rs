@@ -37,7 +37,7 @@ impl ClusterNode {
         let (Some(environment), Some(supervision)) = (self.environment(), self.supervision()) else { return };
         let before = environment.outbound.upstreams.unhealthy_regions.load_full();
         let mut all_unhealthy = UnhealthyRegions::new();
-        for live in &environment.snapshot.load().services {
+        for live in environment.snapshot.load().services.iter() {
             let service = live.service.name.as_str();
             let unhealthy = health::unhealthy_regions(view, service, before.get(service).unwrap_or(&BTreeSet::new()));
             if !unhealthy.is_empty() {

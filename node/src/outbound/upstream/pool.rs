@@ -6,6 +6,7 @@ mod maintenance;
 use super::{
     Upstreams,
     connect::{ConnectError, ConnectTarget, ConnectionPurpose, DialedConnection},
+    first_use::FirstUse,
     h1::UpstreamH1,
     h2::{UpstreamH2, UpstreamStream},
     outage::Outage,
@@ -15,7 +16,7 @@ use super::{
 use crate::protocol::{http2::WindowBudget, tls::UpstreamTls};
 use actors::service::EndpointState;
 use arc_swap::ArcSwapOption;
-use cluster::{BoxStream, World, per_worker::PerWorker, planted};
+use cluster::{BoxStream, World, per_worker::LazyPerWorker, planted};
 use config::{EndpointProtocol, PoolPolicy, ServiceConfig};
 use std::{
     pin::pin,
@@ -44,7 +45,7 @@ pub(crate) struct Upstream {
     bounds: PoolBounds,
     /// Each thread returns connections to its own list, so that threads rarely wait for a lock, and a connection stays with its worker. A
     /// thread whose list is empty takes from the others before it opens one, so the bounds hold for the node.
-    idle_lists: PerWorker<Mutex<IdleList>>,
+    idle_lists: LazyPerWorker<Mutex<IdleList>>,
     /// The number of connections in all idle lists.
     idle: AtomicUsize,
     h2_connections: Mutex<Vec<PooledH2>>,
@@ -64,6 +65,7 @@ pub(crate) struct Upstream {
     tick: Arc<AtomicU32>,
     pub(crate) load: Arc<EndpointState>,
     pub(crate) outage: Outage,
+    pub(crate) first_use: FirstUse,
 }
 
 /// When an endpoint was retired.
@@ -132,6 +134,7 @@ impl Upstream {
         bounds.set(&policy);
         Self {
             outage: Outage::new(&target.endpoint_name(), &service.name, node.events.clone()),
+            first_use: FirstUse::new(&service.name, &node.used),
             target,
             tls: ArcSwapOption::new(tls),
             policy: Mutex::new(policy),
@@ -291,7 +294,9 @@ impl Upstream {
     }
 
     fn permit(&self) -> Option<UpstreamPermit> {
-        self.counts.acquire(self.bounds.connections.load(Relaxed))
+        let permit = self.counts.acquire(self.bounds.connections.load(Relaxed));
+        self.first_use.note();
+        permit
     }
 
     async fn wait_for_room(&self, purpose: ConnectionPurpose, within: Duration) -> Result<FreedRoom, ConnectError> {

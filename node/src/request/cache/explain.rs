@@ -40,7 +40,7 @@ pub(crate) struct CacheProspect {
 /// `cache` is `None` where no node runs. `silence` is how long a region has been unreachable.
 pub(crate) fn prospect(
     admitted: &AdmittedRequest<'_>,
-    (parts, arrival): (&Parts, &Arrival<'_>),
+    (parts, arrival): (&Parts, &Arrival<'_, '_>),
     (accepted, keys): (&[AcceptedCaller], &ApiKeyRegistry),
     cache: Option<&ResponseCache>,
     silence: Duration,

@@ -165,7 +165,7 @@ impl Fetch {
         let mut request =
             UpstreamRequest { method: Method::GET, is_idempotent: true, path, query, headers, identity: None, body, upgrade: None };
         let to = Destination { route: &self.live, service: &self.to.service, load: &self.to.load, affinity: self.affinity };
-        let call_context = CallContext { snapshot: &snapshot, upload: None, request_id: &self.request_id };
+        let call_context = CallContext { apis: &snapshot.gateway.apis, upload: None, request_id: &self.request_id };
         let call = grpc_call::begin_request(&to, &mut request, call_context, &mut Extensions::new()).await?;
         let (world, trace, interims) = (&self.environment.world, self.trace.as_ref(), self.interims.as_ref());
         let mut context = ForwardContext { world, started: self.started, added: None, trace, caller: None, interims, attempts };

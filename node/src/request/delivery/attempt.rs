@@ -190,7 +190,7 @@ impl Delivery {
         let mut request = UpstreamRequest { method, is_idempotent: false, path, query, headers, identity: None, body, upgrade: None };
         let affinity = message.envelope.affinity.map(NonZeroU64::get);
         let to = Destination { route: &self.live.route, service: &to.service, load: &to.load, affinity };
-        let call_context = CallContext { snapshot: &self.snapshot, upload: None, request_id: &request_id };
+        let call_context = CallContext { apis: &self.snapshot.gateway.apis, upload: None, request_id: &request_id };
         let call = grpc_call::begin_request(&to, &mut request, call_context, &mut Extensions::new()).await?;
         let mut context = ForwardContext { world, started: world.now(), added: None, trace: None, caller: None, interims: None, attempts };
         let response = forward::forward(&to, &mut request, &mut context).await?;

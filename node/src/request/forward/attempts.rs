@@ -93,7 +93,7 @@ impl Attempts {
             upload.forbid_pauses();
         }
         if let Some(service) = &self.service {
-            service.metrics.active_requests.add(1);
+            service.metrics.cells().active_requests.add(1);
         }
         let retry = self.retries > 0;
         let attempt = EndpointAttempt {
@@ -179,8 +179,8 @@ impl Attempts {
             _ => {}
         }
         let Some(service) = &self.service else { return };
-        service.metrics.active_requests.sub(1);
-        service.metrics.request_duration.record(attempt.duration);
+        service.metrics.cells().active_requests.sub(1);
+        service.metrics.cells().request_duration.record(attempt.duration);
         if attempt.is_retry {
             service.metrics.count_retry(if failed { RetryResult::Failure } else { RetryResult::Success });
         }
@@ -240,7 +240,7 @@ impl Attempts {
 impl Drop for Attempts {
     fn drop(&mut self) {
         if let Some(service) = self.service.as_ref().filter(|_| self.last.as_ref().is_some_and(|attempt| !attempt.is_ended)) {
-            service.metrics.active_requests.sub(1);
+            service.metrics.cells().active_requests.sub(1);
         }
     }
 }

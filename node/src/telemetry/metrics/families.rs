@@ -55,7 +55,7 @@ pub enum LabelValues {
 }
 
 /// Configured objects whose names are label values.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ConfigObject {
     Route,
     Service,

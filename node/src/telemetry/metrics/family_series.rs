@@ -28,13 +28,14 @@ impl FamilySeries {
     }
 
     /// Returns the cell for these values. `reserve` tries to reserve a line. `Err` has a new cell without a line of its own.
-    pub(super) fn cell(&self, values: &[&str], reserve: impl FnOnce() -> bool) -> Result<MetricCell, MetricCell> {
+    pub(super) fn cell(&self, values: &[&str], reserve: impl FnOnce() -> bool, is_new: &mut bool) -> Result<MetricCell, MetricCell> {
         let values: Box<[Box<str>]> = values.iter().map(|value| Box::from(*value)).collect();
         let SeriesGroups { own, beyond, shared } = &mut *lock(&self.series);
         if let Some(cell) = own.get(&values) {
             return Ok(cell.clone());
         }
         let other = self.shared_values(&values);
+        *is_new = !beyond.contains_key(&values);
         if reserve() {
             let before = beyond.remove(&values).inspect(|cell| add_to_shared(shared, other, cell));
             let cell = before.filter(|cell| !matches!(cell, MetricCell::Histogram(_))).unwrap_or_else(|| MetricCell::new(self.family.kind));
@@ -48,6 +49,11 @@ impl FamilySeries {
             kind => MetricCell::new(kind),
         };
         Err(beyond.entry(values).or_insert(cell).clone())
+    }
+
+    pub(super) fn has(&self, values: &[&str]) -> bool {
+        let (values, series): (Box<[Box<str>]>, _) = (values.iter().map(|value| Box::from(*value)).collect(), lock(&self.series));
+        series.own.contains_key(&values) || series.beyond.contains_key(&values)
     }
 
     pub(super) fn insert(&self, values: Box<[Box<str>]>, cell: MetricCell) {
@@ -77,6 +83,21 @@ impl FamilySeries {
         let before = own.len();
         own.retain(|values, _| !is_gone(values));
         before - own.len()
+    }
+
+    /// The same for the series whose first label has this value, without a look at the others.
+    pub(super) fn remove_by_first(&self, first: &str) -> usize {
+        let SeriesGroups { own, beyond, shared } = &mut *lock(&self.series);
+        let keys = |map: &SeriesMap| with_first(map, first).map(|(values, _)| values.clone()).collect::<Vec<_>>();
+        for (values, cell) in keys(beyond).iter().filter_map(|values| beyond.remove_entry(values)) {
+            add_to_shared(shared, self.shared_values(&values), &cell);
+        }
+        keys(own).iter().filter_map(|values| own.remove(values)).count()
+    }
+
+    pub(super) fn cells_by_first(&self, first: &str) -> Vec<(Box<[Box<str>]>, MetricCell)> {
+        let SeriesGroups { own, beyond, .. } = &*lock(&self.series);
+        with_first(own, first).chain(with_first(beyond, first)).map(|(values, cell)| (values.clone(), cell.clone())).collect()
     }
 
     /// Returns the cells of all lines.
@@ -123,6 +144,10 @@ impl FamilySeries {
         });
         other.collect()
     }
+}
+
+fn with_first<'m>(map: &'m SeriesMap, first: &'m str) -> impl Iterator<Item = (&'m Box<[Box<str>]>, &'m MetricCell)> {
+    map.range::<Box<[Box<str>]>, _>(Box::from([Box::from(first)])..).take_while(move |(values, _)| *values[0] == *first)
 }
 
 /// Adds the count of a counter to its shared line before the counter leaves it.

@@ -4,12 +4,12 @@
 //! their cells.
 
 use super::{
-    ACTOR_MAILBOX_DEPTH, ACTOR_MAILBOX_FILL, ACTOR_RESTARTS, AUTH_DECISIONS, BREAKER_OPEN, COMPRESSION_BYTES, CONFIG_APPLY, CONFIG_INFO,
-    CONNECTIONS, CONNECTIONS_ENDED, CONNECTIONS_REFUSED, Counter, Gauge, HTTP_CLIENT_ACTIVE_REQUESTS, HTTP_CLIENT_OPEN_CONNECTIONS,
+    ACTOR_MAILBOX_DEPTH, ACTOR_MAILBOX_FILL, ACTOR_RESTARTS, AUTH_DECISIONS, COMPRESSION_BYTES, CONFIG_APPLY, CONFIG_INFO, CONNECTIONS,
+    CONNECTIONS_ENDED, CONNECTIONS_REFUSED, Counter, Gauge, HTTP_CLIENT_ACTIVE_REQUESTS, HTTP_CLIENT_OPEN_CONNECTIONS,
     HTTP_CLIENT_REQUEST_DURATION, HTTP_REQUEST_BYTES, HTTP_RESPONSE_BYTES, HTTP_RESPONSES, HTTP_SERVER_ACTIVE_REQUESTS,
-    HTTP_SERVER_REQUEST_DURATION, Metrics, NO_ROUTE, OVERHEAD_TIME, RATELIMIT_DECISIONS, RATELIMIT_OVERFLOWED, RATELIMIT_RETURNED,
-    REJECTIONS, RETRIES, SERVICE_RESPONSES, TELEMETRY_DROPPED, TELEMETRY_TRANSFERS_FAILED, TLS_CERT_NOT_AFTER, UPSTREAM_EJECTIONS,
-    UPSTREAM_ENDPOINTS, UPSTREAM_PANIC, UPSTREAM_PROBES,
+    HTTP_SERVER_REQUEST_DURATION, MetricFamily, Metrics, NO_ROUTE, OVERHEAD_TIME, RATELIMIT_DECISIONS, RATELIMIT_OVERFLOWED,
+    RATELIMIT_RETURNED, REJECTIONS, RETRIES, SERVICE_RESPONSES, TELEMETRY_DROPPED, TELEMETRY_TRANSFERS_FAILED, TLS_CERT_NOT_AFTER,
+    UPSTREAM_EJECTIONS, UPSTREAM_ENDPOINTS, UPSTREAM_PROBES,
 };
 use crate::{
     protocol::{content_coding::ContentCoding, error_codes::REJECTION_CODES},
@@ -208,13 +208,17 @@ fn class_index(status: StatusCode) -> usize {
     usize::from(status.as_u16() / 100 - 1).min(4)
 }
 
-/// The metrics of a service. All cells are created at once, because there are few services.
+/// The metrics of a service. Beyond `max_series` a 0 adds nothing to any line, so cells are then made only for other values.
 #[derive(Debug)]
 pub struct ServiceMetrics {
     metrics: Arc<Metrics>,
     service: Arc<str>,
+    cells: OnceLock<Box<ServiceCells>>,
+}
+
+#[derive(Debug)]
+pub struct ServiceCells {
     pub request_duration: Arc<Histogram>,
-    pub open_connections: Gauge,
     pub active_requests: Gauge,
     retries: [Counter; 3],
     responses: ResponseCounters,
@@ -245,25 +249,45 @@ pub enum RetryResult {
 
 impl ServiceMetrics {
     pub fn new(metrics: &Arc<Metrics>, service: impl Into<Arc<str>>) -> Self {
-        let service = service.into();
-        Self {
-            request_duration: metrics.histogram(&HTTP_CLIENT_REQUEST_DURATION, &[&service]),
-            open_connections: metrics.gauge(&HTTP_CLIENT_OPEN_CONNECTIONS, &[&service]),
-            active_requests: metrics.gauge(&HTTP_CLIENT_ACTIVE_REQUESTS, &[&service]),
-            retries: ["success", "failure", "over_budget"].map(|result| metrics.counter(&RETRIES, &[&service, result])),
-            responses: ResponseCounters::new(metrics, &service),
-            metrics: metrics.clone(),
-            service,
+        let new = Self { metrics: metrics.clone(), service: service.into(), cells: OnceLock::new() };
+        if !metrics.is_full() {
+            new.cells();
+            metrics.gauge(&HTTP_CLIENT_OPEN_CONNECTIONS, &[&new.service]);
         }
+        new
+    }
+
+    #[inline]
+    pub fn cells(&self) -> &ServiceCells {
+        let Self { metrics, service, cells } = self;
+        cells.get_or_init(|| {
+            Box::new(ServiceCells {
+                request_duration: metrics.histogram(&HTTP_CLIENT_REQUEST_DURATION, &[service]),
+                active_requests: metrics.gauge(&HTTP_CLIENT_ACTIVE_REQUESTS, &[service]),
+                retries: ["success", "failure", "over_budget"].map(|result| metrics.counter(&RETRIES, &[service, result])),
+                responses: ResponseCounters::new(metrics, service),
+            })
+        })
+    }
+
+    /// Sets a gauge whose only label is the service.
+    pub fn set_gauge(&self, family: &'static MetricFamily, value: usize) {
+        if self.needs_cell(family, &[&self.service], value as u64) {
+            self.metrics.gauge(family, &[&self.service]).set(value as f64);
+        }
+    }
+
+    fn needs_cell(&self, family: &'static MetricFamily, values: &[&str], value: u64) -> bool {
+        value > 0 || !self.metrics.is_full() || self.metrics.family_series(family).has(values)
     }
 
     /// Counts a response to a caller.
     pub fn count_response(&self, status: StatusCode) {
-        self.responses.count(status);
+        self.cells().responses.count(status);
     }
 
     pub fn count_retry(&self, retry: RetryResult) {
-        self.retries[retry as usize].add(1);
+        self.cells().retries[retry as usize].add(1);
     }
 
     /// Sets the number of endpoints for each region and state, such as `healthy`. Others become 0. Not for the request path, because it
@@ -276,19 +300,17 @@ impl ServiceMetrics {
             }
         }
         for ((region, state), count) in counts {
-            self.metrics.gauge(&UPSTREAM_ENDPOINTS, &[&self.service, region, state]).set(*count as f64);
+            if self.needs_cell(&UPSTREAM_ENDPOINTS, &[&self.service, region, state], *count as u64) {
+                self.metrics.gauge(&UPSTREAM_ENDPOINTS, &[&self.service, region, state]).set(*count as f64);
+            }
         }
-    }
-
-    /// Sets the number of levels that ignore health, and of open circuit breakers.
-    pub fn set_health(&self, panicking: usize, open: usize) {
-        self.metrics.gauge(&UPSTREAM_PANIC, &[&self.service]).set(panicking as f64);
-        self.metrics.gauge(&BREAKER_OPEN, &[&self.service]).set(open as f64);
     }
 
     /// Sets the total number of ejections for a reason.
     pub fn set_ejections(&self, reason: &'static str, count: u64) {
-        self.metrics.counter(&UPSTREAM_EJECTIONS, &[&self.service, reason]).raise_to(count);
+        if self.needs_cell(&UPSTREAM_EJECTIONS, &[&self.service, reason], count) {
+            self.metrics.counter(&UPSTREAM_EJECTIONS, &[&self.service, reason]).raise_to(count);
+        }
     }
 
     /// Sets the total numbers of probes that have passed and failed.

@@ -14,7 +14,7 @@ fn parse(page: &str) -> Vec<ParsedSample> {
     assert!(page.ends_with('\n'));
     let mut samples = Vec::new();
     let mut typed: Option<(String, String)> = None;
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for line in page.lines() {
         if let Some(kind) = line.strip_prefix("# TYPE ") {
             let (name, kind) = kind.split_once(' ').expect("a name and a kind");

@@ -1,0 +1,58 @@
+//! Tells the node when a service whose actors rest is used. Such a service has no connection, so only the opening of one looks.
+
+use config::ServiceName;
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::SeqCst, fence},
+    },
+};
+use tokio::sync::Notify;
+
+/// The services that wait for their actors.
+#[derive(Default)]
+pub(crate) struct UsedServices {
+    names: Mutex<BTreeSet<ServiceName>>,
+    added: Notify,
+}
+
+/// Belongs to one upstream.
+pub(crate) struct FirstUse {
+    service: ServiceName,
+    used: Arc<UsedServices>,
+    has_happened: AtomicBool,
+}
+
+impl UsedServices {
+    /// Waits until there may be some.
+    pub(crate) async fn wait(&self) {
+        self.added.notified().await;
+    }
+
+    pub(crate) fn take(&self) -> BTreeSet<ServiceName> {
+        std::mem::take(&mut self.names.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl FirstUse {
+    pub(super) fn new(service: &ServiceName, used: &Arc<UsedServices>) -> Self {
+        Self { service: service.clone(), used: used.clone(), has_happened: AtomicBool::new(false) }
+    }
+
+    /// To be called after a connection has been counted.
+    pub(super) fn note(&self) {
+        // With the fence in `expect`: either its caller sees the connection, or the flag is seen here.
+        fence(SeqCst);
+        if !self.has_happened.swap(true, SeqCst) {
+            self.used.names.lock().unwrap_or_else(PoisonError::into_inner).insert(self.service.clone());
+            self.used.added.notify_one();
+        }
+    }
+
+    /// Has the next connection reported. The caller has to look for those that are open afterwards.
+    pub(crate) fn expect(&self) {
+        self.has_happened.store(false, SeqCst);
+        fence(SeqCst);
+    }
+}

@@ -48,6 +48,7 @@ use messages::{Question, UsageQuestion};
 use prost::Message;
 use recorder::Recorder;
 use std::{
+    collections::BTreeMap,
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::UNIX_EPOCH,
@@ -63,8 +64,8 @@ pub(crate) trait UsagePeers: Send + Sync {
     /// Those that are alive, with this node.
     fn members(&self) -> Vec<UsageMember>;
 
-    /// The names of the nodes to which this one has a link. They may not be members yet.
-    fn linked(&self) -> Vec<Arc<str>>;
+    /// The nodes to which this one has a link, each with its generation: when its run began, in milliseconds. They may not be members yet.
+    fn linked(&self) -> BTreeMap<Arc<str>, u64>;
 
     /// The names of those that cannot be asked, and why.
     fn gone(&self) -> Vec<(Arc<str>, String)>;

@@ -157,18 +157,19 @@ impl Usage {
     /// A node that replaces another has to learn of earlier files before the members that know of them are replaced, too.
     async fn meet_first_members(self: &Arc<Self>) {
         let (Some(peers), started) = (&self.environment.peers, self.started) else { return };
-        // Each with when it was first seen, until it has answered.
-        let mut met = BTreeMap::<Arc<str>, Option<u64>>::new();
+        // Each with when it was first seen and its generation, until it has answered.
+        let mut met = BTreeMap::<Arc<str>, Option<(u64, u64)>>::new();
         for _ in 0..FIRST_LOOKS {
             if self.with_state(|_, state| state.catalog.history.began).await + FETCH_TIMEOUT.as_secs() < started {
                 return;
             }
             let present = peers.linked();
-            present.iter().for_each(|name| _ = met.entry(name.clone()).or_insert(Some(self.now())));
+            present.iter().for_each(|(name, generation)| _ = met.entry(name.clone()).or_insert(Some((self.now(), *generation))));
             for (name, waiting) in &mut met {
-                let Some(seen) = *waiting else { continue };
-                if !present.contains(name) {
-                    let doubt = Doubt { from: 0, until: seen + 1, node: name.to_string(), cause: DoubtCause::Unheard(started) };
+                let Some((seen, generation)) = *waiting else { continue };
+                if present.get(name) != Some(&generation) {
+                    let cause = DoubtCause::Unheard(started, generation / 1_000);
+                    let doubt = Doubt { from: 0, until: seen + 1, node: name.to_string(), cause };
                     self.with_state(|_, state| state.catalog.history.add(doubt)).await;
                 } else if matches!(self.fetch_catalog(name).await, Err(AskFailure::Unreachable(_))) {
                     continue;

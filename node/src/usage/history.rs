@@ -11,6 +11,9 @@ pub(crate) const HISTORY_FILE: &str = "history.json";
 /// Beyond so many, the doubts of one kind become one.
 const DOUBTS_MAX: usize = 500;
 
+/// A history begins at most so many seconds after its run.
+const START_TAKES: u64 = 2;
+
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct History {
@@ -33,8 +36,9 @@ pub(crate) struct Doubt {
 pub(crate) enum DoubtCause {
     /// The node has started from a backup of this time.
     Restored(u64),
-    /// It went away before it had said what it knows to a node that was started at this time without any files.
-    Unheard(u64),
+    /// It went away before it had said what it knows to a node that was started at this time without any files. The second
+    /// time is when its own run had begun, by its own clock: a node of its name with a later history has replaced it, and knows nothing.
+    Unheard(u64, u64),
     /// Its clock and that of another member were far apart.
     Clock,
     /// Usage was turned off there.
@@ -77,7 +81,7 @@ impl History {
     fn settles(&self, name: &str, doubt: &Doubt) -> bool {
         let has_begun = match doubt.cause {
             DoubtCause::Restored(made) => self.began <= made,
-            DoubtCause::Unheard(started) => self.began < started || name == doubt.node && self.began <= doubt.until,
+            DoubtCause::Unheard(started, its_run) => self.began < started || name == doubt.node && self.began <= its_run + START_TAKES,
             DoubtCause::Clock | DoubtCause::Off => false,
         };
         let is_about_files = |own: &&Doubt| !matches!(own.cause, DoubtCause::Clock | DoubtCause::Off);
@@ -102,6 +106,13 @@ mod tests {
     fn merged(mut own: History, other: &History) -> usize {
         own.merge("a", ("b", other), 1_000);
         own.doubts.len()
+    }
+
+    #[test]
+    fn a_node_that_was_not_heard_ends_the_doubt_only_if_it_comes_back_with_its_disk() {
+        let doubt = Doubt { from: 0, until: 901, node: "b".into(), cause: DoubtCause::Unheard(800, 850) };
+        let own = History { began: 800, doubts: vec![doubt] };
+        assert_eq!([850, 900].map(|began| merged(own.clone(), &History { began, doubts: Vec::new() })), [0, 1]);
     }
 
     #[test]

@@ -78,7 +78,7 @@ fn missing_json(missing: &MissingUsage, until: u64) -> Value {
         MissingUsage::Early { begins } => ("clock", None, begins),
         MissingUsage::Doubted(Doubt { from, until, node, cause }) => match cause {
             DoubtCause::Restored(made) => ("restored", Some(&**node), made),
-            DoubtCause::Unheard(_) => ("unheard", Some(&**node), until),
+            DoubtCause::Unheard(..) => ("unheard", Some(&**node), until),
             DoubtCause::Clock => ("clock", Some(&**node), from),
             DoubtCause::Off => ("off", Some(&**node), from),
         },
@@ -109,7 +109,7 @@ fn missing_json(missing: &MissingUsage, until: u64) -> Value {
         MissingUsage::Doubted(Doubt { from, node, cause, .. }) => match cause {
             DoubtCause::Restored(_) if *from == 0 => format!("{node} was restored from a backup of {at} that has no usage"),
             DoubtCause::Restored(_) => format!("{node} was restored from a backup of {at}, and no member has what was counted after that"),
-            DoubtCause::Unheard(_) => format!("{node} went away before a new node had learnt from it what was counted before {at}"),
+            DoubtCause::Unheard(..) => format!("{node} went away before a new node had learnt from it what was counted before {at}"),
             DoubtCause::Clock => {
                 format!("the clocks of {node} and another member were far apart, so the day from {at} may have wrong counts")
             }

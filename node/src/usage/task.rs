@@ -76,7 +76,7 @@ impl Usage {
                 // A node that has just connected is not among the members yet.
                 let members = self.members();
                 let is_joining = |name: &Arc<str>| members.iter().all(|member| member.name != *name);
-                let awaits_one = self.environment.peers.iter().any(|peers| peers.linked().iter().any(is_joining));
+                let awaits_one = self.environment.peers.iter().any(|peers| peers.linked().keys().any(is_joining));
                 if copies == CopyState::Complete || copies == CopyState::NoKeeper && !awaits_one {
                     break;
                 }

@@ -4,7 +4,7 @@ use super::{ClusterNode, peer_handler::HOPS};
 use crate::usage::{AskFailure, UsageMember, UsagePeers};
 use bytes::Bytes;
 use cluster::{BoxFuture, gossip::Membership as _, member::MemberState, peers::AskRequest};
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 pub(super) const PAGE_PATH: &str = "/usage";
 
@@ -20,8 +20,8 @@ impl UsagePeers for ClusterNode {
         members.collect()
     }
 
-    fn linked(&self) -> Vec<Arc<str>> {
-        self.peers.links().into_iter().map(|link| link.peer.node.clone()).collect()
+    fn linked(&self) -> BTreeMap<Arc<str>, u64> {
+        self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link.peer.generation)).collect()
     }
 
     fn gone(&self) -> Vec<(Arc<str>, String)> {

@@ -39,7 +39,7 @@ impl RequestValues<'_> {
         BodyWork { rules, body, set_values, variables, is_protobuf, memory: memory.clone() }
     }
 
-    /// A text that differs between callers for whom the steps write different values.
+    /// A text that differs between two callers if the steps write different values for them.
     pub(super) fn personal(&self, steps: &[BodyStep]) -> String {
         let of_step = |step: &BodyStep| match step {
             BodyStep::Json(edits) => {

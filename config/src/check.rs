@@ -13,6 +13,7 @@ mod cache;
 mod ciphers;
 mod closed;
 mod cluster;
+mod conditions;
 mod config_settings;
 mod cors;
 mod credentials;
@@ -26,6 +27,7 @@ mod health;
 mod key_vault;
 mod kubernetes;
 mod limit;
+mod locks;
 mod loops;
 mod matcher;
 mod node;
@@ -107,6 +109,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         }
     };
     let mut routes = route_list::routes(parts, defaults.as_deref(), &mut known, r);
+    defaults.iter().for_each(|defaults| locks::check_queues(&known, defaults, r));
     queue::add_status_routes(&mut routes);
     let holds_queues = queue::use_redis(&known, redis.is_some(), cache.region == RegionTier::Redis, r);
     let queues = queue::with_routes(&mut known, r);

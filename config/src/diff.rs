@@ -43,7 +43,7 @@ pub struct ConfigDiff {
     pub kubernetes: bool,
     /// The settings of the cluster's own tokens.
     pub tokens: bool,
-    /// Routes that asked for credentials or allowed only some networks, and now let every caller pass.
+    /// Routes that asked for credentials, allowed only some networks or had conditions, and now let every caller pass.
     pub opened: Vec<Arc<str>>,
     /// Changed settings that take effect only at the next start, as written in the file.
     pub later: Vec<&'static str>,
@@ -280,11 +280,11 @@ impl Route {
             return false;
         }
         let ((described, rest), (other_described, other)) = (self.content(), other.content());
-        let UndescribedKeys { providers, version_routes, request, response, deadlines, is_max_body_written } = rest;
+        let UndescribedKeys { providers, version_routes, request, response, rules, deadlines, is_max_body_written } = rest;
         described == other_described
             && providers.iter().zip(other.providers).all(|(a, b)| a.eq_ignoring_place(b))
             && version_routes.iter().zip(other.version_routes).all(|(a, b)| a.eq_ignoring_place(b))
-            && (request, response, deadlines) == (other.request, other.response, other.deadlines)
+            && (request, response, rules, deadlines) == (other.request, other.response, other.rules, other.deadlines)
             && (is_max_body_written == other.is_max_body_written || !self.leads_to_grpc())
     }
 

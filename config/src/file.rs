@@ -16,6 +16,7 @@ pub(crate) mod credentials;
 pub(crate) mod defaults;
 pub(crate) mod endpoint;
 mod expansion;
+pub(crate) mod expression;
 pub(crate) mod grpc;
 pub(crate) mod health;
 mod hints;

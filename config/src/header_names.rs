@@ -2,7 +2,7 @@
 //!
 //! Every name of a file goes through [`HeaderNameLog::parse`]; a test checks that no other code of this crate makes one from a text. A new
 //! key therefore needs no entry anywhere: its name counts for the table that has it, and for each route that refers to that table.
-//! The values that placeholders read of a request are remembered in the same way.
+//! The values that placeholders and expressions read of a request are remembered in the same way.
 
 use crate::{SentValue, ValueTemplate, ValueTemplatePart, pattern::PatternError, problem::codes};
 use http::HeaderName;
@@ -65,12 +65,17 @@ impl HeaderNameLog {
     /// Counts what the placeholders of a template read of a request.
     pub(crate) fn read_by(&mut self, template: &ValueTemplate) {
         for part in &template.0 {
-            let ValueTemplatePart::Sent(sent) = part else { continue };
-            if let SentValue::Header(name) = sent {
-                let _ = self.parse(name);
+            if let ValueTemplatePart::Sent(sent) = part {
+                self.read_of_request(sent);
             }
-            self.0.push(Named::Sent(sent.clone()));
         }
+    }
+
+    pub(crate) fn read_of_request(&mut self, sent: &SentValue) {
+        if let SentValue::Header(name) = sent {
+            let _ = self.parse(name);
+        }
+        self.0.push(Named::Sent(sent.clone()));
     }
 
     /// Counts the names of another part for the current one.

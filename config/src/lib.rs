@@ -14,6 +14,7 @@ mod descriptor_table;
 mod diff;
 mod documents;
 mod envoy_yaml;
+mod expression;
 mod file;
 mod findings;
 mod gateway;
@@ -49,6 +50,7 @@ pub use documents::{
     matches_document, pack_document,
 };
 pub use envoy_yaml::{EnvoyYamlError, convert_envoy_limits};
+pub use expression::{Expression, Input, InputForm, InputRead, InputValue, RequestInputs};
 pub use file::{json_schema::json_schema, manual::manual};
 pub use gateway::*;
 pub use header_names::NamedHeaders;

@@ -9,6 +9,7 @@ mod bodies;
 pub(crate) mod cache;
 mod caller_body;
 mod compression;
+mod conditions;
 pub(crate) mod connection;
 pub(crate) mod connection_timer;
 mod context;
@@ -53,6 +54,7 @@ mod unparsed_head;
 
 pub(crate) use action::{ForwardTarget, ResolvedAction};
 pub(crate) use bodies::{BodyProspect, BodyResources, prospect as body_prospect};
+pub(crate) use conditions::ExpressionUse;
 pub(crate) use context::RequestContext;
 pub(crate) use early_answer::EarlyAnswer;
 pub(crate) use head::{Arrival, CheckedRequest};
@@ -110,6 +112,7 @@ pub(crate) async fn admit<'a>(
     identify::remove_from_query(live, &mut checked, hooks);
     pressure::check(live, &checked, &caller, parts, hooks)?;
     when(caller.is_pending(), || identify::by_waiting(&mut caller, live, &checked, parts, body, hooks)).await?;
+    conditions::evaluate(live, &mut checked, &mut caller, parts, hooks);
     let chosen = action::choose_service(live, &checked, &caller, parts, hooks);
     overload::check(chosen, live, &checked, &caller, parts, hooks)?;
     let places = places::take(live, &checked, &caller, parts, hooks)?;

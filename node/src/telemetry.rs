@@ -18,6 +18,7 @@ pub(crate) mod recent_requests;
 pub(crate) mod refused_callers;
 pub mod request_id;
 pub(crate) mod request_sample;
+pub(crate) mod rule_notes;
 mod sums;
 pub mod traces;
 pub(crate) mod unreadable_requests;

@@ -63,6 +63,7 @@ impl NewerProtection {
 fn keeps_callers_out(route: &Route) -> bool {
     route.is_protected()
         || !route.networks.deny.is_empty()
+        || route.rules.is_some()
         || refuses_all(route)
         || route.inner_routes().any(|inner| keeps_callers_out(inner))
 }
@@ -82,6 +83,6 @@ fn admit_alike(before: &Route, now: &Route) -> bool {
     let same_providers = before.providers.len() == now.providers.len()
         && before.providers.iter().zip(&now.providers).all(|(before, now)| before.eq_ignoring_place(now));
     same_providers
-        && (before.auth_rule, &before.access, &before.networks, refuses_all(before))
-            == (now.auth_rule, &now.access, &now.networks, refuses_all(now))
+        && (before.auth_rule, &before.access, &before.networks, &before.rules, refuses_all(before))
+            == (now.auth_rule, &now.access, &now.networks, &now.rules, refuses_all(now))
 }

@@ -3,7 +3,7 @@
 use super::{ConfigDefinitions, webhook};
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, KeyPart, Limit, LimitMode, Route,
-    file::{ConfigReader, RouteTable},
+    file::{ConfigReader, RouteTable, auth::AuthChoice},
     problem::codes,
     source_text::Span,
 };
@@ -59,6 +59,11 @@ pub(super) fn route_providers(
         }
     }
     Some(providers)
+}
+
+/// Whether callers without a credential pass.
+pub(super) fn is_open(auth: &AuthChoice) -> bool {
+    auth.rule == AuthRule::Optional || auth.names.iter().any(|name| *name.value == *NONE)
 }
 
 /// How the providers of a route decide together.

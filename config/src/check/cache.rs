@@ -4,7 +4,11 @@ use super::header_edits::value_template;
 use crate::{
     AuthMethod, AuthProvider, CacheConfig, CachePolicy, CacheSharing, HeaderEditValue, LimitMode, PathPattern, RegionTier, RequestRewrite,
     ValueTemplate, ValueTemplatePart,
-    file::{ConfigReader, RouteTable, cache::NodeCacheTable},
+    file::{
+        ConfigReader, RouteTable,
+        cache::NodeCacheTable,
+        expression::{HeaderText, OrExpression},
+    },
     problem::codes,
     source_text::{Span, Spanned},
 };
@@ -74,7 +78,8 @@ pub(super) fn policy(
     };
     check_sharing(&per, table.per.as_ref().map_or(at, |written| written.at), providers, request, r);
     let mut told = route.response.set.0.iter().chain(&route.response.add.0);
-    if let Some((_, value)) = told.find(|(name, value)| name.eq_ignore_ascii_case("cache-control") && value.text.contains("no-store")) {
+    let forbids_storing = |value: &HeaderText| matches!(value, OrExpression::Written(value) if value.text.contains("no-store"));
+    if let Some((_, value)) = told.find(|(name, value)| name.eq_ignore_ascii_case("cache-control") && forbids_storing(value)) {
         let message = "this `no-store` reaches only callers: the route's `cache` goes by what the endpoint says, and stores the response";
         r.problems
             .warning(codes::NO_EFFECT, value.at, message)

@@ -1,15 +1,13 @@
 //! Applies `[defaults]` to routes.
 
-use super::auth::NONE;
+use super::auth::is_open;
 use crate::{
-    AuthRule,
     file::{
         RouteTable,
-        auth::AuthChoice,
         bodies::CostChoice,
         defaults::DefaultsTable,
+        expression::HeaderText,
         reader::TableMeta,
-        reference::ExternalText,
         value::{SpannedList, SpannedMap},
     },
     source_text::Spanned,
@@ -19,7 +17,7 @@ use std::sync::Arc;
 /// Copies each default that the route does not set. A key of the route replaces the whole default, except for headers with `inherit`.
 /// Returns whether the route has taken any.
 pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
-    let mut took = false;
+    let mut took = !defaults.require.0.is_empty();
     took |= optional(&mut route.auth, &defaults.auth);
     took |= optional(&mut route.cors, &defaults.cors);
     if route.service.is_some() || route.split.is_some() {
@@ -53,8 +51,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         took |= with_default(&mut route.cost, "cost", &route.meta, &defaults.cost);
     }
     // Nothing can be asked of callers that need no credential.
-    let is_open = |auth: &Spanned<AuthChoice>| auth.rule == AuthRule::Optional || auth.names.iter().any(|name| *name.value == *NONE);
-    if !route.auth.as_ref().is_some_and(is_open) {
+    if !route.auth.as_deref().is_some_and(is_open) {
         took |= with_default(&mut route.scopes, "scopes", &route.meta, &defaults.scopes);
         took |= with_default(&mut route.roles, "roles", &route.meta, &defaults.roles);
         took |= with_default(&mut route.claims, "claims", &route.meta, &defaults.claims);
@@ -75,7 +72,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
     took
 }
 
-type HeaderValues = Spanned<SpannedMap<ExternalText>>;
+type HeaderValues = Spanned<SpannedMap<HeaderText>>;
 type HeaderNames = Spanned<SpannedList<Arc<str>>>;
 
 /// The changes of a route to the headers of requests or of responses.

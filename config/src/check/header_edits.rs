@@ -1,11 +1,11 @@
 //! Checks changes to headers and query parameters.
 
-use super::report_case_duplicates;
+use super::{conditions::RouteInputs, report_case_duplicates};
 use crate::{
-    HeaderEditValue, HeaderEdits, PathPattern, RequestVariable, ValueTemplate,
+    HeaderEditValue, HeaderEdits, PathPattern, RequestVariable, ValueTemplate, ValueTemplatePart,
     file::{
         AccessLogTable, ConfigReader, closest_match,
-        reference::ExternalText,
+        expression::{HeaderText, OrExpression, WrittenExpression},
         value::{SpannedList, SpannedMap},
     },
     pattern,
@@ -19,8 +19,8 @@ use std::sync::Arc;
 const FORBIDDEN: [&str; 8] = ["connection", "content-length", "host", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
 
 pub(super) fn header_edits(
-    set: &SpannedMap<ExternalText>,
-    add: &SpannedMap<ExternalText>,
+    set: &SpannedMap<HeaderText>,
+    add: &SpannedMap<HeaderText>,
     remove: &SpannedList<Arc<str>>,
     path: Option<&PathPattern>,
     r: &mut ConfigReader<'_>,
@@ -45,12 +45,20 @@ fn fitted<T>(items: impl Iterator<Item = T>) -> Vec<T> {
 /// Placeholders work only in values written in the file. Values from the environment or other files may be secret and are used unchanged.
 fn edit(
     name: &Spanned<Arc<str>>,
-    value: &Spanned<ExternalText>,
+    value: &Spanned<HeaderText>,
     path: Option<&PathPattern>,
     r: &mut ConfigReader<'_>,
 ) -> Option<(HeaderName, HeaderEditValue)> {
     let header = editable(name, r)?;
-    let sensitive = value.is_external || AccessLogTable::ALWAYS_REDACTED.contains(&header.as_str());
+    let is_credential = AccessLogTable::ALWAYS_REDACTED.contains(&header.as_str());
+    let value = match &value.value {
+        OrExpression::Written(text) => Spanned { value: text, at: value.at },
+        OrExpression::Computed(written) => {
+            let sensitive = is_credential || r.texts.is_external(written.at);
+            return Some((header, HeaderEditValue::Template { template: computed_value(written, path, r), sensitive }));
+        }
+    };
+    let sensitive = value.is_external || is_credential;
     if sensitive && !value.is_external {
         r.texts.mark_secret(value.at);
     }
@@ -70,6 +78,18 @@ fn edit(
             None
         }
     }
+}
+
+pub(super) fn computed_value(
+    written: &Spanned<WrittenExpression<false>>,
+    path: Option<&PathPattern>,
+    r: &mut ConfigReader<'_>,
+) -> ValueTemplate {
+    let inputs = RouteInputs { path, providers: None, at: written.at };
+    if let Some((read, message, help)) = inputs.first_lacking(written.expression.unguarded_reads()) {
+        r.problems.warning(codes::UNKNOWN_NAME, written.place_of(read, r), message).help(help);
+    }
+    ValueTemplate(vec![ValueTemplatePart::Computed(Arc::clone(&written.expression))])
 }
 
 /// Returns the template of a value with placeholders, `None` for a fixed value. Warns of text that looks like a placeholder and is none.

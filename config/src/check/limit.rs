@@ -41,6 +41,10 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
         None if !table.meta.has_valid(&["envoy"]) && table.meta.has_valid(&[]) => return None,
         None => None,
     };
+    if let (Some(when), Some(envoy)) = (&table.when, &table.envoy) {
+        let problem = r.problems.error(codes::EXCLUSIVE_KEYS, when.at, "`when` reads a request, and Envoy sends only descriptors");
+        problem.help("take it away, and choose by `descriptor`").also(envoy.at);
+    }
     let is_fixed = envoy.as_ref().is_some_and(|envoy| envoy.verdict.is_some());
     let quota = table.quota.as_ref().map(|quota| quota.value);
     let concurrent = table.concurrent.as_ref().map(|places| places.get());
@@ -89,6 +93,7 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
         time_zone: table.time_zone.map_or(TimeZone::UTC, |zone| zone.value),
         key: table.key.value.0.into_iter().filter(|_| envoy.is_none()).map(|part| part.value).collect(),
         plan: table.plan.map(|plan| plan.value),
+        when: table.when.map(|when| when.value.expression),
         mode: table.mode.value,
         missing: table.missing.value,
         scope,

@@ -5,7 +5,9 @@ mod taken_requests;
 pub(super) use taken_requests::warn_of_taken_requests;
 
 use super::{
-    ConfigDefinitions, auth, bodies, cache, limit, queue,
+    ConfigDefinitions, auth, bodies, cache,
+    conditions::RouteInputs,
+    limit, queue,
     route::{self, cost},
 };
 use crate::{
@@ -107,7 +109,7 @@ fn with_settings(
     let mut table = table.clone();
     if let Some(own) = &settings.auth {
         // What the route asks of its callers cannot be asked of those that need no credential.
-        if own.rule == crate::AuthRule::Optional || own.names.iter().any(|name| *name.value == *auth::NONE) {
+        if auth::is_open(own) {
             table.scopes.value.0.values.clear();
             table.roles.value.0.values.clear();
             table.claims.value.0.clear();
@@ -123,6 +125,19 @@ fn with_settings(
     route.providers = auth::route_providers(&table, known, r)?.into();
     route.auth_rule = auth::rule(&table);
     route.access = Arc::new(auth::access_rules(&table, &route.providers, r));
+    let inputs = RouteInputs { path: Some(&route.matcher.path), providers: Some(&route.providers), at: settings.meta.at };
+    let mut rules = route.rules.as_deref().cloned().unwrap_or_default();
+    // The conditions of the route hold for an operation without credentials, too.
+    if let Some((_, message, _)) = inputs.first_lacking(rules.require.iter().flat_map(|condition| condition.unguarded_reads()))
+        && let Some(auth) = &settings.auth
+    {
+        let problem =
+            r.problems.error(codes::EXPRESSION_NAME, auth.at, format!("`require` of the route would refuse all requests: {message}"));
+        problem.help("write the condition into the other operations, or have it ask whether the value is there");
+    }
+    rules.require.extend(inputs.own(&settings.require.0, r));
+    inputs.check_limits(&own_limits, settings.limit.at, r);
+    route.rules = rules.unless_empty();
     if settings.request.is_some() {
         // Reports credentials among the headers that a queue would store.
         drop(queue::enqueue(&route.id, &table, &route.providers, Some(&route.request), known, r));
@@ -140,14 +155,14 @@ fn with_settings(
 
 fn is_guarded(it: &OperationTable) -> bool {
     let of_callers = [it.auth.is_some(), it.scopes.is_some(), it.roles.is_some(), it.claims.is_some()];
-    of_callers.contains(&true) || it.allow.is_some() || it.deny.is_some() || !it.limit.0.is_empty()
+    of_callers.contains(&true) || it.allow.is_some() || it.deny.is_some() || !it.limit.0.is_empty() || !it.require.0.is_empty()
 }
 
 fn has_policies(it: &OperationTable) -> bool {
     let of_callers = [it.claims.is_some(), it.allow.is_some(), it.deny.is_some(), it.importance.is_some(), it.websocket.is_some()];
     let of_requests = [it.request.is_some(), it.max_body.is_some(), it.validate.is_some(), it.deadlines.is_some(), it.retry.is_some()];
     let of_responses = [it.response.is_some(), it.cache.is_some(), it.purge.is_some(), it.compress.is_some(), it.errors.is_some()];
-    [of_callers, of_requests, of_responses].as_flattened().contains(&true) || it.read_only_post.is_some()
+    [of_callers, of_requests, of_responses].as_flattened().contains(&true) || it.read_only_post.is_some() || !it.require.0.is_empty()
 }
 
 /// Gives the route of an operation its settings that do not depend on the caller.

@@ -261,6 +261,7 @@ pub(super) fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction
         providers: Box::default(),
         auth_rule: AuthRule::Any,
         access: Default::default(),
+        rules: None,
         cors: None,
         request: Default::default(),
         response: Default::default(),

@@ -11,8 +11,9 @@ use self::unset::{UNSET, shared_if_equal};
 use super::{
     ConfigDefinitions, api, auth, bodies, cache,
     closed::{self, RouteRemains},
+    conditions::{self, RouteInputs},
     cors,
-    header_edits::{header_edits, value_template},
+    header_edits::{computed_value, header_edits, value_template},
     limit,
     matcher::matcher,
     operations,
@@ -26,6 +27,7 @@ use crate::{
         ConfigReader, DeadlinesOverride, RedirectTable, RequestTable, RespondTable, ResponseTable, RetryOverride, RouteTable, SplitTable,
         choice::CorsChoice,
         defaults::DefaultsTable,
+        expression::OrExpression,
         text::{CaptureUses, PathPrefix, PathTemplateText},
         value::{DoubleSlashRule, KeepOrReject, RedirectQueryRule},
     },
@@ -89,6 +91,9 @@ fn route(
     if let (Some(limits), Some(providers)) = (&limits, &providers) {
         auth::check_anonymous_limits(limits, providers, table.limit.at, r);
     }
+    let inputs = RouteInputs { path, providers: providers.as_deref(), at: table.r#match.as_ref().map_or(at, |written| written.at) };
+    let rules = conditions::rules(table, defaults, inputs, r);
+    inputs.check_limits(limits.as_deref().unwrap_or_default(), inputs.at, r);
     if table.meta.is_written("importance") && !table.importance.0.plans.is_empty() && providers.as_ref().is_some_and(Vec::is_empty) {
         let message = "`importance` is given by plan, and this route has no authentication";
         r.problems.warning(codes::NO_EFFECT, table.importance.at, message).help("add [auth.NAME], or write one importance for all callers");
@@ -137,7 +142,8 @@ fn route(
         limits: limits.clone().unwrap_or_default(),
         is_open: providers.as_ref().is_some_and(Vec::is_empty)
             && networks.allow.is_empty()
-            && table.meta.has_valid(&["allow"])
+            && table.meta.has_valid(&["allow", "require"])
+            && table.require.0.is_empty()
             && table.operations.0.is_empty(),
     });
 
@@ -166,6 +172,7 @@ fn route(
         auth_rule: auth::rule(table),
         cors: cors.map(Box::new),
         access: shared_if_equal(access, &UNSET.access),
+        rules: rules.unless_empty(),
         request: shared_if_equal(request, &UNSET.request),
         response: shared_if_equal(response, &UNSET.response),
         compress: table.compress.value,
@@ -405,9 +412,13 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
     };
     let (mut query_set, mut query_templates) = (Vec::new(), Vec::new());
     for (name, value) in &table.query.set.0 {
-        match value_template(&value.value, value.at, false, path, r) {
-            Some(template) => query_templates.push((Arc::clone(&name.value), template)),
-            None => query_set.push((Arc::clone(&name.value), Arc::clone(&value.value))),
+        let name = Arc::clone(&name.value);
+        match &value.value {
+            OrExpression::Computed(written) => query_templates.push((name, computed_value(written, path, r))),
+            OrExpression::Written(text) => match value_template(text, value.at, false, path, r) {
+                Some(template) => query_templates.push((name, template)),
+                None => query_set.push((name, Arc::clone(text))),
+            },
         }
     }
     let listed = table.query.remove.iter().chain(table.query.keep.iter().flat_map(|kept| kept.iter()));
@@ -415,7 +426,7 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
         let message = format!("`*` is a wildcard only at the end of a name, so `{}` needs a parameter with a `*` in its name", name.value);
         r.problems.warning(codes::NO_EFFECT, name.at, message).help("write the start of the names and `*`, as in \"utm_*\"");
     }
-    let masked = table.query.set.0.iter().filter(|(_, value)| r.texts.is_external(value.at));
+    let masked = table.query.set.0.iter().filter(|(_, value)| r.texts.is_external(value.text_at()));
     Some(RequestRewrite {
         headers,
         path: rewrite,

@@ -3,7 +3,7 @@
 use super::{
     ConfigDefinitions, Part, cors,
     defaults::apply_defaults,
-    operations,
+    locks, operations,
     overlap::{self, RouteDraft},
     route::{self, CheckedRoute},
     route_ids,
@@ -82,16 +82,16 @@ fn build(
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) -> BuiltRoutes {
-    let mut tables = part.take_route_tables(r);
-    // An error may have left any key of the defaults out.
-    let need_defaults: Vec<bool> =
-        tables.iter_mut().map(|table| defaults.is_some_and(|it| apply_defaults(&mut table.value, it) || !it.meta.is_valid())).collect();
-    let has_cors = tables.iter().any(|table| table.cors.is_some());
+    let (tables, mut has_cors) = (part.take_route_tables(r), false);
     let (routes, findings) = Findings::of(r, |r| {
         let mut warned = BTreeSet::new();
         // Collecting would keep the memory of the tables.
         let mut routes = Vec::with_capacity(ids.len());
-        for ((table, id), needs_defaults) in tables.into_iter().zip(ids).zip(need_defaults) {
+        for (mut table, id) in tables.into_iter().zip(ids) {
+            // An error may have left any key of the defaults out.
+            let needs_defaults = defaults
+                .is_some_and(|it| locks::enforce(&mut table.value, it, r) | apply_defaults(&mut table.value, it) | !it.meta.is_valid());
+            has_cors |= table.cors.is_some();
             r.closing.needed = defaults.filter(|_| needs_defaults).and_then(|defaults| r.closed_at(defaults.meta.at));
             let before = r.problems.count();
             route::add_routes(&mut routes, table, id, defaults, known, r);

@@ -85,7 +85,9 @@ fn opened_for_typical_requests(old: &GatewayConfig, new: &GatewayConfig) -> Vec<
 }
 
 fn has_lost_protection(was: &Route, is: &Route) -> bool {
-    !is.requires_credentials() && (was.requires_credentials() || !is.networks.is_restricted())
+    // A condition may be about anything, so it replaces neither credentials nor networks.
+    let has_condition_in_place = is.has_own_conditions() && !was.networks.is_restricted();
+    !is.requires_credentials() && (was.requires_credentials() || !is.networks.is_restricted() && !has_condition_in_place)
 }
 
 /// The route of a configuration that takes a typical request of another route.

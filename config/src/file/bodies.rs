@@ -11,6 +11,7 @@ use super::{
     auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
     cache::CacheChoice,
     choice::ErrorsChoice,
+    expression::ConditionText,
     overload::ImportanceChoice,
     quantity::SizeOrUnlimited,
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
@@ -68,6 +69,8 @@ section! {
         roles: RequiredValuesChoice,
         /// In place of the route's.
         claims: SpannedMap<ClaimChoice>,
+        /// Conditions beside those of the route.
+        require: OneOrMany<ConditionText> = [],
         /// Networks that may call, among those that the route allows.
         allow: SpannedList<IpNet>,
         /// Networks that may not call, beside those of the route.

@@ -1,19 +1,20 @@
 //! The table `[defaults]`.
 
 use super::{
-    DeadlinesOverride, RetryOverride,
+    DeadlinesOverride, MIB, RetryOverride,
     auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
     bodies::CostChoice,
     cache::CacheChoice,
     choice::{CookiesChoice, CorsChoice, ErrorsChoice, LinkRule, PathCase},
+    expression::{ConditionText, HeaderText},
     overload::ImportanceChoice,
-    quantity::SizeOrUnlimited,
-    reader::SharedStr,
-    reference::ExternalText,
+    quantity::{BoundedInt, BoundedSize, SizeOrUnlimited},
+    reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     section::section,
     value::{DoubleSlashRule, KeepOrReject, OneOrMany, SpannedList, SpannedMap},
+    value_schema::ValueSchema,
 };
-use crate::LimitHeaderFormat;
+use crate::{ByteSize, LimitHeaderFormat, problem::codes};
 use ipnet::IpNet;
 
 section! {
@@ -29,6 +30,8 @@ section! {
         roles: RequiredValuesChoice,
         /// As `scopes`.
         claims: SpannedMap<ClaimChoice>,
+        /// [Conditions](rules.md#rules-for-all-routes) that hold for every route, beside its own. No route can turn them off.
+        require: OneOrMany<ConditionText> = [],
         /// As for a route. `allow = []` opens a route to all networks.
         allow: SpannedList<IpNet>,
         /// As for a route.
@@ -71,6 +74,43 @@ section! {
         request: DefaultHeadersTable = {},
         /// The same for response headers, and `links` and `cookies`.
         response: DefaultResponseTable = {},
+        /// Keys that the routes of other documents, or of other files, [cannot turn off](rules.md#locked-defaults).
+        locked: SpannedList<LockedKey> = [],
+        /// The most `size` that the queues on disk of each other document may have together.
+        queue_size_max: BoundedSize<MIB, { 1 << 50 }>,
+        /// The same for the `length` of queues in Redis.
+        queue_length_max: BoundedInt<1, 1_000_000_000_000>,
+    }
+}
+
+impl DefaultsTable {
+    /// That of a route where nothing is written.
+    pub(crate) const MAX_BODY: ByteSize = ByteSize(MIB);
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LockedKey(pub(crate) &'static str);
+
+#[rustfmt::skip]
+const LOCKABLE: &[&str] = &[
+    "limit", "deny", "listen", "allow", "max_body", "auth", "scopes", "roles", "claims", "cors", "cost", "importance", "cache", "websocket",
+    "encoded_slash", "semicolon", "double_escape",
+];
+
+impl ConfigValue for LockedKey {
+    fn schema() -> ValueSchema {
+        ValueSchema::Keywords(LOCKABLE)
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        let text = r.text(node, &Self::schema())?;
+        let key = LOCKABLE.iter().find(|key| **key == text);
+        if key.is_none() {
+            let help =
+                if text == "require" { "take it away: it always holds".into() } else { format!("these can: {}", LOCKABLE.join(", ")) };
+            r.problems.error(codes::LOCKED, node.at, format!("`{text}` cannot be locked")).help(help);
+        }
+        key.copied().map(Self)
     }
 }
 
@@ -78,9 +118,9 @@ section! {
     /// Changes to headers.
     DefaultHeadersTable {
         /// As for a route.
-        set: SpannedMap<ExternalText>,
+        set: SpannedMap<HeaderText>,
         /// As for a route.
-        add: SpannedMap<ExternalText>,
+        add: SpannedMap<HeaderText>,
         /// As for a route.
         remove: SpannedList<SharedStr>,
         /// As for a route.
@@ -92,9 +132,9 @@ section! {
     /// Changes to responses.
     DefaultResponseTable {
         /// As for a route.
-        set: SpannedMap<ExternalText>,
+        set: SpannedMap<HeaderText>,
         /// As for a route.
-        add: SpannedMap<ExternalText>,
+        add: SpannedMap<HeaderText>,
         /// As for a route.
         remove: SpannedList<SharedStr>,
         /// As for a route.

@@ -2,6 +2,7 @@
 
 use super::{
     credentials::CredentialsTable,
+    expression::ConditionText,
     quantity::BoundedInt,
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     reference::{InputFile, PublicFile},
@@ -36,6 +37,8 @@ section! {
         key: LimitKeyChoice = "client_ip",
         /// Limits only callers with this plan, which comes from their API key, its client, or `plan` of `[auth.NAME]`.
         plan: SharedStr,
+        /// Limits only requests that meet this [condition](rules.md#limits-for-some-requests), and those for which it fails.
+        when: ConditionText,
         /// `shadow` only counts the requests that would be refused.
         mode: LimitMode = "enforce",
         /// For requests without the key: `share` one bucket, `skip` the limit, or `refuse` them.

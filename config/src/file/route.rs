@@ -7,11 +7,11 @@ use super::{
     cache::CacheChoice,
     choice::{CookiesChoice, CorsChoice, ErrorsChoice, FilesChoice, LinkRule, PathCase},
     endpoint::ServerName,
+    expression::{ConditionText, HeaderText, ParameterText},
     overload::ImportanceChoice,
     quantity::{BoundedInt, BoundedSize, DurationOrNone, DurationOrZero, SizeOrUnlimited},
     queue::EnqueueChoice,
     reader::SharedStr,
-    reference::ExternalText,
     section::section,
     text::{
         FullMatchRegex, HeaderValueText, MatchText, PathPrefix, PathTemplateText, RedirectScheme, RedirectStatus, RedirectTarget,
@@ -84,6 +84,8 @@ section! {
         /// Claims that the caller's token must have, as in `{ department = { is = "sales" } }`. A dot leads to a member of an object.
         /// Without `is`, values are written like `scopes`, and a text also has each of its words: `"sales"` is then in `"after sales"`.
         claims: SpannedMap<ClaimChoice> = {},
+        /// [Conditions](rules.md) that a request must meet, as in `"claim.tenant == path.tenant"`, beside those of `[defaults]`. Others get 403.
+        require: OneOrMany<ConditionText> = [],
         /// Web pages of other sites that may call the route (CORS). shoal answers preflight requests itself, without API key or limits. If
         /// absent or `"none"`, they go to the endpoint; a route that requires an API key then rejects them, so that no such page can call
         /// it.
@@ -181,9 +183,10 @@ section! {
     RequestTable {
         /// Headers to set, replacing existing ones. Values may contain captures of the match and other
         /// [placeholders](headers.md#placeholders), such as `{client}`; if one is unknown for a request, the header is removed. Values from `{ env }` or `{ file }` are used unchanged.
-        set: SpannedMap<ExternalText> = {},
+        /// `{ expr = "…" }` [computes](rules.md#values) a value.
+        set: SpannedMap<HeaderText> = {},
         /// Headers to add to existing ones.
-        add: SpannedMap<ExternalText> = {},
+        add: SpannedMap<HeaderText> = {},
         /// Headers to remove.
         remove: SpannedList<SharedStr> = [],
         /// Whether `set`, `add` and `remove` add to those of `[defaults]`. Otherwise each replaces the default of its name.
@@ -204,8 +207,8 @@ section! {
 section! {
     /// Changes to a query.
     QueryTable {
-        /// Parameters to set, with the same placeholders as headers.
-        set: SpannedMap<SharedStr> = {},
+        /// Parameters to set, with the same placeholders and expressions as headers.
+        set: SpannedMap<ParameterText> = {},
         /// Parameters to remove. A `*` at the end of a name stands for any rest, as in `utm_*`.
         remove: SpannedList<SharedStr> = [],
         /// If it is written, all other parameters are removed. Names are written as in `remove`.
@@ -217,9 +220,9 @@ section! {
     /// Changes to a response.
     ResponseTable {
         /// Headers to set, with the same placeholders as `request.set`.
-        set: SpannedMap<ExternalText> = {},
+        set: SpannedMap<HeaderText> = {},
         /// Headers to add to existing ones.
-        add: SpannedMap<ExternalText> = {},
+        add: SpannedMap<HeaderText> = {},
         /// Headers to remove.
         remove: SpannedList<SharedStr> = [],
         /// As for the request.

@@ -3,7 +3,8 @@
 use crate::{
     AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, GatewayConfig, HeaderEditValue, HeaderEdits,
     HostPattern, NetworkRules, PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart, RedirectAction, RequestRewrite,
-    ResponseRewrite, Revision, Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations, RouteVersions, TokensConfig, ValueMatch,
+    ResponseRewrite, Revision, Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations, RouteRules, RouteVersions, TokensConfig,
+    ValueMatch,
 };
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
@@ -126,6 +127,8 @@ pub(crate) struct UndescribedKeys<'r> {
     /// Secret values of headers and of the query are masked.
     pub(crate) request: &'r RequestRewrite,
     pub(crate) response: &'r ResponseRewrite,
+    /// So are conditions with a value from a variable.
+    pub(crate) rules: &'r Option<Arc<RouteRules>>,
     /// The description does not say whether `first_byte` is written.
     pub(crate) deadlines: &'r Option<Box<Deadlines>>,
     pub(crate) is_max_body_written: bool,
@@ -166,6 +169,7 @@ impl Route {
             providers,
             auth_rule,
             access,
+            rules,
             cors,
             request,
             response,
@@ -265,6 +269,9 @@ impl Route {
         if !claims.is_empty() {
             route["claims"] = claims.iter().map(|(name, values)| (name.to_string(), json!(values))).collect::<Map<_, _>>().into();
         }
+        if !self.conditions().is_empty() {
+            route["require"] = json!(self.conditions());
+        }
         route["cors"] = json!(cors);
         route["allow"] = json!(allow);
         route["deny"] = json!(deny);
@@ -337,13 +344,16 @@ impl Route {
         route["double_escape"] = json!(if *double_escape { "keep" } else { "reject" });
         route["websocket"] = json!(websocket);
         let version_routes = versions.as_ref().map_or(&[][..], |versions| &versions.routes);
-        (route, UndescribedKeys { providers, version_routes, request, response, deadlines, is_max_body_written: *is_max_body_written })
+        (
+            route,
+            UndescribedKeys { providers, version_routes, request, response, rules, deadlines, is_max_body_written: *is_max_body_written },
+        )
     }
 }
 
 #[rustfmt::skip]
-const POLICY_KEYS: [&str; 16] = [
-    "claims", "allow", "deny", "request", "response", "max_body", "validate", "deadlines", "retry", "cache", "purge", "read_only_post", "compress",
+const POLICY_KEYS: [&str; 17] = [
+    "claims", "require", "allow", "deny", "request", "response", "max_body", "validate", "deadlines", "retry", "cache", "purge", "read_only_post", "compress",
     "importance", "errors", "websocket",
 ];
 

@@ -1,6 +1,6 @@
 //! Rate limits, quotas and limits on requests at once, and the keys by which they count.
 
-use crate::{EnvoyMatch, FixedVerdict, LimitName, Quota, Rate, SourceLocation, TimeZone};
+use crate::{EnvoyMatch, Expression, FixedVerdict, LimitName, Quota, Rate, SourceLocation, TimeZone};
 use http::HeaderName;
 use serde::Serialize;
 use std::{sync::Arc, time::Duration};
@@ -25,6 +25,9 @@ pub struct Limit {
     pub key: Vec<KeyPart>,
     /// If set, only callers with this plan are limited.
     pub plan: Option<Arc<str>>,
+    /// If set, requests for which it is false are not limited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub when: Option<Arc<Expression>>,
     pub mode: LimitMode,
     pub missing: MissingKeyPolicy,
     pub scope: LimitScope,
@@ -51,6 +54,7 @@ impl Limit {
             time_zone: TimeZone::UTC,
             key: Vec::new(),
             plan: None,
+            when: None,
             mode: LimitMode::Enforce,
             missing: MissingKeyPolicy::Share,
             scope: LimitScope::Node,

@@ -3,16 +3,18 @@
 mod answers;
 mod content_types;
 mod cost;
+mod rules;
 
 pub(crate) use answers::ErrorSelector;
 pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileFolder};
 pub use content_types::content_type_of;
 pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost};
+pub use rules::RouteRules;
 
 use crate::{
-    AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize, CachePolicy, Deadlines, Enqueue, HeaderEditValue,
-    KeyPart, Limit, LimitMode, ListenerName, NamedHeaders, PathGroups, ProviderName, RetryPolicy, RouteId, RouteImportance, RouteOperation,
-    RouteOperations, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
+    AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize, CachePolicy, Deadlines, Enqueue, Expression,
+    HeaderEditValue, KeyPart, Limit, LimitMode, ListenerName, NamedHeaders, PathGroups, ProviderName, RetryPolicy, RouteId,
+    RouteImportance, RouteOperation, RouteOperations, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate, ValueTemplatePart,
 };
 use http::{HeaderName, HeaderValue, Method};
 use ipnet::{IpNet, Ipv6Net};
@@ -62,6 +64,7 @@ pub struct Route {
     pub auth_rule: AuthRule,
     /// What the caller's identity needs.
     pub access: Arc<AccessRules>,
+    pub rules: Option<Arc<RouteRules>>,
     /// Web pages that may call the route. If `None`, the endpoints answer preflight requests.
     pub cors: Option<Box<CorsPolicy>>,
     pub request: Arc<RequestRewrite>,
@@ -133,9 +136,31 @@ impl Route {
         self.providers.iter().any(|provider| provider.name == *name)
     }
 
-    /// Whether the route requires credentials, or allows only some networks.
+    /// Whether the route requires credentials, allows only some networks, or has conditions of its own.
     pub fn is_protected(&self) -> bool {
-        self.requires_credentials() || self.networks.is_restricted()
+        self.requires_credentials() || self.networks.is_restricted() || self.has_own_conditions()
+    }
+
+    pub(crate) fn has_own_conditions(&self) -> bool {
+        self.rules.as_ref().is_some_and(|rules| rules.require.len() > rules.of_defaults)
+    }
+
+    /// The conditions that a request must meet.
+    pub fn conditions(&self) -> &[Arc<Expression>] {
+        self.rules.as_ref().map_or(&[], |rules| &rules.require)
+    }
+
+    /// The expressions that give values of headers and parameters, each with the name of the key.
+    pub fn computed_values(&self) -> impl Iterator<Item = (&'static str, &Arc<Expression>)> {
+        let of_query = self.request.query_templates.iter().map(|(_, template)| ("request", template));
+        let sides = [("request", &self.request.headers), ("response", &self.response.headers)].into_iter();
+        let of_headers = sides.flat_map(|(key, edits)| {
+            let values = edits.set.iter().chain(&edits.add);
+            values.filter_map(move |(_, it)| if let HeaderEditValue::Template { template, .. } = it { Some((key, template)) } else { None })
+        });
+        of_query
+            .chain(of_headers)
+            .filter_map(|(key, it)| if let [ValueTemplatePart::Computed(it)] = &it.0[..] { Some((key, it)) } else { None })
     }
 
     /// Whether the route may read or change this header of a request: it is named by the route, by `[defaults]`, or by a limit, service,

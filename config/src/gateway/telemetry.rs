@@ -128,6 +128,8 @@ log_fields! {
     Cache = "cache",
     NotStored = "not_stored",
     BodyProblem = "body_problem",
+    Condition = "condition",
+    ConditionError = "condition_error",
     Cost = "cost",
     CostBasis = "cost_basis",
     Limit = "limit",

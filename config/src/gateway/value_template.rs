@@ -1,5 +1,6 @@
 //! Values for headers and query parameters that a route sets. They are fixed or contain placeholders.
 
+use crate::Expression;
 use http::HeaderValue;
 use std::{fmt, sync::Arc};
 
@@ -31,6 +32,8 @@ pub enum ValueTemplatePart {
     /// A field of the certificate that a provider has accepted.
     Certificate(CertificateField),
     Sent(SentValue),
+    /// It is the only part of its template.
+    Computed(Arc<Expression>),
 }
 
 /// A value of the request as the caller has sent it, by its name.
@@ -101,6 +104,7 @@ impl ValueTemplatePart {
             Self::Variable(variable) => {
                 matches!(variable, RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::ClientIp | RequestVariable::Key)
             }
+            Self::Computed(expression) => expression.reads().iter().any(|read| read.input.is_personal()),
             Self::Literal(_) | Self::Capture(_) | Self::Sent(SentValue::Query(_)) => false,
         }
     }
@@ -183,6 +187,7 @@ impl fmt::Display for ValueTemplate {
             ValueTemplatePart::Sent(SentValue::Header(name)) => write!(f, "{{header.{name}}}"),
             ValueTemplatePart::Sent(SentValue::Cookie(name)) => write!(f, "{{cookie.{name}}}"),
             ValueTemplatePart::Sent(SentValue::Query(name)) => write!(f, "{{query.{name}}}"),
+            ValueTemplatePart::Computed(expression) => write!(f, "{{ expr = {expression} }}"),
         })
     }
 }

@@ -118,6 +118,15 @@ codes! {
     /// A path in `json` has names with dots between them, `[]` for each entry of a list, and `*` for any name, as in `items[].name`. In `remove`,
     /// `**.name` is that field at any depth. A backslash makes the next character part of the name. Templates can do what paths cannot.
     BAD_JSON_PATH = "E1207";
+    /// Conditions and `{ expr = … }` are written in CEL, as in `method == 'GET' && has(query.id)`, with at most 4,096 bytes and 32 levels of
+    /// nesting. rules.md has the language.
+    BAD_EXPRESSION = "E1208";
+    /// An expression has a name or a function that there is not, or reads what the requests of its route never have, such as a claim on a
+    /// route without tokens. A text needs quotes. Headers, parameters and claims are read by names that are written out.
+    EXPRESSION_NAME = "E1209";
+    /// An operator or a function gets a type that it cannot take, or a condition gives something else than true or false. All that callers
+    /// send is a string: write `int(query.page) < 10`, or `query.page == '1'`.
+    EXPRESSION_TYPE = "E1210";
 
     /// A route names a service that is not defined.
     UNKNOWN_SERVICE = "E2001";
@@ -179,6 +188,9 @@ codes! {
     SHARED_SECTION = "E2061";
     /// `[defaults]`, `[auth]`, `[tokens]` and `[redis]` apply to the routes of all documents, so only the document `main` may have them.
     MAIN_SECTION = "E2062";
+    /// `[defaults]` has this key in `locked`, or bounds queues, and that holds for all other documents, or all other files. A route may add
+    /// to a locked `limit` or `deny`, and narrow `listen`, `allow` and `max_body`. It cannot write other locked keys.
+    LOCKED = "E2063";
 
     /// A file that the configuration needs cannot be read. Relative paths start at the folder of the file that contains them. For a secret
     /// of Key Vault, the message has the vault's answer.

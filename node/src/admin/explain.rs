@@ -168,6 +168,7 @@ impl ExplainContext<'_> {
             listener: settings.listener.name.to_string(),
             route: trace.route.as_ref().map(|live| matched_route(&live.route, trace.path())),
             auth: trace.proofs,
+            rules: trace.rules,
             others: trace.others,
             others_left_out: trace.left_out,
             understood: trace.understood,
@@ -243,7 +244,9 @@ impl ExplainContext<'_> {
                 Some(true) => ExplainedLimitResult::Grant,
                 Some(_) if limit.mode == LimitMode::Shadow => ExplainedLimitResult::ShadowRefusal,
                 Some(_) => ExplainedLimitResult::Refusal,
-                None if limit.plan.is_some() && keys.plan() != limit.plan => ExplainedLimitResult::Others,
+                None if limit.plan.is_some() && keys.plan() != limit.plan || trace.exempt.contains(&limit.name) => {
+                    ExplainedLimitResult::Others
+                }
                 None if !complete && limit.missing == MissingKeyPolicy::Refuse && missing => ExplainedLimitResult::Missing,
                 None if !complete && limit.missing == MissingKeyPolicy::Skip => ExplainedLimitResult::Skipped,
                 None => ExplainedLimitResult::NotAsked,

@@ -12,6 +12,7 @@ pub(crate) fn lines(record: &Value) -> Vec<(&'static str, String)> {
     let mut lines = vec![("when", format!("{}, at {} in region {}", text(&record["ts"]), text(&record["node"]), text(&record["region"])))];
     lines.push(("caller", caller(record)));
     lines.push(("route", route(record)));
+    lines.extend(condition(record).map(|line| ("rule", line)));
     if let Some(limit) = limit(record) {
         lines.push(("limit", limit));
     }
@@ -76,6 +77,12 @@ fn route(record: &Value) -> String {
     let place = record["route_at"].as_str().map(|place| format!(" ({place})")).unwrap_or_default();
     let service = record["service"].as_str().map(|service| format!(", to service {service}")).unwrap_or_default();
     format!("{route}{place}{service}")
+}
+
+fn condition(record: &Value) -> Option<String> {
+    let what =
+        if record["condition_error"].is_string() { format!("failed: {}", text(&record["condition_error"])) } else { "is false".into() };
+    record["condition"].is_string().then(|| format!("{} ({}) {what}", text(&record["condition_text"]), text(&record["condition"])))
 }
 
 fn cost(record: &Value) -> Option<String> {

@@ -8,7 +8,10 @@ use crate::{
         head_checks::{self, CheckedHead},
         request_target::{self, NormalPath, TargetError},
     },
-    request::{connection::ConnectionInfo, hooks::AdmitHooks, limits::KeyInputs, rejection::Rejection, sent_values::SentValues},
+    request::{
+        conditions::Evaluated, connection::ConnectionInfo, hooks::AdmitHooks, limits::KeyInputs, rejection::Rejection,
+        sent_values::SentValues,
+    },
 };
 use actors::credentials::identity::Identity;
 use config::{ListenerConfig, Route, RoutingRequest, RoutingTable};
@@ -34,8 +37,9 @@ pub(crate) struct CheckedRequest<'a> {
     pub(crate) is_key_removed: bool,
     /// Whether the headers say where the request comes from. Otherwise that is among the `AddedHeaders`.
     pub(crate) is_origin_written: bool,
-    /// `None` unless placeholders of the route read the request.
+    /// `None` unless placeholders or expressions of the route read the request.
     pub(super) sent: Option<Box<SentValues>>,
+    pub(super) evaluated: Option<Box<Evaluated>>,
     /// Known once there is a response, on a route with a cache.
     pub(super) cache_result: Option<CacheResult>,
 }
@@ -87,7 +91,16 @@ impl CheckedRequest<'_> {
 
     #[inline]
     pub(crate) fn key_inputs<'k>(&'k self, headers: &'k HeaderMap, route: &'k Route, identity: Option<&'k Identity>) -> KeyInputs<'k> {
-        KeyInputs { client_ip: self.origin.client_ip, headers, host: self.head.host_bytes(), path: self.path.match_text(), route, identity }
+        let exempt = self.evaluated.as_ref().map_or(&[][..], |evaluated| &evaluated.exempt);
+        KeyInputs {
+            client_ip: self.origin.client_ip,
+            headers,
+            host: self.head.host_bytes(),
+            path: self.path.match_text(),
+            route,
+            identity,
+            exempt,
+        }
     }
 }
 
@@ -115,8 +128,17 @@ pub(super) fn check<'a>(
     let is_whole_host = parts.method == Method::OPTIONS && uri.path() == "*";
     let path = request_target::normalise(if is_whole_host { "/" } else { uri.path() })?;
     let query = request_target::escape_query(uri.query().unwrap_or_default());
-    let mut checked =
-        CheckedRequest { head, origin, path, query, is_key_removed: false, is_origin_written: false, sent: None, cache_result: None };
+    let mut checked = CheckedRequest {
+        head,
+        origin,
+        path,
+        query,
+        is_key_removed: false,
+        is_origin_written: false,
+        sent: None,
+        evaluated: None,
+        cache_result: None,
+    };
     if checked.origin.is_from_trusted_proxy() || snapshot.routes_by_added_header {
         checked.write_origin(&mut parts.headers);
     }

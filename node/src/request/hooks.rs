@@ -8,6 +8,7 @@ use crate::{
     },
     protocol::incoming_body::IncomingBody,
     request::{
+        conditions::ExpressionUse,
         head::CheckedRequest,
         identify::{self, MatchedRequest, PendingIdentity},
         limits::{KeyInputs, LimitResult},
@@ -30,7 +31,7 @@ use actors::{
     limiter::{Decision, LimitCheck},
     overload::Verdict,
 };
-use config::{Importance, Route, RoutingRequest, RoutingTable};
+use config::{Expression, Importance, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, request::Parts};
 use std::{
     sync::Arc,
@@ -107,6 +108,15 @@ pub(crate) trait AdmitHooks {
         parts: &mut Parts,
         body: &mut IncomingBody,
     ) -> Result<Option<Arc<Identity>>, Rejection>;
+
+    /// Whether all that a condition reads is known. If not, it counts as true.
+    #[inline(always)]
+    fn can_evaluate(&mut self, _condition: &Arc<Expression>) -> bool {
+        true
+    }
+
+    /// With whether the condition holds or the value exists, or else with why the expression has failed.
+    fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>);
 
     /// Whether a service with `overload` has room for the request. `caller` is a hash.
     fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict;

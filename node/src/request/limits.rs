@@ -11,7 +11,7 @@ use crate::{
     live::snapshot::{LiveLimit, LiveRoute, finish_mixed},
     protocol::caller_address::address_key,
     request::{
-        AdmitHooks, CheckedRequest,
+        AdmitHooks, CheckedRequest, conditions,
         context::RemainingLimit,
         cookies::{cookies, decoded_cookie},
         identify::{Identification, MatchedRequest},
@@ -23,7 +23,7 @@ use actors::{
     credentials::identity::{Credential, Identity},
     limiter::{Decision, KeyHash, KeyHasher, LimitCheck},
 };
-use config::{BalancePolicy, KeyPart, Limit, MissingKeyPolicy, NetworkRules, Route};
+use config::{BalancePolicy, KeyPart, Limit, LimitName, MissingKeyPolicy, NetworkRules, Route};
 use fnv::FnvHasher;
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 use smallvec::SmallVec;
@@ -54,6 +54,8 @@ pub(crate) struct KeyInputs<'a> {
     pub(crate) route: &'a Route,
     /// `None` where the caller has proven nothing.
     pub(crate) identity: Option<&'a Identity>,
+    /// The limits whose `when` leaves the request out.
+    pub(crate) exempt: &'a [LimitName],
 }
 
 impl<'a> LimitResult<'a> {
@@ -148,6 +150,7 @@ impl KeyInputs<'_> {
         // A sender of webhooks may not try again, so forged requests use up only the buckets of their own addresses.
         let is_shared_with_sender = || !limit.key.contains(&KeyPart::ClientIp) && self.route.providers.iter().any(|it| it.is_webhook());
         match &limit.plan {
+            _ if self.exempt.contains(&limit.name) => false,
             Some(plan) => self.plan().is_some_and(|theirs| theirs == *plan),
             None => identified || !(counts_identity() || is_shared_with_sender()),
         }
@@ -276,7 +279,8 @@ pub(super) fn take<'a>(
 /// Refuses a request whose caller is not known yet, if it is beyond a limit already. Takes nothing.
 pub(super) fn peek(request: MatchedRequest<'_>, parts: &Parts, hooks: &mut impl AdmitHooks) -> Result<(), Rejection> {
     let live = request.live_route;
-    let keys = request.checked.key_inputs(&parts.headers, &live.route, None);
+    let exempt = conditions::maybe_exempt(live, request.checked, parts, hooks);
+    let keys = KeyInputs { exempt: &exempt, ..request.checked.key_inputs(&parts.headers, &live.route, None) };
     check_limits(live, &keys, false, |checks| hooks.peek_limits(checks)).map(drop).inspect_err(|why| hooks.limit_refused(why, &keys))
 }
 

@@ -60,6 +60,8 @@ pub(crate) enum Rejection {
     Forbidden(AccessDenial),
     /// The same for a token, with the value of `WWW-Authenticate` (RFC 6750, section 3.1).
     TokenForbidden(AccessDenial, HeaderValue),
+    /// A condition of `require` is false, or has failed.
+    Condition,
     /// An external service refuses the caller, with this response.
     External(RefusedResponse),
     /// The service that decides about callers does not answer.
@@ -260,6 +262,7 @@ impl Rejection {
             Self::Forbidden(AccessDenial::Claim) => shape(StatusCode::FORBIDDEN, "E4036", "token without the claim for this", 7),
             Self::Forbidden(AccessDenial::ClaimTooLong) => shape(StatusCode::FORBIDDEN, "E4037", "token without its list of groups", 7),
             Self::TokenForbidden(why, _) => Self::Forbidden(*why).shape(),
+            Self::Condition => shape(StatusCode::FORBIDDEN, "E4038", "request does not meet a condition", 7),
             Self::Stale => shape(StatusCode::SERVICE_UNAVAILABLE, "E5035", "credentials cannot be checked", 14),
             Self::HeadTooSlow => shape(StatusCode::REQUEST_TIMEOUT, "E4081", "request head too slow", 4),
             Self::BodyTooLarge => shape(StatusCode::PAYLOAD_TOO_LARGE, "E4130", "request body too large", 8),
@@ -358,6 +361,7 @@ impl Rejection {
             Self::Forbidden(AccessDenial::Method) => "the API key may not be used with this method",
             Self::Forbidden(AccessDenial::Scope) => "the credential lacks a scope that this address requires",
             Self::TokenForbidden(why, _) => return Self::Forbidden(*why).detail(),
+            Self::Condition => "this address does not allow this request",
             Self::Stale => "try again later",
             Self::HeadTooSlow => "send the whole head at once",
             Self::BodyTooLarge => "the body is larger than this address accepts (`max_body`)",

@@ -1,19 +1,42 @@
-//! Keeps the headers, cookies and query parameters that a route's placeholders name, before credentials are removed and edits are made.
+//! Keeps the headers, cookies and query parameters that a route's placeholders and expressions name, before credentials are removed and edits are made.
 //!
 //! Headers that only shoal or a trusted proxy may set are gone by then. A request keeps no more than its head has.
 
 use super::{cookies::cookies, head::CheckedRequest};
 use crate::{live::snapshot::LiveRoute, protocol::request_target};
-use config::{AuthMethod, AuthProvider, SentValue};
+use config::{AuthMethod, AuthProvider, Input, InputForm, InputValue, SentValue, ValueTemplatePart};
 use http::{HeaderMap, request::Parts};
 use std::sync::Arc;
 
 /// Those that the request has.
-pub(crate) struct SentValues(Vec<(SentValue, String)>);
+pub(crate) struct SentValues(Vec<(SentValue, SentText)>);
+
+pub(super) const NOT_UTF8: &str = "is not UTF-8";
+
+struct SentText {
+    /// The lines of a header with commas between them, or the first value of a cookie or a parameter that is not empty. `None` if it is not
+    /// UTF-8.
+    text: Option<String>,
+    is_repeated: bool,
+}
 
 impl SentValues {
+    fn find(&self, name: &SentValue) -> Option<&SentText> {
+        self.0.iter().find(|(own, _)| own == name).map(|(_, sent)| sent)
+    }
+
+    /// For placeholders, a value that is empty or not UTF-8 counts as missing.
     pub(super) fn get(&self, name: &SentValue) -> Option<&str> {
-        self.0.iter().find(|(own, _)| own == name).map(|(_, value)| &**value)
+        self.find(name)?.text.as_deref().filter(|text| !text.is_empty())
+    }
+
+    /// An expression gets none of several values, because the endpoint may read another one.
+    pub(super) fn input(&self, name: &SentValue) -> Option<InputValue<'_>> {
+        Some(match self.find(name)? {
+            SentText { is_repeated: true, .. } => InputValue::Unclear("is sent more than once"),
+            SentText { text: None, .. } => InputValue::Unclear(NOT_UTF8),
+            SentText { text: Some(text), .. } => InputValue::Text(text.into()),
+        })
     }
 }
 
@@ -31,19 +54,29 @@ fn keep_named(names: &[SentValue], checked: &mut CheckedRequest<'_>, headers: &H
     checked.sent = Some(Box::new(SentValues(found.collect())));
 }
 
-/// A value that is empty or not UTF-8 counts as missing.
-fn read(name: &SentValue, checked: &CheckedRequest<'_>, headers: &HeaderMap) -> Option<String> {
-    let value = match name {
+fn read(name: &SentValue, checked: &CheckedRequest<'_>, headers: &HeaderMap) -> Option<SentText> {
+    let (count, value) = match name {
         // HTTP/2 has it as `:authority`.
-        SentValue::Header(name) if &**name == "host" => checked.head.authority.as_ref()?.as_bytes().to_vec(),
+        SentValue::Header(name) if &**name == "host" => (1, checked.head.authority.as_ref()?.as_bytes().to_vec()),
         SentValue::Header(name) => {
-            let lines: Vec<_> = headers.get_all(&**name).iter().map(|line| line.as_bytes()).filter(|line| !line.is_empty()).collect();
-            lines.join(if &**name == "cookie" { &b"; "[..] } else { b", " })
+            let all = headers.get_all(&**name);
+            let lines: Vec<_> = all.iter().map(|line| line.as_bytes()).filter(|line| !line.is_empty()).collect();
+            // HTTP/2 may send each cookie in a line of its own.
+            if &**name == "cookie" {
+                (all.iter().take(1).count(), lines.join(&b"; "[..]))
+            } else {
+                (all.iter().count(), lines.join(&b", "[..]))
+            }
         }
-        SentValue::Cookie(name) => cookies(headers, name).find(|value| !value.is_empty())?.to_vec(),
-        SentValue::Query(name) => request_target::query_values(&checked.query, name).find(|value| !value.is_empty())?,
+        SentValue::Cookie(name) => count_and_first(cookies(headers, name).map(<[u8]>::to_vec)),
+        SentValue::Query(name) => count_and_first(request_target::query_values(&checked.query, name)),
     };
-    String::from_utf8(value).ok().filter(|value| !value.is_empty())
+    (count > 0).then(|| SentText { text: String::from_utf8(value).ok(), is_repeated: count > 1 })
+}
+
+/// How many there are, and the first that is not empty.
+fn count_and_first(values: impl Iterator<Item = Vec<u8>>) -> (usize, Vec<u8>) {
+    values.fold((0, Vec::new()), |(count, first), value| (count + 1, if first.is_empty() { value } else { first }))
 }
 
 /// Whether only an external service may set this header. A copy would give the caller's text the trust that the service has.
@@ -54,8 +87,19 @@ pub(super) fn is_of_service(sent: &SentValue, providers: &[Arc<AuthProvider>]) -
     providers.iter().any(|provider| sets(&provider.method))
 }
 
-/// Whether a copy of the value has to be treated as a secret.
-pub(super) fn is_credential(sent: &SentValue, providers: &[Arc<AuthProvider>]) -> bool {
+/// Whether a value with this part has to be treated as a secret.
+pub(super) fn copies_credential(part: &ValueTemplatePart, providers: &[Arc<AuthProvider>]) -> bool {
+    match part {
+        ValueTemplatePart::Sent(sent) => is_credential(sent, providers),
+        ValueTemplatePart::Computed(expression) => {
+            let mut values = expression.reads().iter().filter(|read| read.form != InputForm::Presence);
+            values.any(|read| matches!(&read.input, Input::Sent(sent) if is_credential(sent, providers)))
+        }
+        _ => false,
+    }
+}
+
+fn is_credential(sent: &SentValue, providers: &[Arc<AuthProvider>]) -> bool {
     match sent {
         SentValue::Header(name) => {
             matches!(&**name, "authorization" | "cookie" | "x-api-key")

@@ -33,8 +33,8 @@ impl TemplateContext<'_> {
                     text = text.trim_ascii().to_string();
                 }
                 let mut value = HeaderValue::try_from(text.into_bytes()).ok()?;
-                let is_credential = |part: &ValueTemplatePart| matches!(part, ValueTemplatePart::Sent(sent) if sent_values::is_credential(sent, &self.route.providers));
-                value.set_sensitive(*sensitive || template.0.iter().any(is_credential));
+                value
+                    .set_sensitive(*sensitive || template.0.iter().any(|part| sent_values::copies_credential(part, &self.route.providers)));
                 Some(value)
             }
         }
@@ -63,16 +63,20 @@ impl TemplateContext<'_> {
     }
 
     pub(super) fn part<'p>(&'p self, part: &'p ValueTemplatePart) -> Option<Cow<'p, str>> {
-        let variable = match part {
-            ValueTemplatePart::Literal(literal) => return Some(Cow::Borrowed(literal)),
-            ValueTemplatePart::Capture(name) => return self.route.matcher.path.capture(&self.checked.path.text, name).map(Cow::Borrowed),
-            ValueTemplatePart::Claim(name) => return self.identity?.claims.text(name),
-            ValueTemplatePart::Attribute(name) => return Some(Cow::Owned(self.identity?.client.attribute(name)?.to_string())),
-            ValueTemplatePart::Certificate(field) => return self.identity?.certificate_field(*field).map(Cow::Borrowed),
-            ValueTemplatePart::Sent(name) if sent_values::is_of_service(name, &self.route.providers) => return None,
-            ValueTemplatePart::Sent(name) => return self.checked.sent.as_ref()?.get(name).map(Cow::Borrowed),
-            ValueTemplatePart::Variable(variable) => variable,
-        };
+        match part {
+            ValueTemplatePart::Literal(literal) => Some(Cow::Borrowed(literal)),
+            ValueTemplatePart::Capture(name) => self.route.matcher.path.capture(&self.checked.path.text, name).map(Cow::Borrowed),
+            ValueTemplatePart::Claim(name) => self.identity?.claims.text(name),
+            ValueTemplatePart::Attribute(name) => Some(Cow::Owned(self.identity?.client.attribute(name)?.to_string())),
+            ValueTemplatePart::Certificate(field) => self.identity?.certificate_field(*field).map(Cow::Borrowed),
+            ValueTemplatePart::Sent(name) if sent_values::is_of_service(name, &self.route.providers) => None,
+            ValueTemplatePart::Sent(name) => self.checked.sent.as_ref()?.get(name).map(Cow::Borrowed),
+            ValueTemplatePart::Computed(expression) => self.checked.evaluated.as_ref()?.value(expression).map(Cow::Borrowed),
+            ValueTemplatePart::Variable(variable) => self.variable(*variable),
+        }
+    }
+
+    pub(super) fn variable(&self, variable: RequestVariable) -> Option<Cow<'_, str>> {
         Some(match variable {
             RequestVariable::Client => Cow::Borrowed(&*self.identity?.client.name),
             RequestVariable::ClientRef => Cow::Owned(self.identity?.client.reference()?.to_string()),

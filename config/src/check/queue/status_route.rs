@@ -3,7 +3,8 @@
 //! It lies below the fixed beginning of its route's path, so that whatever leads callers to the one leads them to the other.
 
 use crate::{
-    DirectResponse, Enqueue, PathPattern, PathSegment, Route, RouteAction, RouteId, RouteMatcher, SourceLocation, check::queue::plain_route,
+    DirectResponse, Enqueue, Expression, Input, PathPattern, PathSegment, Route, RouteAction, RouteId, RouteMatcher, RouteRules,
+    SourceLocation, check::queue::plain_route,
 };
 use http::{HeaderValue, Method};
 use std::sync::Arc;
@@ -46,7 +47,11 @@ fn status_route(of: &Route) -> Option<Route> {
     let answer = DirectResponse { status: 200, body: "".into(), content_type: HeaderValue::from_static("application/json") };
     // Routes are told apart by their places.
     let place = SourceLocation { column: of.place.column + 1, ..of.place.clone() };
+    // The route's own conditions are about its own requests.
+    let has_no_capture = |it: &&Arc<Expression>| it.unguarded_reads().all(|read| !matches!(read.input, Input::Capture(_)));
+    let require: Vec<_> = of.rules.iter().flat_map(|rules| &rules.require[..rules.of_defaults]).filter(has_no_capture).cloned().collect();
     Some(Route {
+        rules: RouteRules { of_defaults: require.len(), require }.unless_empty(),
         enqueue: of.enqueue.clone(),
         networks: of.networks.clone(),
         providers: of.providers.clone(),

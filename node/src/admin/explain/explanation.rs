@@ -17,6 +17,8 @@ pub struct Explanation {
     pub others: Vec<OtherRoute>,
     /// Number of other routes that are not listed.
     pub others_left_out: usize,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<ExplainedRule>,
     pub limits: Vec<ExplainedLimit>,
     pub service: Option<ChosenService>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -29,6 +31,21 @@ pub struct Explanation {
     pub config: String,
     pub node: String,
     pub elapsed_us: u64,
+}
+
+/// What a rule of the operator's says about the request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ExplainedRule {
+    /// `require`, `when`, or `request` or `response` for a value.
+    pub key: String,
+    /// The expression.
+    pub text: String,
+    pub place: String,
+    /// `true`, `false` or `failed`; for a value `set`, `removed` or `failed`.
+    pub result: String,
+    /// Why it has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 /// What a key of the route does to the answer.
@@ -163,7 +180,7 @@ pub enum ExplainedLimitResult {
     Refusal,
     /// It would refuse the request if it were not in shadow mode.
     ShadowRefusal,
-    /// It applies to clients with another plan.
+    /// It applies to clients with another plan, or its `when` is false.
     Others,
     /// The request lacks a part of the key, and the limit ignores such requests.
     Skipped,

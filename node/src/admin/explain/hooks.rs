@@ -1,6 +1,6 @@
 //! Records the steps by which a request is admitted.
 
-use super::{AuthAttempt, ExplainContext, NormalizedRequest, OTHERS_MAX, OtherRoute, OtherRouteReason};
+use super::{AuthAttempt, ExplainContext, ExplainedRule, NormalizedRequest, OTHERS_MAX, OtherRoute, OtherRouteReason};
 use crate::{
     live::{
         auth::LoginAttempt,
@@ -8,8 +8,8 @@ use crate::{
     },
     protocol::incoming_body::IncomingBody,
     request::{
-        AdmitHooks, CheckedRequest, CredentialRefusal, GRANTED, KeyInputs, LimitResult, MatchedRequest, PendingIdentity, PlaceVerdict,
-        Rejection, cache::AcceptedCaller,
+        AdmitHooks, CheckedRequest, CredentialRefusal, ExpressionUse, GRANTED, KeyInputs, LimitResult, MatchedRequest, PendingIdentity,
+        PlaceVerdict, Rejection, cache::AcceptedCaller,
     },
     telemetry::request_id::RequestId,
 };
@@ -23,7 +23,7 @@ use actors::{
     limiter::{Decision, LimitCheck, LimitVerdict, PlaceUsage},
     overload::Verdict,
 };
-use config::{Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, ServiceName};
+use config::{Expression, Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, ServiceName};
 use http::{HeaderMap, request::Parts};
 use std::{
     sync::Arc,
@@ -56,6 +56,8 @@ pub(super) struct DecisionTrace {
     /// The service that has no room for the request.
     pub(super) overloaded: Option<ServiceName>,
     pub(super) proofs: Vec<AuthAttempt>,
+    pub(super) rules: Vec<ExplainedRule>,
+    pub(super) exempt: Vec<LimitName>,
     pub(super) verdicts: Vec<(LimitName, LimitVerdict)>,
     pub(super) places: Vec<(LimitName, PlaceUsage)>,
 }
@@ -76,6 +78,7 @@ impl DecisionTrace {
             path,
             route,
             identity: self.identity.as_deref(),
+            exempt: &self.exempt,
         })
     }
 }
@@ -184,6 +187,24 @@ impl AdmitHooks for ExplainHooks<'_> {
 
     async fn take_remotely(&mut self, _: &mut LimitResult<'_>) -> Result<(), Rejection> {
         unreachable!("this node's counts decide every limit of an explanation")
+    }
+
+    fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>) {
+        if let (ExpressionUse::When(limit), Ok(false)) = (role, result) {
+            self.trace.exempt.push(limit.clone());
+        }
+        let word = match (role, result) {
+            (_, Err(_)) => "failed".to_string(),
+            (ExpressionUse::Value(_), Ok(exists)) => if exists { "set" } else { "removed" }.to_string(),
+            (ExpressionUse::Require | ExpressionUse::When(_), Ok(holds)) => holds.to_string(),
+        };
+        self.trace.rules.push(ExplainedRule {
+            key: role.key().to_string(),
+            text: expression.to_string(),
+            place: expression.place.to_string(),
+            result: word,
+            reason: result.err().map(str::to_string),
+        });
     }
 
     fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {

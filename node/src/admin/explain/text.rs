@@ -1,8 +1,8 @@
 //! An explanation as text: one line for each reason, and the result at the end.
 
 use super::{
-    AuthAttempt, ChosenService, ExcludedEndpoint, ExplainVerdict, ExplainedCache, ExplainedLimit, ExplainedLimitResult, Explanation,
-    OtherRouteReason, ServiceChoiceReason,
+    AuthAttempt, ChosenService, ExcludedEndpoint, ExplainVerdict, ExplainedCache, ExplainedLimit, ExplainedLimitResult, ExplainedRule,
+    Explanation, OtherRouteReason, ServiceChoiceReason,
 };
 use std::fmt;
 
@@ -35,6 +35,9 @@ impl fmt::Display for Explanation {
             if let Some(reason) = reason {
                 reasons.push(format!("{:<LABEL$}{provider}: {reason}", ""));
             }
+        }
+        for ExplainedRule { key, text, place, result, reason } in &self.rules {
+            table.row([key, result, place, &text.split_whitespace().collect::<Vec<_>>().join(" "), reason.as_deref().unwrap_or_default()]);
         }
         self.limits.iter().for_each(|limit| limit.row(&mut table));
         self.body.iter().flat_map(|body| body.rows()).for_each(|(label, text)| table.row([label, &text, "", "", ""]));
@@ -232,6 +235,7 @@ mod tests {
             cache: None,
             body: None,
             answer: Vec::new(),
+            rules: Vec::new(),
             verdict: ExplainVerdict::Forward,
             understood: Some(NormalizedRequest {
                 client_ip: Ipv4Addr::LOCALHOST.into(),

@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use actors::credentials::identity::{AccessDenial, Identity};
-use config::{AuthMethod, AuthProvider, Limit, LimitMode, RequiredValues, Route};
+use config::{AuthMethod, AuthProvider, Expression, Limit, LimitMode, RequiredValues, Route};
 use http::header;
 use std::{sync::Arc, time::Instant};
 
@@ -143,6 +143,7 @@ impl Comparison<'_> {
         let mut open: Vec<_> = self.caller_address().into_iter().collect();
         if let Some(route) = &self.after.steps.route {
             open.extend([self.caller(route), self.cookie(route), self.body(route)].into_iter().flatten());
+            open.extend(self.conditions(route));
             open.extend(self.limits(route));
         }
         open
@@ -216,6 +217,20 @@ impl Comparison<'_> {
         (is_lower && self.request.declared_length.is_none()).then(|| OpenQuestion(why(), &[413]))
     }
 
+    /// The conditions of `require` that only one side has, and that read what the sample lacks.
+    fn conditions(&self, route: &Route) -> Vec<OpenQuestion> {
+        let (before, after) = (&self.before.steps, &self.after.steps);
+        let old = before.route.as_deref().map_or(&[][..], Route::conditions);
+        let only = |steps: &ReplaySteps, own: &[Arc<Expression>], other: &[Arc<Expression>], what: &str, statuses| {
+            let open = steps.open_conditions.iter().filter(|(condition, _)| own.contains(condition) && !other.contains(condition));
+            let question = |(condition, input): &(_, _)| OpenQuestion(format!("{input} is not kept, and {what}: {condition}"), statuses);
+            open.map(question).collect::<Vec<_>>()
+        };
+        let mut open = only(after, route.conditions(), old, "a new condition reads it", &[403][..]);
+        open.extend(only(before, old, route.conditions(), "a condition that is gone has read it", &[]));
+        open
+    }
+
     /// The enforced limits that would count the request, and do not count it in the same way today.
     fn limits(&self, route: &Route) -> Vec<OpenQuestion> {
         let (before, after) = (&self.before.steps, &self.after.steps);
@@ -250,6 +265,10 @@ fn outcome_text(replay: &Replay) -> String {
                 (Rejection::Forbidden(why) | Rejection::TokenForbidden(why, _), Some(route), Some(identity)) => {
                     lacking(*why, route, identity)
                 }
+                (Rejection::Condition, ..) => replay.steps.refusing_condition.as_ref().map(|(condition, error)| match error {
+                    Some(error) => format!("{error}, for {condition}"),
+                    None => format!("false: {condition}"),
+                }),
                 _ => None,
             };
             format!("{}, {}", rejection.status().as_u16(), lacking.unwrap_or_else(|| rejection.title().to_string()))

@@ -11,8 +11,8 @@ use crate::{
     protocol::incoming_body::IncomingBody,
     protocol::{head_checks::ExtendedConnect, request_target::query_values},
     request::{
-        Admission, AdmitHooks, Arrival, CheckedRequest, EarlyAnswer, LimitResult, MatchedRequest, PendingIdentity, PlaceVerdict, Rejection,
-        ResolvedAction, admit,
+        Admission, AdmitHooks, Arrival, CheckedRequest, EarlyAnswer, ExpressionUse, LimitResult, MatchedRequest, PendingIdentity,
+        PlaceVerdict, Rejection, ResolvedAction, admit,
         connection::ConnectionInfo,
         sampling::{hidden_condition, hides_parameter},
     },
@@ -30,8 +30,8 @@ use actors::{
     overload::Verdict,
 };
 use config::{
-    AuthMethod, AuthProvider, Importance, KeyPart, LimitName, MismatchObserver, MissingKeyPolicy, ProviderName, Route, RouteMismatch,
-    RoutingRequest, RoutingTable, ServiceConfig, VersionSource,
+    AuthMethod, AuthProvider, Expression, Importance, Input, InputForm, InputRead, KeyPart, LimitName, MismatchObserver, MissingKeyPolicy,
+    ProviderName, Route, RouteMismatch, RoutingRequest, RoutingTable, SentValue, ServiceConfig, VersionSource,
 };
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header, request::Parts, uri::PathAndQuery};
@@ -87,6 +87,10 @@ pub(super) struct ReplaySteps {
     pub(super) open_providers: Vec<Arc<AuthProvider>>,
     /// Whether the outcome depends on them. The caller then counts as accepted.
     pub(super) is_caller_assumed: bool,
+    /// Conditions that read what the sample lacks, each with the name of that. They count as true.
+    pub(super) open_conditions: Vec<(Arc<Expression>, String)>,
+    /// The condition that has refused the request, and why it has failed, if it has.
+    pub(super) refusing_condition: Option<(Arc<Expression>, Option<String>)>,
     /// The limits that count the request.
     pub(super) limits: Vec<LimitName>,
 }
@@ -252,6 +256,26 @@ impl AdmitHooks for ReplayHooks<'_> {
 
     fn caller_identified(&mut self, identity: &Arc<Identity>, _is_refused: bool) {
         self.steps.identity = Some(identity.clone());
+    }
+
+    fn can_evaluate(&mut self, condition: &Arc<Expression>) -> bool {
+        let hides = |name: &str| HeaderName::try_from(name).is_ok_and(|name| self.request.headers.hides(&name));
+        let is_unknown = |read: &&InputRead| match &read.input {
+            Input::Sent(SentValue::Header(name)) => read.form != InputForm::Presence && hides(name),
+            Input::Sent(SentValue::Query(name)) => read.form != InputForm::Presence && hides_parameter(self.request, name),
+            Input::Sent(SentValue::Cookie(_)) => hides("cookie"),
+            Input::Variable(config::RequestVariable::Host) => hides("host"),
+            input => input.needs_identity() && self.steps.is_caller_assumed,
+        };
+        let unknown = condition.reads().iter().find(is_unknown);
+        self.steps.open_conditions.extend(unknown.map(|read| (condition.clone(), read.input.to_string())));
+        unknown.is_none()
+    }
+
+    fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>) {
+        if matches!(role, ExpressionUse::Require) && result != Ok(true) {
+            self.steps.refusing_condition = Some((expression.clone(), result.err().map(str::to_string)));
+        }
     }
 
     fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict {

@@ -101,6 +101,7 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
         validate: _,
         networks: _,
         access: _,
+        rules: _,
         max_body: _,
         is_max_body_written: _,
         encoded_slash: _,

@@ -44,6 +44,8 @@ pub(crate) struct LiveRoute {
     pub(crate) adapts_responses: bool,
     /// Whether the headers that shoal adds to requests have to be among the caller's.
     pub(crate) names_added_header: bool,
+    /// Whether it has `require`, a limit with `when`, or a computed value.
+    pub(crate) has_expressions: bool,
 }
 
 #[derive(Clone)]
@@ -251,6 +253,9 @@ impl LiveRoute {
             loop_marks: LoopMarks::new(node, &route.id),
             adapts_responses: route.response.rewrites_links == Some(true) || route.response.cookies.is_some() || route.errors.is_some(),
             names_added_header: names_added_header(route),
+            has_expressions: !route.conditions().is_empty()
+                || route.limits.iter().any(|limit| limit.when.is_some())
+                || route.computed_values().next().is_some(),
         }
     }
 }

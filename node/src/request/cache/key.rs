@@ -208,7 +208,7 @@ pub(super) fn public_host(checked: &CheckedRequest<'_>) -> String {
 fn is_keyed(part: &ValueTemplatePart) -> bool {
     use RequestVariable::{Cache, Client, ClientIp, ClientRef, Host, Key, Path, RequestId, Route, Scheme};
     match part {
-        ValueTemplatePart::Capture(_) | ValueTemplatePart::Claim(_) => true,
+        ValueTemplatePart::Capture(_) | ValueTemplatePart::Claim(_) | ValueTemplatePart::Computed(_) => true,
         ValueTemplatePart::Attribute(_) | ValueTemplatePart::Certificate(_) | ValueTemplatePart::Sent(_) => true,
         ValueTemplatePart::Variable(Client | ClientRef | ClientIp | Host | Route | Key | Scheme | Path | Cache) => true,
         // The id only names a request, and no two have the same.

@@ -7,7 +7,7 @@ use crate::{
     },
     protocol::incoming_body::IncomingBody,
     request::{
-        MatchedRequest,
+        ExpressionUse, MatchedRequest,
         context::RequestContext,
         head::CheckedRequest,
         hooks::AdmitHooks,
@@ -18,7 +18,7 @@ use crate::{
         rejection::{CredentialRefusal, Rejection},
         sampling::{self, RoutedRequest},
     },
-    telemetry::{request_id::RequestId, request_sample::SampleSlot},
+    telemetry::{metrics::EXPRESSION_ERRORS, request_id::RequestId, request_sample::SampleSlot},
 };
 use actors::{
     credentials::{
@@ -29,7 +29,7 @@ use actors::{
     limiter::{Decision, LimitCheck},
     overload::Verdict,
 };
-use config::{Importance, Route, RoutingRequest, RoutingTable};
+use config::{Expression, Importance, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, header, request::Parts};
 use std::{
     sync::Arc,
@@ -126,6 +126,19 @@ impl AdmitHooks for RequestContext {
 
     async fn take_remotely(&mut self, limits: &mut LimitResult<'_>) -> Result<(), Rejection> {
         limits.decide_remotely(&LimitDeciders::of(self.environment())).await
+    }
+
+    #[inline]
+    fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>) {
+        if let (Err(_), Some(live)) = (result, &self.report.route) {
+            self.environment().telemetry.metrics.counter(&EXPRESSION_ERRORS, &[live.route.id.as_str(), role.key()]).add(1);
+        }
+        if result.is_err() || matches!((role, result), (ExpressionUse::Require, Ok(false))) {
+            let notes = self.report.rules.get_or_insert_default();
+            if notes.condition.is_none() {
+                (notes.condition, notes.condition_error) = (Some(expression.clone()), result.err().map(str::to_string));
+            }
+        }
     }
 
     fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {

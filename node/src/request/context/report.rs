@@ -11,6 +11,7 @@ use crate::{
         metrics::{CompletedRequest, Unrouted},
         recent_requests::{RequestKind, RequestOutcome},
         request_id::RequestId,
+        rule_notes::RuleNotes,
         traces::Trace,
         usage_counts::{UsageOutcome, UsedRequest, UsingClient},
     },
@@ -56,6 +57,7 @@ pub(crate) struct RequestReport {
     pub(crate) cache: Option<CacheOutcome>,
     /// Why a body or a parameter was refused, or would be outside shadow mode.
     pub(crate) body_problem: Option<Box<str>>,
+    pub(crate) rules: Option<Box<RuleNotes>>,
     /// Whether the head could not be read. The access log has separate lines for such requests.
     pub(crate) is_unread_request: bool,
     /// `None` until the head of the response is ready.
@@ -125,6 +127,7 @@ impl RequestReport {
             cost: None,
             cache: None,
             body_problem: None,
+            rules: None,
             is_unread_request: false,
             status: None,
             time_to_head: Duration::ZERO,
@@ -208,7 +211,7 @@ impl RequestReport {
         let (policy, chance) = (&settings.log, self.trace.chance());
         let outcome = RequestOutcome {
             status: status.as_u16(),
-            has_error: self.error_code.is_some() || self.body_problem.is_some(),
+            has_error: self.error_code.is_some() || self.body_problem.is_some() || self.rules.as_deref().is_some_and(RuleNotes::has_error),
             is_broken_off: attempts.broken_off.is_some(),
             is_retried: attempts.retries > 0,
             waited: if self.status.is_some() { self.time_to_head } else { duration },
@@ -240,6 +243,7 @@ impl RequestReport {
             attempts: &listed,
             cache: self.cache.as_ref().map(CacheOutcome::words),
             body_problem: self.body_problem.as_deref(),
+            rules: self.rules.as_deref(),
             cost: self.cost.map(|charge| (charge.cost, charge.basis.as_str())),
             limit: self.limit.as_ref().map(config::LimitName::as_str),
             client: self.identity.as_ref().map(|identity| &*identity.client.name),

@@ -62,6 +62,7 @@ impl Delivery {
             attempts: &listed,
             cache: None,
             body_problem: None,
+            rules: None,
             cost: None,
             limit: None,
             client: text(&HeaderName::from_static("x-shoal-client")),

@@ -191,6 +191,8 @@ fn request_field<'a>(field: LogField, line: &'a AccessLogLine<'a>, policy: &'a A
         LogField::Cache => text(line.cache?.0),
         LogField::NotStored => text(line.cache?.1?),
         LogField::BodyProblem => text(line.body_problem?),
+        LogField::Condition => text(line.rules?.condition_place()?),
+        LogField::ConditionError => text(line.rules?.condition_error.as_deref()?),
         LogField::Cost => number(line.cost?.0),
         LogField::CostBasis => text(line.cost?.1),
         LogField::Limit => text(line.limit?),

@@ -12,7 +12,11 @@ use crate::{
         caller_address::{Scheme, address_text},
         json,
     },
-    telemetry::{traces::Trace, unreadable_requests::UnreadableCause},
+    telemetry::{
+        rule_notes::{RuleNotes, short_place},
+        traces::Trace,
+        unreadable_requests::UnreadableCause,
+    },
 };
 use actors::credentials::identity::Identity;
 use config::{AccessLogTarget, NodeConfig, OtlpConfig, Ratio, Revision, SourceLocation};
@@ -62,6 +66,7 @@ pub struct AccessLogLine<'a> {
     pub cache: Option<(&'static str, Option<&'static str>)>,
     /// Why a body or a parameter was refused, or would be outside shadow mode.
     pub body_problem: Option<&'a str>,
+    pub rules: Option<&'a RuleNotes>,
     /// What the request has cost and how that came about, on a route whose responses report it.
     pub cost: Option<(u64, &'a str)>,
     /// The limit that refused.
@@ -280,6 +285,9 @@ impl AccessLogPolicy {
             optional(out, b",\"not_stored\":", not_stored);
         }
         optional(out, b",\"body_problem\":", line.body_problem);
+        if let Some(rules) = line.rules {
+            rules.fields().for_each(|(name, value)| field(out, format!(",\"{name}\":").as_bytes(), &value));
+        }
         if let Some((cost, basis)) = line.cost {
             count(out, b",\"cost\":", cost);
             field(out, b",\"cost_basis\":", basis);
@@ -310,8 +318,10 @@ impl AccessLogPolicy {
         field(&mut out, b",\"kind\":", record.kind);
         millis(&mut out, b",\"head_ms\":", record.waited);
         if let Some(place) = record.route {
-            let file = place.file.file_name().unwrap_or(place.file.as_os_str()).to_string_lossy();
-            field(&mut out, b",\"route_at\":", &format!("{file}:{}", place.line));
+            field(&mut out, b",\"route_at\":", &short_place(place));
+        }
+        if let Some(condition) = line.rules.and_then(|rules| rules.condition.as_ref()) {
+            field(&mut out, b",\"condition_text\":", &condition.to_string());
         }
         if let Some((name, left, burst)) = record.remaining {
             field(&mut out, b",\"remaining\":{\"limit\":", name);

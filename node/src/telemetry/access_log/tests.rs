@@ -156,6 +156,7 @@ fn write(log: &AccessLog, policy: &AccessLogPolicy, path: &str) {
         attempts: &[],
         cache: None,
         body_problem: None,
+        rules: None,
         cost: None,
         limit: None,
         client: None,

@@ -303,6 +303,9 @@ families! {
     /// Memory of the bodies that such routes hold and work on, of 256 MiB.
     BODY_MEMORY_USED: Gauge, Bytes, "shoal_body_memory_used_bytes" {};
 
+    /// Expressions that have failed for a request: of `require`, which then refuses it; of `when`, whose limit then counts it; or of a value in `request` or `response`, which is then removed.
+    EXPRESSION_ERRORS: Counter, Count, "shoal_expression_errors_total" { route: Named(Route), key: Fixed };
+
     /// Requests that were `stored`, `repeated` with a known key, or `refused` with 503; messages that were `delivered`, have `failed` and will be tried again, were `postponed` by an outage, have become `dead` letters, or were lost because their file was `damaged`, emptied or deleted.
     QUEUE_MESSAGES: Counter, Count, "shoal_queue_messages_total" { queue: Named(Queue), result: Fixed };
     /// 1, or 0 while the node cannot open its files or reach its broker.

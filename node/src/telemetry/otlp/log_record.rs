@@ -50,6 +50,7 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
         to.own("cache", line.cache.map(|(result, _)| result));
         to.own("not_stored", line.cache.and_then(|(_, why)| why));
         to.own("body_problem", line.body_problem);
+        line.rules.iter().flat_map(|rules| rules.fields()).for_each(|(name, value)| to.own(name, Some(&value)));
         line.cost.iter().for_each(|(cost, _)| to.number("shoal.cost", *cost));
         to.own("cost_basis", line.cost.map(|(_, basis)| basis));
         to.own("limit", line.limit);

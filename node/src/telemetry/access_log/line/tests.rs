@@ -130,6 +130,7 @@ fn line(headers: &HeaderMap) -> AccessLogLine<'_> {
         upstream: None,
         cache: None,
         body_problem: None,
+        rules: None,
         cost: None,
         retries: 0,
         attempts: &[],

@@ -1,0 +1,97 @@
+//! Checks that a route can have what its conditions read.
+
+use crate::{
+    AuthMethod, AuthProvider, Expression, Input, InputRead, Limit, PathPattern, RouteRules, SentValue,
+    file::{ConfigReader, RouteTable, closest_match, defaults::DefaultsTable, expression::ConditionText},
+    problem::codes,
+    source_text::{Span, Spanned},
+};
+use std::sync::Arc;
+
+/// What the requests of a route have. `None` stands for a part with errors.
+#[derive(Clone, Copy)]
+pub(super) struct RouteInputs<'a> {
+    pub(super) path: Option<&'a PathPattern>,
+    pub(super) providers: Option<&'a [Arc<AuthProvider>]>,
+    /// The place of the route or the operation.
+    pub(super) at: Span,
+}
+
+pub(super) fn rules(table: &RouteTable, defaults: Option<&DefaultsTable>, inputs: RouteInputs<'_>, r: &mut ConfigReader<'_>) -> RouteRules {
+    let of_defaults = defaults.map_or(&[][..], |defaults| &defaults.require.0);
+    inputs.check_inherited(of_defaults, r);
+    let require = of_defaults.iter().map(|written| Arc::clone(&written.expression)).chain(inputs.own(&table.require.0, r)).collect();
+    RouteRules { require, of_defaults: of_defaults.len() }
+}
+
+impl RouteInputs<'_> {
+    /// The conditions that the route or the operation has written itself.
+    pub(super) fn own(self, written: &[Spanned<ConditionText>], r: &mut ConfigReader<'_>) -> Vec<Arc<Expression>> {
+        for condition in written {
+            // Nobody asks whether a route has a capture while writing its match, so that is a mistake, too.
+            let captures = condition.expression.reads().iter().filter(|read| matches!(read.input, Input::Capture(_)));
+            if let Some((read, message, help)) = self.first_lacking(captures.chain(condition.expression.unguarded_reads())) {
+                r.problems.error(codes::EXPRESSION_NAME, condition.place_of(read, r), message).help(help);
+            } else if let Some(read) = condition.expression.reads().iter().find(|read| read.input.needs_identity())
+                && self.providers.is_some_and(<[_]>::is_empty)
+            {
+                let message = format!("this route has no authentication, so {} is empty for all requests", read.input);
+                r.problems.warning(codes::NO_EFFECT, condition.place_of(read, r), message).help("give the route `auth`");
+            }
+        }
+        written.iter().map(|condition| Arc::clone(&condition.expression)).collect()
+    }
+
+    fn check_inherited(self, written: &[Spanned<ConditionText>], r: &mut ConfigReader<'_>) {
+        for condition in written {
+            if let Some((read, message, _)) = self.first_lacking(condition.expression.unguarded_reads()) {
+                let (at, message) = (condition.place_of(read, r), format!("`require` of [defaults] would refuse all requests: {message}"));
+                r.problems.error(codes::EXPRESSION_NAME, self.at, message).help(GUARD).also(at);
+            }
+        }
+    }
+
+    /// A limit whose condition fails counts the request, so nothing is opened.
+    pub(super) fn check_limits(self, limits: &[Arc<Limit>], at: Span, r: &mut ConfigReader<'_>) {
+        for (limit, when) in limits.iter().filter_map(|limit| Some((limit, limit.when.as_ref()?))) {
+            if let Some((_, message, _)) = self.first_lacking(when.unguarded_reads()) {
+                let message = format!("`when` of limit `{}` would fail for all requests, which then count: {message}", limit.name);
+                r.problems.warning(codes::NO_EFFECT, at, message).help(GUARD);
+            }
+        }
+    }
+
+    /// With a message and a help.
+    pub(super) fn first_lacking<'e>(self, mut reads: impl Iterator<Item = &'e InputRead>) -> Option<(&'e InputRead, String, String)> {
+        reads.find_map(|read| self.lacks(&read.input).map(|(message, help)| (read, message, help)))
+    }
+
+    fn lacks(self, input: &Input) -> Option<(String, String)> {
+        if let Input::Capture(name) = input {
+            let path = self.path.filter(|path| path.capture_names().all(|known| known != &**name))?;
+            let near = closest_match(name, path.capture_names()).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
+            return Some((format!("the match has no capture `{name}`{near}"), format!("write {{{name}}} as a segment of the match")));
+        }
+        let has = |wanted: &dyn Fn(&AuthMethod) -> bool| Some(self.providers?.iter().any(|provider| wanted(&provider.method)));
+        let (message, help) = match input {
+            Input::Claim(_) if !has(&|method| matches!(method, AuthMethod::Token(_)))? => {
+                ("only tokens have claims, and no provider of this route takes any".into(), "give the route a provider of tokens")
+            }
+            Input::Certificate(_) if !has(&|method| matches!(method, AuthMethod::Certificate(_)))? => {
+                ("no provider of this route takes certificates".into(), "give the route a provider of type `certificate`")
+            }
+            Input::Attribute(_) if !has(&|_| true)? => {
+                ("this route has no authentication, and so no client".into(), "give the route `auth`")
+            }
+            Input::Sent(SentValue::Header(name))
+                if has(&|method| matches!(method, AuthMethod::External(it) if it.endpoint_headers.iter().any(|own| own == &**name)))? =>
+            {
+                (format!("an external service sets `{name}`, and conditions see only what callers send"), "write client or roles")
+            }
+            _ => return None,
+        };
+        Some((message, help.into()))
+    }
+}
+
+const GUARD: &str = "have the condition ask first whether the value is there, as in !has(claim.tenant) || claim.tenant != 'test'";

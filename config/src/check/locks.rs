@@ -1,0 +1,137 @@
+//! Keeps other documents from turning off the defaults that are `locked`, and their queues within the bounds of `[defaults]`.
+
+use super::{ConfigDefinitions, auth::is_open, limit};
+use crate::{
+    ByteSize, QueueStore,
+    file::{
+        ConfigReader, RouteTable,
+        bodies::OperationTable,
+        defaults::{DefaultsTable, LockedKey},
+        value::SpannedList,
+    },
+    problem::codes,
+    source_text::{Span, Spanned},
+};
+use ipnet::IpNet;
+use std::collections::BTreeMap;
+
+/// Who has written what stands at this place: a document, or else a file.
+fn author<'r>(at: Span, r: &'r ConfigReader<'_>) -> Result<&'r str, u32> {
+    r.texts.document_of(at.file).ok_or(at.file)
+}
+
+/// Reports what the route writes against a lock, and adds the locked lists to its own. Comes before the defaults are applied. Returns
+/// whether any lock holds for the route.
+pub(super) fn enforce(route: &mut RouteTable, defaults: &DefaultsTable, r: &mut ConfigReader<'_>) -> bool {
+    if defaults.locked.is_empty() || author(route.meta.at, r) == author(defaults.meta.at, r) {
+        return false;
+    }
+    for lock in defaults.locked.iter() {
+        let of_operations = route.operations.0.iter().filter_map(|(_, operation)| broken_by_operation(lock.value, operation, defaults));
+        let broken: Vec<_> = of_operations.collect::<Vec<_>>().into_iter().chain(broken_by_route(lock.value, route, defaults)).collect();
+        for at in broken {
+            let help = match lock.0 {
+                "limit" | "deny" => "take it away; what a route writes here counts beside the default",
+                "listen" | "allow" => "take it away, or name only some of those of [defaults]",
+                "max_body" => "take it away, or write a smaller size",
+                _ => "take it away, or ask those who keep [defaults] for a route in their document",
+            };
+            r.problems.error(codes::LOCKED, at, format!("`{}` is locked in [defaults]", lock.0)).help(help).also(lock.at);
+        }
+    }
+    true
+}
+
+fn broken_by_route(LockedKey(key): LockedKey, route: &mut RouteTable, defaults: &DefaultsTable) -> Option<Span> {
+    let is_written = route.meta.is_written(key);
+    let written = |at: Span| is_written.then_some(at);
+    let opens = || route.auth.as_ref().filter(|auth| is_open(auth)).map(|auth| auth.at);
+    match key {
+        "limit" => {
+            let turns_off = route.limit.0.iter().all(|name| *name.value == *limit::NONE);
+            add_to(&mut route.limit.value.0, defaults.limit.as_ref().map(|it| &it.0), is_written);
+            written(route.limit.at).filter(|_| turns_off)
+        }
+        "deny" => {
+            let turns_off = route.deny.is_empty();
+            add_to(&mut route.deny.value, defaults.deny.as_deref(), is_written);
+            written(route.deny.at).filter(|_| turns_off)
+        }
+        "listen" => written(route.listen.at).filter(|_| !is_within(&route.listen, defaults.listen.as_deref(), |own, all| own == all)),
+        "allow" => written(route.allow.at).filter(|_| !is_within(&route.allow, defaults.allow.as_deref(), is_in_network)),
+        "max_body" => written(route.max_body.at).filter(|_| exceeds(route.max_body.0, defaults)),
+        "auth" => route.auth.as_ref().map(|it| it.at),
+        "scopes" => written(route.scopes.at).or_else(opens),
+        "roles" => written(route.roles.at).or_else(opens),
+        "claims" => written(route.claims.at).or_else(opens),
+        "cors" => route.cors.as_ref().map(|it| it.at),
+        "cost" => written(route.cost.at),
+        "importance" => written(route.importance.at),
+        "cache" => written(route.cache.at),
+        "websocket" => written(route.websocket.at),
+        "encoded_slash" => written(route.encoded_slash.at),
+        "semicolon" => written(route.semicolon.at),
+        "double_escape" => written(route.double_escape.at),
+        _ => unreachable!("`{key}` is not among the keys that can be locked"),
+    }
+}
+
+/// The limits and networks of an operation only add to those of its route.
+fn broken_by_operation(LockedKey(key): LockedKey, operation: &OperationTable, defaults: &DefaultsTable) -> Option<Span> {
+    fn at<T>(written: &Option<Spanned<T>>) -> Option<Span> {
+        written.as_ref().map(|it| it.at)
+    }
+    let opens = || operation.auth.as_ref().filter(|auth| is_open(auth)).map(|auth| auth.at);
+    match key {
+        "max_body" => operation.max_body.as_ref().filter(|size| exceeds(size.0, defaults)).map(|it| it.at),
+        "auth" => at(&operation.auth),
+        "scopes" => at(&operation.scopes).or_else(opens),
+        "roles" => at(&operation.roles).or_else(opens),
+        "claims" => at(&operation.claims).or_else(opens),
+        "cost" => at(&operation.cost),
+        "importance" => at(&operation.importance),
+        "cache" => at(&operation.cache),
+        "websocket" => at(&operation.websocket),
+        _ => None,
+    }
+}
+
+/// A list that is not written gets the default anyway.
+fn add_to<T: Clone + PartialEq>(own: &mut SpannedList<T>, locked: Option<&SpannedList<T>>, is_written: bool) {
+    let locked = locked.filter(|_| is_written).map_or(&[][..], |list| list);
+    own.retain(|entry| locked.iter().all(|other| other.value != entry.value));
+    own.splice(..0, locked.iter().cloned());
+}
+
+/// An empty list stands for all.
+fn is_within<T>(own: &SpannedList<T>, all: Option<&SpannedList<T>>, is_part: fn(&T, &T) -> bool) -> bool {
+    all.filter(|all| !all.is_empty()).is_none_or(|all| !own.is_empty() && own.iter().all(|own| all.iter().any(|all| is_part(own, all))))
+}
+
+fn is_in_network(own: &IpNet, network: &IpNet) -> bool {
+    network.contains(own)
+}
+
+fn exceeds(own: Option<ByteSize>, defaults: &DefaultsTable) -> bool {
+    let max = defaults.max_body.as_ref().map_or(Some(DefaultsTable::MAX_BODY), |size| size.0);
+    max.is_some_and(|max| own.is_none_or(|own| own.0 > max.0))
+}
+
+/// The queues of one author count together, or two small ones would take the place of a large one.
+pub(super) fn check_queues(known: &ConfigDefinitions, defaults: &DefaultsTable, r: &mut ConfigReader<'_>) {
+    let mut sums = BTreeMap::new();
+    for (at, queue) in known.queues.all.iter().filter_map(|definition| Some((definition.at, &definition.value.as_ref()?.config))) {
+        let (key, own, max) = match queue.store {
+            QueueStore::Disk { size } => ("size", size.0, defaults.queue_size_max.map(|max| (max.0.0, max.0.to_string(), max.at))),
+            QueueStore::Redis { length } => ("length", length, defaults.queue_length_max.map(|max| (max.get(), max.0.to_string(), max.at))),
+            QueueStore::Amqp(_) | QueueStore::Servicebus(_) => continue,
+        };
+        let Some((max, max_text, max_at)) = max.filter(|_| author(at, r) != author(defaults.meta.at, r)) else { continue };
+        let sum: &mut u64 = sums.entry((key, author(at, r).map(str::to_string))).or_default();
+        *sum += own;
+        if *sum > max {
+            let message = format!("with queue `{}`, the queues here have a `{key}` of more than {max_text} together", queue.name);
+            r.problems.error(codes::LOCKED, at, message).help(format!("write a smaller `{key}` into them")).also(max_at);
+        }
+    }
+}

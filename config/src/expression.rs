@@ -1,0 +1,88 @@
+//! Expressions in CEL, the Common Expression Language. No other module knows the crate `cel`.
+//!
+//! `compile` checks names and types, and replaces each reading of the request by a numbered input. An expression therefore says exactly
+//! what it reads, and `evaluate` asks for nothing else.
+
+mod compile;
+mod evaluate;
+mod input;
+mod library;
+mod types;
+
+pub use input::{Input, InputForm, InputRead, InputValue, RequestInputs};
+
+use crate::SourceLocation;
+use cel::IdedExpr;
+use library::Pattern;
+use std::{fmt, sync::Arc};
+
+/// The longest expression, in bytes.
+const LENGTH_MAX: usize = 4_096;
+/// How deeply operations may be nested.
+const DEPTH_MAX: u16 = 32;
+/// Turns of all loops of one evaluation together.
+const TURNS_MAX: u64 = 2_000;
+/// The bytes of values that one evaluation may read and make.
+const WORK_MAX: usize = 256 << 10;
+
+/// What an expression has to give.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    Condition,
+    Text,
+}
+
+pub struct Expression {
+    text: Arc<str>,
+    /// Whether a part of the text comes from a variable, and may be a secret.
+    is_masked: bool,
+    tree: IdedExpr,
+    reads: Vec<InputRead>,
+    patterns: Vec<Pattern>,
+    pub place: SourceLocation,
+}
+
+impl Expression {
+    /// What it reads of a request, in the order of the text.
+    pub fn reads(&self) -> &[InputRead] {
+        &self.reads
+    }
+
+    /// Whether it reads what is known of the caller only once a provider has accepted it.
+    pub fn reads_identity(&self) -> bool {
+        self.reads.iter().any(|read| read.input.needs_identity())
+    }
+
+    /// The readings that fail where a request lacks their input, because the expression never asks whether it is there.
+    pub(crate) fn unguarded_reads(&self) -> impl Iterator<Item = &InputRead> {
+        let is_guarded = |input: &Input| self.reads.iter().any(|other| other.input == *input && other.form != InputForm::Value);
+        self.reads.iter().filter(move |read| !is_guarded(&read.input))
+    }
+}
+
+/// Where an expression is written does not count.
+impl PartialEq for Expression {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.text, self.is_masked) == (&other.text, other.is_masked)
+    }
+}
+
+impl Eq for Expression {}
+
+impl fmt::Display for Expression {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_masked { "••••" } else { &self.text })
+    }
+}
+
+impl fmt::Debug for Expression {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Expression({self})")
+    }
+}
+
+impl serde::Serialize for Expression {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}

@@ -1,0 +1,125 @@
+//! What expressions can read of a request, and by which names.
+
+use crate::{CertificateField, RequestVariable, SentValue};
+use std::{borrow::Cow, fmt, ops::Range, sync::Arc};
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Input {
+    Method,
+    Variable(RequestVariable),
+    Plan,
+    Scopes,
+    Roles,
+    Capture(Arc<str>),
+    Claim(Arc<str>),
+    Attribute(Arc<str>),
+    Certificate(CertificateField),
+    Sent(SentValue),
+}
+
+/// One place at which an expression reads an input.
+#[derive(Clone, Debug)]
+pub struct InputRead {
+    pub input: Input,
+    pub form: InputForm,
+    /// Within the text of the expression.
+    pub(crate) range: Range<usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum InputForm {
+    Value,
+    /// `has(query.a)` or `'a' in query`.
+    Presence,
+    /// `query.?a`.
+    Optional,
+}
+
+/// What a request has for an input.
+pub enum InputValue<'a> {
+    Text(Cow<'a, str>),
+    Texts(&'a [Arc<str>]),
+    Json(&'a serde_json::Value),
+    Missing,
+    /// It is there, and has no single text. With the rest of a sentence, such as "is sent more than once".
+    Unclear(&'static str),
+    /// Not even whether it is there is known.
+    Unknown(&'static str),
+}
+
+pub trait RequestInputs: Sync {
+    fn read(&self, input: &Input) -> InputValue<'_>;
+}
+
+/// The names that have members.
+pub(super) const GROUPS: [&str; 7] = ["path", "query", "headers", "cookie", "claim", "client", "cert"];
+
+pub(super) const PLAIN: [(&str, Input); 13] = [
+    ("method", Input::Method),
+    ("scheme", Input::Variable(RequestVariable::Scheme)),
+    ("host", Input::Variable(RequestVariable::Host)),
+    ("url_path", Input::Variable(RequestVariable::Path)),
+    ("route", Input::Variable(RequestVariable::Route)),
+    ("request_id", Input::Variable(RequestVariable::RequestId)),
+    ("client_ip", Input::Variable(RequestVariable::ClientIp)),
+    ("client", Input::Variable(RequestVariable::Client)),
+    ("client_ref", Input::Variable(RequestVariable::ClientRef)),
+    ("key", Input::Variable(RequestVariable::Key)),
+    ("plan", Input::Plan),
+    ("scopes", Input::Scopes),
+    ("roles", Input::Roles),
+];
+
+impl Input {
+    pub(super) fn named(name: &str) -> Option<Self> {
+        PLAIN.into_iter().find(|(known, _)| *known == name).map(|(_, input)| input)
+    }
+
+    /// A member of one of the [`GROUPS`]. The error says what would be right.
+    pub(super) fn member(group: &str, name: &str) -> Result<Self, String> {
+        Ok(match group {
+            "path" => Self::Capture(name.into()),
+            "query" => Self::Sent(SentValue::Query(name.into())),
+            "headers" => Self::Sent(SentValue::Header(name.to_ascii_lowercase().into())),
+            "cookie" => Self::Sent(SentValue::Cookie(name.into())),
+            "claim" => Self::Claim(name.into()),
+            "client" if crate::is_attribute_name(name) => Self::Attribute(name.into()),
+            "client" => return Err("the name of an attribute has small letters, digits, `_` and `-`".into()),
+            _ => match CertificateField::ALL.into_iter().find(|field| field.as_str() == name) {
+                Some(field) => Self::Certificate(field),
+                None => return Err(format!("a certificate has {}", CertificateField::ALL.map(CertificateField::as_str).join(", "))),
+            },
+        })
+    }
+
+    /// Whether only a request whose caller a provider has accepted has it.
+    pub fn needs_identity(&self) -> bool {
+        self.may_be_null() || matches!(self, Self::Scopes | Self::Roles | Self::Claim(_) | Self::Attribute(_) | Self::Certificate(_))
+    }
+
+    /// CEL cannot ask whether a plain name has a value, so these are `null` without one.
+    pub(super) fn may_be_null(&self) -> bool {
+        matches!(self, Self::Plan | Self::Variable(RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::Key))
+    }
+
+    /// Whether it says something about the caller.
+    pub(crate) fn is_personal(&self) -> bool {
+        self.needs_identity()
+            || matches!(self, Self::Variable(RequestVariable::ClientIp) | Self::Sent(SentValue::Header(_) | SentValue::Cookie(_)))
+    }
+}
+
+impl fmt::Display for Input {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Capture(name) => write!(f, "capture `{name}`"),
+            Self::Claim(name) => write!(f, "claim `{name}`"),
+            Self::Attribute(name) => write!(f, "attribute `{name}`"),
+            Self::Certificate(field) => write!(f, "`cert.{}`", field.as_str()),
+            Self::Sent(SentValue::Header(name)) => write!(f, "header `{name}`"),
+            Self::Sent(SentValue::Cookie(name)) => write!(f, "cookie `{name}`"),
+            Self::Sent(SentValue::Query(name)) => write!(f, "parameter `{name}`"),
+            plain => write!(f, "`{}`", PLAIN.iter().find(|(_, input)| input == plain).map_or("", |(name, _)| name)),
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The functions of expressions: CEL's own, its extensions for strings and networks, and two that only `compile` writes.
+
+use super::{TURNS_MAX, WORK_MAX};
+use cel::{
+    Context, Env, ExecutionError, RuntimeOptions,
+    common::{
+        types::{CelBool, CelBytes, CelList, CelMap, CelOptional, CelString, DYN_TYPE, STRING_TYPE, Type},
+        value::{CowVal, StaticVal, Val},
+    },
+    extensions,
+};
+use std::{
+    any::Any,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+/// Takes a text and a [`Pattern`]. The crate's own `matches` would compile its pattern at every call.
+pub(super) const MATCHES: &str = "@matches";
+/// Takes a value and the [`Work`], adds the value's size to that, and gives the value.
+pub(super) const COUNT: &str = "@count";
+/// The name of the [`Work`], and what the names of inputs and patterns begin with, before their numbers.
+pub(super) const WORK: &str = "@w";
+pub(super) const INPUT: &str = "@i";
+pub(super) const PATTERN: &str = "@p";
+
+/// What each entry of a list or map counts as, beside its content.
+const ENTRY_SIZE: usize = 16;
+
+pub(super) static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| {
+    let mut env = Env::stdlib();
+    env.set_options(RuntimeOptions::default().with_max_iterations(TURNS_MAX));
+    let added = [
+        env.add_extension(extensions::strings),
+        env.add_extension(extensions::network),
+        env.add_overload(MATCHES, MATCHES, vec![STRING_TYPE, DYN_TYPE], matches),
+        env.add_overload(COUNT, COUNT, vec![DYN_TYPE, DYN_TYPE], count),
+    ];
+    assert!(added.iter().all(Result::is_ok), "no function is declared twice");
+    Arc::new(env)
+});
+
+/// Evaluations take place in scopes within it, so that workers share no reference count.
+pub(super) static ROOT: LazyLock<Context<'static, 'static>> = LazyLock::new(|| Context::with_env(Arc::clone(&LIBRARY)));
+
+#[derive(Clone, Debug)]
+pub(super) struct Pattern(pub(super) regex::Regex);
+
+/// The bytes that an evaluation has read and made so far.
+#[derive(Debug, Default)]
+pub(super) struct Work(AtomicUsize);
+
+impl Work {
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.0.load(Relaxed) > WORK_MAX
+    }
+
+    /// Returns whether the evaluation may go on.
+    pub(super) fn add(&self, value: &dyn Val) -> bool {
+        if !self.is_exceeded() {
+            self.0.store(self.0.load(Relaxed) + size(value), Relaxed);
+        }
+        !self.is_exceeded()
+    }
+}
+
+impl Clone for Work {
+    fn clone(&self) -> Self {
+        Self(self.0.load(Relaxed).into())
+    }
+}
+
+fn size(value: &dyn Val) -> usize {
+    if let Some(text) = value.downcast_ref::<CelString<'_>>() {
+        text.inner().len()
+    } else if let Some(bytes) = value.downcast_ref::<CelBytes<'_>>() {
+        bytes.inner().len()
+    } else if let Some(list) = value.downcast_ref::<CelList<'_>>() {
+        list.inner().iter().map(|entry| ENTRY_SIZE + size(&**entry)).sum()
+    } else if let Some(map) = value.downcast_ref::<CelMap<'_>>() {
+        map.inner().iter().map(|(key, entry)| ENTRY_SIZE + size(key.inner()) + size(&**entry)).sum()
+    } else {
+        value.downcast_ref::<CelOptional<'_>>().and_then(|optional| optional.inner()).map_or(0, size)
+    }
+}
+
+fn matches<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let both = args[0].downcast_ref::<CelString<'_>>().zip(args[1].downcast_ref::<Pattern>());
+    let (text, pattern) = both.ok_or(ExecutionError::MissingArgumentOrTarget)?;
+    Ok(CowVal::owned(CelBool::from(pattern.0.is_match(text.inner()))))
+}
+
+fn count<'b, 'v>(mut args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
+    let may_go_on = args[1].downcast_ref::<Work>().is_some_and(|work| work.add(&*args[0]));
+    may_go_on.then(|| args.swap_remove(0)).ok_or(ExecutionError::MissingArgumentOrTarget)
+}
+
+static OWN_TYPE: Type = Type::new_unspecified_type("shoal");
+
+/// Lets a value of ours be an argument.
+macro_rules! argument {
+    ($name:ty) => {
+        impl Val for $name {
+            fn get_type(&self) -> &Type {
+                &OWN_TYPE
+            }
+
+            fn cel_type() -> &'static Type {
+                &OWN_TYPE
+            }
+
+            fn clone_as_boxed<'v>(&self) -> Box<dyn Val + 'v> {
+                Box::new(self.clone())
+            }
+
+            fn as_any(&self) -> Option<&dyn Any> {
+                Some(self)
+            }
+        }
+
+        impl StaticVal for $name {}
+    };
+}
+
+argument!(Pattern);
+argument!(Work);

@@ -1,0 +1,106 @@
+//! Conditions, and values that are written `{ expr = "…" }`.
+
+use super::{
+    reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
+    reference::ExternalText,
+    section::section,
+    value_schema::ValueSchema,
+    variables,
+};
+use crate::{
+    Expression, Input, SentValue,
+    expression::Wanted,
+    is_identity_header,
+    problem::codes,
+    source_text::{Span, Spanned},
+};
+use std::sync::Arc;
+
+/// An expression and its text, by which the places within it are found.
+#[derive(Clone, Debug)]
+pub(crate) struct WrittenExpression<const IS_CONDITION: bool> {
+    pub(crate) expression: Arc<Expression>,
+    text: Arc<str>,
+}
+
+pub(crate) type ConditionText = WrittenExpression<true>;
+
+impl<const IS_CONDITION: bool> Spanned<WrittenExpression<IS_CONDITION>> {
+    pub(crate) fn place_of(&self, read: &crate::InputRead, r: &ConfigReader<'_>) -> Span {
+        r.texts.subspan(self.at, &self.text, read.range.clone())
+    }
+}
+
+impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
+    fn schema() -> ValueSchema {
+        if IS_CONDITION {
+            ValueSchema::text("a condition", "method != 'PUT'")
+        } else {
+            ValueSchema::text("an expression", "host.lowerAscii()")
+        }
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        let (text, wanted) = (r.text(node, &Self::schema())?, if IS_CONDITION { Wanted::Condition } else { Wanted::Text });
+        let expression = match Expression::compile(text, wanted, r.texts.is_external(node.at), r.texts.place(node.at)) {
+            Ok(expression) => expression,
+            Err(error) => return error.report(node.at, text, r),
+        };
+        let (written, errors) =
+            (Spanned { value: Self { expression: Arc::new(expression), text: text.into() }, at: node.at }, r.problems.errors());
+        for read in written.expression.reads() {
+            let Input::Sent(sent) = &read.input else { continue };
+            r.header_names.read_of_request(sent);
+            let (SentValue::Header(name), at) = (sent, written.place_of(read, r)) else { continue };
+            if let Err(error) = r.header_names.parse(name) {
+                error.report::<()>(at, "", r);
+            } else if is_identity_header(name) {
+                let message = format!("no request has the header `{name}`: shoal removes it from what callers send");
+                r.problems.error(codes::EXPRESSION_NAME, at, message).help("write client, key or scopes");
+            }
+        }
+        (r.problems.errors() == errors).then_some(written.value)
+    }
+}
+
+section! {
+    /// A value that is computed for each request.
+    ExpressionTable {
+        /// An [expression](rules.md#values) in CEL. If it fails or gives `null`, the header or parameter is removed.
+        expr: WrittenExpression<false> = required,
+    }
+}
+
+/// A value as `T` reads it, or an expression.
+#[derive(Clone, Debug)]
+pub(crate) enum OrExpression<T> {
+    Written(T),
+    Computed(Spanned<WrittenExpression<false>>),
+}
+
+pub(crate) type HeaderText = OrExpression<ExternalText>;
+pub(crate) type ParameterText = OrExpression<SharedStr>;
+
+impl<T> Spanned<OrExpression<T>> {
+    /// The place of the text itself, which may come from a variable.
+    pub(crate) fn text_at(&self) -> Span {
+        if let OrExpression::Computed(written) = &self.value { written.at } else { self.at }
+    }
+}
+
+impl<T: ConfigValue> ConfigValue for OrExpression<T> {
+    fn schema() -> ValueSchema {
+        let forms = match T::schema() {
+            ValueSchema::Any(forms) => forms,
+            one => vec![one],
+        };
+        ValueSchema::Any(forms.into_iter().chain([ExpressionTable::schema()]).collect())
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        if node.value.as_table().is_some_and(|table| table.contains_key("expr")) {
+            return ExpressionTable::read(node, r)?.expr.map(Self::Computed);
+        }
+        variables::read(node, r).map(Self::Written)
+    }
+}

@@ -1,0 +1,19 @@
+//! What the operator has a route check beyond its other keys.
+
+use crate::Expression;
+use std::sync::Arc;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RouteRules {
+    /// All must hold: those of `[defaults]`, then the route's, then the operation's.
+    pub require: Vec<Arc<Expression>>,
+    /// How many of them are those of `[defaults]`.
+    pub of_defaults: usize,
+}
+
+impl RouteRules {
+    /// `None` if there is no rule.
+    pub(crate) fn unless_empty(self) -> Option<Arc<Self>> {
+        (self != Self::default()).then(|| Arc::new(self))
+    }
+}

@@ -1,0 +1,171 @@
+//! Evaluates the expressions of a route, once the caller is known: `require`, `when` of its limits, and computed values.
+//!
+//! An expression that fails never works for the caller: `require` refuses, the limit counts, and the header is removed.
+
+use super::{AdmitHooks, CheckedRequest, Rejection, identify::Identification, sent_values, template_context::TemplateContext};
+use crate::live::snapshot::LiveRoute;
+use actors::credentials::identity::Identity;
+use config::{Expression, Input, InputValue, LimitName, RequestInputs, RequestVariable, percent};
+use http::request::Parts;
+use std::{borrow::Cow, sync::Arc};
+
+/// What later steps need of the results.
+#[derive(Default)]
+pub(crate) struct Evaluated {
+    /// The limits whose `when` is false.
+    pub(super) exempt: Vec<LimitName>,
+    values: Vec<(Arc<Expression>, String)>,
+}
+
+/// What an expression decides.
+#[derive(Clone, Copy)]
+pub(crate) enum ExpressionUse<'a> {
+    Require,
+    When(&'a LimitName),
+    /// With the key that has it: `request` or `response`.
+    Value(&'static str),
+}
+
+impl Evaluated {
+    pub(super) fn value(&self, expression: &Arc<Expression>) -> Option<&str> {
+        self.values.iter().find(|(own, _)| Arc::ptr_eq(own, expression)).map(|(_, value)| &**value)
+    }
+}
+
+impl ExpressionUse<'_> {
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            Self::Require => "require",
+            Self::When(_) => "when",
+            Self::Value(key) => key,
+        }
+    }
+}
+
+/// A caller that `require` refuses goes on like one that lacks a scope: it uses up only the limits that do not count by client.
+#[inline(always)]
+pub(super) fn evaluate(
+    live: &LiveRoute,
+    checked: &mut CheckedRequest<'_>,
+    caller: &mut Identification,
+    parts: &Parts,
+    hooks: &mut impl AdmitHooks,
+) {
+    if live.has_expressions {
+        checked.evaluated = evaluate_all(live, checked, caller, parts, hooks);
+    }
+}
+
+#[inline(never)]
+fn evaluate_all(
+    live: &LiveRoute,
+    checked: &CheckedRequest<'_>,
+    caller: &mut Identification,
+    parts: &Parts,
+    hooks: &mut impl AdmitHooks,
+) -> Option<Box<Evaluated>> {
+    let request = Request { live, checked, parts, identity: caller.identity() };
+    if !caller.is_refused()
+        && !live.route.conditions().iter().all(|condition| request.holds(condition, ExpressionUse::Require, hooks) == Some(true))
+    {
+        *caller = Identification::Decided(Err(Rejection::Condition));
+    }
+    let (request, mut evaluated) = (Request { live, checked, parts, identity: caller.identity() }, Evaluated::default());
+    for (limit, when) in live.route.limits.iter().filter_map(|limit| Some((&limit.name, limit.when.as_ref()?))) {
+        // That a refused caller has no claims is no failure to report.
+        let holds = if caller.is_refused() {
+            request.run(when, hooks, Expression::holds).ok()
+        } else {
+            request.holds(when, ExpressionUse::When(limit), hooks)
+        };
+        evaluated.exempt.extend((holds == Some(false)).then(|| limit.clone()));
+    }
+    for (key, expression) in live.route.computed_values().filter(|_| !caller.is_refused()) {
+        let value = request.run(expression, hooks, Expression::text);
+        hooks.expression_evaluated(expression, ExpressionUse::Value(key), value.as_ref().map(Option::is_some).map_err(String::as_str));
+        evaluated.values.extend(value.ok().flatten().map(|value| (expression.clone(), value)));
+    }
+    (!evaluated.exempt.is_empty() || !evaluated.values.is_empty()).then(|| Box::new(evaluated))
+}
+
+/// The limits that may turn out not to count a request whose caller is not known yet.
+pub(super) fn maybe_exempt(live: &LiveRoute, checked: &CheckedRequest<'_>, parts: &Parts, hooks: &impl AdmitHooks) -> Vec<LimitName> {
+    let request = Request { live, checked, parts, identity: None };
+    let may_be_false = |when: &Arc<Expression>| when.reads_identity() || request.run(when, hooks, Expression::holds) == Ok(false);
+    live.route.limits.iter().filter(|limit| limit.when.as_ref().is_some_and(may_be_false)).map(|limit| limit.name.clone()).collect()
+}
+
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    live: &'a LiveRoute,
+    checked: &'a CheckedRequest<'a>,
+    parts: &'a Parts,
+    identity: Option<&'a Identity>,
+}
+
+impl Request<'_> {
+    /// `None` if it fails.
+    fn holds(self, condition: &Arc<Expression>, role: ExpressionUse<'_>, hooks: &mut impl AdmitHooks) -> Option<bool> {
+        if !hooks.can_evaluate(condition) {
+            return Some(true);
+        }
+        let holds = self.run(condition, hooks, Expression::holds);
+        hooks.expression_evaluated(condition, role, holds.as_ref().copied().map_err(String::as_str));
+        holds.ok()
+    }
+
+    fn run<T>(self, expression: &Expression, hooks: &impl AdmitHooks, how: fn(&Expression, &dyn RequestInputs) -> T) -> T {
+        let Self { live, checked, parts, identity } = self;
+        how(
+            expression,
+            &Inputs { template: TemplateContext { route: &live.route, checked, identity, request_id: hooks.request_id() }, parts },
+        )
+    }
+}
+
+struct Inputs<'a> {
+    template: TemplateContext<'a>,
+    parts: &'a Parts,
+}
+
+impl RequestInputs for Inputs<'_> {
+    fn read(&self, input: &Input) -> InputValue<'_> {
+        let TemplateContext { route, checked, identity, .. } = self.template;
+        let owned = |text: Arc<str>| InputValue::Text(Cow::Owned(text.to_string()));
+        let found = match input {
+            Input::Method => Some(InputValue::Text(self.parts.method.as_str().into())),
+            // As routes match it, so that an escape hides nothing.
+            Input::Variable(RequestVariable::Path) => Some(InputValue::Text(checked.path.match_text().into())),
+            Input::Variable(RequestVariable::Host) => Some(InputValue::Text(checked.head.host().into())),
+            Input::Variable(variable) => self.template.variable(*variable).map(InputValue::Text),
+            Input::Plan => checked.key_inputs(&self.parts.headers, route, identity).plan().map(owned),
+            Input::Scopes => Some(InputValue::Texts(identity.map_or(&[], |identity| &identity.scopes))),
+            // Entra ID's groups can stand for roles.
+            Input::Roles if identity.is_some_and(|it| it.roles.is_empty() && it.claims.is_left_out("groups")) => Some(LEFT_OUT),
+            Input::Roles => Some(InputValue::Texts(identity.map_or(&[], |identity| &identity.roles))),
+            Input::Capture(name) => route.matcher.path.capture(&checked.path.text, name).map(decoded),
+            Input::Claim(name) => identity.and_then(|identity| {
+                let claim = identity.claims.members().get(&**name).map(InputValue::Json);
+                claim.or_else(|| identity.claims.is_left_out(name).then_some(LEFT_OUT))
+            }),
+            Input::Attribute(name) => identity.and_then(|identity| identity.client.attribute(name)).map(owned),
+            Input::Certificate(field) => identity.and_then(|it| it.certificate_field(*field)).map(|text| InputValue::Text(text.into())),
+            Input::Sent(name) if sent_values::is_of_service(name, &route.providers) => {
+                Some(InputValue::Unknown("is set by an external service, whose headers no expression sees"))
+            }
+            Input::Sent(name) => checked.sent.as_ref().and_then(|sent| sent.input(name)),
+        };
+        found.unwrap_or(InputValue::Missing)
+    }
+}
+
+const LEFT_OUT: InputValue<'static> = InputValue::Unknown("is too long for the token, and its issuer has left it out");
+
+fn decoded(capture: &str) -> InputValue<'_> {
+    match percent::decode(capture.as_bytes()) {
+        Cow::Borrowed(_) => InputValue::Text(capture.into()),
+        Cow::Owned(bytes) => {
+            String::from_utf8(bytes).map_or(InputValue::Unclear(sent_values::NOT_UTF8), |text| InputValue::Text(text.into()))
+        }
+    }
+}

@@ -3,6 +3,7 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     peers()?;
     envoy_messages("proto/envoy/service/auth/v3/external_auth.proto", &["."])?;
+    envoy_messages("proto/envoy/service/ext_proc/v3/external_processor.proto", &["."])?;
     envoy_messages("proto/envoy/service/ratelimit/v3/rls.proto", &["RateLimitRequest", "Descriptor", "Entry"])
 }
 

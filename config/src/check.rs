@@ -38,6 +38,7 @@ mod otlp;
 mod overlap;
 mod part;
 mod path_regex;
+mod processor;
 mod provider;
 mod queue;
 mod redis;
@@ -97,6 +98,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         providers: Definitions::joined("provider", "[auth.NAME]", parts.iter().flat_map(|part| &part.providers), r),
         apis: Definitions::joined("api", "[api.NAME]", parts.iter().flat_map(|part| &part.apis), r),
         queues: Definitions::joined("queue", "[queue.NAME]", parts.iter().flat_map(|part| &part.queues), r),
+        processors: Definitions::joined("processor", "[processor.NAME]", parts.iter().flat_map(|part| &part.processors), r),
     };
     let kubernetes = kubernetes::kubernetes(kubernetes, &known.services, has_documents, r);
     let operator_providers = match operators {
@@ -113,6 +115,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
     queue::add_status_routes(&mut routes);
     let holds_queues = queue::use_redis(&known, redis.is_some(), cache.region == RegionTier::Redis, r);
     let queues = queue::with_routes(&mut known, r);
+    let processors = processor::with_routes(&mut known, r);
     envoy::check_limits(&mut known, r);
 
     // After an error, a part may only seem to be unused.
@@ -122,6 +125,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         known.providers.report_unused(r);
         known.apis.report_unused(r);
         known.queues.report_unused(r);
+        known.processors.report_unused(r);
         auth::check_plans(&routes, &known, r);
         auth::check_certificate_listeners(&routes, &known, r);
         let mut limits = known.limits.all.iter().filter_map(|limit| limit.value.as_ref());
@@ -171,6 +175,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         providers,
         apis: known.apis.into_values().iter().map(|api| api.config.clone()).collect(),
         queues,
+        processors,
         tokens,
         routes,
         cache,

@@ -8,8 +8,8 @@ pub use opened_routes::{opened_by_change, opened_routes};
 pub use taken_ids::taken_ids;
 
 use crate::{
-    AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, QueueConfig, Route, RouteAction,
-    ServiceConfig, ValueMatch, gateway::UndescribedKeys,
+    AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, ProcessorConfig, QueueConfig, Route,
+    RouteAction, ServiceConfig, ValueMatch, gateway::UndescribedKeys,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -27,6 +27,8 @@ pub struct ConfigDiff {
     pub auth: ResourceChanges,
     #[serde(skip_serializing_if = "ResourceChanges::is_empty")]
     pub queues: ResourceChanges,
+    #[serde(skip_serializing_if = "ResourceChanges::is_empty")]
+    pub processors: ResourceChanges,
     pub node: bool,
     pub cluster: bool,
     /// `[config]`.
@@ -68,12 +70,14 @@ pub struct ResourceChanges {
 /// Compares the current configuration with the new one.
 pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
     let [old_queues, new_queues] = [old, new].map(|it| it.queues.iter().map(|queue| Arc::clone(&queue.config)).collect::<Vec<_>>());
+    let [old_processors, new_processors] = [old, new].map(|it| it.processors.iter().map(|it| Arc::clone(&it.config)).collect::<Vec<_>>());
     let stays =
         |old: &QueueConfig| new_queues.iter().any(|new| new.name == old.name && discriminant(&new.store) == discriminant(&old.store));
     ConfigDiff {
         abandoned_queues: old_queues.iter().filter(|old| !stays(old)).cloned().collect(),
         left_behind: Vec::new(),
         queues: changes(&old_queues, &new_queues, |it| &it.name, QueueConfig::eq_ignoring_place),
+        processors: changes(&old_processors, &new_processors, |it| &it.name, ProcessorConfig::eq_ignoring_place),
         listeners: changes(&old.listeners, &new.listeners, |it| it.name.as_str(), ListenerConfig::eq_ignoring_place),
         services: changes(&old.services, &new.services, |it| it.name.as_str(), ServiceConfig::eq_ignoring_place),
         routes: routes::route_changes(old, new),
@@ -212,6 +216,7 @@ impl fmt::Display for ConfigDiff {
             ("limits", &self.limits),
             ("auth", &self.auth),
             ("queues", &self.queues),
+            ("processors", &self.processors),
         ];
         let mut parts: Vec<String> =
             kinds.iter().filter(|(_, changes)| !changes.is_empty()).map(|(kind, changes)| format!("{kind}{changes}")).collect();

@@ -30,6 +30,7 @@ mod node;
 pub(crate) mod otlp;
 pub(crate) mod overload;
 pub(crate) mod permission;
+pub(crate) mod processor;
 pub(crate) mod quantity;
 pub(crate) mod queue;
 pub(crate) mod reader;
@@ -62,6 +63,7 @@ use kubernetes::KubernetesTable;
 use limit::{LimitTable, RedisTable};
 use listener::ListenTable;
 use node::DrillsTable;
+use processor::ProcessorTable;
 use queue::QueueTable;
 use reader::SharedStr;
 use section::section;
@@ -96,6 +98,8 @@ section! {
         api: SpannedMap<ApiTable> = {},
         /// Requests that routes with `enqueue` store, and their delivery to a service.
         queue: SpannedMap<QueueTable> = {},
+        /// A service that routes with `process` show their requests to, such as a firewall.
+        processor: SpannedMap<ProcessorTable> = {},
         /// A way to authenticate callers. As soon as one is defined, every route requires it unless its `auth` says otherwise.
         auth: SpannedMap<ProviderTable> = {},
         /// Tokens that this cluster issues to its own clients and users.

@@ -23,6 +23,7 @@ mod listener;
 mod node;
 mod otlp;
 mod overload;
+mod processor;
 mod queue;
 mod redis;
 mod route;
@@ -54,6 +55,7 @@ pub use listener::*;
 pub use node::*;
 pub use otlp::*;
 pub use overload::*;
+pub use processor::*;
 pub use queue::*;
 pub use redis::*;
 pub use route::*;
@@ -93,6 +95,7 @@ pub struct GatewayConfig {
     /// APIs with several versions.
     pub apis: Vec<Arc<ApiConfig>>,
     pub queues: Vec<QueueWithRoute>,
+    pub processors: Vec<ProcessorWithRoute>,
     /// What this cluster's own tokens are like.
     pub tokens: TokensConfig,
     pub routes: RoutingTable,
@@ -120,6 +123,10 @@ pub struct GatewayConfig {
 }
 
 impl GatewayConfig {
+    pub fn processor(&self, name: &str) -> Option<&Arc<ProcessorConfig>> {
+        self.processors.iter().map(|processor| &processor.config).find(|config| *config.name == *name)
+    }
+
     /// The files with secrets that are not among [`files`](Self::files), because the node reads them anew whenever it needs them.
     pub fn unwatched_secret_files(&self) -> impl Iterator<Item = &Path> {
         let of_vault = self.key_vault.iter().map(|vault| match &vault.identity {

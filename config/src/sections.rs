@@ -9,7 +9,7 @@ pub(crate) const NODE_SECTIONS: [&str; 11] =
 /// The shared sections that apply to all documents.
 const MAIN_SECTIONS: [&str; 4] = ["defaults", "auth", "tokens", "redis"];
 /// The shared sections that any document may have.
-const DOCUMENT_SECTIONS: [&str; 5] = ["service", "api", "queue", "route", "limit"];
+const DOCUMENT_SECTIONS: [&str; 6] = ["service", "api", "queue", "processor", "route", "limit"];
 
 /// What a file and its includes are read as.
 #[derive(Clone, Copy, PartialEq, Eq)]

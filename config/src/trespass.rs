@@ -9,7 +9,9 @@ pub(crate) mod common_requests;
 pub(crate) mod route_index;
 
 use self::{common_requests::CommonRequests, route_index::RouteIndex};
-use crate::{EnvoyRate, GatewayConfig, Limit, Route, RouteAction, RouteMatcher, SourceLocation, routing_table::precedence_order};
+use crate::{
+    EnvoyRate, GatewayConfig, Limit, MAIN_DOCUMENT, Route, RouteAction, RouteMatcher, SourceLocation, routing_table::precedence_order,
+};
 use http::Method;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -166,13 +168,16 @@ pub(crate) fn precedes(a: &Route, b: &Route) -> bool {
 /// The kind and name of a part, with the first route or API that names it and the place where it is defined.
 type NamedParts<'a> = BTreeMap<(&'static str, &'a str), (String, &'a SourceLocation)>;
 
-/// Returns the services, queues and limits of other documents that the operator's documents name. The limits of `[defaults]` are for all routes.
+/// Returns the services, queues, limits and processors of other documents that the operator's documents name. The limits of `[defaults]`
+/// and the processors of `main` are for all routes.
 fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedParts<'a> {
     let services = gateway.services.iter().map(|service| (("service", service.name.as_str()), &service.place));
     let limits = gateway.limits.iter().filter(|limit| !gateway.default_limits.iter().any(|name| **name == *limit.name.as_str()));
     let limits = limits.map(|limit| (("limit", limit.name.as_str()), &limit.place));
     let queues = gateway.queues.iter().map(|queue| (("queue", &*queue.config.name), &queue.config.place));
-    let foreign: HashMap<_, _> = services.chain(limits).chain(queues).filter(|(_, place)| !is_own(place)).collect();
+    let processors = gateway.processors.iter().map(|it| &it.config).filter(|it| it.place.document() != Some(MAIN_DOCUMENT));
+    let processors = processors.map(|processor| (("processor", &*processor.name), &processor.place));
+    let foreign: HashMap<_, _> = services.chain(limits).chain(queues).chain(processors).filter(|(_, place)| !is_own(place)).collect();
 
     let mut parts = NamedParts::new();
     let mut add = |part, user: &dyn Fn() -> String| {
@@ -193,15 +198,19 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
     for queue in gateway.queues.iter().map(|queue| &queue.config).filter(|queue| is_own(&queue.place)) {
         queue.deliver.iter().for_each(|deliver| add(("service", &*deliver.service), &|| format!("queue `{}`", queue.name)));
     }
+    for processor in gateway.processors.iter().map(|it| &it.config).filter(|it| is_own(&it.place)) {
+        add(("service", &*processor.service), &|| format!("processor `{}`", processor.name));
+    }
     parts
 }
 
 fn parts_of(route: &Arc<Route>) -> impl Iterator<Item = (&'static str, &str)> {
     let split = match &route.action {
         RouteAction::Forward(forward) => &forward.split[..],
-        RouteAction::Redirect(_) | RouteAction::Respond(_) => &[],
+        RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => &[],
     };
     let services = split.iter().map(|(service, _)| ("service", service.name.as_str()));
     let queue = route.enqueue.as_ref().map(|enqueue| ("queue", &*enqueue.queue.name));
-    services.chain(queue).chain(route.limits.iter().map(|limit| ("limit", limit.name.as_str())))
+    let processors = route.processors().iter().map(|name| ("processor", &**name));
+    services.chain(queue).chain(processors).chain(route.limits.iter().map(|limit| ("limit", limit.name.as_str())))
 }

@@ -38,6 +38,7 @@ mod overload;
 mod places;
 mod prepare;
 mod pressure;
+mod process;
 mod redirect;
 mod rejection;
 mod response_body;
@@ -134,13 +135,14 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     when(caller_body::is_unneeded(&body, &admission), || caller_body::discard(&mut body, parts, context)).await;
     let Ok(admitted) = &mut admission else { return Box::pin(early_answer::respond(admission, parts, body, context)).await };
     when(caller_body::is_declared_empty(&body, parts, admitted), || caller_body::confirm_empty(&mut body, connection)).await?;
+    let mut open = None;
+    when(admitted.live_route.has_processors, || process::request(&mut open, admitted, parts, &mut body, context)).await?;
     cost::begin(admitted, parts, context);
     cache::begin(admitted, context);
     let compression = ResponseCompression::of_route(admitted.live_route, parts);
     let mut action = prepare::action(admitted, parts, body, context);
-    when(admitted.live_route.route.files.is_some(), || files::answer(&mut action, admitted, parts, context)).await?;
+    when(admitted.live_route.route.files.is_some(), || files::try_first(&mut action, admitted, parts, context)).await?;
     when(bodies::takes(admitted.live_route, &action, context), || bodies::check_request(&mut action, admitted, parts, context)).await?;
-    when(admitted.live_route.route.enqueue.is_some(), || enqueue::store(&mut action, admitted, parts, context)).await?;
     when(cache::takes(admitted.live_route, &parts.method), || cache::answer(&mut action, admitted, parts, context)).await?;
     when(grpc_call::is_wanted(&action), || grpc_call::begin(&mut action, parts, context)).await?;
 
@@ -148,6 +150,9 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     let mut response = match &mut action {
         PreparedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
         PreparedAction::Redirect(status, location) => redirect::response(*status, location.clone()),
+        PreparedAction::Files => Box::pin(files::answer(admitted, parts, context)).await?,
+        PreparedAction::Enqueue(prepared) => Box::pin(enqueue::store(prepared, admitted, parts, context)).await?,
+        PreparedAction::QueueStatus => Box::pin(enqueue::status(admitted, parts, context)).await?,
         PreparedAction::Answered(response) => response.take().expect("an earlier step has put it there"),
         PreparedAction::Forward(prepared) => {
             // An endpoint may take minutes, in which the request would keep all routes of a replaced revision in memory.
@@ -161,6 +166,7 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     cost::watch(&mut response, &action, context);
     when(grpc_call::is_open(&action, context), || grpc_call::finish(&mut action, &mut response, context)).await?;
     cache::finish(&mut response, admitted, context);
+    when(open.is_some(), || process::response(open, &mut response, admitted, context)).await?;
     when(bodies::changes_response(admitted.live_route), || bodies::change_response(&mut response, admitted, context)).await?;
     finish::adapt_response(&mut response, &action, admitted, context);
     finish::edit_response(&mut response, admitted, context);

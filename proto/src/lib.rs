@@ -8,6 +8,7 @@ pub mod cache;
 pub mod codec;
 pub mod envoy_limits;
 pub mod external_auth;
+pub mod external_processor;
 pub mod frame;
 pub mod limits;
 pub mod load;

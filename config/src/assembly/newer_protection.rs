@@ -34,7 +34,12 @@ impl NewerProtection {
         let unknown = outdated.iter().filter(|name| served.guessed.contains(*name) || current.guessed.contains(*name)).cloned().collect();
         let is_alike = |route: &&Arc<Route>| {
             let (before, now) = (served.gateway.routes.with_id(route.id.as_str()), current.gateway.routes.with_id(route.id.as_str()));
-            before.len() == now.len() && before.iter().zip(now).all(|(before, now)| protect_alike(before, now))
+            let is_same = |name: &Arc<str>| {
+                served.gateway.processor(name).zip(current.gateway.processor(name)).is_some_and(|(a, b)| a.eq_ignoring_place(b))
+            };
+            route.processors().iter().all(is_same)
+                && before.len() == now.len()
+                && before.iter().zip(now).all(|(before, now)| protect_alike(before, now))
         };
         let alike = current.gateway.routes.each_once().filter(is_alike).map(|route| route.id.clone()).collect();
         Self { outdated, unknown, current: Some(current.gateway), alike }
@@ -69,7 +74,7 @@ fn keeps_callers_out(route: &Route) -> bool {
 }
 
 fn refuses_all(route: &Route) -> bool {
-    route.files.is_none() && matches!(&route.action, RouteAction::Respond(response) if response.status >= 400)
+    matches!(&route.action, RouteAction::Respond(response) if response.status >= 400)
 }
 
 fn protect_alike(before: &Route, now: &Route) -> bool {

@@ -26,6 +26,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
     }
     took |= with_default(&mut route.listen, "listen", &route.meta, &defaults.listen);
     took |= with_default(&mut route.limit, "limit", &route.meta, &defaults.limit);
+    took |= with_default(&mut route.process, "process", &route.meta, &defaults.process);
     took |= with_default(&mut route.limit_headers, "limit_headers", &route.meta, &defaults.limit_headers);
     took |= with_default(&mut route.importance, "importance", &route.meta, &defaults.importance);
     took |= with_default(&mut route.compress, "compress", &route.meta, &defaults.compress);

@@ -1,6 +1,6 @@
 //! The parts that routes refer to by name, and which of them are used.
 
-use super::{NamedTables, api::ApiDefinition, queue::QueueDefinition};
+use super::{NamedTables, api::ApiDefinition, processor::ProcessorDefinition, queue::QueueDefinition};
 use crate::{
     AuthProvider, Limit, ListenerConfig, NamedHeaders, ServiceConfig,
     file::{ConfigReader, closest_match, reader::Section, value::ConfigName},
@@ -21,6 +21,7 @@ pub(super) struct ConfigDefinitions {
     pub(super) providers: Definitions<AuthProvider>,
     pub(super) apis: Definitions<ApiDefinition>,
     pub(super) queues: Definitions<QueueDefinition>,
+    pub(super) processors: Definitions<ProcessorDefinition>,
 }
 
 /// The parts of one kind, such as all services, by name.

@@ -27,11 +27,11 @@ pub(super) fn enforce(route: &mut RouteTable, defaults: &DefaultsTable, r: &mut 
         return false;
     }
     for lock in defaults.locked.iter() {
+        let of_route = broken_by_route(lock.value, route, defaults);
         let of_operations = route.operations.0.iter().filter_map(|(_, operation)| broken_by_operation(lock.value, operation, defaults));
-        let broken: Vec<_> = of_operations.collect::<Vec<_>>().into_iter().chain(broken_by_route(lock.value, route, defaults)).collect();
-        for at in broken {
+        for at in of_route.into_iter().chain(of_operations) {
             let help = match lock.0 {
-                "limit" | "deny" => "take it away; what a route writes here counts beside the default",
+                "limit" | "deny" | "process" => "take it away; what a route writes here counts beside the default",
                 "listen" | "allow" => "take it away, or name only some of those of [defaults]",
                 "max_body" => "take it away, or write a smaller size",
                 _ => "take it away, or ask those who keep [defaults] for a route in their document",
@@ -56,6 +56,11 @@ fn broken_by_route(LockedKey(key): LockedKey, route: &mut RouteTable, defaults: 
             let turns_off = route.deny.is_empty();
             add_to(&mut route.deny.value, defaults.deny.as_deref(), is_written);
             written(route.deny.at).filter(|_| turns_off)
+        }
+        "process" => {
+            let turns_off = route.process.0.is_empty();
+            add_to(&mut route.process.value.0, defaults.process.as_ref().map(|it| &it.0), is_written);
+            written(route.process.at).filter(|_| turns_off)
         }
         "listen" => written(route.listen.at).filter(|_| !is_within(&route.listen, defaults.listen.as_deref(), |own, all| own == all)),
         "allow" => written(route.allow.at).filter(|_| !is_within(&route.allow, defaults.allow.as_deref(), is_in_network)),

@@ -4,7 +4,9 @@ use super::{
     Definitions, NamedTables,
     api::{self, ApiDefinition},
     definitions::Definition,
-    limit, provider,
+    limit,
+    processor::{self, ProcessorDefinition},
+    provider,
     queue::{self, QueueDefinition},
     route_ids::WantedId,
     route_reuse::{BuiltRoutes, DefaultsIdentity},
@@ -19,6 +21,7 @@ use crate::{
         auth::ProviderTable,
         defaults::DefaultsTable,
         limit::{LimitTable, RedisTable},
+        processor::ProcessorTable,
         queue::QueueTable,
         tokens::TokensTable,
     },
@@ -36,6 +39,7 @@ pub(crate) struct Part {
     pub(super) providers: Vec<Definition<AuthProvider>>,
     pub(super) apis: Vec<Definition<ApiDefinition>>,
     pub(super) queues: Vec<Definition<QueueDefinition>>,
+    pub(super) processors: Vec<Definition<ProcessorDefinition>>,
     pub(super) defaults: Vec<Spanned<DefaultsTable>>,
     pub(super) tokens: Vec<Spanned<TokensTable>>,
     pub(super) redis: Vec<Spanned<RedisTable>>,
@@ -62,6 +66,7 @@ impl Part {
             providers: Definitions::new("provider", "[auth.NAME]", tables.auth, r, provider::provider).all,
             apis: Definitions::new("api", "[api.NAME]", tables.api, r, api::api).all,
             queues: Definitions::new("queue", "[queue.NAME]", tables.queue, r, queue::queue).all,
+            processors: Definitions::new("processor", "[processor.NAME]", tables.processor, r, processor::processor).all,
             defaults: tables.defaults,
             tokens: tables.tokens,
             redis: tables.redis,
@@ -93,6 +98,7 @@ impl Part {
         self.services.iter_mut().for_each(|service| service.value = None);
         self.apis.iter_mut().for_each(|api| api.value = None);
         self.queues.iter_mut().for_each(|queue| queue.value = None);
+        self.processors.iter_mut().for_each(|processor| processor.value = None);
     }
 
     pub(super) fn take_route_tables(&mut self, r: &mut ConfigReader<'_>) -> Vec<Spanned<RouteTable>> {
@@ -120,6 +126,7 @@ pub(crate) struct SharedTables {
     pub(super) auth: NamedTables<ProviderTable>,
     api: NamedTables<ApiTable>,
     queue: NamedTables<QueueTable>,
+    processor: NamedTables<ProcessorTable>,
     route: Vec<Spanned<RouteTable>>,
     defaults: Vec<Spanned<DefaultsTable>>,
     tokens: Vec<Spanned<TokensTable>>,
@@ -145,6 +152,7 @@ impl SharedTables {
         self.auth.append(&mut root.auth.value.0);
         self.api.append(&mut root.api.value.0);
         self.queue.append(&mut root.queue.value.0);
+        self.processor.append(&mut root.processor.value.0);
         // Ten thousand tables take tens of megabytes, and most are in one file.
         if self.route.is_empty() {
             std::mem::swap(&mut self.route, &mut root.route.value);

@@ -218,7 +218,11 @@ fn delivery_route(queue: &QueueConfig, service: Arc<ServiceConfig>, r: &mut Conf
         let rate = rate.map(|rate| limit("rate", rate, limit::one_second_of(rate)));
         [Limit { concurrent: Some(at_once), is_exact: true, ..places }].into_iter().chain(rate)
     });
-    let limits = limits.map(Arc::new).collect();
+    Route { limits: limits.map(Arc::new).collect(), ..own_route(id.clone(), service, queue.place.clone()) }
+}
+
+/// A route for requests that the node sends on its own.
+pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLocation) -> Route {
     let matcher = RouteMatcher {
         match_text: "".into(),
         list: None,
@@ -234,7 +238,7 @@ fn delivery_route(queue: &QueueConfig, service: Arc<ServiceConfig>, r: &mut Conf
         http_only_hosts: None,
     };
     let action = RouteAction::Forward(ForwardAction { split: vec![(service, 1)], sticky: None });
-    Route { limits, ..plain_route(id, matcher, action, queue.place.clone()) }
+    plain_route(id, matcher, action, place)
 }
 
 pub(super) fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction, place: SourceLocation) -> Route {

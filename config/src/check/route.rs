@@ -18,11 +18,11 @@ use super::{
     matcher::matcher,
     operations,
     overlap::RouteDraft,
-    place, queue, service,
+    place, processor, queue, service,
 };
 use crate::{
     Deadlines, DirectResponse, ForwardAction, KeyPart, MatchList, NetworkRules, PathPattern, PathRewrite, PathSegment, RedirectAction,
-    RequestRewrite, ResponseRewrite, RetryPolicy, Route, RouteAction, RouteBuild, RouteId, RouteMatcher, ServiceConfig,
+    RequestRewrite, ResponseRewrite, RetryPolicy, Route, RouteAction, RouteBuild, RouteId, RouteMatcher, RouteRules, ServiceConfig,
     file::{
         ConfigReader, DeadlinesOverride, RedirectTable, RequestTable, RespondTable, ResponseTable, RetryOverride, RouteTable, SplitTable,
         choice::CorsChoice,
@@ -103,9 +103,10 @@ fn route(
         Some(RouteAction::Forward(forward)) => forward.split.iter().map(|(service, _)| service).collect(),
         _ => Vec::new(),
     };
+    let rules = RouteRules { processors: processor::of_route(table, &services, known, r), ..rules };
     let deadlines = table.deadlines.as_ref().and_then(|written| deadlines(written, &services, r));
     let retry = table.retry.as_ref().and_then(|written| retry(written, &services, r));
-    if matches!(action, Some(RouteAction::Redirect(_) | RouteAction::Respond(_))) {
+    if matches!(action, Some(RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files)) {
         for (key, at) in [("deadlines", table.deadlines.as_ref().map(|it| it.at)), ("retry", table.retry.as_ref().map(|it| it.at))] {
             if let Some(at) = at {
                 let problem = r.problems.warning(codes::NO_EFFECT, at, format!("`{key}` has no effect on a route without a service"));
@@ -275,8 +276,7 @@ fn action(
         return redirect(table, path, r).map(Box::new).map(RouteAction::Redirect);
     }
     if table.files.is_some() {
-        let content_type = http::HeaderValue::from_static("text/plain");
-        return Some(RouteAction::Respond(Arc::new(DirectResponse { status: 404, body: "".into(), content_type })));
+        return Some(RouteAction::Files);
     }
     table.respond.as_ref().and_then(|table| respond(table, r)).map(Arc::new).map(RouteAction::Respond)
 }

@@ -8,6 +8,7 @@ use super::{
     api::ApiDefinition,
     definitions::{Definition, Uses},
     limit,
+    processor::ProcessorDefinition,
     queue::QueueDefinition,
     route::CheckedRoute,
 };
@@ -34,6 +35,7 @@ pub(super) struct RouteInputs {
     providers: Uses<AuthProvider>,
     apis: Uses<ApiDefinition>,
     queues: Uses<QueueDefinition>,
+    processors: Uses<ProcessorDefinition>,
     /// `limit = "none"` means a limit of that name if there is one.
     has_limit_none: bool,
 }
@@ -65,6 +67,7 @@ impl RouteInputs {
             providers: known.providers.take_uses(),
             apis: known.apis.take_uses(),
             queues: known.queues.take_uses(),
+            processors: known.processors.take_uses(),
             has_limit_none: known.limits.contains(limit::NONE),
         }
     }
@@ -76,16 +79,17 @@ impl BuiltRoutes {
         fn are_valid<T>(uses: &Uses<T>) -> bool {
             uses.definitions.iter().all(|definition| definition.value.is_some())
         }
-        let RouteInputs { defaults, services, limits, providers, apis, queues, has_limit_none: _ } = &self.inputs;
+        let RouteInputs { defaults, services, limits, providers, apis, queues, processors, has_limit_none: _ } = &self.inputs;
         !self.findings.has_errors()
             && self.routes.iter().all(|checked| checked.route.is_some())
             && !matches!(defaults, DefaultsInEffect::Unknown)
             && (are_valid(services) && are_valid(limits) && are_valid(providers) && are_valid(apis) && are_valid(queues))
+            && are_valid(processors)
     }
 
     /// Whether building the routes again would give the same, once they refer to the definitions that there are now.
     pub(super) fn fits(&self, ids: &[RouteId], defaults: &DefaultsInEffect, known: &ConfigDefinitions) -> bool {
-        let RouteInputs { defaults: before, services, limits, providers, apis, queues, has_limit_none } = &self.inputs;
+        let RouteInputs { defaults: before, services, limits, providers, apis, queues, processors, has_limit_none } = &self.inputs;
         let same_defaults = match (before, defaults) {
             (DefaultsInEffect::None, DefaultsInEffect::None) => true,
             (DefaultsInEffect::Known(before), DefaultsInEffect::Known(now)) => before == now,
@@ -101,11 +105,12 @@ impl BuiltRoutes {
             // Warnings of routes point into the tables of an API.
             && are_same(apis, &known.apis)
             && are_same(queues, &known.queues)
+            && are_alike(processors, &known.processors, |a, b| a.config.eq_ignoring_place(&b.config))
     }
 
     /// Returns the routes for a configuration that they fit.
     pub(super) fn use_again(mut self, defaults: &DefaultsInEffect, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Self {
-        let RouteInputs { services, limits, providers, apis, queues, .. } = &mut self.inputs;
+        let RouteInputs { services, limits, providers, apis, queues, processors, .. } = &mut self.inputs;
         if !(are_same(services, &known.services) && are_same(limits, &known.limits) && are_same(providers, &known.providers)) {
             self.routes.iter_mut().filter_map(|checked| checked.route.as_mut()).for_each(|route| refer_to_current(route, known));
         }
@@ -114,6 +119,7 @@ impl BuiltRoutes {
         known.providers.use_again(providers);
         known.apis.use_again(apis);
         known.queues.use_again(queues);
+        known.processors.use_again(processors);
         self.inputs.defaults = defaults.clone();
         self.findings.add_to(r);
         self

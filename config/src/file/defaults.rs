@@ -32,6 +32,8 @@ section! {
         claims: SpannedMap<ClaimChoice>,
         /// [Conditions](rules.md#rules-for-all-routes) that hold for every route, beside its own. No route can turn them off.
         require: OneOrMany<ConditionText> = [],
+        /// As for a route.
+        process: OneOrMany<SharedStr>,
         /// As for a route. `allow = []` opens a route to all networks.
         allow: SpannedList<IpNet>,
         /// As for a route.
@@ -93,7 +95,7 @@ pub(crate) struct LockedKey(pub(crate) &'static str);
 
 #[rustfmt::skip]
 const LOCKABLE: &[&str] = &[
-    "limit", "deny", "listen", "allow", "max_body", "auth", "scopes", "roles", "claims", "cors", "cost", "importance", "cache", "websocket",
+    "limit", "deny", "process", "listen", "allow", "max_body", "auth", "scopes", "roles", "claims", "cors", "cost", "importance", "cache", "websocket",
     "encoded_slash", "semicolon", "double_escape",
 ];
 

@@ -86,6 +86,8 @@ section! {
         claims: SpannedMap<ClaimChoice> = {},
         /// [Conditions](rules.md) that a request must meet, as in `"claim.tenant == path.tenant"`, beside those of `[defaults]`. Others get 403.
         require: OneOrMany<ConditionText> = [],
+        /// Names of `[processor.NAME]`, which are [shown the request](processors.md) in this order once its caller and limits have passed.
+        process: OneOrMany<SharedStr> = [],
         /// Web pages of other sites that may call the route (CORS). shoal answers preflight requests itself, without API key or limits. If
         /// absent or `"none"`, they go to the endpoint; a route that requires an API key then rejects them, so that no such page can call
         /// it.
@@ -239,7 +241,7 @@ section! {
         json: Box<JsonTable>,
         /// A template that writes the body anew, after `json`.
         body: Box<TemplateTable>,
-        /// The largest body that `json` and `body` read. Default: 8MiB.
+        /// The largest body that `json` and `body` read, and that a processor is shown. Default: 8MiB.
         max_body: BoundedSize<KIB, WHOLE_BODY_MAX>,
     }
 }

@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     AddressFamily, AdminRole, CertificateNameKind, ClientAuth, ConfigOrigin, EndpointProtocol, EntraCloud, ExternalAuthProtocol,
-    FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy, ProxyProtocolVersion,
-    QueryEncoding, QueueKind, RegionTier, StrictScope, Strictness, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields,
-    WebhookSender,
+    FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy, ProcessorFailure,
+    ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, ShownPart, StrictScope, Strictness, TlsVersion,
+    TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
     allowances::NodeIdentity,
     pattern::parse_key_part,
     problem::codes,
@@ -80,6 +80,9 @@ pub(crate) fn unknown_word<T>(text: &str, words: &[&str], at: Span, r: &mut Conf
 }
 
 words!(EndpointProtocol { Auto = "auto", H1 = "h1", H2 = "h2" });
+words!(ProcessorProtocol { Http = "http", ExtProc = "ext_proc" });
+words!(ShownPart { None = "none", Head = "head", Body = "body" });
+words!(ProcessorFailure { Refuse = "refuse", Pass = "pass" });
 words!(QueueKind { Disk = "disk", Amqp = "amqp", Servicebus = "servicebus", Redis = "redis" });
 words!(RegionTier { Peers = "peers", Redis = "redis", None = "none" });
 words!(ConfigOrigin { File = "file", Cluster = "cluster" });

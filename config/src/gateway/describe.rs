@@ -50,6 +50,9 @@ impl GatewayConfig {
         if !self.queues.is_empty() {
             described["queues"] = self.queues.iter().map(|queue| json!(queue.config)).collect();
         }
+        if !self.processors.is_empty() {
+            described["processors"] = self.processors.iter().map(|processor| json!(processor.config)).collect();
+        }
         described
     }
 }
@@ -87,6 +90,9 @@ impl GatewayConfig {
         }
         if !self.queues.is_empty() {
             common["queues"] = sorted(self.queues.iter().map(|queue| json!(queue.config)));
+        }
+        if !self.processors.is_empty() {
+            common["processors"] = sorted(self.processors.iter().map(|processor| json!(processor.config)));
         }
         if let Some(errors) = self.routes.default_errors() {
             common["errors"] = json!(errors);
@@ -234,7 +240,7 @@ impl Route {
                     "query": if *keep_query { "keep" } else { "drop" },
                 });
             }
-            RouteAction::Respond(_) if files.is_some() => {}
+            RouteAction::Files => {}
             RouteAction::Respond(response) => {
                 let DirectResponse { status, body, content_type } = &**response;
                 route["respond"] = json!({ "status": status, "content_type": header_text(content_type), "body": body });
@@ -271,6 +277,9 @@ impl Route {
         }
         if !self.conditions().is_empty() {
             route["require"] = json!(self.conditions());
+        }
+        if !self.processors().is_empty() {
+            route["process"] = json!(self.processors());
         }
         route["cors"] = json!(cors);
         route["allow"] = json!(allow);

@@ -33,9 +33,8 @@ pub struct Route {
     /// For [`is_copy_of`](Self::is_copy_of).
     pub build: RouteBuild,
     pub matcher: Arc<RouteMatcher>,
-    /// For a route that has only `files`, it is a response with 404, which the node never sends.
     pub action: RouteAction,
-    /// A file that is found there answers in place of the action.
+    /// Beside a service, a file that is found there answers in its place.
     pub files: Option<Arc<FileFolder>>,
     pub errors: Option<Arc<ErrorPages>>,
     /// With versions, requests follow the route of their version in place of this one.
@@ -118,7 +117,7 @@ impl Route {
 
     /// Whether the route answers nothing but files.
     pub fn has_only_files(&self) -> bool {
-        self.files.is_some() && !matches!(self.action, RouteAction::Forward(_))
+        matches!(self.action, RouteAction::Files)
     }
 
     /// Whether the route leads to anything that is not in the configuration itself.
@@ -148,6 +147,10 @@ impl Route {
     /// The conditions that a request must meet.
     pub fn conditions(&self) -> &[Arc<Expression>] {
         self.rules.as_ref().map_or(&[], |rules| &rules.require)
+    }
+
+    pub fn processors(&self) -> &[Arc<str>] {
+        self.rules.as_ref().map_or(&[], |rules| &rules.processors)
     }
 
     /// The expressions that give values of headers and parameters, each with the name of the key.
@@ -283,6 +286,8 @@ pub enum RouteAction {
     Forward(ForwardAction),
     Redirect(Box<RedirectAction>),
     Respond(Arc<DirectResponse>),
+    /// Answers from the route's `files`, and from nothing else.
+    Files,
 }
 
 /// One or more services with weights that are not all zero.
@@ -395,6 +400,13 @@ pub struct ResponseRewrite {
     /// Whether the endpoint's paths in headers are turned into those of callers. `None` if the file does not say.
     pub rewrites_links: Option<bool>,
     pub cookies: Option<Arc<CookieFlags>>,
+}
+
+impl ResponseRewrite {
+    /// The largest body of a response that is read as a whole.
+    pub fn body_max(&self) -> u64 {
+        self.max_body.map_or(8 << 20, |size| size.0)
+    }
 }
 
 /// Changes to headers, applied in this order: remove, set, add.

@@ -130,6 +130,8 @@ log_fields! {
     BodyProblem = "body_problem",
     Condition = "condition",
     ConditionError = "condition_error",
+    Processors = "processors",
+    ProcessorError = "processor_error",
     Cost = "cost",
     CostBasis = "cost_basis",
     Limit = "limit",

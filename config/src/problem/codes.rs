@@ -145,6 +145,8 @@ codes! {
     UNKNOWN_OPERATION = "E2006";
     /// A route names a queue that is not defined. It is written `[queue.NAME]`.
     UNKNOWN_QUEUE = "E2007";
+    /// A route names a processor that is not defined. It is written `[processor.NAME]`.
+    UNKNOWN_PROCESSOR = "E2008";
     /// A name is used twice, in two files or as the id of two routes. Definitions never override each other: remove or rename one.
     DUPLICATE_NAME = "E2011";
     /// Two listeners use the same address and port, so one of them could not start.
@@ -189,7 +191,7 @@ codes! {
     /// `[defaults]`, `[auth]`, `[tokens]` and `[redis]` apply to the routes of all documents, so only the document `main` may have them.
     MAIN_SECTION = "E2062";
     /// `[defaults]` has this key in `locked`, or bounds queues, and that holds for all other documents, or all other files. A route may add
-    /// to a locked `limit` or `deny`, and narrow `listen`, `allow` and `max_body`. It cannot write other locked keys.
+    /// to a locked `limit`, `deny` or `process`, and narrow `listen`, `allow` and `max_body`. It cannot write other locked keys.
     LOCKED = "E2063";
 
     /// A file that the configuration needs cannot be read. Relative paths start at the folder of the file that contains them. For a secret
@@ -325,6 +327,9 @@ codes! {
     /// The cache of the region and a queue share one Redis. Once responses have filled it, the queue refuses requests although it is empty,
     /// or Redis evicts what the queue needs: its messages, or the ids by which it recognises a request that is sent again.
     SHARED_REDIS = "W4032";
+    /// A processor is shown a body only as a whole, so the request waits until all of it has come, and one of more than 64 MiB is refused.
+    /// Large uploads and streams of gRPC need a route whose processors are shown only heads.
+    WHOLE_BODIES = "W4033";
 }
 
 #[cfg(test)]

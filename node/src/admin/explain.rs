@@ -139,7 +139,11 @@ impl ExplainContext<'_> {
             }
         }
         let elapsed = self.world.now().saturating_duration_since(began);
-        let trace = hooks.trace;
+        let mut trace = hooks.trace;
+        if let Some(Ok(admitted)) = &decision {
+            let processors = admitted.live_route.route.processors().iter().filter_map(|name| self.snapshot.gateway.processor(name));
+            trace.rules.extend(processors.map(|processor| ExplainedRule::of_processor(processor)));
+        }
 
         let service = match &decision {
             Some(Ok(AdmittedRequest { live_route: live, action: ResolvedAction::Forward(target), .. })) => {
@@ -275,6 +279,14 @@ impl ExplainContext<'_> {
     }
 }
 
+impl ExplainedRule {
+    fn of_processor(config: &config::ProcessorConfig) -> Self {
+        let may = if config.is_shadow() { "is in shadow mode" } else { "may refuse or change the request" };
+        let (text, place) = (config.name.to_string(), config.place.to_string());
+        Self { key: "process".into(), text, place, result: "not_asked".into(), reason: Some(format!("service {} {may}", config.service)) }
+    }
+}
+
 impl ExcludedEndpoint {
     fn of(report: EndpointReport) -> Option<Self> {
         if matches!(report.verdict, HealthVerdict::Healthy | HealthVerdict::HalfOpen) {
@@ -301,7 +313,7 @@ pub(crate) fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
         Err(EarlyAnswer::RedirectToHttps { status, location }) => ExplainVerdict::Redirect { status, location: header_text(&location) },
         Ok(admitted) => match admitted.action {
             ResolvedAction::Forward(_) => ExplainVerdict::Forward,
-            ResolvedAction::Respond(_) if admitted.live_route.route.has_only_files() => ExplainVerdict::Files,
+            ResolvedAction::Files => ExplainVerdict::Files,
             ResolvedAction::Respond(respond) => ExplainVerdict::Respond { status: respond.status },
             ResolvedAction::Redirect(redirect, location) => {
                 ExplainVerdict::Redirect { status: redirect.status, location: header_text(&location) }

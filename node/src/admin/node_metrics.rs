@@ -176,6 +176,7 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
         ConfigObject::Listener => !listeners.contains(name),
         ConfigObject::Provider => !gateway.providers.iter().any(|provider| provider.name.as_str() == name),
         ConfigObject::Queue => snapshot.queue(name).is_none(),
+        ConfigObject::Processor => snapshot.processor(name).is_none(),
         ConfigObject::Certificate => !certificates.contains(name),
     });
     let is_concurrent = |name: &str| limits.get(name).is_some_and(|limit| limit.concurrent.is_some());

@@ -16,6 +16,7 @@ pub(crate) fn lines(record: &Value) -> Vec<(&'static str, String)> {
     if let Some(limit) = limit(record) {
         lines.push(("limit", limit));
     }
+    lines.extend(processors(record).map(|line| ("process", line)));
     lines.extend(cache(record).map(|line| ("cache", line)));
     lines.extend(endpoints(record).into_iter().enumerate().map(|(number, line)| (if number == 0 { "endpoint" } else { "" }, line)));
     lines.extend(record["body_problem"].as_str().map(|problem| ("body", problem.replace(char::is_control, " "))));
@@ -83,6 +84,11 @@ fn condition(record: &Value) -> Option<String> {
     let what =
         if record["condition_error"].is_string() { format!("failed: {}", text(&record["condition_error"])) } else { "is false".into() };
     record["condition"].is_string().then(|| format!("{} ({}) {what}", text(&record["condition_text"]), text(&record["condition"])))
+}
+
+fn processors(record: &Value) -> Option<String> {
+    let error = record["processor_error"].is_string().then(|| format!(" ({})", text(&record["processor_error"]))).unwrap_or_default();
+    record["processors"].is_string().then(|| text(&record["processors"]).replace('=', ": ").replace(',', ", ") + &error)
 }
 
 fn cost(record: &Value) -> Option<String> {

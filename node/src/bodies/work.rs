@@ -112,7 +112,7 @@ impl BodyRules {
     pub(crate) fn size_max(&self) -> usize {
         let written = match self.side {
             BodySide::Request { .. } => self.route.max_body.map_or(WHOLE_BODY_MAX, |size| size.0),
-            BodySide::Response { .. } => self.route.response.max_body.map_or(8 << 20, |size| size.0),
+            BodySide::Response { .. } => self.route.response.body_max(),
         };
         written.min(WHOLE_BODY_MAX) as usize
     }

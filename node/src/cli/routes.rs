@@ -98,19 +98,19 @@ fn target(route: &Route) -> String {
         return match &route.action {
             RouteAction::Forward(to) if enqueue.is_on_request => format!("{} or queue {}", to.split[0].0.name, enqueue.queue.name),
             RouteAction::Forward(_) => format!("queue {}{then}", enqueue.queue.name),
-            RouteAction::Redirect(_) | RouteAction::Respond(_) => format!("status of requests in queue {}", enqueue.queue.name),
+            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => {
+                format!("status of requests in queue {}", enqueue.queue.name)
+            }
         };
     }
+    let files = route.files.as_ref().map(|files| format!("files {}", files.folder.display()));
     let action = match &route.action {
         RouteAction::Forward(forward) => forward.split.iter().map(|(service, _)| service.name.as_str()).collect::<Vec<_>>().join(", "),
         RouteAction::Redirect(redirect) => format!("redirect {}", redirect.status),
         RouteAction::Respond(respond) => format!("respond {}", respond.status),
+        RouteAction::Files => return files.unwrap_or_default(),
     };
-    match &route.files {
-        Some(files) if route.has_only_files() => format!("files {}", files.folder.display()),
-        Some(files) => format!("files {}, then {action}", files.folder.display()),
-        None => action,
-    }
+    files.map_or(action.clone(), |files| format!("{files}, then {action}"))
 }
 
 fn services<'s>(snapshot: &'s Snapshot, route: &'s Route) -> impl Iterator<Item = &'s Arc<LiveService>> {

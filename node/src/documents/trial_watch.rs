@@ -40,6 +40,12 @@ impl TrialWatch {
         if !changed_services.is_empty() {
             changed.extend(draft.routes.iter().filter(leads_to_changed));
         }
+        // A processor that fails makes its routes fail.
+        let processors =
+            draft.processors.iter().filter(|it| diff.processors.changed.contains(&it.config.name) || leads_to_changed(&&it.route));
+        for processor in processors {
+            changed.extend(draft.routes.iter().filter(|route| route.processors().contains(&processor.config.name)));
+        }
         let used = used_services(served.gateway.routes.iter()).into_keys().cloned().collect();
         let watched = used_services(changed.iter().copied()).into_keys().cloned().collect();
         let changed_routes = changed.iter().map(|route| route.id.to_string()).collect();

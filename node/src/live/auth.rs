@@ -12,7 +12,7 @@ mod password_file;
 mod saved_keys;
 
 pub(crate) use client_certificate::{certificate_of_pem, read_certificate};
-pub(crate) use external::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers};
+pub(crate) use external::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers, refusal};
 pub(crate) use issuer::Issuer;
 pub(crate) use issuer_keys::{FetchedKeys, FetchingMember, IssuerKeysTask, serve_to_peer};
 pub(crate) use password_file::{LoginAttempt, PasswordFile, PasswordRefusal};

@@ -12,6 +12,7 @@ mod live_bodies;
 mod live_cache;
 mod live_envoy;
 mod live_files;
+mod live_processor;
 mod live_provider;
 mod live_queue;
 mod live_route;
@@ -23,6 +24,7 @@ pub(crate) use live_bodies::{BodyResult, LiveBodies};
 pub(crate) use live_cache::LiveCache;
 pub(crate) use live_envoy::{EnvoyLimit, EnvoyLimits};
 pub(crate) use live_files::LiveFiles;
+pub(crate) use live_processor::LiveProcessor;
 pub(crate) use live_provider::LiveProvider;
 pub(crate) use live_queue::LiveQueue;
 pub(crate) use live_route::*;
@@ -59,6 +61,7 @@ pub(crate) struct Snapshot {
     pub(crate) services: Arc<[Arc<LiveService>]>,
     services_by_name: ServicesByName,
     pub(crate) queues: Vec<Arc<LiveQueue>>,
+    processors: Vec<Arc<LiveProcessor>>,
     pub(crate) envoy: EnvoyLimits,
     pub(crate) files: Arc<LiveFiles>,
     pub(crate) closed: ClosedRoutes,
@@ -187,6 +190,7 @@ impl Snapshot {
         let routes: Vec<_> = gateway.routes.iter().map(live).collect();
         let queue = |it: &QueueWithRoute| Arc::new(LiveQueue { config: it.config.clone(), route: LiveRoute::prepare(&it.route, &setup) });
         let queues = gateway.queues.iter().map(queue).collect();
+        let processors = gateway.processors.iter().map(|it| Arc::new(LiveProcessor::prepare(it, &setup))).collect();
         let collector = gateway.telemetry.otlp.as_ref().filter(|_| otlp.sends_logs());
         let log = access_log::AccessLogPolicy::new(&gateway.telemetry.access_log, &gateway.node, &gateway.revision, collector);
         let routes_by_added_header =
@@ -213,6 +217,7 @@ impl Snapshot {
             gateway,
             routes,
             queues,
+            processors,
             services: services.configured.clone(),
             services_by_name: services,
             providers,
@@ -295,6 +300,10 @@ impl Snapshot {
 
     pub(crate) fn queue(&self, name: &str) -> Option<&Arc<LiveQueue>> {
         self.queues.iter().find(|queue| *queue.config.name == *name)
+    }
+
+    pub(crate) fn processor(&self, name: &str) -> Option<&Arc<LiveProcessor>> {
+        self.processors.iter().find(|processor| *processor.config.name == *name)
     }
 
     pub(crate) fn service(&self, name: &ServiceName) -> Option<&Arc<LiveService>> {

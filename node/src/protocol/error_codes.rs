@@ -1,13 +1,13 @@
 //! The codes of the errors that a request may end with, and what they mean.
 
 /// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 78] = [
+pub(crate) const REJECTION_CODES: [&str; 81] = [
     "E4000", "E4001", "E4002", "E4003", "E4004", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015", "E4030", "E4031", "E4032", "E4033",
-    "E4034", "E4035", "E4036", "E4037", "E4038", "E4040", "E4041", "E4042", "E4043", "E4044", "E4045", "E4050", "E4051", "E4052", "E4053",
-    "E4080", "E4081", "E4100", "E4120", "E4130", "E4140", "E4150", "E4151", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292", "E4293",
-    "E4310", "E4990", "E5001", "E5010", "E5020", "E5021", "E5022", "E5023", "E5024", "E5030", "E5031", "E5032", "E5033", "E5034", "E5035",
-    "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300", "E5301", "E5302", "E5303", "E5304", "E5305",
-    "E5306", "E5307", "E5308",
+    "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042", "E4043", "E4044", "E4045", "E4050", "E4051", "E4052",
+    "E4053", "E4080", "E4081", "E4100", "E4120", "E4130", "E4140", "E4150", "E4151", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292",
+    "E4293", "E4310", "E4990", "E5001", "E5010", "E5020", "E5021", "E5022", "E5023", "E5024", "E5025", "E5030", "E5031", "E5032", "E5033",
+    "E5034", "E5035", "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300", "E5301", "E5302", "E5303",
+    "E5304", "E5305", "E5306", "E5307", "E5308", "E5309",
 ];
 
 pub(crate) fn meaning(code: &str) -> Option<&'static str> {
@@ -101,6 +101,11 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
         "E4038",
         "A condition in `require` of the route, its operation or `[defaults]` is false for the request, or has failed, as it does if it \
          reads a header that is missing or sent twice. The caller is not told which. `shoal requests ID` and `shoal explain` name it.",
+    ),
+    (
+        "E4039",
+        "A processor of the route, such as a firewall, has refused the request or answered it itself. The caller gets the processor's \
+         status and body. `processors` in the access log says which; the processor's own log has the request's id and the reason.",
     ),
     (
         "E4040",
@@ -239,6 +244,11 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
          against it. `body_problem` in the access log and `shoal requests` say which.",
     ),
     (
+        "E5025",
+        "A processor had to see the response, and has failed, or the response is larger than `response.max_body`. The endpoint has handled \
+         the request, and this does not count against it. `processor_error` in the access log and `shoal requests` say which.",
+    ),
+    (
         "E5030",
         "All connections that `pool.max_connections` allows to the endpoint were busy, and none became free within `deadlines.connect`. \
          The service is too slow for its load, or the pool is too small.",
@@ -345,5 +355,10 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
         "E5308",
         "The node cannot serve the current version of a document that the route belongs to or needs, as when a secret is missing. It has no \
          earlier version, or one that would protect the request in another way. `shoal members` names the document and what is wrong.",
+    ),
+    (
+        "E5309",
+        "A processor of the route could not be reached, has not answered within its `timeout`, or has asked for a change that it may not \
+         make. No endpoint has got the request. `shoal requests ID` says which; `failure = \"pass\"` lets requests go on without it.",
     ),
 ];

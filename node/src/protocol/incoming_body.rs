@@ -18,8 +18,10 @@ use std::{
 
 pub(crate) enum IncomingBody {
     Empty,
-    /// It was read for its signature, and has not been passed on.
+    /// It was read for its signature or for a processor, and has not been passed on.
     Whole(Bytes),
+    /// The node writes it itself, piece by piece, and ends it by dropping the sender.
+    Own(tokio::sync::mpsc::UnboundedReceiver<Bytes>),
     H1(Incoming),
     H2 {
         body: ReceivedBody,
@@ -44,6 +46,7 @@ impl Body for IncomingBody {
         match self.get_mut() {
             Self::Empty => Poll::Ready(None),
             Self::Whole(body) => Poll::Ready((!body.is_empty()).then(|| Ok(Frame::data(std::mem::take(body))))),
+            Self::Own(pieces) => pieces.poll_recv(cx).map(|piece| piece.map(|piece| Ok(Frame::data(piece)))),
             Self::H1(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Self::H2 { body, expects, stream, trailers } => {
                 let frame = Pin::new(body).poll_frame(cx);
@@ -64,6 +67,7 @@ impl Body for IncomingBody {
         match self {
             Self::Empty => true,
             Self::Whole(body) => body.is_empty(),
+            Self::Own(_) => false,
             Self::H1(body) => body.is_end_stream(),
             Self::H2 { body, .. } => body.is_end_stream(),
         }
@@ -73,6 +77,7 @@ impl Body for IncomingBody {
         match self {
             Self::Empty => SizeHint::with_exact(0),
             Self::Whole(body) => SizeHint::with_exact(body.len() as u64),
+            Self::Own(_) => SizeHint::default(),
             Self::H1(body) => body.size_hint(),
             Self::H2 { body, .. } => body.size_hint(),
         }

@@ -22,6 +22,7 @@ use http::{HeaderValue, request::Parts, uri::PathAndQuery};
 pub(crate) enum ResolvedAction<'a> {
     Respond(&'a DirectResponse),
     Redirect(&'a RedirectAction, HeaderValue),
+    Files,
     Forward(ForwardTarget<'a>),
 }
 
@@ -39,7 +40,7 @@ impl ResolvedAction<'_> {
     pub(super) fn reads_body(&self) -> bool {
         match self {
             Self::Forward(_) => true,
-            Self::Respond(_) | Self::Redirect(..) => false,
+            Self::Respond(_) | Self::Redirect(..) | Self::Files => false,
         }
     }
 }
@@ -76,6 +77,7 @@ pub(super) fn resolve<'a>(
     Ok(match &live.action {
         LiveAction::Respond(respond) => ResolvedAction::Respond(respond),
         LiveAction::Redirect(redirect) => ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?),
+        LiveAction::Files => ResolvedAction::Files,
         LiveAction::Forward(_) => {
             let keys = checked.key_inputs(&parts.headers, route, identity);
             let to = chosen.expect("a route that forwards has a service");

@@ -11,9 +11,9 @@ pub(crate) use incoming::{BodyProspect, prospect};
 pub(super) use response::{change_response, changes_response};
 
 use super::{
-    AdmittedRequest, Rejection, RequestContext,
+    AdmittedRequest, Rejection, RequestContext, ResponseBody,
     forward::{AttemptBody, UpstreamRequest},
-    prepare::{PreparedAction, PreparedForward},
+    prepare::{self, PreparedAction, PreparedForward},
     template_context::TemplateContext,
 };
 use crate::{
@@ -30,11 +30,12 @@ use crate::{
         snapshot::{BodyResult, LiveBodies, LiveRoute},
     },
     outbound::request_body::{ReplayBuffer, UploadBody},
-    protocol::transcoding::Transcoder,
+    protocol::{incoming_body::IncomingBody, transcoding::Transcoder},
 };
 use bytes::Bytes;
 use cluster::offload;
-use http::{header, request::Parts};
+use config::WHOLE_BODY_MAX;
+use http::{Response, header, request::Parts};
 use http_body::Body;
 use http_body_util::BodyExt as _;
 use incoming::IncomingRequest;
@@ -60,7 +61,7 @@ impl Default for BodyResources {
 /// Whether [`check_request`] may have something to do.
 #[inline(always)]
 pub(super) fn takes(live: &LiveRoute, action: &PreparedAction<'_>, context: &RequestContext) -> bool {
-    let has_tags = || matches!(action, PreparedAction::Forward(forward) if forward.request.headers.contains_key(header::IF_MATCH));
+    let has_tags = || matches!(action, PreparedAction::Forward(forward) | PreparedAction::Enqueue(forward) if forward.request.headers.contains_key(header::IF_MATCH));
     context.snapshot.uses_bodies && (live.bodies.is_some() || has_tags())
 }
 
@@ -71,7 +72,7 @@ pub(super) async fn check_request(
     parts: &mut Parts,
     context: &mut RequestContext,
 ) -> Result<(), Rejection> {
-    let PreparedAction::Forward(forward) = action else { return Ok(()) };
+    let (PreparedAction::Forward(forward) | PreparedAction::Enqueue(forward)) = action else { return Ok(()) };
     entity_tags::remove_any_suffix(&mut forward.request.headers);
     let Some(bodies) = &admitted.live_route.bodies else { return Ok(()) };
     match check_and_change(forward, admitted, context).await {
@@ -136,13 +137,44 @@ pub(super) async fn read_request(
     read_upload(request.take_body(), size_max, too_large, context).await
 }
 
-/// Reads the caller's body whole, within the node's memory for bodies.
-pub(super) async fn read_upload(
-    body: UploadBody,
-    size_max: usize,
-    too_large: BodyFault,
-    context: &RequestContext,
+/// Returns the whole body of a request, and leaves it in `body` for the next reader.
+pub(super) async fn read_in_place(body: &mut IncomingBody, live: &LiveRoute, context: &mut RequestContext) -> Result<Bytes, Rejection> {
+    if let IncomingBody::Whole(whole) = body {
+        return Ok(whole.clone());
+    }
+    if body.is_end_stream() {
+        return Ok(Bytes::new());
+    }
+    let size_max = live.route.max_body.map_or(u64::MAX, |size| size.0).min(WHOLE_BODY_MAX);
+    let upload = prepare::limited_upload(std::mem::replace(body, IncomingBody::Empty), size_max, context);
+    let whole = read_upload(UploadBody::Once(upload), size_max as usize, BodyFault::TooLarge, context).await?;
+    *body = IncomingBody::Whole(whole.clone());
+    Ok(whole)
+}
+
+/// The same for a response.
+pub(super) async fn read_response(
+    response: &mut Response<ResponseBody>,
+    size_max: u64,
+    too_large: Rejection,
+    context: &mut RequestContext,
 ) -> Result<Bytes, Rejection> {
+    let body = std::mem::replace(response.body_mut(), ResponseBody::whole(Bytes::new()));
+    let whole = match read(body, size_max as usize, &context.connection.environment.bodies.memory).await {
+        Ok(whole) => whole,
+        Err(ReadError::TooLarge) => return Err(too_large),
+        Err(ReadError::NoMemory) => return Err(BodyFault::NoMemory.into()),
+        Err(ReadError::Broken(error)) => {
+            context.attempts.break_off(&error);
+            return Err(error.into());
+        }
+    };
+    *response.body_mut() = ResponseBody::whole(whole.clone());
+    Ok(whole)
+}
+
+/// Reads the caller's body whole, within the node's memory for bodies.
+async fn read_upload(body: UploadBody, size_max: usize, too_large: BodyFault, context: &RequestContext) -> Result<Bytes, Rejection> {
     read(body, size_max, &context.connection.environment.bodies.memory).await.map_err(|error| match error {
         ReadError::TooLarge => too_large.into(),
         ReadError::NoMemory => BodyFault::NoMemory.into(),

@@ -4,9 +4,7 @@ mod message_key;
 mod status_page;
 
 use super::{
-    AdmittedRequest, Rejection, RequestContext, ResponseBody, bodies, cache,
-    environment::RequestEnvironment,
-    prepare::{PreparedAction, PreparedForward},
+    AdmittedRequest, Rejection, RequestContext, ResponseBody, bodies, cache, environment::RequestEnvironment, prepare::PreparedForward,
 };
 use crate::{
     bodies::{fault::BodyFault, json_field},
@@ -42,32 +40,38 @@ fn prefers_async(headers: &HeaderMap) -> bool {
     names.map(<[u8]>::trim_ascii).any(|name| name.eq_ignore_ascii_case(b"respond-async"))
 }
 
-/// Replaces the action by the response.
 pub(super) async fn store(
-    action: &mut PreparedAction<'_>,
+    forward: &mut PreparedForward<'_>,
     admitted: &AdmittedRequest<'_>,
     parts: &mut Parts,
-    context: &mut RequestContext,
-) -> Result<(), Rejection> {
-    let response = match (&mut *action, &admitted.live_route.route.enqueue) {
-        (PreparedAction::Respond(_), Some(enqueue)) => status_page::respond(enqueue, admitted, &parts.method, context).await?,
-        (PreparedAction::Forward(forward), _) if forward.request.upgrade.is_none() => {
-            let Some(enqueue) = of(admitted.live_route, &forward.request.headers) else { return Ok(()) };
-            store_request(forward, enqueue, admitted, context).await.inspect_err(|_| forward.return_headers(parts))?
-        }
-        _ => return Ok(()),
-    };
-    *action = PreparedAction::Answered(Some(response));
-    Ok(())
+    context: &RequestContext,
+) -> Result<Response<ResponseBody>, Rejection> {
+    let changed = parts.extensions.get::<cache::ServiceHeaders>().map_or(&[][..], |names| &names.0);
+    let stored = store_request(forward, queue_of(admitted), changed, admitted, context).await;
+    stored.inspect_err(|_| forward.return_headers(parts))
 }
 
+pub(super) async fn status(
+    admitted: &AdmittedRequest<'_>,
+    parts: &Parts,
+    context: &RequestContext,
+) -> Result<Response<ResponseBody>, Rejection> {
+    status_page::respond(queue_of(admitted), admitted, &parts.method, context).await
+}
+
+fn queue_of<'a>(admitted: &AdmittedRequest<'a>) -> &'a Enqueue {
+    admitted.live_route.route.enqueue.as_deref().expect("only such a route has these actions")
+}
+
+/// `changed` are the headers that processors and external services have set.
 async fn store_request(
     forward: &mut PreparedForward<'_>,
     enqueue: &Enqueue,
+    changed: &[HeaderName],
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let (mut message, former, group) = message_of(forward, enqueue, admitted, context).await?;
+    let (mut message, former, group) = message_of(forward, enqueue, changed, admitted, context).await?;
     if let Some(challenge) = slack_challenge(forward.sent_body.as_deref().unwrap_or(&message.body), admitted, context) {
         return Ok(with_body(Response::builder(), format!("{}\n", serde_json::json!({ "challenge": challenge }))));
     }
@@ -124,6 +128,7 @@ pub(super) async fn store_message(
 async fn message_of(
     forward: &mut PreparedForward<'_>,
     enqueue: &Enqueue,
+    changed: &[HeaderName],
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Result<(Message, Option<FormerKey>, Option<Vec<u8>>), Rejection> {
@@ -147,7 +152,7 @@ async fn message_of(
         affinity: forward.to.affinity.and_then(NonZeroU64::new),
         fingerprint: key.as_ref().map(|key| key.fingerprint),
     };
-    let mut headers = kept_headers(&request.headers, enqueue, admitted, context);
+    let mut headers = kept_headers(&request.headers, enqueue, changed, admitted, context);
     request.identity.iter().flat_map(|identity| identity.header_fields()).for_each(|(name, value)| _ = headers.append(name, value.clone()));
     headers.extend(cache::Write::note(admitted, context).map(|note| (cache::X_SHOAL_PURGE, note)));
     let (method, target, raw_query) = (request.method.clone(), request.path.clone(), request.query.clone());
@@ -155,13 +160,19 @@ async fn message_of(
 }
 
 /// What describes the body, the trace and the caller, and what the route names or sets. Credentials are never stored.
-fn kept_headers(all: &HeaderMap, enqueue: &Enqueue, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> HeaderMap {
+fn kept_headers(
+    all: &HeaderMap,
+    enqueue: &Enqueue,
+    changed: &[HeaderName],
+    admitted: &AdmittedRequest<'_>,
+    context: &RequestContext,
+) -> HeaderMap {
     let (live, gateway) = (admitted.live_route, &context.snapshot.gateway);
     let edits = &live.route.request.headers;
     let is_named = |name: &HeaderName| {
         KEPT.split(' ').any(|kept| name == kept)
             || is_identity_header(name.as_str())
-            || [&enqueue.headers[..], &live.places.service_headers, &added_names()].iter().any(|names| names.contains(name))
+            || [&enqueue.headers[..], changed, &live.places.service_headers, &added_names()].iter().any(|names| names.contains(name))
             || edits.set.iter().chain(&edits.add).any(|(set, _)| set == name)
     };
     let is_credential = |name: &HeaderName| {

@@ -14,7 +14,8 @@ pub(super) fn rejection_response(rejection: Rejection, context: &RequestContext)
         None => context.snapshot.routing_table().default_errors(),
     };
     let Some(pages) = pages else { return rejection.into_response(context, false) };
-    let (code, title, is_foreign) = (rejection.code(), rejection.title(), matches!(rejection, Rejection::External(_)));
+    let (code, title, is_foreign) =
+        (rejection.code(), rejection.title(), matches!(rejection, Rejection::External(_) | Rejection::Processor(_)));
     let mut response = rejection.into_response(context, false);
     if is_foreign {
         replace_foreign(&mut response, pages, context);

@@ -33,35 +33,39 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The year 1990. Nix, buildpacks and npm give all files one time before it, which tells no versions apart.
 const REAL_TIMES_BEGIN: Duration = Duration::from_secs(631_152_000);
 
-/// Replaces the action by a response, unless the request is for the route's service.
+/// For a route that has only files.
 pub(super) async fn answer(
+    admitted: &AdmittedRequest<'_>,
+    parts: &Parts,
+    context: &RequestContext,
+) -> Result<Response<ResponseBody>, Rejection> {
+    if is_read(&parts.method) { respond(admitted, &parts.headers, context).await } else { Err(Rejection::File(FileRefusal::Method)) }
+}
+
+/// For a route with files beside a service: replaces the action by a response if there is such a file.
+pub(super) async fn try_first(
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
     parts: &mut Parts,
     context: &RequestContext,
 ) -> Result<(), Rejection> {
-    let is_read = matches!(parts.method, Method::GET | Method::HEAD);
-    let answered = match &*action {
-        PreparedAction::Forward(forward)
-            if is_read && forward.request.upgrade.is_none() && matches!(forward.request.body, AttemptBody::Empty) =>
-        {
-            let headers = forward.request.headers.clone();
-            respond(admitted, &headers, context).await
-        }
-        PreparedAction::Forward(_) => return Ok(()),
-        _ if is_read => respond(admitted, &parts.headers, context).await,
-        _ => Err(Rejection::File(FileRefusal::Method)),
-    };
-    match (answered, &mut *action) {
-        (Ok(response), _) => *action = PreparedAction::Answered(Some(response)),
-        (Err(Rejection::File(FileRefusal::Missing)), PreparedAction::Forward(_)) => {}
-        (Err(why), PreparedAction::Forward(forward)) => {
+    let (PreparedAction::Forward(forward) | PreparedAction::Enqueue(forward)) = action else { return Ok(()) };
+    if !is_read(&parts.method) || forward.request.upgrade.is_some() || !matches!(forward.request.body, AttemptBody::Empty) {
+        return Ok(());
+    }
+    match respond(admitted, &forward.request.headers, context).await {
+        Ok(response) => *action = PreparedAction::Answered(Some(response)),
+        Err(Rejection::File(FileRefusal::Missing)) => {}
+        Err(why) => {
             forward.return_headers(parts);
             return Err(why);
         }
-        (Err(why), _) => return Err(why),
     }
     Ok(())
+}
+
+fn is_read(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
 }
 
 /// The file that is looked for first. `None` if the path cannot name one.

@@ -14,7 +14,7 @@ pub(super) use credentials::remove_credentials;
 pub(super) use recorded::answers_of_all_providers;
 
 use super::{
-    AdmitHooks, CheckedRequest, RequestContext,
+    AdmitHooks, CheckedRequest, RequestContext, bodies,
     cache::ServiceHeaders,
     limits,
     rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
@@ -282,7 +282,7 @@ impl PendingIdentity {
                     .await
                     .map_err(password_refusal),
                 (WaitReason::Body(head), LiveAuthMethod::Webhook(verifier)) => {
-                    let whole = signed_body::read(body, live, context).await?;
+                    let whole = bodies::read_in_place(body, live, context).await?;
                     signed_body::verify(verifier, head, whole, context).await
                 }
                 (_, LiveAuthMethod::External(service)) => {

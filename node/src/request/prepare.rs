@@ -12,10 +12,12 @@ use crate::{
         AdmittedRequest, ResponseBody,
         action::{ForwardTarget, ResolvedAction},
         context::RequestContext,
+        enqueue,
         forward::{AttemptBody, Destination, UpstreamRequest},
         grpc_call::PendingCall,
         head::CheckedRequest,
         identify::remove_credentials,
+        process::ProcessedHeaders,
         template_context::TemplateContext,
         transform::wants_raw_query,
     },
@@ -30,8 +32,13 @@ use std::sync::Arc;
 pub(super) enum PreparedAction<'a> {
     Respond(&'a DirectResponse),
     Redirect(u16, HeaderValue),
+    Files,
     Forward(PreparedForward<'a>),
-    /// In place of `Forward`, once the cache has a response or a queue has the request.
+    /// The request is stored in the route's queue as its endpoint will get it.
+    Enqueue(PreparedForward<'a>),
+    /// Says what has become of such a request.
+    QueueStatus,
+    /// In place of `Forward`, once the cache has a response or a file has been found.
     Answered(Option<Response<ResponseBody>>),
 }
 
@@ -63,14 +70,17 @@ pub(super) fn action<'a>(
     context.attempts.places = places.confirm(live);
     context.report.remaining = limit_result.remaining();
     match action {
+        ResolvedAction::Respond(_) if live.route.enqueue.is_some() => PreparedAction::QueueStatus,
         ResolvedAction::Respond(respond) => PreparedAction::Respond(respond),
         ResolvedAction::Redirect(redirect, location) => PreparedAction::Redirect(redirect.status, location.clone()),
-        ResolvedAction::Forward(target) => PreparedAction::Forward(PreparedForward {
-            sent_body: None,
-            to: Destination { route: live, service: &target.to.service, load: &target.to.load, affinity: target.affinity },
-            request: upstream_request(parts, body, target, checked, live, identity.as_ref(), context),
-            call: None,
-        }),
+        ResolvedAction::Files => PreparedAction::Files,
+        ResolvedAction::Forward(target) => {
+            let to = Destination { route: live, service: &target.to.service, load: &target.to.load, affinity: target.affinity };
+            let request = upstream_request(parts, body, target, checked, live, identity.as_ref(), context);
+            let is_stored = enqueue::of(live, &request.headers).is_some() && request.upgrade.is_none();
+            let prepared = PreparedForward { to, request, call: None, sent_body: None };
+            if is_stored { PreparedAction::Enqueue(prepared) } else { PreparedAction::Forward(prepared) }
+        }
     }
 }
 
@@ -93,6 +103,11 @@ fn upstream_request(
         headers.insert(header::HOST, authority.clone());
     }
     remove_credentials(headers, live, context.accepted_by, &context.connection.environment.keys);
+    if live.has_processors
+        && let Some(processed) = parts.extensions.get::<ProcessedHeaders>()
+    {
+        processed.insert_into(headers);
+    }
     // The caller's own headers of these names were removed before. Edits may change them, and so need them among the others.
     if let Some(identity) = identity.filter(|_| !edits.is_empty()) {
         identity.header_fields().for_each(|(name, value)| _ = headers.append(name, value.clone()));

@@ -64,6 +64,12 @@ pub(crate) enum Rejection {
     Condition,
     /// An external service refuses the caller, with this response.
     External(RefusedResponse),
+    /// A processor has answered in the endpoint's place.
+    Processor(RefusedResponse),
+    /// A processor has not answered in time, or wrongly.
+    ProcessorFailed,
+    /// The same for the response, or that is too large to show.
+    ResponseUnprocessed,
     /// The service that decides about callers does not answer.
     ExternalUnavailable,
     /// The node has had no contact with a region for too long to know whether the credential is still valid.
@@ -254,6 +260,9 @@ impl Rejection {
                 Some(_) => shape(StatusCode::UNAUTHORIZED, "E4011", "credentials not valid", 16),
             },
             Self::External(response) => shape(response.status(), "E4013", "refused by the service that decides about callers", 16),
+            Self::Processor(response) => shape(response.status(), "E4039", "refused by a processor", 7),
+            Self::ProcessorFailed => shape(StatusCode::SERVICE_UNAVAILABLE, "E5309", "request cannot be checked", 14),
+            Self::ResponseUnprocessed => shape(StatusCode::BAD_GATEWAY, "E5025", "response cannot be checked", 13),
             Self::ExternalUnavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5037", "callers cannot be checked", 14),
             Self::Forbidden(AccessDenial::Network) => shape(StatusCode::FORBIDDEN, "E4032", "key not allowed from this address", 7),
             Self::Forbidden(AccessDenial::Method) => shape(StatusCode::FORBIDDEN, "E4033", "key not allowed to do this", 7),
@@ -350,8 +359,8 @@ impl Rejection {
                 None => "send credentials, as WWW-Authenticate says",
                 Some(why) => return why.detail(),
             },
-            Self::External(_) => "your request was not accepted",
-            Self::ExternalUnavailable => "try again later",
+            Self::External(_) | Self::Processor(_) => "your request was not accepted",
+            Self::ExternalUnavailable | Self::ProcessorFailed => "try again later",
             Self::Forbidden(AccessDenial::Role) => "the token lacks a role that this address requires",
             Self::Forbidden(AccessDenial::Claim) => "the token lacks a claim that this address requires",
             Self::Forbidden(AccessDenial::ClaimTooLong) => {
@@ -387,7 +396,9 @@ impl Rejection {
             Self::Body(fault) => return fault.to_string().into(),
             Self::File(why) => why.detail(),
             Self::Queue(why) => queue_refusal::detail(*why),
-            Self::ResponseBody => "the service at this address has handled the request, and its response cannot be passed on",
+            Self::ResponseBody | Self::ResponseUnprocessed => {
+                "the service at this address has handled the request, and its response cannot be passed on"
+            }
             Self::Call(CallRefusal::Method(_)) | Self::NoOperation(_) => "send the request with a method that Allow lists",
             Self::Call(why) => return why.to_string().into(),
             Self::NoMethods => "try again later",
@@ -424,7 +435,7 @@ impl Rejection {
 
     /// A problem document (RFC 9457), or a trailers-only response for gRPC callers.
     pub(crate) fn into_response(self, context: &RequestContext, grpc: bool) -> Response<ResponseBody> {
-        if let (Self::External(refused), false) = (&self, grpc) {
+        if let (Self::External(refused) | Self::Processor(refused), false) = (&self, grpc) {
             return Response::clone(refused).map(ResponseBody::whole);
         }
         let response = if grpc { self.grpc(context) } else { self.problem(&self.shape(), context) };
@@ -454,6 +465,7 @@ impl Rejection {
             | Self::Unconfigured
             | Self::Closed
             | Self::Stale
+            | Self::ProcessorFailed
             | Self::ExternalUnavailable => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from(1_u64));
             }

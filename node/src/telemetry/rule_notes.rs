@@ -8,6 +8,27 @@ pub struct RuleNotes {
     /// The condition that has refused the request, or else the first expression that has failed.
     pub condition: Option<Arc<Expression>>,
     pub condition_error: Option<String>,
+    processors: Vec<(Arc<str>, ProcessorResult)>,
+    /// Of the first processor that has failed.
+    pub processor_error: Option<String>,
+}
+
+/// The values of `result` in `shoal_processor_results_total`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ProcessorResult {
+    Passed,
+    Refused,
+    ShadowRefused,
+    Failed,
+    Unread,
+}
+
+impl ProcessorResult {
+    pub(crate) const ALL: [Self; 5] = [Self::Passed, Self::Refused, Self::ShadowRefused, Self::Failed, Self::Unread];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        ["passed", "refused", "shadow_refused", "failed", "unread"][self as usize]
+    }
 }
 
 impl RuleNotes {
@@ -17,12 +38,28 @@ impl RuleNotes {
     }
 
     pub(crate) fn has_error(&self) -> bool {
-        self.condition_error.is_some()
+        self.condition_error.is_some() || self.processors.iter().any(|(_, result)| *result != ProcessorResult::Passed)
+    }
+
+    pub(crate) fn add_processor(&mut self, name: &Arc<str>, result: ProcessorResult, error: Option<String>) {
+        self.processors.push((name.clone(), result));
+        self.processor_error = self.processor_error.take().or(error.map(|error| format!("{name}: {error}")));
+    }
+
+    /// Such as `firewall=passed,tagger=failed`.
+    pub(crate) fn processors(&self) -> Option<String> {
+        let all: Vec<_> = self.processors.iter().map(|(name, result)| format!("{name}={}", result.as_str())).collect();
+        (!all.is_empty()).then(|| all.join(","))
     }
 
     /// The fields of the log, by their names.
     pub(crate) fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let all = [("condition", self.condition_place()), ("condition_error", self.condition_error.clone())];
+        let all = [
+            ("condition", self.condition_place()),
+            ("condition_error", self.condition_error.clone()),
+            ("processors", self.processors()),
+            ("processor_error", self.processor_error.clone()),
+        ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }
 }

@@ -88,7 +88,7 @@ fn services(route: &Route) -> impl Iterator<Item = &Arc<ServiceConfig>> {
     let versions = route.versions.iter().flat_map(|versions| &versions.routes).map(|version| &version.action);
     let splits = std::iter::once(&route.action).chain(versions).flat_map(|action| match action {
         RouteAction::Forward(forward) => &forward.split[..],
-        RouteAction::Redirect(_) | RouteAction::Respond(_) => &[],
+        RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files => &[],
     });
     splits.map(|(service, _)| service)
 }

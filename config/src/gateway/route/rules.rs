@@ -9,6 +9,8 @@ pub struct RouteRules {
     pub require: Vec<Arc<Expression>>,
     /// How many of them are those of `[defaults]`.
     pub of_defaults: usize,
+    /// By their names, in the order in which they are shown a request.
+    pub processors: Vec<Arc<str>>,
 }
 
 impl RouteRules {

@@ -36,14 +36,13 @@ pub struct Explanation {
 /// What a rule of the operator's says about the request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ExplainedRule {
-    /// `require`, `when`, or `request` or `response` for a value.
+    /// `require`, `when`, `process`, `ban`, or `request` or `response` for a value.
     pub key: String,
-    /// The expression.
+    /// The expression, or the name of the processor or the ban.
     pub text: String,
     pub place: String,
-    /// `true`, `false` or `failed`; for a value `set`, `removed` or `failed`.
+    /// `true`, `false` or `failed`; for a value `set`, `removed` or `failed`; for a processor `not_asked`; for a ban `banned` or `shadow`.
     pub result: String,
-    /// Why it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

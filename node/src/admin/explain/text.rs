@@ -37,7 +37,13 @@ impl fmt::Display for Explanation {
             }
         }
         for ExplainedRule { key, text, place, result, reason } in &self.rules {
-            table.row([key, result, place, &text.split_whitespace().collect::<Vec<_>>().join(" "), reason.as_deref().unwrap_or_default()]);
+            table.row([
+                key,
+                &result.replace('_', " "),
+                place,
+                &text.split_whitespace().collect::<Vec<_>>().join(" "),
+                reason.as_deref().unwrap_or_default(),
+            ]);
         }
         self.limits.iter().for_each(|limit| limit.row(&mut table));
         self.body.iter().flat_map(|body| body.rows()).for_each(|(label, text)| table.row([label, &text, "", "", ""]));

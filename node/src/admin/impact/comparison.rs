@@ -144,6 +144,7 @@ impl Comparison<'_> {
         if let Some(route) = &self.after.steps.route {
             open.extend([self.caller(route), self.cookie(route), self.body(route)].into_iter().flatten());
             open.extend(self.conditions(route));
+            open.extend(self.processors(route));
             open.extend(self.limits(route));
         }
         open
@@ -229,6 +230,16 @@ impl Comparison<'_> {
         let mut open = only(after, route.conditions(), old, "a new condition reads it", &[403][..]);
         open.extend(only(before, old, route.conditions(), "a condition that is gone has read it", &[]));
         open
+    }
+
+    /// The enforced processors that would be shown the request, and are not shown it in the same way today.
+    fn processors(&self, route: &Route) -> Vec<OpenQuestion> {
+        let [served, draft] = [self.served, self.draft].map(|replayer| &replayer.snapshot.gateway);
+        let old = self.before.steps.route.as_deref().map_or(&[][..], Route::processors);
+        let all = route.processors().iter().filter(|_| !is_refused(self.after)).filter_map(|name| draft.processor(name));
+        let new = all.filter(|it| !(old.contains(&it.name) && served.processor(&it.name).is_some_and(|old| old.eq_ignoring_place(it))));
+        let why = |name| OpenQuestion(format!("processor `{name}` is new to them or has changed, and is not asked"), &[403]);
+        new.filter(|processor| !processor.is_shadow()).map(|processor| why(&processor.name)).collect()
     }
 
     /// The enforced limits that would count the request, and do not count it in the same way today.

@@ -158,12 +158,10 @@ impl<'a> Replayer<'a> {
 
 impl Outcome {
     fn of(admission: Admission<'_>) -> Self {
-        // Whether a file exists is not looked at.
-        if admission.as_ref().is_ok_and(|admitted| admitted.live_route.route.has_only_files()) {
-            return Self::Answer { status: 200, location: None };
-        }
         match admission.map(|admitted| admitted.action) {
             Ok(ResolvedAction::Forward(target)) => Self::Forward { service: target.to.service.service.clone(), target: target.path },
+            // Whether a file exists is not looked at.
+            Ok(ResolvedAction::Files) => Self::Answer { status: 200, location: None },
             Ok(ResolvedAction::Respond(respond)) => Self::Answer { status: respond.status, location: None },
             Ok(ResolvedAction::Redirect(redirect, location)) => Self::Answer { status: redirect.status, location: Some(location) },
             Err(EarlyAnswer::RedirectToHttps { status, location }) => Self::Answer { status, location: Some(location) },

@@ -15,6 +15,7 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
     for (was, is) in diff.routes.changed.iter().filter_map(|id| Some((served.routes.get(id)?, draft.routes.get(id)?))) {
         changes.extend(route_parts(was, is).map(|part| format!("{part} of route `{}`", is.id)));
     }
+    changes.extend(diff.processors.changed.iter().map(|name| format!("processor `{name}`")));
     changes
 }
 
@@ -23,6 +24,7 @@ fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
         ("headers", was.request.headers != is.request.headers || was.response.headers != is.response.headers),
         ("bodies or parameters", bodies(was) != bodies(is)),
         ("queue", serde_json::json!(was.enqueue) != serde_json::json!(is.enqueue)),
+        ("processors", was.processors() != is.processors()),
         ("files", was.files != is.files),
         ("bodies of errors", was.errors != is.errors),
         ("links or cookies", (was.response.rewrites_links, &was.response.cookies) != (is.response.rewrites_links, &is.response.cookies)),

@@ -221,7 +221,7 @@ impl ExternalAuth {
 }
 
 /// What the caller gets. `headers` say nothing about the length of the body.
-fn refusal(status: StatusCode, mut headers: HeaderMap, body: Bytes, method: &Method) -> RefusedResponse {
+pub(crate) fn refusal(status: StatusCode, mut headers: HeaderMap, body: Bytes, method: &Method) -> RefusedResponse {
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
     // A stored refusal would outlast the login.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

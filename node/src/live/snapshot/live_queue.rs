@@ -14,7 +14,7 @@ impl LiveQueue {
     pub(crate) fn service(&self) -> &RouteService {
         match &self.route.action {
             LiveAction::Forward(forward) => &forward.split[0],
-            LiveAction::Redirect(_) | LiveAction::Respond(_) => unreachable!("deliveries are forwarded"),
+            LiveAction::Redirect(_) | LiveAction::Respond(_) | LiveAction::Files => unreachable!("deliveries are forwarded"),
         }
     }
 }

@@ -46,6 +46,7 @@ pub(crate) struct LiveRoute {
     pub(crate) names_added_header: bool,
     /// Whether it has `require`, a limit with `when`, or a computed value.
     pub(crate) has_expressions: bool,
+    pub(crate) has_processors: bool,
 }
 
 #[derive(Clone)]
@@ -69,6 +70,7 @@ pub(crate) enum LiveAction {
     Forward(LiveForward),
     Redirect(Box<RedirectAction>),
     Respond(Arc<DirectResponse>),
+    Files,
 }
 
 #[derive(Clone)]
@@ -203,6 +205,7 @@ impl LiveRoute {
         let action = match &route.action {
             RouteAction::Redirect(redirect) => LiveAction::Redirect(redirect.clone()),
             RouteAction::Respond(respond) => LiveAction::Respond(respond.clone()),
+            RouteAction::Files => LiveAction::Files,
             RouteAction::Forward(forward) => {
                 let mut total = 0;
                 let mut split = Vec::with_capacity(forward.split.len());
@@ -253,6 +256,7 @@ impl LiveRoute {
             loop_marks: LoopMarks::new(node, &route.id),
             adapts_responses: route.response.rewrites_links == Some(true) || route.response.cookies.is_some() || route.errors.is_some(),
             names_added_header: names_added_header(route),
+            has_processors: !route.processors().is_empty(),
             has_expressions: !route.conditions().is_empty()
                 || route.limits.iter().any(|limit| limit.when.is_some())
                 || route.computed_values().next().is_some(),
@@ -262,8 +266,9 @@ impl LiveRoute {
 
 /// Whether the route, one of its versions or operations, or anything that they use may read or change a header that shoal adds.
 fn names_added_header(route: &Route) -> bool {
-    // An external service gets the headers of the request, and may change any of them.
-    route.providers.iter().any(|provider| matches!(provider.method, AuthMethod::External(_)))
+    // An external service and a processor get the headers of the request, and may change any of them.
+    !route.processors().is_empty()
+        || route.providers.iter().any(|provider| matches!(provider.method, AuthMethod::External(_)))
         || added_names().iter().any(|name| route.names_header(name))
         || route.inner_routes().any(|route| names_added_header(route))
 }

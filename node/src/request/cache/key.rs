@@ -32,7 +32,7 @@ const CREDENTIAL_ENDINGS: [&str; 16] = [
 /// A provider that has accepted the caller, by its `index`, and the identity that it alone has found.
 pub(crate) type AcceptedCaller = (u32, Arc<Identity>);
 
-/// Among the extensions of a request: the headers that external services have changed.
+/// Among the extensions of a request: the headers that external services and processors have changed.
 #[derive(Clone)]
 pub(crate) struct ServiceHeaders(pub(crate) Vec<HeaderName>);
 

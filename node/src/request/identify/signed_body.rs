@@ -1,24 +1,20 @@
-//! Reads the body of a webhook and has its signature verified.
+//! Has the signature of a webhook's body verified.
 //!
 //! This is part of identifying the caller, so nothing takes an unverified request for the sender's: no limit, cache, queue or action. The
 //! body is put back as it came, and later steps read it like any other.
 
 use super::refusal::{IdentityRefusal, signature_refusal};
 use crate::{
-    bodies::fault::BodyFault,
-    live::{auth::HeaderEdit, snapshot::LiveRoute},
-    outbound::request_body::UploadBody,
-    protocol::incoming_body::IncomingBody,
-    request::{CheckedRequest, Rejection, RequestContext, bodies, prepare},
+    live::auth::HeaderEdit,
+    request::{CheckedRequest, RequestContext, bodies},
 };
 use actors::credentials::{
     identity::Identity,
     webhook::{SignatureRefusal, SignedHead, WebhookVerifier},
 };
 use bytes::Bytes;
-use config::{AuthProvider, SVIX_SIGNATURE, WHOLE_BODY_MAX};
+use config::{AuthProvider, SVIX_SIGNATURE};
 use http::{HeaderName, request::Parts};
-use http_body::Body as _;
 use std::{sync::Arc, time::SystemTime};
 
 /// A longer body is hashed apart from the workers.
@@ -42,21 +38,6 @@ pub(super) fn read_head(
 pub(super) fn standard_id(provider: &AuthProvider, parts: &Parts) -> Option<HeaderEdit> {
     provider.headers().find(|name| **name == SVIX_SIGNATURE)?;
     Some(HeaderEdit::AddIfAbsent(HeaderName::from_static("webhook-id"), parts.headers.get("svix-id")?.clone()))
-}
-
-/// Returns the whole body, and leaves it in `body` for the next reader.
-pub(super) async fn read(body: &mut IncomingBody, live: &LiveRoute, context: &mut RequestContext) -> Result<Bytes, Rejection> {
-    if let IncomingBody::Whole(whole) = body {
-        return Ok(whole.clone());
-    }
-    if body.is_end_stream() {
-        return Ok(Bytes::new());
-    }
-    let size_max = live.route.max_body.map_or(u64::MAX, |size| size.0).min(WHOLE_BODY_MAX);
-    let upload = prepare::limited_upload(std::mem::replace(body, IncomingBody::Empty), size_max, context);
-    let whole = bodies::read_upload(UploadBody::Once(upload), size_max as usize, BodyFault::TooLarge, context).await?;
-    *body = IncomingBody::Whole(whole.clone());
-    Ok(whole)
 }
 
 pub(super) async fn verify(

@@ -6,7 +6,7 @@
 //! No label contains a caller, a key, a path or an address, so that the configuration bounds the number of series.
 
 use self::{
-    ConfigObject::{Certificate, Limit, Listener, Provider, Queue, Route, Service},
+    ConfigObject::{Certificate, Limit, Listener, Processor, Provider, Queue, Route, Service},
     LabelValues::{Derived, Fixed, Named},
     MetricKind::{Counter, Gauge},
 };
@@ -64,6 +64,7 @@ pub enum ConfigObject {
     Provider,
     Certificate,
     Queue,
+    Processor,
 }
 
 impl MetricFamily {
@@ -305,6 +306,8 @@ families! {
 
     /// Expressions that have failed for a request: of `require`, which then refuses it; of `when`, whose limit then counts it; or of a value in `request` or `response`, which is then removed.
     EXPRESSION_ERRORS: Counter, Count, "shoal_expression_errors_total" { route: Named(Route), key: Fixed };
+    /// Requests that a processor has `passed` or `refused`, or would have refused outside shadow mode (`shadow_refused`); those at which it has `failed`; and those whose body was too large or broke off (`unread`).
+    PROCESSOR_RESULTS: Counter, Count, "shoal_processor_results_total" { processor: Named(Processor), result: Fixed };
 
     /// Requests that were `stored`, `repeated` with a known key, or `refused` with 503; messages that were `delivered`, have `failed` and will be tried again, were `postponed` by an outage, have become `dead` letters, or were lost because their file was `damaged`, emptied or deleted.
     QUEUE_MESSAGES: Counter, Count, "shoal_queue_messages_total" { queue: Named(Queue), result: Fixed };

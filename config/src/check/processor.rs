@@ -1,0 +1,107 @@
+//! Checks `[processor.NAME]` and `process`, and makes the routes by which processors are asked.
+
+use super::{ConfigDefinitions, place, queue::own_route};
+use crate::{
+    Deadlines, EndpointProtocol, ProcessorConfig, ProcessorProtocol, ProcessorWithRoute, Route, ServiceConfig, ShownPart, WHOLE_BODY_MAX,
+    file::{ConfigReader, RouteTable, processor::ProcessorTable},
+    problem::codes,
+    source_text::Spanned,
+};
+use std::{sync::Arc, time::Duration};
+
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// The most that one route has.
+const PROCESSORS_MAX: usize = 8;
+
+pub(super) struct ProcessorDefinition {
+    pub(super) config: Arc<ProcessorConfig>,
+    service: Spanned<Arc<str>>,
+}
+
+pub(super) fn processor(name: &Arc<str>, table: Spanned<ProcessorTable>, r: &mut ConfigReader<'_>) -> Option<ProcessorDefinition> {
+    let (errors, service) = (r.problems.errors(), table.service.clone().filter(|_| table.meta.is_valid())?);
+    if table.timeout.value > TIMEOUT_MAX {
+        r.problems
+            .error(codes::OUT_OF_RANGE, table.timeout.at, "a processor is waited for at most a minute")
+            .help("write `\"1m\"` or less");
+    }
+    if table.protocol.value == ProcessorProtocol::Http && table.response.value != ShownPart::None {
+        let problem = r.problems.error(codes::CONTRADICTION, table.response.at, "a processor by `http` is shown only requests");
+        problem.help("take `response` away, or write protocol = \"ext_proc\"");
+    } else if [table.request.value, table.response.value] == [ShownPart::None; 2] {
+        r.problems.error(codes::CONTRADICTION, table.request.at, "this processor is shown nothing").help("write request = \"head\"");
+    }
+    let config = ProcessorConfig {
+        name: Arc::clone(name),
+        service: Arc::clone(&service.value),
+        protocol: table.protocol.value,
+        request: table.request.value,
+        response: table.response.value,
+        timeout: table.timeout.value,
+        failure: table.failure.value,
+        mode: table.mode.value,
+        place: place(table.at, r),
+    };
+    (r.problems.errors() == errors).then(|| ProcessorDefinition { config: Arc::new(config), service })
+}
+
+/// The names in `process` of a route that forwards to these services.
+pub(super) fn of_route(
+    route: &RouteTable,
+    services: &[&Arc<ServiceConfig>],
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> Vec<Arc<str>> {
+    let names = &route.process.0;
+    if let Some(excess) = names.get(PROCESSORS_MAX) {
+        r.problems
+            .error(codes::OUT_OF_RANGE, excess.at, format!("a route has at most {PROCESSORS_MAX} processors"))
+            .help("join some of them");
+    }
+    for (index, name) in names.iter().enumerate() {
+        if let Some(earlier) = names[..index].iter().find(|earlier| earlier.value == name.value) {
+            let message = format!("processor `{}` is written twice", name.value);
+            r.problems.error(codes::DUPLICATE_KEY, name.at, message).help("once is enough").also(earlier.at);
+        }
+        let Some(Some(processor)) = known.processors.resolve(name, codes::UNKNOWN_PROCESSOR, r) else { continue };
+        let config = &processor.config;
+        known.services.get(&config.service).into_iter().for_each(|service| r.note_use(service.at));
+        let streams = if config.request == ShownPart::Body && route.max_body.0.is_none_or(|max| max.0 > WHOLE_BODY_MAX) {
+            format!("a body of more than {} MiB is refused", WHOLE_BODY_MAX >> 20)
+        } else if [config.request, config.response].contains(&ShownPart::Body) && services.iter().any(|service| service.grpc.is_some()) {
+            "the streams of gRPC do not work".to_string()
+        } else {
+            continue;
+        };
+        let at = route.r#match.as_ref().map_or(name.at, |written| written.at);
+        let message = format!("processor `{}` is shown whole bodies, so {streams} on this route", name.value);
+        if !services.is_empty() {
+            r.problems.warning(codes::WHOLE_BODIES, at, message).help("give this route a processor that is shown only heads");
+        }
+    }
+    names.iter().map(|name| Arc::clone(&name.value)).collect()
+}
+
+/// All processors without errors.
+pub(super) fn with_routes(known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Vec<ProcessorWithRoute> {
+    let mut all = Vec::new();
+    for ProcessorDefinition { config, service: name } in known.processors.all.iter().filter_map(|definition| definition.value.as_deref()) {
+        let Some(Some(service)) = known.services.resolve(name, codes::UNKNOWN_SERVICE, r) else { continue };
+        let is_plain = service.endpoints.iter().any(|endpoint| !endpoint.tls) || service.pods.iter().any(|pods| !pods.tls);
+        let is_h1 = service.protocol == EndpointProtocol::H1 || service.protocol == EndpointProtocol::Auto && is_plain;
+        // A check without the node's variables has made up the scheme.
+        if config.protocol == ProcessorProtocol::ExtProc && is_h1 && r.has_external_values() {
+            let message = format!("`ext_proc` is gRPC, and service `{}` is asked by HTTP/1.1", name.value);
+            r.problems.error(codes::CONTRADICTION, name.at, message).help("write its endpoints with h2c://, or give it protocol = \"h2\"");
+        }
+        // The processor's `timeout` comes first. Its stream stays open for as long as the route's endpoint takes.
+        let deadlines = Deadlines { total: None, first_byte: 2 * config.timeout, idle: 2 * config.timeout, ..service.deadlines };
+        let route = own_route(format!("processor:{}", config.name), service, config.place.clone());
+        all.push(ProcessorWithRoute {
+            config: Arc::clone(config),
+            route: Arc::new(Route { deadlines: Some(Box::new(deadlines)), ..route }),
+        });
+    }
+    all
+}

@@ -1,0 +1,62 @@
+//! Services of the operator's that are shown requests, and may refuse or change them.
+
+use crate::{LimitMode, Route, SourceLocation};
+use serde::Serialize;
+use std::{sync::Arc, time::Duration};
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct ProcessorConfig {
+    pub name: Arc<str>,
+    pub service: Arc<str>,
+    pub protocol: ProcessorProtocol,
+    pub request: ShownPart,
+    pub response: ShownPart,
+    /// For each of its answers.
+    #[serde(serialize_with = "super::serialize_duration")]
+    pub timeout: Duration,
+    pub failure: ProcessorFailure,
+    pub mode: LimitMode,
+    pub place: SourceLocation,
+}
+
+#[derive(Debug)]
+pub struct ProcessorWithRoute {
+    pub config: Arc<ProcessorConfig>,
+    /// Leads to its service. No request of a caller matches it.
+    pub route: Arc<Route>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProcessorProtocol {
+    Http,
+    ExtProc,
+}
+
+/// What a processor is shown of a request or a response.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ShownPart {
+    None,
+    Head,
+    /// With the head.
+    Body,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProcessorFailure {
+    Refuse,
+    Pass,
+}
+
+impl ProcessorConfig {
+    /// Compares everything except the source location.
+    pub fn eq_ignoring_place(&self, other: &Self) -> bool {
+        *self == Self { place: self.place.clone(), ..other.clone() }
+    }
+
+    pub fn is_shadow(&self) -> bool {
+        self.mode == LimitMode::Shadow
+    }
+}

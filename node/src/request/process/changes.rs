@@ -1,0 +1,235 @@
+//! Checks the changes that a processor asks for like the head of a caller, and makes them. A change is made as a whole or not at all.
+
+use crate::{
+    live::auth::{self, HeaderEdit},
+    protocol::{
+        head_checks,
+        request_target::{self, NormalPath},
+    },
+    request::{
+        AdmittedRequest, Rejection, RequestContext, ResolvedAction, cache::ServiceHeaders, template_context::TemplateContext, transform,
+    },
+};
+use config::{ListenerConfig, UnderscoreRule};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
+use proto::external_processor::{HeaderMutation, HeaderValueOption, header_value_option::HeaderAppendAction};
+use std::borrow::Cow;
+
+/// The most headers that one answer may set or remove.
+const CHANGES_MAX: usize = 256;
+
+/// A request as the next processor sees it.
+pub(super) struct ShownRequest {
+    pub(super) method: Method,
+    /// Path and query.
+    pub(super) target: String,
+    pub(super) headers: HeaderMap,
+    changed: Vec<HeaderName>,
+    /// The normal form of a path that has been changed, and the query.
+    new_target: Option<(NormalPath<'static>, String)>,
+}
+
+/// Among the extensions of a request: the headers that processors have changed, with all their values.
+#[derive(Clone)]
+pub(in crate::request) struct ProcessedHeaders(Vec<(HeaderName, Vec<HeaderValue>)>);
+
+/// A mutation whose names and values are valid.
+#[derive(Default)]
+pub(super) struct HeadChange {
+    edits: Vec<HeaderEdit>,
+    /// Such as `:path`.
+    pseudo: Vec<(String, String)>,
+}
+
+impl HeadChange {
+    pub(super) fn read(mutation: Option<HeaderMutation>) -> Result<Self, String> {
+        let (HeaderMutation { set_headers, remove_headers }, mut change) = (mutation.unwrap_or_default(), Self::default());
+        if set_headers.len() + remove_headers.len() > CHANGES_MAX {
+            return Err(format!("it changes more than {CHANGES_MAX} headers"));
+        }
+        for name in remove_headers {
+            change.edits.push(HeaderEdit::Remove(header_name(&name)?));
+        }
+        set_headers.into_iter().try_for_each(|option| change.add(option))?;
+        // Envoy needs a processor to correct the length. shoal does that itself.
+        change.edits.retain(|edit| edit.name() != header::CONTENT_LENGTH && *edit != HeaderEdit::Remove(header::TRANSFER_ENCODING));
+        Ok(change)
+    }
+
+    fn add(&mut self, option: HeaderValueOption) -> Result<(), String> {
+        let (action, header) = (option.append_action(), option.header.unwrap_or_default());
+        let value = if header.raw_value.is_empty() { header.value.as_bytes() } else { &header.raw_value };
+        if header.key.starts_with(':') {
+            self.pseudo.push((header.key.clone(), String::from_utf8_lossy(value).into_owned()));
+            return Ok(());
+        }
+        let name = header_name(&header.key)?;
+        let value =
+            HeaderValue::from_bytes(value.trim_ascii()).map_err(|_| format!("it gives `{name}` a value that no header can have"))?;
+        self.edits.push(match action {
+            _ if option.append.is_some_and(|append| append.value) => HeaderEdit::Add(name, value),
+            // Envoy replaces a header unless `append` is true, and the first of these is what is sent if nothing is said.
+            HeaderAppendAction::AppendIfExistsOrAdd | HeaderAppendAction::OverwriteIfExistsOrAdd => HeaderEdit::Set(name, value),
+            HeaderAppendAction::AddIfAbsent => HeaderEdit::AddIfAbsent(name, value),
+            HeaderAppendAction::OverwriteIfExists => HeaderEdit::SetIfPresent(name, value),
+        });
+        Ok(())
+    }
+
+    /// The headers afterwards. What only shoal may write can be set to what it is.
+    fn applied_to(&self, headers: &HeaderMap) -> Result<HeaderMap, String> {
+        let changes = |edit: &&HeaderEdit| match edit {
+            HeaderEdit::Remove(name) => headers.contains_key(name),
+            HeaderEdit::Set(name, value) => !headers.get_all(name).iter().eq([value]),
+            HeaderEdit::Add(..) | HeaderEdit::AddIfAbsent(..) | HeaderEdit::SetIfPresent(..) => true,
+        };
+        let is_shoals = |name: &HeaderName| !head_checks::is_editable(name) || config::is_identity_header(&name.as_str().replace('_', "-"));
+        if let Some(edit) = self.edits.iter().filter(changes).find(|edit| is_shoals(edit.name())) {
+            return Err(format!("it changes `{}`, which only shoal may write", edit.name()));
+        }
+        let mut changed = headers.clone();
+        auth::edit_headers(&mut changed, self.edits.clone());
+        Ok(changed)
+    }
+
+    /// Returns the status and the headers of a response afterwards.
+    pub(super) fn of_response(&self, mut status: StatusCode, headers: &HeaderMap) -> Result<(StatusCode, HeaderMap), String> {
+        for (name, value) in &self.pseudo {
+            match (&**name, value.parse()) {
+                (":status", Ok(new)) if new == status.as_u16() => {}
+                (":status", Ok(new)) if !status.is_informational() => status = final_status(new)?,
+                _ => return Err(format!("it cannot give the response this `{}`", shortened(name))),
+            }
+        }
+        Ok((status, self.applied_to(headers)?))
+    }
+}
+
+pub(super) fn final_status(code: u16) -> Result<StatusCode, String> {
+    StatusCode::from_u16(code).ok().filter(|_| (200..=599).contains(&code)).ok_or(format!("it answers with the status {code}"))
+}
+
+fn header_name(text: &str) -> Result<HeaderName, String> {
+    HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{}` is no header that it can change", shortened(text)))
+}
+
+fn shortened(name: &str) -> String {
+    name.chars().take(64).flat_map(char::escape_default).collect()
+}
+
+impl ShownRequest {
+    pub(super) fn new(method: Method, target: String, headers: HeaderMap) -> Self {
+        Self { method, target, headers, changed: Vec::new(), new_target: None }
+    }
+
+    pub(super) fn change(&mut self, change: &HeadChange, admitted: &AdmittedRequest<'_>, listener: &ListenerConfig) -> Result<(), String> {
+        let headers = change.applied_to(&self.headers)?;
+        let set = change.edits.iter().filter(|edit| !matches!(edit, HeaderEdit::Remove(_))).map(HeaderEdit::name);
+        if let Some(name) =
+            set.into_iter().find(|name| name.as_str().contains('_') && listener.underscores_in_headers != UnderscoreRule::Keep)
+        {
+            return Err(format!("it sets `{name}`, and the listener passes on no header with an underscore"));
+        }
+        let size = |headers: &HeaderMap| headers.iter().map(|(name, value)| (name.as_str().len() + value.len()) as u64).sum::<u64>();
+        let bounds = &listener.bounds;
+        if headers.len() > bounds.head_count.max(self.headers.len()) || size(&headers) > bounds.head_size.0.max(size(&self.headers)) {
+            return Err("it makes the head larger than the listener allows".into());
+        }
+        let mut target = None;
+        for (name, value) in &change.pseudo {
+            let is_same = match &**name {
+                ":path" => *value == self.target,
+                ":method" => *value == self.method.as_str(),
+                ":scheme" => value == admitted.checked.origin.scheme.as_str(),
+                ":authority" => self.headers.get(header::HOST).is_some_and(|host| host == value),
+                _ => false,
+            };
+            match &**name {
+                _ if is_same => {}
+                ":path" => target = Some(read_target(value, admitted, listener).map_err(|why| format!("it sets a path that {why}"))?),
+                _ => return Err(format!("it changes `{}`, by which the route was chosen", shortened(name))),
+            }
+        }
+        if let Some((path, query)) = target {
+            self.target = format!("{}{}{query}", path.text, if query.is_empty() { "" } else { "?" });
+            self.new_target = Some((path, query));
+        }
+        self.headers = headers;
+        change.edits.iter().map(HeaderEdit::name).filter(|name| head_checks::is_editable(name)).for_each(|name| self.note_change(name));
+        Ok(())
+    }
+
+    pub(super) fn set_length(&mut self, length: usize) {
+        self.headers.insert(header::CONTENT_LENGTH, length.into());
+        self.note_change(&header::CONTENT_LENGTH);
+    }
+
+    /// A processor could not see what it looks for in a part of a body, or in a packed one.
+    pub(super) fn ask_for_whole_response(&mut self) {
+        for name in [header::RANGE, header::IF_RANGE] {
+            self.headers.remove(&name).iter().for_each(|_| self.note_change(&name));
+        }
+        if self.headers.remove(header::ACCEPT_ENCODING).is_some() {
+            self.note_change(&header::ACCEPT_ENCODING);
+        }
+    }
+
+    fn note_change(&mut self, name: &HeaderName) {
+        if !self.changed.contains(name) {
+            self.changed.push(name.clone());
+        }
+    }
+
+    /// Hands the changes to the steps that build the request for the endpoint. The route stays the one that was chosen.
+    pub(super) fn apply(self, admitted: &mut AdmittedRequest<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
+        let AdmittedRequest { checked, live_route: live, identity, action: ResolvedAction::Forward(target), .. } = admitted else {
+            return Ok(());
+        };
+        if let Some((path, query)) = self.new_target {
+            (checked.query, checked.is_key_removed) = (query.into(), true);
+            // The cache and its purges go on knowing the request by the caller's path.
+            let own = std::mem::replace(&mut checked.path, path);
+            let template = TemplateContext { route: &live.route, checked, identity: identity.as_deref(), request_id: context.request_id() };
+            let rewritten = transform::upstream_path(&template, &parts.uri);
+            checked.path = own;
+            target.path = rewritten?;
+        }
+        if !self.changed.is_empty() {
+            // The response may depend on them, and a message in a queue needs them.
+            let told = self.changed.iter().filter(|name| **name != header::CONTENT_LENGTH && self.headers.contains_key(*name));
+            parts.extensions.get_or_insert_with(|| ServiceHeaders(Vec::new())).0.extend(told.cloned());
+            let values = |name: HeaderName| (name.clone(), self.headers.get_all(name).iter().cloned().collect());
+            parts.extensions.insert(ProcessedHeaders(self.changed.iter().cloned().map(values).collect()));
+        }
+        Ok(())
+    }
+}
+
+/// The error completes "a path that".
+fn read_target(
+    text: &str,
+    admitted: &AdmittedRequest<'_>,
+    listener: &ListenerConfig,
+) -> Result<(NormalPath<'static>, String), &'static str> {
+    let (path, query) = text.split_once('?').unwrap_or((text, ""));
+    let route = &admitted.live_route.route;
+    let is_target = text.len() as u64 <= listener.bounds.uri_size.0 && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
+    let path = request_target::normalise(path).ok().filter(|_| is_target).ok_or("no caller could send")?;
+    if path.encoded_slash && !route.encoded_slash || path.semicolon && !route.semicolon || path.double_escape && !route.double_escape {
+        return Err("the route refuses");
+    }
+    if route.operation.is_some() && path.text != admitted.checked.path.text {
+        return Err("may be that of another operation");
+    }
+    Ok((NormalPath { text: Cow::Owned(path.text.into_owned()), ..path }, request_target::escape_query(query).into_owned()))
+}
+
+impl ProcessedHeaders {
+    /// To be called when credentials and the headers of the connection have been removed, so that a caller cannot have these removed.
+    pub(in crate::request) fn insert_into(&self, headers: &mut HeaderMap) {
+        for (name, values) in &self.0 {
+            headers.remove(name);
+            values.iter().for_each(|value| _ = headers.append(name, value.clone()));
+        }
+    }
+}

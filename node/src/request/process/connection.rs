@@ -1,0 +1,73 @@
+//! Sends a request of the node's own to the service of a processor. What fails counts against that service, never against the route's.
+
+use super::Stop;
+use crate::{
+    live::snapshot::LiveProcessor,
+    request::{
+        ResponseBody,
+        forward::{self, AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
+    },
+};
+use actors::service::EndpointFailure;
+use cluster::World;
+use config::format_duration;
+use http::{HeaderMap, Method, Response, uri::PathAndQuery};
+use std::sync::Arc;
+use tokio::time::{Instant, timeout_at};
+
+/// Holds the processor's endpoint until it is dropped.
+pub(super) struct Connection {
+    pub(super) processor: Arc<LiveProcessor>,
+    pub(super) world: Arc<dyn World>,
+    attempts: Attempts,
+    /// When the answer that is waited for is late.
+    due: Instant,
+}
+
+impl Connection {
+    pub(super) fn new(processor: &Arc<LiveProcessor>, world: &Arc<dyn World>) -> Self {
+        Self { processor: processor.clone(), world: world.clone(), attempts: Attempts::default(), due: world.now().into() }
+    }
+
+    pub(super) fn begin_to_wait(&mut self) {
+        self.due = (self.world.now() + self.processor.config.timeout).into();
+    }
+
+    /// A processor has no effect that asking twice would repeat, so another endpoint is tried as for a GET.
+    pub(super) async fn send(
+        &mut self,
+        (method, path): (Method, PathAndQuery),
+        mut headers: HeaderMap,
+        body: AttemptBody,
+    ) -> Result<Response<ResponseBody>, Stop> {
+        let (to, world) = (self.processor.service(), &self.world);
+        to.service.credentials.iter().for_each(|credentials| credentials.replace(&mut headers));
+        let mut request = UpstreamRequest { method, is_idempotent: true, path, query: None, headers, identity: None, body, upgrade: None };
+        let destination = Destination { route: &self.processor.route, service: &to.service, load: &to.load, affinity: None };
+        let attempts = &mut self.attempts;
+        let mut context = ForwardContext { world, started: world.now(), added: None, trace: None, caller: None, interims: None, attempts };
+        match timeout_at(self.due, forward::forward(&destination, &mut request, &mut context)).await {
+            Ok(Ok(response)) => {
+                to.service.metrics.count_response(response.status());
+                Ok(response)
+            }
+            Ok(Err(why)) => Err(Stop::Failed(why.title().into())),
+            Err(_) => Err(self.late()),
+        }
+    }
+
+    pub(super) async fn in_time<T>(&mut self, work: impl Future<Output = Result<T, Stop>>) -> Result<T, Stop> {
+        timeout_at(self.due, work).await.unwrap_or_else(|_| Err(self.late()))
+    }
+
+    fn late(&mut self) -> Stop {
+        self.attempts.end(self.world.now(), true, Some(EndpointFailure::Timeout));
+        Stop::Failed(format!("no answer within {}", format_duration(self.processor.config.timeout)))
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.attempts.end(self.world.now(), false, None);
+    }
+}

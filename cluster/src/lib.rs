@@ -5,6 +5,7 @@
 //! the clock do.
 
 pub mod backoff;
+pub mod bans;
 pub mod dns;
 pub mod documents;
 pub mod gossip;

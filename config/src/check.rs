@@ -8,6 +8,7 @@ mod acme;
 mod allowances;
 mod api;
 mod auth;
+mod ban;
 mod bodies;
 mod cache;
 mod ciphers;
@@ -116,6 +117,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
     let holds_queues = queue::use_redis(&known, redis.is_some(), cache.region == RegionTier::Redis, r);
     let queues = queue::with_routes(&mut known, r);
     let processors = processor::with_routes(&mut known, r);
+    let bans = ban::rules(Definitions::joined("ban", "[ban.NAME]", parts.iter().flat_map(|part| &part.bans), r), r);
     envoy::check_limits(&mut known, r);
 
     // After an error, a part may only seem to be unused.
@@ -176,6 +178,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         apis: known.apis.into_values().iter().map(|api| api.config.clone()).collect(),
         queues,
         processors,
+        bans,
         tokens,
         routes,
         cache,

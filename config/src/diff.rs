@@ -29,6 +29,8 @@ pub struct ConfigDiff {
     pub queues: ResourceChanges,
     #[serde(skip_serializing_if = "ResourceChanges::is_empty")]
     pub processors: ResourceChanges,
+    #[serde(skip_serializing_if = "ResourceChanges::is_empty")]
+    pub bans: ResourceChanges,
     pub node: bool,
     pub cluster: bool,
     /// `[config]`.
@@ -78,6 +80,7 @@ pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
         left_behind: Vec::new(),
         queues: changes(&old_queues, &new_queues, |it| &it.name, QueueConfig::eq_ignoring_place),
         processors: changes(&old_processors, &new_processors, |it| &it.name, ProcessorConfig::eq_ignoring_place),
+        bans: changes(&old.bans, &new.bans, |it| &it.name, crate::BanRule::eq_ignoring_place),
         listeners: changes(&old.listeners, &new.listeners, |it| it.name.as_str(), ListenerConfig::eq_ignoring_place),
         services: changes(&old.services, &new.services, |it| it.name.as_str(), ServiceConfig::eq_ignoring_place),
         routes: routes::route_changes(old, new),
@@ -217,6 +220,7 @@ impl fmt::Display for ConfigDiff {
             ("auth", &self.auth),
             ("queues", &self.queues),
             ("processors", &self.processors),
+            ("bans", &self.bans),
         ];
         let mut parts: Vec<String> =
             kinds.iter().filter(|(_, changes)| !changes.is_empty()).map(|(kind, changes)| format!("{kind}{changes}")).collect();

@@ -7,6 +7,7 @@ pub(crate) mod acme;
 pub(crate) mod allowance;
 pub(crate) mod api;
 pub(crate) mod auth;
+pub(crate) mod ban;
 pub(crate) mod bodies;
 pub(crate) mod cache;
 pub(crate) mod choice;
@@ -55,6 +56,7 @@ pub(crate) use service::{DiscoveryTable, EndpointTable, HashTable, PoolTable, Re
 use acme::AcmeTable;
 use api::ApiTable;
 use auth::ProviderTable;
+use ban::BanTable;
 use cache::NodeCacheTable;
 use config_settings::ConfigTable;
 use defaults::DefaultsTable;
@@ -111,6 +113,8 @@ section! {
         defaults: DefaultsTable,
         /// A rate limit or quota, shared by all routes that name it.
         limit: SpannedMap<LimitTable> = {},
+        /// A rule that refuses a caller on all nodes for a time, once it has had too many errors.
+        ban: SpannedMap<BanTable> = {},
         /// The memory for the responses that routes with `cache` store, and how the nodes of a region share them.
         cache: NodeCacheTable,
         /// The Redis that counts limits with `backend = "redis"`, and holds responses for `[cache] region = "redis"`. While it does not

@@ -6,6 +6,7 @@ mod acme;
 mod admin;
 mod api;
 mod auth;
+mod ban;
 mod bodies;
 mod cache;
 mod cluster;
@@ -38,6 +39,7 @@ pub use acme::*;
 pub use admin::*;
 pub use api::*;
 pub use auth::*;
+pub use ban::*;
 pub use bodies::*;
 pub use cache::*;
 pub use cluster::*;
@@ -96,6 +98,7 @@ pub struct GatewayConfig {
     pub apis: Vec<Arc<ApiConfig>>,
     pub queues: Vec<QueueWithRoute>,
     pub processors: Vec<ProcessorWithRoute>,
+    pub bans: Vec<Arc<BanRule>>,
     /// What this cluster's own tokens are like.
     pub tokens: TokensConfig,
     pub routes: RoutingTable,

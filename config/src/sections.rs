@@ -7,7 +7,7 @@ use toml::de::DeTable;
 pub(crate) const NODE_SECTIONS: [&str; 11] =
     ["node", "cluster", "config", "listen", "acme", "cache", "kubernetes", "key_vault", "admin", "telemetry", "drills"];
 /// The shared sections that apply to all documents.
-const MAIN_SECTIONS: [&str; 4] = ["defaults", "auth", "tokens", "redis"];
+const MAIN_SECTIONS: [&str; 5] = ["defaults", "auth", "ban", "tokens", "redis"];
 /// The shared sections that any document may have.
 const DOCUMENT_SECTIONS: [&str; 6] = ["service", "api", "queue", "processor", "route", "limit"];
 

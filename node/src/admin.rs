@@ -11,6 +11,7 @@ mod access;
 mod actors;
 mod auth;
 mod backend;
+mod bans;
 mod cache;
 mod certificates;
 mod clients;
@@ -80,6 +81,7 @@ use self::{
 };
 use crate::{
     documents::Documents,
+    live::bans::Bans,
     membership::{
         limit_usage::KeyUsageReport,
         member_pages::{ClusterBackend, MemberPageRequest},
@@ -234,6 +236,11 @@ pub trait AdminBackend: Send + Sync {
 
     /// What the node serves.
     fn gateway(&self) -> Option<Arc<config::GatewayConfig>> {
+        None
+    }
+
+    /// `None` where there is no node.
+    fn bans(&self) -> Option<&Bans> {
         None
     }
 

@@ -10,6 +10,7 @@ mod auth;
 mod backup;
 mod backup_files;
 mod banner;
+mod bans;
 mod cache;
 mod certificates;
 mod check;
@@ -119,6 +120,8 @@ enum Verb {
     Upstreams(upstreams::Args),
     /// Show the counters of all limits, or the usage of one key in the whole cluster.
     Limits(limits::Args),
+    /// Show the callers that are banned, ban one, or lift a ban.
+    Bans(bans::Args),
     /// Show what the caches of all nodes hold and have done, by route, or purge responses.
     Cache(cache::Args),
     /// Show what waits in the queues of all nodes, pause their delivery, or replay dead letters.
@@ -305,6 +308,7 @@ impl Verb {
             Self::Drill(verb) => drill::perform(&verb, context, terminal),
             Self::Upstreams(args) => upstreams::upstreams(&args, context, terminal),
             Self::Queues(args) => queues::queues(&args, context, terminal),
+            Self::Bans(args) => bans::bans(&args, context, terminal),
             Self::Cache(args) => cache::cache(&args, context, terminal),
             Self::Limits(args) => limits::limits(&args, context, terminal),
             Self::Traffic(args) => traffic::traffic(&args, context, terminal),

@@ -3,6 +3,7 @@
 pub(crate) mod acme;
 pub(crate) mod answer_counts;
 pub(crate) mod auth;
+pub(crate) mod bans;
 pub(crate) mod cache_sweep;
 pub(crate) mod connection_counts;
 pub(crate) mod current_snapshot;

@@ -1,6 +1,7 @@
 //! This node as a member of its cluster: its certificate, the authentication of peers, and its tasks for the cluster.
 
 pub mod authority;
+pub(crate) mod ban_task;
 mod certificate_renewal;
 pub(crate) mod cluster_node;
 pub mod enrolment;

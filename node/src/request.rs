@@ -5,6 +5,7 @@
 
 mod action;
 mod api_version;
+mod bans;
 mod bodies;
 pub(crate) mod cache;
 mod caller_body;
@@ -111,6 +112,7 @@ pub(crate) async fn admit<'a>(
     let live = routing::choose_operation(live, &checked, parts, hooks)?;
     let mut caller = identify::from_memory(live, parts, &checked, hooks);
     identify::remove_from_query(live, &mut checked, hooks);
+    bans::check(&checked, caller.identity(), hooks)?;
     pressure::check(live, &checked, &caller, parts, hooks)?;
     when(caller.is_pending(), || identify::by_waiting(&mut caller, live, &checked, parts, body, hooks)).await?;
     conditions::evaluate(live, &mut checked, &mut caller, parts, hooks);

@@ -75,6 +75,8 @@ pub enum Frame {
     Places(Vec<PlaceItem>),
     /// Purges of cached responses, or how many the sender has. [`crate::purges`] decodes them.
     Purges(Bytes),
+    /// Bans, or responses that count towards one. [`crate::bans`] decodes them.
+    Bans(Bytes),
     /// A frame of a kind that this build does not know, with the length of its body.
     Unknown {
         kind: u16,
@@ -119,6 +121,7 @@ pub enum FrameKind {
     Load,
     Places,
     Purges,
+    Bans,
     Unknown,
 }
 
@@ -177,6 +180,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
         FrameKind::Load => Ok(Frame::Load(Bytes::copy_from_slice(body))),
         FrameKind::Places => PlaceItem::read_all(body).map(Frame::Places).ok_or(FrameError::TooShort { length: body.len() }),
         FrameKind::Purges => Ok(Frame::Purges(Bytes::copy_from_slice(body))),
+        FrameKind::Bans => Ok(Frame::Bans(Bytes::copy_from_slice(body))),
         FrameKind::Unknown => Ok(Frame::Unknown { kind: number, size: body.len() }),
     }
 }
@@ -207,7 +211,7 @@ impl Frame {
                 into.put_u128_le(*root);
                 into.put_slice(batch);
             }
-            Self::Load(bytes) | Self::Purges(bytes) => into.put_slice(bytes),
+            Self::Load(bytes) | Self::Purges(bytes) | Self::Bans(bytes) => into.put_slice(bytes),
             Self::Places(items) => items.iter().for_each(|item| item.write(&mut into)),
             // Only tests send this kind, to check that it is skipped.
             Self::Unknown { size, .. } => into.put_bytes(0, *size),
@@ -227,7 +231,7 @@ impl Frame {
                 Self::Leave => 0,
                 Self::Limits(message) => message.size(),
                 Self::Records { batch, .. } => ROOT + batch.len(),
-                Self::Load(bytes) | Self::Purges(bytes) => bytes.len(),
+                Self::Load(bytes) | Self::Purges(bytes) | Self::Bans(bytes) => bytes.len(),
                 Self::Places(items) => items.len() * places::ITEM_BYTES,
                 Self::Unknown { size, .. } => *size,
             }
@@ -245,6 +249,7 @@ impl Frame {
             Self::Load(_) => FrameKind::Load,
             Self::Places(_) => FrameKind::Places,
             Self::Purges(_) => FrameKind::Purges,
+            Self::Bans(_) => FrameKind::Bans,
             Self::Unknown { .. } => FrameKind::Unknown,
         }
     }
@@ -261,13 +266,14 @@ impl Frame {
             Self::Load(_) => 8,
             Self::Places(_) => 9,
             Self::Purges(_) => 10,
+            Self::Bans(_) => 11,
             Self::Unknown { kind, .. } => *kind,
         }
     }
 }
 
 impl FrameKind {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Hello,
         Self::Refusal,
         Self::Gossip,
@@ -278,6 +284,7 @@ impl FrameKind {
         Self::Load,
         Self::Places,
         Self::Purges,
+        Self::Bans,
         Self::Unknown,
     ];
 
@@ -293,6 +300,7 @@ impl FrameKind {
             8 => Self::Load,
             9 => Self::Places,
             10 => Self::Purges,
+            11 => Self::Bans,
             _ => return None,
         })
     }
@@ -308,6 +316,7 @@ impl FrameKind {
             Self::Load => crate::load::BYTES_MAX,
             Self::Places => places::ITEMS_MAX * places::ITEM_BYTES,
             Self::Purges => crate::purges::BYTES_MAX,
+            Self::Bans => crate::bans::BYTES_MAX,
             Self::Gossip | Self::Unknown => BYTES_MAX - ENVELOPE,
         }
     }
@@ -330,6 +339,7 @@ impl fmt::Display for FrameKind {
             Self::Load => "load",
             Self::Places => "places",
             Self::Purges => "purges",
+            Self::Bans => "bans",
             Self::Unknown => "unknown",
         })
     }

@@ -4,6 +4,7 @@
 //! a link carries, [`limits`] and [`places`] its messages about limits, and [`records`] its batches of records. [`codec`] connects
 //! both to tonic, with a size limit for each type of message.
 
+pub mod bans;
 pub mod cache;
 pub mod codec;
 pub mod envoy_limits;

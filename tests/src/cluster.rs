@@ -54,6 +54,8 @@ pub struct Seat {
     pub zone: String,
     /// Further keys of its `[cluster]`.
     pub keys: String,
+    /// Further keys of its `[node]`.
+    node_keys: String,
     /// The rest of its configuration.
     pub rest: String,
     pub given: StartOptions,
@@ -107,6 +109,7 @@ impl Cluster {
             region: region.into(),
             zone: format!("{region}-1"),
             keys: String::new(),
+            node_keys: String::new(),
             rest: String::new(),
             given: StartOptions { environment: Arc::new([("TOKEN".into(), gateway::TOKEN.into())].into()), ..StartOptions::default() },
             cluster: self.name.clone(),
@@ -201,6 +204,11 @@ impl Seat {
         self
     }
 
+    pub fn trusting(mut self, proxy: &str) -> Self {
+        self.node_keys += &format!("trusted_proxies = [\"{proxy}\"]\n");
+        self
+    }
+
     /// Adds this to its configuration.
     pub fn with(mut self, rest: &str) -> Self {
         self.rest += rest;
@@ -219,11 +227,11 @@ impl Seat {
     }
 
     pub fn text(&self) -> String {
-        let Self { name, region, zone, keys, rest, cluster, .. } = self;
+        let Self { name, region, zone, keys, node_keys, rest, cluster, .. } = self;
         let state_dir = self.state_dir.as_ref().map(|folder| format!("state_dir = {folder:?}\n")).unwrap_or_default();
         let bind = if keys.contains("bind = ") { "" } else { "bind = \"127.0.0.1:0\"\n" };
         format!(
-            "[node]\nname = \"{name}\"\nregion = \"{region}\"\nzone = \"{zone}\"\nworkers = 1\n{state_dir}\
+            "[node]\nname = \"{name}\"\nregion = \"{region}\"\nzone = \"{zone}\"\nworkers = 1\n{state_dir}{node_keys}\
              [cluster]\nname = \"{cluster}\"\n{bind}{keys}\
              [admin]\nbind = \"127.0.0.1:0\"\ntoken = {{ env = \"TOKEN\" }}\n[drills]\nallow = true\n{rest}"
         )

@@ -12,6 +12,7 @@ mod journeys {
     mod attempts;
     mod audit;
     mod balancing;
+    mod bans;
     mod base_paths;
     mod basic_authentication;
     mod bodies;
@@ -81,6 +82,7 @@ mod journeys {
     mod peers;
     mod placeholders;
     mod policy_services;
+    mod processors;
     mod proxied_endpoints;
     mod proxy_protocol;
     mod queues;
@@ -96,6 +98,7 @@ mod journeys {
     mod route_answers;
     mod route_choices;
     mod routing;
+    mod rules;
     mod slow;
     mod starting;
     mod streaming;

@@ -220,7 +220,8 @@ impl LinkSession {
             | Frame::Records { .. }
             | Frame::Load(_)
             | Frame::Places(_)
-            | Frame::Purges(_) => {
+            | Frame::Purges(_)
+            | Frame::Bans(_) => {
                 self.inner.handler.on_frame(peer, frame);
                 None
             }
@@ -251,6 +252,7 @@ impl LinkSession {
                         | Frame::Load(_)
                         | Frame::Places(_)
                         | Frame::Purges(_)
+                        | Frame::Bans(_)
                 ) {
                     self.inner.handler.on_frame(&link.peer, frame);
                 }

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// The maximum number of control frames, which are rare and must not be dropped.
 pub(super) const CONTROL_MAX: usize = 64;
 
-/// The maximum number and length of queued gossip frames for each ring, and of queued records, load, places and purges. Older ones are dropped:
+/// The maximum number and length of queued gossip frames for each ring, and of queued records, load, places, purges and bans. Older ones are dropped:
 /// their content is outdated or will be requested again.
 pub(super) const GOSSIP_MAX: usize = 16;
 pub(super) const GOSSIP_BYTES_MAX: usize = 512 << 10;
@@ -23,6 +23,7 @@ pub(super) struct Outbox {
     load: FrameQueue,
     places: FrameQueue,
     purges: FrameQueue,
+    bans: FrameQueue,
     records: FrameQueue,
     gossip: [FrameQueue; Ring::ALL.len()],
     /// The ring that sends next.
@@ -67,6 +68,7 @@ impl Outbox {
             Frame::Records { .. } => self.records.put(frame),
             Frame::Places(_) => self.places.put(frame),
             Frame::Purges(_) => self.purges.put(frame),
+            Frame::Bans(_) => self.bans.put(frame),
             Frame::Limits(message) => match self.limit_messages.put(message) {
                 0 => PutResult::Kept,
                 dropped => PutResult::Displaced(dropped),
@@ -85,7 +87,7 @@ impl Outbox {
         self.beat = !self.ending;
     }
 
-    /// Only sends the queued control frames, purges and records from now on, and then ends. Gossip, load and limit messages are
+    /// Only sends the queued control frames, purges, bans and records from now on, and then ends. Gossip, load and limit messages are
     /// dropped, because they would be outdated.
     pub(super) fn end(&mut self) {
         self.ending = true;
@@ -103,7 +105,7 @@ impl Outbox {
         if std::mem::take(&mut self.beat) {
             return NextFrame::Beat;
         }
-        let queues = [&mut self.load, &mut self.places, &mut self.purges, &mut self.records];
+        let queues = [&mut self.load, &mut self.places, &mut self.purges, &mut self.records, &mut self.bans];
         if let Some(frame) = self.limit_messages.take().or_else(|| queues.into_iter().find_map(FrameQueue::take)) {
             return NextFrame::Frame(frame);
         }
@@ -124,6 +126,7 @@ impl Outbox {
             || !self.load.waiting.is_empty()
             || !self.places.waiting.is_empty()
             || !self.purges.waiting.is_empty()
+            || !self.bans.waiting.is_empty()
             || !self.records.waiting.is_empty()
             || self.gossip.iter().any(|gossip| !gossip.waiting.is_empty())
     }

@@ -3,6 +3,7 @@
 use super::{
     Definitions, NamedTables,
     api::{self, ApiDefinition},
+    ban,
     definitions::Definition,
     limit,
     processor::{self, ProcessorDefinition},
@@ -19,6 +20,7 @@ use crate::{
         ConfigReader, Root, RouteTable, ServiceTable,
         api::ApiTable,
         auth::ProviderTable,
+        ban::BanTable,
         defaults::DefaultsTable,
         limit::{LimitTable, RedisTable},
         processor::ProcessorTable,
@@ -40,6 +42,7 @@ pub(crate) struct Part {
     pub(super) apis: Vec<Definition<ApiDefinition>>,
     pub(super) queues: Vec<Definition<QueueDefinition>>,
     pub(super) processors: Vec<Definition<ProcessorDefinition>>,
+    pub(super) bans: Vec<Definition<crate::BanRule>>,
     pub(super) defaults: Vec<Spanned<DefaultsTable>>,
     pub(super) tokens: Vec<Spanned<TokensTable>>,
     pub(super) redis: Vec<Spanned<RedisTable>>,
@@ -67,6 +70,7 @@ impl Part {
             apis: Definitions::new("api", "[api.NAME]", tables.api, r, api::api).all,
             queues: Definitions::new("queue", "[queue.NAME]", tables.queue, r, queue::queue).all,
             processors: Definitions::new("processor", "[processor.NAME]", tables.processor, r, processor::processor).all,
+            bans: Definitions::new("ban", "[ban.NAME]", tables.ban, r, ban::rule).all,
             defaults: tables.defaults,
             tokens: tables.tokens,
             redis: tables.redis,
@@ -127,6 +131,7 @@ pub(crate) struct SharedTables {
     api: NamedTables<ApiTable>,
     queue: NamedTables<QueueTable>,
     processor: NamedTables<ProcessorTable>,
+    ban: NamedTables<BanTable>,
     route: Vec<Spanned<RouteTable>>,
     defaults: Vec<Spanned<DefaultsTable>>,
     tokens: Vec<Spanned<TokensTable>>,
@@ -153,6 +158,7 @@ impl SharedTables {
         self.api.append(&mut root.api.value.0);
         self.queue.append(&mut root.queue.value.0);
         self.processor.append(&mut root.processor.value.0);
+        self.ban.append(&mut root.ban.value.0);
         // Ten thousand tables take tens of megabytes, and most are in one file.
         if self.route.is_empty() {
             std::mem::swap(&mut self.route, &mut root.route.value);

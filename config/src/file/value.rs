@@ -7,10 +7,10 @@ use super::{
     variables,
 };
 use crate::{
-    AddressFamily, AdminRole, CertificateNameKind, ClientAuth, ConfigOrigin, EndpointProtocol, EntraCloud, ExternalAuthProtocol,
-    FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy, ProcessorFailure,
-    ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, ShownPart, StrictScope, Strictness, TlsVersion,
-    TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
+    AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ConfigOrigin, EndpointProtocol, EntraCloud,
+    ExternalAuthProtocol, FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy,
+    ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, ShownPart, StrictScope, Strictness,
+    TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
     allowances::NodeIdentity,
     pattern::parse_key_part,
     problem::codes,
@@ -80,6 +80,7 @@ pub(crate) fn unknown_word<T>(text: &str, words: &[&str], at: Span, r: &mut Conf
 }
 
 words!(EndpointProtocol { Auto = "auto", H1 = "h1", H2 = "h2" });
+words!(BanKeyKind { ClientIp = "client_ip", Client = "client" });
 words!(ProcessorProtocol { Http = "http", ExtProc = "ext_proc" });
 words!(ShownPart { None = "none", Head = "head", Body = "body" });
 words!(ProcessorFailure { Refuse = "refuse", Pass = "pass" });

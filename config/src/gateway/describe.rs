@@ -53,6 +53,9 @@ impl GatewayConfig {
         if !self.processors.is_empty() {
             described["processors"] = self.processors.iter().map(|processor| json!(processor.config)).collect();
         }
+        if !self.bans.is_empty() {
+            described["bans"] = json!(self.bans);
+        }
         described
     }
 }
@@ -93,6 +96,9 @@ impl GatewayConfig {
         }
         if !self.processors.is_empty() {
             common["processors"] = sorted(self.processors.iter().map(|processor| json!(processor.config)));
+        }
+        if !self.bans.is_empty() {
+            common["bans"] = sorted(self.bans.iter().map(|rule| json!(rule)));
         }
         if let Some(errors) = self.routes.default_errors() {
             common["errors"] = json!(errors);

@@ -132,6 +132,7 @@ log_fields! {
     ConditionError = "condition_error",
     Processors = "processors",
     ProcessorError = "processor_error",
+    Ban = "ban",
     Cost = "cost",
     CostBasis = "cost_basis",
     Limit = "limit",

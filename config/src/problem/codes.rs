@@ -78,7 +78,7 @@ codes! {
     /// burst 20 per header:x-tenant,path:id`.
     BAD_LIMIT = "E1115";
     /// This status is not allowed here. Redirects use 301, 302, 303, 307 or 308, fixed responses 200 to 599, retries 400 to 599, and
-    /// probes 100 to 599 or a range like `200-299`.
+    /// probes 100 to 599 or a range like `200-299`. A ban counts 300 to 499, or the code of an error that is the caller's.
     BAD_STATUS = "E1116";
     /// This version of shoal does not have this feature yet. That is an error, because a gateway that ignores part of its configuration
     /// is unsafe.
@@ -188,7 +188,7 @@ codes! {
     /// so that all nodes serve the same. Store them with `shoal apply FILE`, and take them out of the node's file. Only providers that
     /// `[[admin.operators]]` name stay there.
     SHARED_SECTION = "E2061";
-    /// `[defaults]`, `[auth]`, `[tokens]` and `[redis]` apply to the routes of all documents, so only the document `main` may have them.
+    /// `[defaults]`, `[auth]`, `[ban]`, `[tokens]` and `[redis]` apply to the routes of all documents, so only the document `main` may have them.
     MAIN_SECTION = "E2062";
     /// `[defaults]` has this key in `locked`, or bounds queues, and that holds for all other documents, or all other files. A route may add
     /// to a locked `limit`, `deny` or `process`, and narrow `listen`, `allow` and `max_body`. It cannot write other locked keys.

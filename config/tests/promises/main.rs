@@ -28,6 +28,7 @@ mod placeholders;
 mod providers;
 mod reuse;
 mod routing;
+mod rules;
 mod secrets;
 mod tokens;
 mod trespasses;

@@ -122,6 +122,10 @@ impl AdminBackend for NodeBackend {
         self.node.acme.request_renewal(name).map(|stored| stored.map_err(|why| why.to_string()))
     }
 
+    fn bans(&self) -> Option<&crate::live::bans::Bans> {
+        Some(&self.node.requests.bans)
+    }
+
     fn cache(&self) -> Value {
         cache::cache_json(&self.node)
     }

@@ -21,6 +21,7 @@ use crate::{
     cache::ResponseCache,
     live::{
         auth::certificate_of_pem,
+        bans::Bans,
         listeners::ListenerSettings,
         snapshot::{LiveAction, LiveRoute, RouteService, Snapshot},
     },
@@ -80,6 +81,7 @@ pub(crate) fn explain(node: &Node, request: &ExplainRequest) -> Result<Explanati
         snapshot: &snapshot,
         limiter: &node.limiter,
         cache: Some(&node.cache),
+        bans: Some(&node.requests.bans),
         keys: &node.records.keys,
         login_throttle: &node.logins.throttle,
         region_silence: node.requests.region_silence(),
@@ -95,6 +97,7 @@ pub(crate) struct ExplainContext<'a> {
     pub(crate) limiter: &'a Limiter,
     /// `None` where no node runs.
     pub(crate) cache: Option<&'a ResponseCache>,
+    pub(crate) bans: Option<&'a Bans>,
     pub(crate) keys: &'a ApiKeyRegistry,
     pub(crate) login_throttle: &'a LoginThrottle,
     /// How long a region has been unreachable.

@@ -49,6 +49,7 @@ pub(crate) fn update_metrics(node: &Node) {
     }
     node.documents.update_metrics();
     super::queues::update_metrics(node);
+    super::bans::update_metrics(node);
     super::usage::update_metrics(node);
     update_vault_metrics(node);
     node.telemetry.metrics.gauge(&API_KEYS, &[]).set(node.records.keys.len() as f64);
@@ -177,6 +178,7 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
         ConfigObject::Provider => !gateway.providers.iter().any(|provider| provider.name.as_str() == name),
         ConfigObject::Queue => snapshot.queue(name).is_none(),
         ConfigObject::Processor => snapshot.processor(name).is_none(),
+        ConfigObject::Ban => name != config::OPERATOR_BAN && !gateway.bans.iter().any(|rule| *rule.name == *name),
         ConfigObject::Certificate => !certificates.contains(name),
     });
     let is_concurrent = |name: &str| limits.get(name).is_some_and(|limit| limit.concurrent.is_some());

@@ -255,6 +255,10 @@ fn schemas() -> Value {
     // The macro takes no more entries at once.
     schemas["DeadLetters"] =
         object(&[], json!({ "id": { "type": "string", "pattern": "^[0-9a-fA-F]{32}$" }, "all": { "type": "boolean" } }));
+    let address = json!({ "type": "string", "description": "An address or a network. Either this or `client`.", "example": "203.0.113.7" });
+    let duration = json!({ "type": "string", "description": "At most 30d. Default: 1h.", "example": "10m" });
+    schemas["Ban"] = object(&[], json!({ "address": address, "client": text(), "for": duration, "reason": text() }));
+    schemas["BanSubject"] = object(&[], json!({ "address": address, "client": text() }));
     schemas["QueueMove"] = object(&["to"], json!({ "to": { "type": "string" } }));
     schemas["AbsentNode"] = object(&["node"], json!({ "node": { "type": "string" } }));
     schemas

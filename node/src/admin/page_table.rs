@@ -2,6 +2,7 @@
 //!
 //! A new page is one entry in [`PAGES`] and one method of [`AdminRequest`] for each operation.
 
+mod bans;
 mod cache;
 mod console;
 mod documents;
@@ -163,7 +164,14 @@ const ADMINS: AdminPage = AdminPage { read_roles: &[AdminRole::Admin], write_rol
 const TOKENS: AdminPage = AdminPage { changes: PageChanges::Records, ..ADMINS };
 
 pub(super) fn pages() -> impl Iterator<Item = &'static AdminPage> {
-    PAGES.iter().chain(console::PAGES).chain(documents::PAGES).chain(cache::PAGES).chain(queues::PAGES).chain(usage::PAGES)
+    PAGES
+        .iter()
+        .chain(console::PAGES)
+        .chain(documents::PAGES)
+        .chain(cache::PAGES)
+        .chain(queues::PAGES)
+        .chain(usage::PAGES)
+        .chain(bans::PAGES)
 }
 
 static PAGES: &[AdminPage] = &[

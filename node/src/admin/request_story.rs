@@ -12,6 +12,7 @@ pub(crate) fn lines(record: &Value) -> Vec<(&'static str, String)> {
     let mut lines = vec![("when", format!("{}, at {} in region {}", text(&record["ts"]), text(&record["node"]), text(&record["region"])))];
     lines.push(("caller", caller(record)));
     lines.push(("route", route(record)));
+    lines.extend(ban(record).map(|line| ("ban", line)));
     lines.extend(condition(record).map(|line| ("rule", line)));
     if let Some(limit) = limit(record) {
         lines.push(("limit", limit));
@@ -86,8 +87,18 @@ fn condition(record: &Value) -> Option<String> {
     record["condition"].is_string().then(|| format!("{} ({}) {what}", text(&record["condition_text"]), text(&record["condition"])))
 }
 
+fn ban(record: &Value) -> Option<String> {
+    let by =
+        if record["ban"].as_str()? == config::OPERATOR_BAN { "an operator".into() } else { format!("the rule {}", text(&record["ban"])) };
+    Some(if record["error_code"] == "E4294" {
+        format!("the caller is banned by {by}")
+    } else {
+        format!("{by} would refuse the caller outside shadow mode")
+    })
+}
+
 fn processors(record: &Value) -> Option<String> {
-    let error = record["processor_error"].is_string().then(|| format!(" ({})", text(&record["processor_error"]))).unwrap_or_default();
+    let error = record["processor_error"].as_str().map(|_| format!(" ({})", text(&record["processor_error"]))).unwrap_or_default();
     record["processors"].is_string().then(|| text(&record["processors"]).replace('=', ": ").replace(',', ", ") + &error)
 }
 

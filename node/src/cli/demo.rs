@@ -283,7 +283,8 @@ impl DemoGuide {
             writeln!(out, "{topic:<9}{command:<COMMAND$}  # {note}")?;
         }
         let at = if *control == control::CONTROL.port() { String::new() } else { format!(" --at 127.0.0.1:{control}") };
-        let mut breaks = ["flood", "spike", "partition", "kill us-1", "heal"].map(|wish| format!("{program} demo {wish}{at}")).into_iter();
+        let mut breaks =
+            ["flood", "spike", "guess", "partition", "kill us-1", "heal"].map(|wish| format!("{program} demo {wish}{at}")).into_iter();
         writeln!(out, "\n{:<9}{}", "break", breaks.next().unwrap_or_default())?;
         for command in breaks {
             writeln!(out, "{:<9}{command}", "")?;
@@ -294,6 +295,7 @@ impl DemoGuide {
             "members --views".to_string(),
             "limits status search 127.0.0.1".to_string(),
             format!("explain GET http://{gateway}/v1/catalog/3"),
+            "bans".to_string(),
             "upstreams".to_string(),
             "versions stock".to_string(),
             "cache".to_string(),
@@ -439,6 +441,14 @@ mod tests {
                 }
             }
         }
+        nodes.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_caller_that_guesses_keys_ends_up_refused_by_every_node() {
+        let (world, _folder, nodes) = started().await;
+        let said = traffic::guess_keys(&*world, &nodes.nodes).await;
+        assert!(said.lines().skip(1).all(|line| line.contains(" 401 401 401") && line.ends_with(" 429")), "{said}");
         nodes.end().await;
     }
 

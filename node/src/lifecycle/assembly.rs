@@ -5,7 +5,7 @@ use crate::{
     cache::ResponseCache,
     documents::{Composer, DocumentEnvironment, Documents, Serving},
     live::{
-        acme::Acme, current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, status::NodeStatus,
+        acme::Acme, bans::Bans, current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, status::NodeStatus,
         supervision::Supervision,
     },
     membership::{cluster_node::ClusterNode, limit_usage::LimitUsage, quotas::QuotaTask},
@@ -98,6 +98,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             telemetry: telemetry.clone(),
             connections: listeners.connections.clone(),
             pressure: Arc::default(),
+            bans: Arc::new(Bans::new(world.random_u64(), world.now())),
             windows: outbound.upstreams.windows.clone(),
             compression_memory: Default::default(),
             bodies: Default::default(),

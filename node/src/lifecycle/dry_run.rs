@@ -191,6 +191,7 @@ impl DryRun {
             snapshot: &self.rollout.snapshot,
             limiter: &self.limiter,
             cache: None,
+            bans: None,
             // API keys are records of a running node. Here every key is unknown.
             keys: &ApiKeyRegistry::default(),
             login_throttle: &LoginThrottle::default(),

@@ -8,7 +8,7 @@ use crate::{
     documents::{Documents, Follower},
     lifecycle::backlog,
     live::{auth::IssuerKeysTask, cache_sweep, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
-    membership::{cluster_node::MemberEnvironment, load_task::LoadTask},
+    membership::{ban_task::BanTask, cluster_node::MemberEnvironment, load_task::LoadTask},
     node::Node,
     records::RecordWriter,
     request::{delivery, environment::RequestEnvironment},
@@ -97,6 +97,11 @@ impl NodeTasks {
         duties.add("access-log", async |node| node.telemetry.access_log.run(&*node.world, report_access_log_error).await)?;
         duties.add("acme", |node| node.acme.clone().run())?;
         duties.add("backlog", backlog::keep_publishing)?;
+        duties.add("bans", |node| {
+            let Node { world, snapshot, telemetry, cluster_node, requests, .. } = &*node;
+            let (bans, cluster_node) = (requests.bans.clone(), cluster_node.clone());
+            BanTask { world: world.clone(), snapshot: snapshot.clone(), bans, telemetry: telemetry.clone(), cluster_node }.run()
+        })?;
         duties.add("cache-sweep", |node| cache_sweep::run(node.world.clone(), node.snapshot.clone(), node.cache.clone()))?;
         duties.add("events", |node| {
             watch::run(Arc::new(WatchedParts {
@@ -167,6 +172,7 @@ impl NodeTasks {
                 outbound: outbound.clone(),
                 events: node.telemetry.events.clone(),
                 load,
+                bans: node.requests.bans.clone(),
                 supervision: Arc::downgrade(supervision),
                 usage: Arc::downgrade(&node.usage),
                 charged_work: node.requests.bodies.charged_work.clone(),

@@ -32,7 +32,10 @@ pub(crate) use live_service::*;
 pub(crate) use purge_scopes::Confinements;
 
 use crate::{
-    live::start_error::{StartError, StartProblem, prepare_part},
+    live::{
+        bans::BanSettings,
+        start_error::{StartError, StartProblem, prepare_part},
+    },
     outbound::{Outbound, added_headers::added_names, kubernetes::PodWatches, upstream::Upstreams},
     protocol::tls::{ReadFile, SystemRoots},
     telemetry::{access_log, metrics::Metrics, otlp::OtlpSettings},
@@ -77,13 +80,14 @@ pub(crate) struct Snapshot {
     pub(crate) uses_bodies: bool,
 }
 
-/// How requests are logged and traced. A streamed response keeps only this of its snapshot, so it must not lead to other routes.
+/// How requests are logged, traced and counted for bans. A streamed response keeps only this of its snapshot, so it must not lead to other routes.
 pub(crate) struct ReportSettings {
     pub(crate) log: access_log::AccessLogPolicy,
     pub(crate) otlp: OtlpSettings,
     pub(crate) requests: RecentRequestsConfig,
     /// Whether usage names the callers of versions by their address if they have no client.
     pub(crate) keeps_addresses: bool,
+    pub(crate) bans: BanSettings,
 }
 
 /// The parts of a node that outlive a revision. The next snapshot takes its connections, counters and health from them.
@@ -209,6 +213,7 @@ impl Snapshot {
                 otlp,
                 requests: gateway.telemetry.requests,
                 keeps_addresses: gateway.telemetry.usage_addresses,
+                bans: BanSettings::new(&gateway),
             }),
             routes_by_added_header,
             uses_cache,

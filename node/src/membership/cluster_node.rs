@@ -21,6 +21,7 @@
 mod acme_orders;
 mod admin_backend;
 mod background_tasks;
+mod ban_messages;
 mod cache_owner;
 mod cache_tier;
 mod certificate;
@@ -56,7 +57,9 @@ use super::{
 };
 use crate::{
     cache::{ResponseCache, key::CacheSecret},
-    live::{connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision},
+    live::{
+        bans::Bans, connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision,
+    },
     membership::member_pages::{AdminPages, DocumentPages, QueueOrders},
     outbound::Outbound,
     protocol::tls::ReadFile,
@@ -132,6 +135,7 @@ pub(crate) struct MemberEnvironment {
     pub(crate) outbound: Arc<Outbound>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) load: Arc<Mutex<RegionLoad>>,
+    pub(crate) bans: Arc<Bans>,
     /// This and the pages are weak, because they hold the [`ClusterNode`].
     pub(crate) supervision: Weak<Supervision>,
     pub(crate) usage: Weak<crate::usage::Usage>,

@@ -3,7 +3,7 @@
 use crate::{
     protocol::incoming_body::IncomingBody,
     request::{
-        Admission,
+        Admission, bans,
         context::RequestContext,
         cors,
         finish::own_answer,
@@ -61,7 +61,8 @@ pub(super) async fn respond(
         EarlyAnswer::Page(page, mut checked) => {
             // Issuing a token may take the hash of a password. Other pages cost little, and are needed most under overload.
             if page.is_costly() {
-                pressure::admit(context, || Importance::Normal).inspect_err(|_| context.has_unread_body = true)?;
+                let admitted = bans::check(&checked, None, context).and_then(|()| pressure::admit(context, || Importance::Normal));
+                admitted.inspect_err(|_| context.has_unread_body = true)?;
             }
             // A limit may count by a forwarded header.
             checked.write_origin(&mut parts.headers);

@@ -7,6 +7,7 @@ use crate::{
         tier::{TierAnswer, TierQuestion},
     },
     live::{
+        bans::Bans,
         connection_counts::{ConnectionCountLimits, ConnectionCounts},
         current_snapshot::CurrentSnapshot,
         pressure::NodePressure,
@@ -36,6 +37,7 @@ pub(crate) struct RequestEnvironment {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) connections: Arc<ConnectionCounts>,
     pub(crate) pressure: Arc<NodePressure>,
+    pub(crate) bans: Arc<Bans>,
     /// The memory for receive windows of HTTP/2, which connections to endpoints use as well.
     pub(crate) windows: Arc<WindowBudget>,
     /// Beyond it, responses are sent as they are.

@@ -4,6 +4,7 @@
 use crate::{
     live::{
         auth::LoginAttempt,
+        bans::{BanCaller, FoundBan},
         snapshot::{LiveProvider, LiveRoute, LiveService},
     },
     protocol::incoming_body::IncomingBody,
@@ -80,6 +81,21 @@ pub(crate) trait AdmitHooks {
 
     /// The caller has shown a credential of this identity. `is_refused` if the credential was revoked, has expired or is disabled.
     fn caller_identified(&mut self, identity: &Arc<Identity>, is_refused: bool);
+
+    /// The caller has shown a valid key that does not allow this request. `is_misplaced` if that is because of its address.
+    fn key_denied(&mut self, identity: &Arc<Identity>, _is_misplaced: bool) {
+        self.caller_identified(identity, false);
+    }
+
+    /// Whether the node knows of any ban.
+    #[inline(always)]
+    fn has_bans(&self) -> bool {
+        false
+    }
+
+    fn find_ban(&mut self, _caller: BanCaller<'_>) -> Option<FoundBan> {
+        None
+    }
 
     /// How long the region that has been silent for longest has been so. Keys may have been revoked there.
     fn region_silence(&self) -> Duration;

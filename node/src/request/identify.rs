@@ -14,7 +14,7 @@ pub(super) use credentials::remove_credentials;
 pub(super) use recorded::answers_of_all_providers;
 
 use super::{
-    AdmitHooks, CheckedRequest, RequestContext, bodies,
+    AdmitHooks, CheckedRequest, RequestContext, bans, bodies,
     cache::ServiceHeaders,
     limits,
     rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
@@ -32,7 +32,7 @@ use crate::{
 use actors::credentials::{
     api_keys::{KeyRefusal, RefusedApiKey, contains_api_key},
     claims::Claims,
-    identity::{Client, Credential, Identity},
+    identity::{AccessDenial, Client, Credential, Identity},
     token_verifier::TokenRefusal,
     webhook::SignedHead,
 };
@@ -183,7 +183,7 @@ pub(super) async fn by_waiting(
         Identification::Pending(pending) => Identification::Decided(hooks.ask_providers(pending, &request, parts, body).await),
         decided => decided,
     };
-    Ok(())
+    bans::check_client(checked, caller, hooks)
 }
 
 /// Identifies a caller by any of these providers, for a page of the listener.
@@ -363,7 +363,9 @@ fn identify_by_key(
     } else {
         key.check_access(request.checked.origin.client_ip, &request.parts.method).map_err(IdentityRefusal::Forbidden)
     };
-    allowed.inspect_err(|_| hooks.caller_identified(key.identity(), false)).map(|()| key.identity().clone())
+    allowed
+        .inspect_err(|why| hooks.key_denied(key.identity(), matches!(why, IdentityRefusal::Forbidden(AccessDenial::Network))))
+        .map(|()| key.identity().clone())
 }
 
 /// Decides from memory. `None` if the password has to be hashed first.

@@ -85,6 +85,8 @@ pub(crate) enum Rejection {
     LimitKey,
     /// There were too many wrong passwords for the name. The next one is looked at after this time.
     LoginThrottled(Duration),
+    /// The caller is banned for this much longer.
+    Banned(Duration),
     /// The node is near its memory bound, or its workers are behind. The caller may try again after this time.
     NodeOverloaded(Duration),
     /// The node has no configuration from its cluster.
@@ -283,6 +285,7 @@ impl Rejection {
             Self::Limited(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4290", "limit exceeded", 8),
             Self::LimitKey => shape(StatusCode::TOO_MANY_REQUESTS, "E4291", "request has no value for the key of its limit", 8),
             Self::LoginThrottled(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4292", "too many wrong passwords", 8),
+            Self::Banned(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4294", "caller is banned", 8),
             Self::NodeOverloaded(_) => shape(StatusCode::SERVICE_UNAVAILABLE, "E5300", "gateway is overloaded", 14),
             Self::Unreachable => shape(StatusCode::BAD_GATEWAY, "E5020", "no endpoint reachable", 14),
             Self::BadGateway => shape(StatusCode::BAD_GATEWAY, "E5021", "endpoint gave no valid answer", 14),
@@ -380,6 +383,7 @@ impl Rejection {
             Self::Limited(_) | Self::NodeOverloaded(_) => "wait as long as Retry-After says",
             Self::LimitKey => "send the value that the limit counts by",
             Self::LoginThrottled(_) => "no password for this name is looked at before Retry-After has passed, not even the right one",
+            Self::Banned(_) => "requests of this caller are refused until Retry-After has passed",
             Self::Unreachable => "try again later",
             Self::BadGateway => "the service at this address sent no valid response",
             Self::ConnectionsBusy | Self::ServiceFull | Self::WaitingFull | Self::BreakersOpen | Self::NoEndpoint | Self::NoCredentials => {
@@ -411,7 +415,9 @@ impl Rejection {
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Limited(limited) => Some(limited.retry_after),
-            Self::LoginThrottled(wait) | Self::NodeOverloaded(wait) | Self::Overloaded { retry_after: wait, .. } => Some(*wait),
+            Self::LoginThrottled(wait) | Self::Banned(wait) | Self::NodeOverloaded(wait) | Self::Overloaded { retry_after: wait, .. } => {
+                Some(*wait)
+            }
             Self::Queue(_) if self.status().is_server_error() => Some(queue_refusal::RETRY_AFTER),
             _ => None,
         }
@@ -512,7 +518,7 @@ impl Rejection {
                     ("retry_after_s", ProblemValue::Number(seconds_rounded_up(limited.retry_after))),
                 ]
             }
-            Self::LoginThrottled(wait) | Self::NodeOverloaded(wait) => {
+            Self::LoginThrottled(wait) | Self::Banned(wait) | Self::NodeOverloaded(wait) => {
                 &[("retry_after_s", ProblemValue::Number(seconds_rounded_up(*wait)))]
             }
             _ if !self.violations().is_empty() => {

@@ -5,7 +5,7 @@ use crate::{
     protocol::request_target,
     request::{
         api_version::{self, VersionRequest},
-        cors,
+        bans, cors,
         early_answer::EarlyAnswer,
         head::{Arrival, CheckedRequest},
         hooks::AdmitHooks,
@@ -51,6 +51,7 @@ pub(super) fn find_route<'a>(
     let Some(route) = found.or_else(|| hooks.find_route(snapshot.routing_table(), &routing)) else {
         hooks.offer_to_sample(SampleSlot::NO_ROUTE, || RoutedRequest { route: None, checked, parts, arrival });
         if !routing.explicit_listener_only {
+            bans::check(checked, None, hooks)?;
             return Err(Rejection::NoRoute.into());
         }
         let (status, location) = redirect::to_https(connection.listener, checked)?;

@@ -11,6 +11,8 @@ pub struct RuleNotes {
     processors: Vec<(Arc<str>, ProcessorResult)>,
     /// Of the first processor that has failed.
     pub processor_error: Option<String>,
+    /// The rule that has banned the caller, also in shadow mode.
+    pub ban: Option<String>,
 }
 
 /// The values of `result` in `shoal_processor_results_total`.
@@ -38,7 +40,7 @@ impl RuleNotes {
     }
 
     pub(crate) fn has_error(&self) -> bool {
-        self.condition_error.is_some() || self.processors.iter().any(|(_, result)| *result != ProcessorResult::Passed)
+        self.condition_error.is_some() || self.ban.is_some() || self.processors.iter().any(|(_, result)| *result != ProcessorResult::Passed)
     }
 
     pub(crate) fn add_processor(&mut self, name: &Arc<str>, result: ProcessorResult, error: Option<String>) {
@@ -59,6 +61,7 @@ impl RuleNotes {
             ("condition_error", self.condition_error.clone()),
             ("processors", self.processors()),
             ("processor_error", self.processor_error.clone()),
+            ("ban", self.ban.clone()),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }

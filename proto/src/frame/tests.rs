@@ -30,7 +30,11 @@ fn heap_size(frame: &Frame) -> usize {
             [&hello.cluster, &hello.node, &hello.region, &hello.zone, &hello.address, &hello.build].map(|text| text.capacity()).iter().sum()
         }
         Frame::Refusal(refusal) => refusal.message.capacity(),
-        Frame::Gossip { bytes, .. } | Frame::Records { batch: bytes, .. } | Frame::Load(bytes) | Frame::Purges(bytes) => bytes.len(),
+        Frame::Gossip { bytes, .. }
+        | Frame::Records { batch: bytes, .. }
+        | Frame::Load(bytes)
+        | Frame::Purges(bytes)
+        | Frame::Bans(bytes) => bytes.len(),
         Frame::Limits(message) => {
             message.from.capacity() + message.to.capacity() + message.items.capacity() * size_of::<limits::LimitItem>()
         }
@@ -51,6 +55,7 @@ fn frames_have_these_bytes_in_every_release() {
         (Frame::Leave, &[1, 0, 5, 0]),
         (Frame::Load(Bytes::from_static(b"ab")), &[1, 0, 8, 0, b'a', b'b']),
         (Frame::Purges(Bytes::from_static(b"ab")), &[1, 0, 10, 0, b'a', b'b']),
+        (Frame::Bans(Bytes::from_static(b"ab")), &[1, 0, 11, 0, b'a', b'b']),
         (Frame::Places(Vec::new()), &[1, 0, 9, 0]),
         (
             Frame::Limits(LimitMessage { hops_left: 1, to: "b".into(), incarnation: 2, ..LimitMessage::default() }),

@@ -8,6 +8,7 @@ mod caller;
 mod demand;
 mod envoy_calls;
 mod events;
+mod guessers;
 mod invalid_client;
 mod new_key_client;
 mod picture;
@@ -68,6 +69,9 @@ fn example(scene: &Scene) -> String {
         let checkout = "\n[[route]]\nmatch = \"POST /checkout\"\nservice = \"shop\"\nimportance = \"critical\"\n";
         return named.replace("[service.shop]\n", "[service.shop]\noverload = true\n") + checkout;
     }
+    if scene.name == "bans" {
+        return named + "\n[ban.guessing]\ncount = [401]\nafter = \"20/min\"\n";
+    }
     if scene.name != "store" {
         return named;
     }
@@ -112,7 +116,7 @@ impl TrialOptions {
         nodes: usize,
         without: Vec<usize>,
     ) -> Result<Self, String> {
-        let sim_config = match file {
+        let mut sim_config = match file {
             Some(file) => SimConfig::read(file, environment)?,
             None => SimConfig::of(&example(scene))?,
         };
@@ -120,6 +124,9 @@ impl TrialOptions {
             "store" if sim_config.gateway.redis.is_none() => Some("has no [redis]"),
             "invented-keys" if demand::flows(&sim_config).0.iter().all(|flow| flow.named_by.is_empty()) => {
                 Some("has no route whose limits all count by a header")
+            }
+            "bans" if !sim_config.bans.iter().any(|rule| guessers::is_played(rule)) => {
+                Some("has no [ban.NAME] by address with a threshold of up to 1,000")
             }
             "moved-endpoints" if sim_config.ports().1.is_empty() => Some("calls no endpoint by a name"),
             "spike" if spiked_services::choose(&sim_config, &demand::flows(&sim_config).0).is_empty() => {
@@ -129,6 +136,9 @@ impl TrialOptions {
         };
         if let Some(lacks) = lacks {
             return Err(format!("the file {lacks}, which is what `{}` is about", scene.name));
+        }
+        if scene.name == "bans" {
+            sim_config.play_bans()?;
         }
         let regions = sim_config.regions.len();
         if regions > REGIONS_MAX {
@@ -147,6 +157,8 @@ pub(super) struct TrialRun {
     asked: Vec<TrialRequest>,
     /// Empty without a spike.
     spiked: Vec<SpikedService>,
+    /// Empty without bans.
+    guessers: Vec<guessers::Guesser>,
     findings: ClusterFindings,
     /// For each node, when it read its file again and what it serves since then.
     reads: Vec<Vec<(Duration, Option<config::Revision>)>>,
@@ -306,12 +318,19 @@ pub(super) fn run(
         trace: trace.clone(),
     });
     let spike_callers: Vec<SpikeCallers> = spike_callers.collect();
-    let enough = Arc::clone(&over);
+    let port = sim_config.gateway.listeners.first().map_or(0, |listener| listener.bind[0].port());
+    let addresses = |region| plan.nodes_of(region).map(|node| SocketAddr::new(nodes[node].address, port)).collect();
+    let regions: Vec<_> = sim_config.regions.iter().enumerate().map(|(region, name)| (&**name, addresses(region))).collect();
+    let guessers = guessers::for_rules(&sim_config.gateway.bans, &regions);
+    let (enough, guessing) = (Arc::clone(&over), guessers.clone());
     sim.client("callers", async move {
         // Gives the nodes time to find each other. Until then each counts limits alone.
         sleep(Duration::from_secs(3)).await;
         for caller in callers {
             tokio::spawn(caller.ask(Arc::clone(&enough)));
+        }
+        for (caller, guesser) in guessing.into_iter().enumerate() {
+            tokio::spawn(guesser.guess(caller));
         }
         for callers in spike_callers {
             let rng = SeededRng::of(seed, &format!("callers of service {}", callers.service));
@@ -388,6 +407,7 @@ pub(super) fn run(
         routes_without_request,
         asked,
         spiked,
+        guessers,
         findings,
         reads,
         starts,
@@ -399,6 +419,7 @@ pub(super) fn run(
     };
     let mut violations = promises::violations(&run);
     violations.extend(run.spiked.iter().flat_map(SpikedService::violations));
+    violations.extend(guessers::violations(&run.guessers));
     violations.extend(run.findings.violations(&plan.nodes));
     violations.extend(register.lock().unwrap_or_else(PoisonError::into_inner).violations(&plan.nodes));
     (LinkFaults::none(), GatewayPromises { nodes: expected, ..PROMISES }, violations, run)

@@ -22,6 +22,7 @@ static FILES: &[(&str, &str)] = files![
     "console/views/actor.js",
     "console/views/actors.js",
     "console/views/audit.js",
+    "console/views/bans.js",
     "console/views/cache.js",
     "console/views/client.js",
     "console/views/client_keys.js",

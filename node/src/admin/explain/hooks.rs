@@ -4,9 +4,10 @@ use super::{AuthAttempt, ExplainContext, ExplainedRule, NormalizedRequest, OTHER
 use crate::{
     live::{
         auth::LoginAttempt,
+        bans::{BanCaller, Bans, FoundBan},
         snapshot::{LiveProvider, LiveRoute, LiveService},
     },
-    protocol::incoming_body::IncomingBody,
+    protocol::{field_values::seconds_rounded_up, incoming_body::IncomingBody},
     request::{
         AdmitHooks, CheckedRequest, CredentialRefusal, ExpressionUse, GRANTED, KeyInputs, LimitResult, MatchedRequest, PendingIdentity,
         PlaceVerdict, Rejection, cache::AcceptedCaller,
@@ -23,6 +24,7 @@ use actors::{
     limiter::{Decision, LimitCheck, LimitVerdict, PlaceUsage},
     overload::Verdict,
 };
+use cluster::bans::subject_text;
 use config::{Expression, Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, ServiceName};
 use http::{HeaderMap, request::Parts};
 use std::{
@@ -142,6 +144,22 @@ impl AdmitHooks for ExplainHooks<'_> {
         if !is_refused {
             self.trace.identity = Some(identity.clone());
         }
+    }
+
+    fn has_bans(&self) -> bool {
+        self.context.bans.is_some_and(Bans::is_used)
+    }
+
+    fn find_ban(&mut self, caller: BanCaller<'_>) -> Option<FoundBan> {
+        let found = self.context.bans?.find(&self.context.snapshot.reporting.bans, caller, self.now)?;
+        self.trace.rules.push(ExplainedRule {
+            key: "ban".into(),
+            text: found.name().into(),
+            place: found.rule.as_ref().map(|rule| rule.place.to_string()).unwrap_or_default(),
+            result: if found.is_shadow() { "shadow" } else { "banned" }.into(),
+            reason: Some(format!("{} for {} s more", subject_text(&found.subject), seconds_rounded_up(found.left))),
+        });
+        Some(found)
     }
 
     fn region_silence(&self) -> Duration {

@@ -47,9 +47,11 @@ pub(in crate::cli) enum DemoCommand {
     Flood(ControlAddress),
     /// Ask a service for three times as much as it can answer, for a minute.
     Spike(ControlAddress),
+    /// Guess API keys at all nodes in turn, until the caller is banned.
+    Guess(ControlAddress),
     /// End the spike.
     Calm(ControlAddress),
-    /// Undo all of the above.
+    /// Undo all of the above, except the ban.
     Heal(ControlAddress),
 }
 
@@ -67,6 +69,7 @@ impl DemoCommand {
             Self::Kill { node, at } => (format!("kill {node}"), at.at),
             Self::Flood(ControlAddress { at }) => ("flood".into(), *at),
             Self::Spike(ControlAddress { at }) => ("spike".into(), *at),
+            Self::Guess(ControlAddress { at }) => ("guess".into(), *at),
             Self::Calm(ControlAddress { at }) => ("calm".into(), *at),
             Self::Heal(ControlAddress { at }) => ("heal".into(), *at),
         }
@@ -191,6 +194,7 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
             }));
             format!("{SPIKE} requests/s to /v1/shop in eu for {} s; the service can answer a third: shoal upstreams\n", SPIKE_FOR.as_secs())
         }
+        ("guess", _) => traffic::guess_keys(&**world, &nodes.nodes).await,
         ("calm", _) if load.spike.end() => "the spike has ended\n".into(),
         ("calm", _) => "there was no spike\n".into(),
         ("heal", _) => {
@@ -208,6 +212,6 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
                 }
             }
         }
-        _ => "unknown command; use partition, kill NAME, flood, spike, calm or heal\n".into(),
+        _ => "unknown command; use partition, kill NAME, flood, spike, calm, guess or heal\n".into(),
     }
 }

@@ -1,5 +1,6 @@
 //! The traffic of the demo: one caller that sends one request after the other.
 
+use super::nodes::DemoNode;
 use bytes::Bytes;
 use cluster::World;
 use http::{HeaderValue, Request, header};
@@ -79,6 +80,22 @@ pub(super) async fn exchange(sender: &mut SendRequest<Empty<Bytes>>, request: Re
     let (head, body) = sender.send_request(request).await.ok()?.into_parts();
     body.collect().await.ok()?;
     Some(head.status.as_u16())
+}
+
+/// Sends wrong keys from an address of its own to the nodes in turn, and says what each has answered.
+pub(super) async fn guess_keys(world: &dyn World, nodes: &[DemoNode]) -> String {
+    const GUESSER: &str = "203.0.113.7";
+    let mut lines: Vec<String> = nodes.iter().map(|node| format!("{:<6}", node.name)).collect();
+    for _ in 0..6 {
+        for (node, line) in nodes.iter().zip(&mut lines) {
+            let request = Request::get("/v1/stock/1").header(header::HOST, "localhost").header("x-forwarded-for", GUESSER);
+            let request = request.header("x-api-key", world.random_u64()).body(Empty::new()).expect("it is a request");
+            let status = async { exchange(&mut connect(world, node.gateway).await?, request).await }.await;
+            *line += &status.map_or(" ---".into(), |status| format!(" {status}"));
+            tokio::time::sleep(Duration::from_millis(150)).await;
+        }
+    }
+    format!("{GUESSER} guesses keys at the nodes in turn; ten wrong ones in a minute ban it: shoal bans\n{}\n", lines.join("\n"))
 }
 
 /// A request for the page with the limit.

@@ -52,6 +52,7 @@ impl PeerHandler for ClusterPeerHandler {
             Frame::Load(bytes) => cluster_node.receive_load(from, &bytes),
             Frame::Places(items) => cluster_node.receive_places(from, items),
             Frame::Purges(bytes) => cluster_node.receive_purges(from, &bytes),
+            Frame::Bans(bytes) => cluster_node.receive_bans(from, &bytes),
             Frame::Records { root, batch } => cluster_node.receive_batch(from, root, batch),
             // The link handles the other kinds of frames, and counts unknown ones.
             _ => {}
@@ -63,6 +64,7 @@ impl PeerHandler for ClusterPeerHandler {
             cluster_node.update_linked_peers();
             cluster_node.send_root(&peer.node);
             cluster_node.tell_purge_positions([&*peer.node]);
+            cluster_node.environment().inspect(|environment| environment.bans.changed.notify_one());
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::{
     live::{
         auth::LoginAttempt,
+        bans::{BanCaller, FoundBan},
         snapshot::{LiveProvider, LiveRoute, LiveService},
     },
     protocol::incoming_body::IncomingBody,
@@ -18,7 +19,11 @@ use crate::{
         rejection::{CredentialRefusal, Rejection},
         sampling::{self, RoutedRequest},
     },
-    telemetry::{metrics::EXPRESSION_ERRORS, request_id::RequestId, request_sample::SampleSlot},
+    telemetry::{
+        metrics::{BAN_REFUSALS, EXPRESSION_ERRORS},
+        request_id::RequestId,
+        request_sample::SampleSlot,
+    },
 };
 use actors::{
     credentials::{
@@ -88,9 +93,27 @@ impl AdmitHooks for RequestContext {
         }
     }
 
-    fn caller_identified(&mut self, identity: &Arc<Identity>, _is_refused: bool) {
+    fn caller_identified(&mut self, identity: &Arc<Identity>, is_refused: bool) {
         // The access log names the client of a refused key, too, so that operators know which client to tell.
         self.report.identity = Some(identity.clone());
+        self.report.has_refused_credential = is_refused;
+    }
+
+    fn key_denied(&mut self, identity: &Arc<Identity>, is_misplaced: bool) {
+        self.caller_identified(identity, is_misplaced);
+    }
+
+    #[inline(always)]
+    fn has_bans(&self) -> bool {
+        self.environment().bans.is_used()
+    }
+
+    fn find_ban(&mut self, caller: BanCaller<'_>) -> Option<FoundBan> {
+        let found = self.environment().bans.find(&self.snapshot.reporting.bans, caller, self.report.started)?;
+        let result = if found.is_shadow() { "shadow_refused" } else { "refused" };
+        self.environment().telemetry.metrics.counter(&BAN_REFUSALS, &[found.name(), result]).add(1);
+        self.report.rules.get_or_insert_default().ban = Some(found.name().to_string());
+        Some(found)
     }
 
     fn region_silence(&self) -> Duration {

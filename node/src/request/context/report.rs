@@ -5,7 +5,7 @@ use crate::{
     cache::outcome::CacheOutcome,
     live::snapshot::{LiveRoute, ReportSettings, Snapshot},
     protocol::caller_address::Scheme,
-    request::{connection::ConnectionContext, context::tracing::RequestTracing, forward::Attempts, rejection::Rejection},
+    request::{bans, connection::ConnectionContext, context::tracing::RequestTracing, forward::Attempts, rejection::Rejection},
     telemetry::{
         access_log::{AccessLogLine, RequestRecord},
         metrics::{CompletedRequest, Unrouted},
@@ -17,6 +17,7 @@ use crate::{
     },
 };
 use actors::credentials::identity::Identity;
+use cluster::bans::BanTime;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, request::Parts, uri::PathAndQuery};
 use std::{
     net::IpAddr,
@@ -47,6 +48,8 @@ pub(crate) struct RequestReport {
     pub(crate) unrouted: Unrouted,
     /// The caller, also if its credential was refused.
     pub(crate) identity: Option<Arc<Identity>>,
+    /// Whether that was revoked, has expired, or was used from a network that it does not allow.
+    pub(crate) has_refused_credential: bool,
     /// The limit that has refused the request.
     pub(super) limit: Option<config::LimitName>,
     /// What was left of the limit with the least, after this request.
@@ -122,6 +125,7 @@ impl RequestReport {
             route: None,
             unrouted: Unrouted::Unmatched,
             identity: None,
+            has_refused_credential: false,
             limit: None,
             remaining: None,
             cost: None,
@@ -137,6 +141,10 @@ impl RequestReport {
             bytes_out: 0,
             rejected_with: None,
         }
+    }
+
+    pub(crate) fn is_refused_by_ban(&self) -> bool {
+        self.error_code == Some(Rejection::Banned(Duration::ZERO).code())
     }
 
     /// As the caller has sent it.
@@ -176,9 +184,20 @@ impl RequestReport {
             let caller = self.identity.as_ref().map_or_else(anonymous, |identity| identity.client.name.clone());
             environment.telemetry.version_calls.record(version, caller, self.wall_time);
         }
+        if !ended.settings.bans.rules.is_empty() {
+            self.count_for_bans(ended, self.rejected_with.unwrap_or(status));
+        }
         self.count_usage(ended, status, bytes_in, latency);
         self.log(ended, status, bytes_in);
         self.export_spans(ended);
+    }
+
+    #[inline(never)]
+    fn count_for_bans(&self, ended: &EndedRequest<'_>, status: StatusCode) {
+        if let Some(caller) = bans::struck_caller(self, status) {
+            let time = BanTime { now: ended.now, wall: self.wall_time + ended.duration };
+            ended.connection.environment.bans.count(&ended.settings.bans, caller, (status.as_u16(), self.error_code), time);
+        }
     }
 
     #[inline(always)]

@@ -6,7 +6,7 @@
 //! No label contains a caller, a key, a path or an address, so that the configuration bounds the number of series.
 
 use self::{
-    ConfigObject::{Certificate, Limit, Listener, Processor, Provider, Queue, Route, Service},
+    ConfigObject::{Ban, Certificate, Limit, Listener, Processor, Provider, Queue, Route, Service},
     LabelValues::{Derived, Fixed, Named},
     MetricKind::{Counter, Gauge},
 };
@@ -65,6 +65,7 @@ pub enum ConfigObject {
     Certificate,
     Queue,
     Processor,
+    Ban,
 }
 
 impl MetricFamily {
@@ -308,6 +309,12 @@ families! {
     EXPRESSION_ERRORS: Counter, Count, "shoal_expression_errors_total" { route: Named(Route), key: Fixed };
     /// Requests that a processor has `passed` or `refused`, or would have refused outside shadow mode (`shadow_refused`); those at which it has `failed`; and those whose body was too large or broke off (`unread`).
     PROCESSOR_RESULTS: Counter, Count, "shoal_processor_results_total" { processor: Named(Processor), result: Fixed };
+    /// Callers that are banned, by the name of the rule or `operator`.
+    BANS: Gauge, Count, "shoal_bans" { ban: Named(Ban) };
+    /// Requests of banned callers that were `refused`, or would have been outside shadow mode (`shadow_refused`).
+    BAN_REFUSALS: Counter, Count, "shoal_ban_requests_total" { ban: Named(Ban), result: Fixed };
+    /// How often a rule has not banned a caller because the table of bans was full.
+    BANS_OVERFLOWED: Counter, Count, "shoal_bans_overflowed_total" {};
 
     /// Requests that were `stored`, `repeated` with a known key, or `refused` with 503; messages that were `delivered`, have `failed` and will be tried again, were `postponed` by an outage, have become `dead` letters, or were lost because their file was `damaged`, emptied or deleted.
     QUEUE_MESSAGES: Counter, Count, "shoal_queue_messages_total" { queue: Named(Queue), result: Fixed };

@@ -5,7 +5,7 @@ use super::{
     calls::{Answer, Call, Place, Who},
     features::Names,
     ledger::SharedLedger,
-    texts::secret,
+    texts::{STRIKE, secret},
 };
 use crate::{
     rng::SeededRng,
@@ -41,14 +41,17 @@ pub(super) async fn keep_calling(ledger: SharedLedger, mut rng: SeededRng, from:
     loop {
         sleep(if from == Place::Office { rng.millis(10..=90) } else { rng.millis(50..=350) }).await;
         let call = {
-            let ledger = ledger.lock();
+            let mut ledger = ledger.lock();
             let ready = ledger.ready_nodes();
             if !ledger.are_callers_active || ready.is_empty() {
                 continue;
             }
             let node = *rng.pick(&ready);
+            let is_strike = from == Place::Street && ledger.strikes_wanted > 0;
+            ledger.strikes_wanted -= usize::from(is_strike);
             let repeatable = ledger.calls.iter().rev().take(20).find(|call| call.idempotency_key.is_some() && call.from == from);
             match repeatable.filter(|_| rng.one_in(15)) {
+                _ if is_strike => Call { from, query: STRIKE.into(), ..Call::for_stamp(node, 0) },
                 Some(earlier) => Call { ended: None, answer: None, ..Call { node, ..earlier.clone() } },
                 None => {
                     let team = rng.below(2);

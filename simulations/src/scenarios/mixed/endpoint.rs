@@ -1,5 +1,5 @@
 //! The endpoints of both teams: a store with a version for each path, which writes into each answer what it was asked and by whom.
-//! The same host has sites that a mistaken change may point at, and a collector of traces.
+//! The same host has sites that a mistaken change may point at, a collector of traces, and a processor.
 
 use super::{
     ledger::{Arrival, SharedLedger},
@@ -26,6 +26,10 @@ use turmoil::net::{TcpListener, TcpStream};
 /// The first host of a simulation has this address.
 pub(super) const STORE: Ipv4Addr = Ipv4Addr::new(192, 168, 0, 1);
 pub(super) const COLLECTOR_PORT: u16 = 4318;
+pub(super) const PROCESSOR_PORT: u16 = 4400;
+
+/// The status with which the processor refuses a request for Bonn, or with an invalid body.
+pub(super) const PROCESSOR_REFUSES: u16 = 406;
 
 const SITES: [Site; 3] = [Site::Right, Site::Wrong, Site::Failing];
 
@@ -45,16 +49,17 @@ pub(super) fn name_of_credential(credential: &str) -> String {
 #[derive(Clone)]
 struct Endpoint {
     seed: u64,
-    /// `None` for the collector.
+    port: u16,
+    /// `None` for the collector and the processor.
     of: Option<(usize, Site)>,
     ledger: SharedLedger,
 }
 
 pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
-    let sites = (0..TEAMS.len()).flat_map(|team| SITES.map(|site| Some((team, site))));
-    for of in sites.chain([None]) {
-        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, of.map_or(COLLECTOR_PORT, |(team, site)| port(team, site)))).await?;
-        let endpoint = Endpoint { seed, of, ledger: ledger.clone() };
+    let sites = (0..TEAMS.len()).flat_map(|team| SITES.map(|site| (port(team, site), Some((team, site)))));
+    for (port, of) in sites.chain([(COLLECTOR_PORT, None), (PROCESSOR_PORT, None)]) {
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
+        let endpoint = Endpoint { seed, port, of, ledger: ledger.clone() };
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(endpoint.clone().speak(stream));
@@ -87,6 +92,13 @@ impl Endpoint {
     async fn answer(self, request: Request<Incoming>) -> io::Result<Response<Full<Bytes>>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
+        if self.port == PROCESSOR_PORT {
+            let refuses = head.uri.query().is_some_and(|query| query.contains("Bonn")) || String::from_utf8_lossy(&body).contains("one");
+            return Response::builder()
+                .status(if refuses { PROCESSOR_REFUSES } else { 200 })
+                .body(Full::default())
+                .map_err(io::Error::other);
+        }
         let Some((team, site)) = self.of else {
             self.ledger.lock().look_for_secrets("a trace or a log record for the collector", &String::from_utf8_lossy(&body));
             return Ok(Response::default());

@@ -30,6 +30,8 @@ pub(super) struct Ledger {
     pub(super) current: Vec<Document>,
     pub(super) is_ready: [bool; NODES.len()],
     pub(super) are_callers_active: bool,
+    /// How many of its next calls the street makes so that they count towards a ban.
+    pub(super) strikes_wanted: usize,
     /// For each team, whether its endpoints answer 503.
     pub(super) is_away: [bool; TEAMS.len()],
     pub(super) keys: Vec<ApiKey>,
@@ -100,6 +102,10 @@ pub(super) struct Span {
 pub(super) enum SpanKind {
     Action(&'static str),
     Cut,
+    /// The street may be banned, or has to be.
+    Ban {
+        is_sure: bool,
+    },
     /// From the kill or the stop of a node until it is ready again.
     Down {
         node: usize,

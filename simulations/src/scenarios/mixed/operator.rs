@@ -1,9 +1,10 @@
 //! The operators of a run: they set the cluster up, take the steps of the plan one after the other, and ask for the books at the end.
 //!
 //! This file has what the steps have in common. `changes` has the steps that change the configuration, `accidents` those that happen to
-//! nodes, and `inspection` those that only look.
+//! nodes, `bans` the one that bans a caller, and `inspection` those that only look.
 
 mod accidents;
+mod bans;
 mod changes;
 mod inspection;
 
@@ -100,6 +101,7 @@ impl Operator {
             "apply" => self.apply_changes(team).await,
             "apply-broken" => self.apply_broken(team).await,
             "apply-invalid" => self.apply_invalid(team).await,
+            "ban" => self.ban(team).await,
             "cut" => self.cut(team).await,
             "explain" => self.explain().await,
             "lose-secret" => self.lose_secret(team).await,

@@ -11,11 +11,12 @@ use super::{
 use crate::{rng::SeededRng, trace::Trace};
 
 /// What operators do.
-pub(super) const ACTIONS: [&str; 17] = [
+pub(super) const ACTIONS: [&str; 18] = [
     "add-node",
     "apply",
     "apply-broken",
     "apply-invalid",
+    "ban",
     "cut",
     "damage",
     "explain",

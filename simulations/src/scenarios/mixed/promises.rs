@@ -9,6 +9,7 @@ mod tests;
 
 use super::{
     calls::{Call, Place, Who},
+    endpoint::PROCESSOR_REFUSES,
     features::Names,
     ledger::{Arrival, Ledger, NEVER, SpanKind},
     routes::{Document, Route, SLOTS, Site, TEAMS},
@@ -68,7 +69,7 @@ impl Finding {
 pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
     let mut found = ledger.findings.clone();
     for call in &ledger.calls {
-        let checks = [access, secrets, stamp, success, undo, answers::own_answer, answers::fresh];
+        let checks = [access, banned, secrets, stamp, success, undo, answers::own_answer, answers::fresh];
         found.extend(checks.iter().filter_map(|check| check(ledger, call)));
     }
     for arrival in &ledger.arrivals {
@@ -110,6 +111,15 @@ fn access(ledger: &Ledger, call: &Call) -> Option<Finding> {
     (call.is_served() && !may_pass(ledger, call)).then(|| {
         Finding::of(ledger, call, Promise::Access, access_symptom(ledger, call), "is served, and the configuration refuses it".into())
     })
+}
+
+/// No node serves the banned street without a valid credential, from a second after it is ready.
+fn banned(ledger: &Ledger, call: &Call) -> Option<Finding> {
+    let is_banned = |at: Duration| ledger.had(at, at, |kind| kind == SpanKind::Ban { is_sure: true });
+    let is_down = |kind| matches!(kind, SpanKind::Down { node, .. } if node == call.node);
+    let is_judged = call.from == Place::Street && (call.is_for_stamp() || matches!(call.who, Who::Nobody | Who::Forger));
+    let is_due = is_banned(call.sent) && is_banned(call.ended?) && !ledger.had(call.sent - Duration::from_secs(1), call.ended?, is_down);
+    (is_judged && is_due && call.is_served()).then(|| Finding::of(ledger, call, Promise::Access, "banned", "is served during a ban".into()))
 }
 
 fn reaches_endpoint(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> {
@@ -166,9 +176,13 @@ fn stamp(ledger: &Ledger, call: &Call) -> Option<Finding> {
 fn success(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let admits = |route: Option<&Route>| route.is_some_and(|route| route.admits(call, ledger.key_validity(call).1));
     let is_down = ledger.had(call.sent, call.ended?, |kind| matches!(kind, SpanKind::Down { node, .. } if node == call.node));
+    let may_be_banned = call.from == Place::Street && ledger.had(call.sent, call.ended?, |kind| kind == SpanKind::Ban { is_sure: false });
     let has_failed = match &call.answer {
+        Some(answer) if may_be_banned && [418, 429].contains(&answer.status) => false,
         Some(answer) if answer.made.is_some() => false,
-        Some(answer) => answer.status >= 500 || [401, 403].contains(&answer.status) || call.is_for_stamp() && answer.status != 200,
+        Some(answer) => {
+            answer.status >= 500 || [401, 403, PROCESSOR_REFUSES].contains(&answer.status) || call.is_for_stamp() && answer.status != 200
+        }
         None => !call.habits.contains("leaving"),
     };
     if !has_failed || is_down || is_in_trouble(ledger, call) || !call.is_for_stamp() && !ledger.routes_for(call).into_iter().all(admits) {

@@ -115,7 +115,9 @@ impl Route {
         };
         is_identified
             && (matches!(call.who, Who::Ann | Who::Acme) || !self.has("scopes"))
-            && (call.who == Who::Ann || !has_any(&self.features, &["roles", "claims"]))
+            && (call.who == Who::Ann || !has_any(&self.features, &["roles", "claims", "require"]))
+            && !(self.has("require.query") && call.query.contains("K%C3%B6ln"))
+            && !(self.has("process") && (call.query.contains("Bonn") || self.has_service() && call.is_write() && !call.is_valid))
             && (call.from == Place::Office || !has_any(&self.features, &["allow", "deny"]))
     }
 }

@@ -1,7 +1,7 @@
 //! Writes the configuration of a run as TOML, with the files that it names.
 
 use super::{
-    endpoint::{COLLECTOR_PORT, STORE, port},
+    endpoint::{COLLECTOR_PORT, PROCESSOR_PORT, STORE, port},
     features::{Names, feature},
     routes::{Document, Route, SLOTS, TEAMS},
 };
@@ -27,6 +27,10 @@ pub(super) const SIGNING_FILE: &str = "/run/secrets/signing";
 
 /// Requests in a month, for callers that name a shopper.
 pub(super) const QUOTA: usize = 6;
+
+/// The query with which a call for a stamp counts towards a ban, and how many such calls it takes.
+pub(super) const STRIKE: &str = "strike=1";
+pub(super) const STRIKES: usize = 5;
 
 /// A secret that is long enough for any purpose.
 pub(super) fn secret(name: &str) -> String {
@@ -74,10 +78,10 @@ pub(super) fn own_sections(plan: &ClusterPlan, node: usize, has_documents: bool,
     text
 }
 
-/// The providers.
+/// The providers, and the rule for bans.
 pub(super) fn main_document() -> String {
     let staff = format!("type = 'jwt'\nissuer = 'https://login.test'\naudiences = 'api'\nsecret.file = '{SIGNING_FILE}'");
-    format!("[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n")
+    format!("[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n\n[ban.probing]\ncount = 418\nafter = '{STRIKES}/min'\n")
 }
 
 /// The schema and the OpenAPI document that a team's routes may name.
@@ -115,6 +119,7 @@ fn try_document_text(document: &Document) -> Result<String, String> {
     let mut whole = table(&format!(
         "{}{}[limit.{team}-quota]\nquota = '{QUOTA}/week'\nkey = 'header:x-shopper'\nmissing = 'skip'\n\
          [limit.{team}-at-once]\nconcurrent = 200\n\
+         [[route]]\nid = '{team}-strike'\nmatch = '/{team}/stamp'\nquery.strike = '1'\nauth = 'none'\nrespond.status = 418\n\
          [[route]]\nid = '{team}-stamp'\nmatch = '/{team}/stamp'\nauth = 'none'\nrespond.body = '{}'\nlimit = {}",
         audit("audit", format!("file = '{file}'")),
         audit("archive", format!("env = '{}'", secret_variable(document.team))),
@@ -161,6 +166,10 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
     }
     if route.has("api") {
         merge(&mut tables, fill("[api.$SERVICE]\nfrom = 'header:x-version'\ndefault = 'v1'\nversions.v1.service = '$SERVICE'"))?;
+    }
+    if route.has("process") {
+        let checker = format!("[service.$SERVICE-check]\nendpoints = ['http://{STORE}:{PROCESSOR_PORT}']");
+        merge(&mut tables, fill(&format!("{checker}\n[processor.$SERVICE]\nservice = '$SERVICE-check'")))?;
     }
     if route.has_queue() {
         tables.insert("queue".into(), Table::from_iter([(route.queue.clone(), queue.into())]).into());

@@ -68,7 +68,7 @@ impl fmt::Display for Bucket {
 pub(super) fn flows(sim_config: &SimConfig) -> (Vec<RequestFlow>, Vec<Arc<str>>) {
     let gateway = &sim_config.gateway;
     let (mut flows, mut routes_without_request) = (Vec::new(), Vec::new());
-    for route in gateway.routes.iter() {
+    for route in gateway.routes.iter().filter(|route| !route.matcher.match_text.starts_with(super::guessers::HOST)) {
         match flow(gateway, route) {
             Some(flow) => flows.push(flow),
             None => routes_without_request.push(route.matcher.match_text.clone()),

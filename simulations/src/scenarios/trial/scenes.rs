@@ -5,7 +5,7 @@ use super::{
         cluster::plan::{ClusterPlan, Fault, FaultKind, between},
         spike::SpikeTimes,
     },
-    spiked_services,
+    guessers, spiked_services,
 };
 use crate::{rng::SeededRng, world::DiskFault};
 use std::{fmt, time::Duration};
@@ -17,7 +17,7 @@ pub(crate) struct Scene {
     pub(super) write: fn(&mut TrialScript),
 }
 
-pub(crate) const SCENES: [Scene; 23] = [
+pub(crate) const SCENES: [Scene; 24] = [
     Scene {
         name: "partition",
         about: "Two regions do not hear each other for half a minute",
@@ -168,6 +168,11 @@ pub(crate) const SCENES: [Scene; 23] = [
         name: "invented-keys",
         about: "Somebody is another caller every few requests, for half a minute",
         write: |script| script.extra_clients.push(ExtraClient { by: ExtraClientKind::NewKeyClient, from: 15, to: 45 }),
+    },
+    Scene {
+        name: "bans",
+        about: "Callers reach the threshold of each ban at all nodes in turn, before and while two regions do not hear each other",
+        write: |script| script.during(guessers::CUT.0, guessers::CUT.1, script.apart(0, 1)),
     },
     Scene {
         name: "store",

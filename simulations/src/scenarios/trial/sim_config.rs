@@ -6,13 +6,13 @@
 use super::super::cluster::{PEER_PORT, SEEDS, loopback, plan::ClusterPlan};
 use super::super::spike::CALLERS_NETWORK;
 use super::{service::EndpointPorts, store::STORE};
-use config::{ConfigSource, GatewayConfig, LoadResult, OsSource, Rate};
+use config::{BanRule, ConfigSource, GatewayConfig, LoadResult, OsSource, Rate};
 use std::{
     collections::{BTreeMap, HashMap},
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
 };
 use toml::{Table, Value};
 
@@ -42,6 +42,8 @@ pub(super) struct SimConfig {
     pub(super) environment: HashMap<String, String>,
     pub(super) gateway: GatewayConfig,
     pub(super) regions: Vec<String>,
+    /// As they are written. Nodes have none, unless a scene plays them.
+    pub(super) bans: Vec<Arc<BanRule>>,
 }
 
 /// Reads real files and keeps their content.
@@ -155,6 +157,7 @@ impl SimConfig {
             remove_machine_settings(&mut table, &listeners);
             remove_body_settings(&mut table);
             remove_queues(&mut table, &written);
+            remove_rules(&mut table);
             if *source == path {
                 main = table;
             } else {
@@ -181,13 +184,23 @@ impl SimConfig {
         if regions.len() == 1 {
             regions.push(format!("not-{}", regions[0]));
         }
-        let mut sim_config = Self { path, files, main, environment, gateway: written, regions };
-        let text = sim_config.text(0, "node", 0, "sim")?;
-        sim_config.files.insert(sim_config.path.clone(), text.into_bytes());
-        let stored_source = StoredSource { files: &sim_config.files, environment: &sim_config.environment };
-        sim_config.gateway = gateway_or_problems(config::load(&sim_config.path, &stored_source))
-            .map_err(|error| format!("adapted for the simulation, {error}"))?;
+        let mut sim_config = Self { path, files, main, environment, bans: written.bans.clone(), gateway: written, regions };
+        sim_config.load()?;
         Ok(sim_config)
+    }
+
+    fn load(&mut self) -> Result<(), String> {
+        self.files.insert(self.path.clone(), self.text(0, "node", 0, "sim")?.into_bytes());
+        let stored_source = StoredSource { files: &self.files, environment: &self.environment };
+        self.gateway = gateway_or_problems(config::load(&self.path, &stored_source))
+            .map_err(|error| format!("adapted for the simulation, {error}"))?;
+        Ok(())
+    }
+
+    pub(super) fn play_bans(&mut self) -> Result<(), String> {
+        super::guessers::add_rules(&mut self.main, &self.bans);
+        self.trust_callers();
+        self.load()
     }
 
     /// Has nodes take the addresses of callers from `X-Forwarded-For`.
@@ -343,6 +356,15 @@ fn remove_body_settings(table: &mut Table) {
     tables(table, "service").for_each(|(_, service)| remove_from(service));
     table.get_mut("defaults").and_then(Value::as_table_mut).into_iter().for_each(remove_from);
     tables(table, "api").flat_map(|(_, api)| tables(api, "versions")).for_each(|(_, version)| remove_from(version));
+    table.get_mut("route").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_table_mut).for_each(remove_from);
+}
+
+/// Simulated callers have nothing that would meet a condition, and exceed limits on purpose. No simulated service is a processor.
+fn remove_rules(table: &mut Table) {
+    let remove_from = |table: &mut Table| table.retain(|key, _| !matches!(key, "require" | "when" | "process"));
+    table.retain(|key, _| !matches!(key, "ban" | "processor"));
+    tables(table, "limit").for_each(|(_, limit)| remove_from(limit));
+    table.get_mut("defaults").and_then(Value::as_table_mut).into_iter().for_each(remove_from);
     table.get_mut("route").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_table_mut).for_each(remove_from);
 }
 

@@ -41,6 +41,9 @@ pub(super) fn describe(scene: &Scene, seed: u64, run: &TrialRun, violations: &[V
     for (at, what) in event_lines(run) {
         line(format_args!("{}  {what}", Clock(at)));
     }
+    if !run.guessers.is_empty() {
+        line(format_args!("\n{}", super::guessers::describe(&run.guessers).trim_end()));
+    }
     if run.script.spike.is_some() {
         line(format_args!("\n{}", spiked_services::describe(&run.sim_config, &run.spiked).trim_end()));
     } else {

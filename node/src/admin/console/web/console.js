@@ -11,6 +11,7 @@ import { enter, signInView, signOut } from "./console/sign_in.js";
 import { actorView } from "./console/views/actor.js";
 import { actorsView } from "./console/views/actors.js";
 import { auditView } from "./console/views/audit.js";
+import { bansView } from "./console/views/bans.js";
 import { cacheView } from "./console/views/cache.js";
 import { clientView, keyView } from "./console/views/client.js";
 import { clientsView } from "./console/views/clients.js";
@@ -48,6 +49,7 @@ const PARTS = [
   { name: "actors", label: "Actors", roles: VIEWER, views: [actorsView, actorsView, actorView] },
   { name: "cache", label: "Cache", roles: VIEWER, views: [cacheView] },
   { name: "queues", label: "Queues", roles: VIEWER, views: [queuesView, queueView] },
+  { name: "bans", label: "Bans", roles: VIEWER, views: [bansView] },
   { name: "audit", label: "Audit log", roles: ["admin"], views: [auditView] },
   { name: "try", roles: VIEWER, views: [explainView] },
   { name: "limits", roles: VIEWER, views: [null, limitView] },

@@ -26,7 +26,7 @@ impl Operator {
     }
 
     /// Starts a node, and calls it the moment that it is ready.
-    async fn start(&mut self, node: usize) {
+    pub(super) async fn start(&mut self, node: usize) {
         self.machines.launch(node);
         self.call_when_ready(node).await;
     }

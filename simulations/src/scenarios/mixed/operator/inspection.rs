@@ -4,6 +4,7 @@ use super::{
     super::{
         caller::{HOST, headers, send},
         calls::{Call, Place},
+        endpoint::PROCESSOR_REFUSES,
         features::Names,
         ledger::NEVER,
         promises::Promise,
@@ -127,12 +128,12 @@ impl Operator {
     }
 }
 
-/// Limits and overload may decide otherwise a moment later, and a verdict says nothing of files or of what an endpoint answers.
+/// Limits and overload may decide otherwise a moment later, and a verdict says nothing of files, or of what a processor or an endpoint answers.
 fn agrees(verdict: &Value, call: &Call) -> bool {
     let Some(answer) = &call.answer else { return false };
     let may_differ = |status: u64| status == 429 || status == 503;
     match (verdict["kind"].as_str(), verdict["status"].as_u64()) {
-        _ if may_differ(answer.status.into()) => true,
+        _ if may_differ(answer.status.into()) || answer.status == PROCESSOR_REFUSES => true,
         (Some("files" | "awaits_identity"), _) => true,
         (Some("forward"), _) => call.is_served() || answer.made.is_some(),
         (_, Some(status)) => may_differ(status) || status == u64::from(answer.status),

@@ -1,0 +1,134 @@
+//! Decides which callers are banned, and what nodes tell each other about that.
+//!
+//! Every node hears the strikes of all nodes that it can reach, and bans a caller when they add up. So no node owns a caller, and each
+//! side of a cut decides for itself. The bans are spread as well, for nodes that have missed strikes, and for what operators decide.
+
+mod counts;
+mod strike_exchange;
+mod subject;
+mod table;
+mod table_exchange;
+
+pub use proto::bans::{BanKey, BanMessage, BanSubject, StrikeBatch, TEXT_MAX};
+pub use strike_exchange::Relay;
+pub use subject::{address_subject, parse_network, subject_network, subject_text};
+pub use table::{BANS_MAX, Ban, BanTable};
+
+use config::BanRule;
+use counts::StrikeCounts;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+use strike_exchange::StrikeExchange;
+use table_exchange::TableExchange;
+
+/// All that a node knows of bans, except the table, which requests read under a lock of its own.
+#[derive(Debug)]
+pub struct BanKeeper {
+    counts: StrikeCounts,
+    strikes: StrikeExchange,
+    tables: TableExchange,
+}
+
+/// What a node does with a message.
+#[derive(Default, Debug)]
+pub struct Received {
+    pub reply: Option<BanMessage>,
+    pub relay: Option<(Relay, BanMessage)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct BanTime {
+    pub now: Instant,
+    pub wall: SystemTime,
+}
+
+impl BanKeeper {
+    /// `id` is a random number.
+    pub fn new(id: u64, now: Instant) -> Self {
+        Self { counts: StrikeCounts::new(now), strikes: StrikeExchange::new(id, now), tables: TableExchange::new(id) }
+    }
+
+    /// Counts a response of this node. Returns whether the caller has to be banned now.
+    pub fn strike(&mut self, rule: &BanRule, key: &BanKey, now: Instant) -> bool {
+        self.strikes.add(key);
+        self.counts.add(rule, key, 1, Duration::ZERO, now)
+    }
+
+    /// Returns how many bans were in effect.
+    pub fn lift(&mut self, table: &mut BanTable, subject: &BanSubject, rules: &[Arc<BanRule>], now: Instant) -> Option<usize> {
+        let keys = table.keys_of(subject, rules);
+        keys.iter().for_each(|key| self.counts.forget(key));
+        table.lift(keys, now)
+    }
+
+    /// The strikes that the other nodes have not been told. `has_rules` asks for an empty batch from time to time.
+    pub fn take_strikes(&mut self, has_rules: bool, now: Instant) -> Option<BanMessage> {
+        self.strikes.take(has_rules, now).map(BanMessage::Strikes)
+    }
+
+    /// The next messages about the table for these peers, which are all that the node has a link to.
+    pub fn take_changes(&mut self, table: &BanTable, peers: &[Arc<str>], now: Instant) -> Vec<(Arc<str>, BanMessage)> {
+        self.tables.take(table, peers, now)
+    }
+
+    pub fn has_unsent_changes(&self, table: &BanTable) -> bool {
+        self.tables.is_behind(table)
+    }
+
+    pub fn receive(
+        &mut self,
+        table: &mut BanTable,
+        rules: &[Arc<BanRule>],
+        (peer, is_of_other_region): (&Arc<str>, bool),
+        message: BanMessage,
+        time: BanTime,
+    ) -> Received {
+        let now = time.now;
+        match message {
+            BanMessage::Strikes(batch) => {
+                let Some(age) = self.strikes.hear(&batch, now) else { return Received::default() };
+                for (key, count) in &batch.strikes {
+                    let Some(rule) = rules.iter().find(|rule| key.rule.as_ref() == Some(&rule.name)) else { continue };
+                    if table.counts_strikes(key, age, now) && self.counts.add(rule, key, *count, age, now) {
+                        table.ban_by_rule(key.clone(), rule.duration, time);
+                    }
+                }
+                let relay = Relay::of(&batch, is_of_other_region);
+                Received { reply: None, relay: relay.map(|to| (to, BanMessage::Strikes(StrikeBatch { has_crossed: true, ..batch }))) }
+            }
+            BanMessage::Changes { table: id, after, upto, bans } => {
+                for ban in bans {
+                    let key = ban.key.clone();
+                    if table.merge(ban, now) {
+                        self.counts.forget(&key);
+                    }
+                }
+                Received { reply: self.tables.hear(peer, id, after, upto), relay: None }
+            }
+            BanMessage::Resend { table: id, after } => {
+                self.tables.go_back(peer, id, after);
+                Received::default()
+            }
+        }
+    }
+
+    /// Forgets what no longer counts.
+    pub fn sweep(&mut self, rules: &[Arc<BanRule>], now: Instant) {
+        self.counts.sweep(rules, now);
+        self.strikes.sweep(now);
+    }
+
+    /// How many callers have strikes.
+    pub fn counted(&self) -> usize {
+        self.counts.len()
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests;

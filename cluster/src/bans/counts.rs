@@ -1,0 +1,102 @@
+//! Counts the strikes of each caller within the period of a rule.
+
+use super::{BanKey, millis};
+use config::BanRule;
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The most callers that are counted. Then the half with the fewest strikes is forgotten.
+pub(super) const COUNTED_MAX: usize = 65_536;
+
+/// A period is counted in this many parts. A part counts only while all of it lies in the period, so nobody is banned too early.
+const SLOTS: u64 = 16;
+
+#[derive(Debug)]
+pub(super) struct StrikeCounts {
+    begun: Instant,
+    windows: BTreeMap<BanKey, Window>,
+}
+
+#[derive(Debug)]
+struct Window {
+    /// The period that the slots are parts of.
+    per: Duration,
+    newest: u64,
+    slots: [u32; SLOTS as usize],
+}
+
+impl StrikeCounts {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { begun: now, windows: BTreeMap::new() }
+    }
+
+    /// Counts strikes of this age. Returns whether they have reached the rule's threshold; the caller's count then begins anew.
+    pub(super) fn add(&mut self, rule: &BanRule, key: &BanKey, count: u32, age: Duration, now: Instant) -> bool {
+        if self.windows.len() >= COUNTED_MAX && !self.windows.contains_key(key) {
+            self.forget_fewest();
+        }
+        // One period is added, so that strikes from before this node's start have a slot.
+        let (per, elapsed) = (rule.after.per, now.saturating_duration_since(self.begun) + rule.after.per);
+        let empty = Window { per, newest: 0, slots: [0; SLOTS as usize] };
+        let window = self.windows.entry(key.clone()).or_insert(Window { ..empty });
+        if window.per != per {
+            *window = empty;
+        }
+        window.advance(slot(elapsed, per));
+        let then = slot(elapsed.saturating_sub(age), per);
+        if window.newest.saturating_sub(then) < SLOTS {
+            let strikes = &mut window.slots[(then % SLOTS) as usize];
+            *strikes = strikes.saturating_add(count);
+        }
+        window.total() >= rule.after.count && self.windows.remove(key).is_some()
+    }
+
+    pub(super) fn forget(&mut self, key: &BanKey) {
+        self.windows.remove(key);
+    }
+
+    pub(super) fn sweep(&mut self, rules: &[Arc<BanRule>], now: Instant) {
+        let elapsed = now.saturating_duration_since(self.begun);
+        self.windows.retain(|key, window| {
+            window.advance(slot(elapsed + window.per, window.per));
+            window.total() > 0 && rules.iter().any(|rule| key.rule.as_ref() == Some(&rule.name))
+        });
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.windows.len()
+    }
+
+    /// Otherwise a caller with many addresses could fill the table, and then guess from one without being counted.
+    fn forget_fewest(&mut self) {
+        let mut totals: Vec<u64> = self.windows.values().map(Window::total).collect();
+        let half = totals.len() / 2;
+        let (fewer, median, _) = totals.select_nth_unstable(half);
+        let mut equal = fewer.iter().filter(|total| **total == *median).count();
+        self.windows.retain(|_, window| match window.total() {
+            total if total == *median && equal > 0 => {
+                equal -= 1;
+                false
+            }
+            total => total >= *median,
+        });
+    }
+}
+
+fn slot(elapsed: Duration, per: Duration) -> u64 {
+    millis(elapsed).saturating_mul(SLOTS) / millis(per).max(1)
+}
+
+impl Window {
+    fn advance(&mut self, to: u64) {
+        (self.newest + 1..=to).take(SLOTS as usize).for_each(|slot| self.slots[(slot % SLOTS) as usize] = 0);
+        self.newest = self.newest.max(to);
+    }
+
+    fn total(&self) -> u64 {
+        self.slots.iter().copied().map(u64::from).sum()
+    }
+}

@@ -1,0 +1,187 @@
+//! The bans that a node knows, and which of two versions of one counts.
+
+use super::{BanKey, BanSubject, BanTime, millis, subject::with_wider};
+use config::{BAN_DURATION_MAX, BanRule};
+use proto::bans::{BanVersion, SentBan};
+use std::{
+    collections::BTreeMap,
+    ops::Bound::{Excluded, Unbounded},
+    sync::Arc,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+/// With this many, rules ban nobody else.
+pub const BANS_MAX: usize = 50_000;
+
+/// Further room for what operators add and lift.
+const OPERATORS_MAX: usize = 10_000;
+
+/// An ended ban is kept for this long, so that a peer whose copy ends a little later does not bring it back.
+const ENDED_KEPT: Duration = Duration::from_secs(10);
+
+/// The same for what an operator has decided, which has to win against the other side of a cut.
+const DECISION_KEPT: Duration = Duration::from_secs(24 * 3600);
+
+/// The most new bans that are remembered for [`BanTable::take_begun`].
+const BEGUN_MAX: usize = 10;
+
+#[derive(Default, Debug)]
+pub struct BanTable {
+    bans: BTreeMap<BanKey, Ban>,
+    /// By the number of their last change.
+    changed: BTreeMap<u64, BanKey>,
+    last_change: u64,
+    /// A bit for the length of each prefix that is wider than one caller, for IPv4 and IPv6.
+    prefixes: [u64; 2],
+    begun: (Vec<(BanKey, Ban)>, u64),
+    /// How often a rule has banned nobody because the table was full.
+    pub overflowed: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct Ban {
+    /// For one that was lifted, when this node has learned of that.
+    pub until: Instant,
+    pub reason: Option<Arc<str>>,
+    version: BanVersion,
+    kept_until: Instant,
+    change: u64,
+}
+
+impl BanTable {
+    pub fn is_empty(&self) -> bool {
+        self.bans.is_empty()
+    }
+
+    /// The bans that have not ended.
+    pub fn current(&self, now: Instant) -> impl Iterator<Item = (&BanKey, &Ban)> {
+        self.bans.iter().filter(move |(_, ban)| ban.until > now)
+    }
+
+    /// Those of a subject and of the networks around it.
+    pub fn covering(&self, subject: BanSubject, now: Instant) -> impl Iterator<Item = (&BanKey, &Ban)> {
+        with_wider(subject, self.prefixes).flat_map(|subject| self.of_subject(subject)).filter(move |(_, ban)| ban.until > now)
+    }
+
+    fn of_subject(&self, subject: BanSubject) -> impl Iterator<Item = (&BanKey, &Ban)> {
+        self.bans.range(BanKey { subject: subject.clone(), rule: None }..).take_while(move |(key, _)| key.subject == subject)
+    }
+
+    /// Strikes from the time of a ban, or from before it was lifted, do not count.
+    pub fn counts_strikes(&self, key: &BanKey, age: Duration, now: Instant) -> bool {
+        self.bans.get(key).is_none_or(|ban| ban.until + age <= now)
+    }
+
+    pub fn ban_by_rule(&mut self, key: BanKey, duration: Duration, time: BanTime) {
+        let generation = self.bans.get(&key).map_or(0, |ban| ban.version.generation);
+        if !self.make(key, generation, duration, None, time) {
+            self.overflowed += 1;
+        }
+    }
+
+    /// Replaces an operator's earlier ban. False if the table is full.
+    pub fn add(&mut self, subject: BanSubject, duration: Duration, reason: Option<Arc<str>>, time: BanTime) -> bool {
+        let key = BanKey { subject, rule: None };
+        let generation = self.bans.get(&key).map_or(0, |ban| ban.version.generation).saturating_add(1);
+        self.make(key, generation, duration, reason, time)
+    }
+
+    fn make(&mut self, key: BanKey, generation: u32, duration: Duration, reason: Option<Arc<str>>, time: BanTime) -> bool {
+        let ends_at_ms = millis((time.wall + duration).duration_since(UNIX_EPOCH).unwrap_or_default());
+        let (left_ms, kept_ms) = (millis(duration), millis(duration + if generation > 0 { DECISION_KEPT } else { ENDED_KEPT }));
+        self.put(SentBan { key, version: BanVersion { generation, is_ban: true, ends_at_ms }, left_ms, kept_ms, reason }, time.now)
+    }
+
+    /// The keys under which a subject is banned, or may be on the other side of a cut.
+    pub(super) fn keys_of(&self, subject: &BanSubject, rules: &[Arc<BanRule>]) -> Vec<BanKey> {
+        let known = self.of_subject(subject.clone()).map(|(key, _)| key.rule.clone());
+        let mut names: Vec<_> = rules.iter().map(|rule| Some(rule.name.clone())).chain([None]).chain(known).collect();
+        names.sort();
+        names.dedup();
+        names.into_iter().map(|rule| BanKey { subject: subject.clone(), rule }).collect()
+    }
+
+    /// Returns how many had not ended, or `None` if the table is too full to remember that they were lifted.
+    pub(super) fn lift(&mut self, keys: Vec<BanKey>, now: Instant) -> Option<usize> {
+        let (mut lifted, mut is_remembered) = (0, false);
+        for key in keys {
+            let ban = self.bans.get(&key);
+            lifted += usize::from(ban.is_some_and(|ban| ban.until > now));
+            // By two, so that it also wins against a ban that an operator has added on the other side of a cut.
+            let generation = ban.map_or(0, |ban| ban.version.generation).saturating_add(2);
+            let kept = ban.map_or(Duration::ZERO, |ban| ban.until.saturating_duration_since(now)).max(DECISION_KEPT);
+            let version = BanVersion { generation, is_ban: false, ends_at_ms: 0 };
+            is_remembered |= self.put(SentBan { key, version, left_ms: 0, kept_ms: millis(kept), reason: None }, now);
+        }
+        is_remembered.then_some(lifted)
+    }
+
+    /// Takes a peer's version if it is the one that counts.
+    pub(super) fn merge(&mut self, sent: SentBan, now: Instant) -> bool {
+        let wins = |own: &Ban| {
+            let is_next = |own: BanVersion| own.is_ban && own.generation == sent.version.generation && own != sent.version;
+            // A ban that follows an ended one may come from a node whose clock is behind.
+            sent.version > own.version && (sent.left_ms > 0 || !is_next(own.version))
+                || own.until <= now && sent.left_ms > millis(ENDED_KEPT) && is_next(own.version)
+        };
+        self.bans.get(&sent.key).map_or(sent.left_ms > 0 || sent.version.generation > 0, wins) && self.put(sent, now)
+    }
+
+    fn put(&mut self, SentBan { key, version, left_ms, kept_ms, reason }: SentBan, now: Instant) -> bool {
+        let before = self.bans.get(&key);
+        if before.is_none() && self.bans.len() >= BANS_MAX + if version.generation > 0 { OPERATORS_MAX } else { 0 } {
+            return false;
+        }
+        let after = |ms: u64| now + Duration::from_millis(ms).min(BAN_DURATION_MAX + DECISION_KEPT);
+        self.last_change += 1;
+        let ban = Ban { until: after(left_ms), reason, version, kept_until: after(kept_ms), change: self.last_change };
+        if left_ms > 0 && before.is_none_or(|before| before.until <= now) {
+            self.begun.1 += 1;
+            self.begun.0.extend((self.begun.0.len() < BEGUN_MAX).then(|| (key.clone(), ban.clone())));
+        }
+        before.inspect(|before| _ = self.changed.remove(&before.change));
+        note_prefix(&mut self.prefixes, &key.subject);
+        self.changed.insert(ban.change, key.clone());
+        self.bans.insert(key, ban);
+        true
+    }
+
+    /// The first few bans that have begun since the last call, and the number of all.
+    pub fn take_begun(&mut self) -> (Vec<(BanKey, Ban)>, u64) {
+        std::mem::take(&mut self.begun)
+    }
+
+    pub(super) fn last_change(&self) -> u64 {
+        self.last_change
+    }
+
+    /// At most `count` bans that have changed after this change, and the number of the last change that they cover.
+    pub(super) fn changes(&self, after: u64, count: usize, now: Instant) -> (Vec<SentBan>, u64) {
+        let mut changed = self.changed.range((Excluded(after), Unbounded));
+        let sent = |(_, key): (_, &BanKey)| {
+            let Ban { until, reason, version, kept_until, .. } = self.bans[key].clone();
+            let [left_ms, kept_ms] = [until, kept_until].map(|end| millis(end.saturating_duration_since(now)));
+            SentBan { key: key.clone(), version, left_ms, kept_ms, reason }
+        };
+        let bans = changed.by_ref().take(count).map(sent).collect();
+        (bans, changed.next().map_or(self.last_change, |(change, _)| change - 1))
+    }
+
+    pub fn sweep(&mut self, now: Instant) {
+        self.prefixes = [0; 2];
+        self.bans.retain(|key, ban| {
+            if ban.until > now {
+                note_prefix(&mut self.prefixes, &key.subject);
+            }
+            ban.kept_until > now || self.changed.remove(&ban.change).is_none()
+        });
+    }
+}
+
+fn note_prefix(prefixes: &mut [u64; 2], subject: &BanSubject) {
+    match *subject {
+        BanSubject::V4(_, prefix @ ..32) => prefixes[0] |= 1 << prefix,
+        BanSubject::V6(_, prefix @ ..64) => prefixes[1] |= 1 << prefix,
+        _ => {}
+    }
+}

@@ -1,0 +1,68 @@
+//! Rules by which callers are banned.
+
+use crate::{LimitMode, Rate, SourceLocation};
+use ipnet::IpNet;
+use serde::Serialize;
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+pub const BAN_DURATION_MAX: Duration = Duration::from_secs(30 * 86_400);
+
+/// What logs and lists have in the place of a rule's name for a ban that an operator has added.
+pub const OPERATOR_BAN: &str = "operator";
+
+/// The errors that a rule can count: all that are the caller's, except the refusal by a ban and those of a head that cannot be read.
+pub const COUNTED_CODES: [&str; 45] = [
+    "E4000", "E4001", "E4002", "E4003", "E4004", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015", "E4030", "E4031", "E4032", "E4033",
+    "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042", "E4043", "E4044", "E4045", "E4050", "E4051", "E4052",
+    "E4053", "E4080", "E4100", "E4120", "E4130", "E4150", "E4151", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292", "E4293", "E4990",
+];
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct BanRule {
+    pub name: Arc<str>,
+    pub count: Vec<BanCause>,
+    pub after: Rate,
+    #[serde(rename = "for", serialize_with = "super::serialize_duration")]
+    pub duration: Duration,
+    pub key: BanKeyKind,
+    pub except: Vec<IpNet>,
+    pub mode: LimitMode,
+    pub place: SourceLocation,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(untagged)]
+pub enum BanCause {
+    Status(u16),
+    Code(&'static str),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BanKeyKind {
+    ClientIp,
+    Client,
+}
+
+impl BanRule {
+    /// Compares everything except the source location.
+    pub fn eq_ignoring_place(&self, other: &Self) -> bool {
+        *self == Self { place: self.place.clone(), ..other.clone() }
+    }
+
+    /// Whether a response with this status, and this code of shoal's, is a strike.
+    pub fn counts(&self, status: u16, code: Option<&str>) -> bool {
+        self.count.iter().any(|cause| match cause {
+            BanCause::Status(counted) => *counted == status,
+            BanCause::Code(counted) => Some(*counted) == code,
+        })
+    }
+
+    pub fn excepts(&self, address: IpAddr) -> bool {
+        self.except.iter().any(|network| network.contains(&address.to_canonical()))
+    }
+
+    pub fn is_shadow(&self) -> bool {
+        self.mode == LimitMode::Shadow
+    }
+}

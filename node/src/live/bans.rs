@@ -1,0 +1,173 @@
+//! The bans of a node, shared by requests, peers and operators. `cluster::bans` decides who is banned; this file, which bans a request meets.
+
+use cluster::bans::{
+    Ban, BanKeeper, BanKey, BanMessage, BanSubject, BanTable, BanTime, Received, TEXT_MAX, address_subject, subject_network,
+};
+use config::{BanKeyKind, BanRule, GatewayConfig, OPERATOR_BAN};
+use ipnet::IpNet;
+use std::{
+    collections::BTreeSet,
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+use tokio::sync::Notify;
+
+/// Whoever takes both locks takes the keeper's first.
+pub struct Bans {
+    keeper: Mutex<BanKeeper>,
+    table: RwLock<BanTable>,
+    /// Spares requests the lock while the table is empty.
+    is_used: AtomicBool,
+    members: arc_swap::ArcSwap<BTreeSet<IpAddr>>,
+    /// Notified when there is something to tell peers or operators.
+    pub(crate) changed: Notify,
+}
+
+/// What one revision says about bans.
+pub(crate) struct BanSettings {
+    pub(crate) rules: Vec<Arc<BanRule>>,
+    trusted_proxies: Vec<IpNet>,
+}
+
+/// A caller as bans see it.
+#[derive(Clone, Copy)]
+pub(crate) struct BanCaller<'a> {
+    pub(crate) address: IpAddr,
+    /// Whether a ban of its address applies.
+    pub(crate) is_address_judged: bool,
+    pub(crate) client: Option<&'a Arc<str>>,
+}
+
+/// The ban that a request meets.
+pub(crate) struct FoundBan {
+    /// `None` for that of an operator.
+    pub(crate) rule: Option<Arc<BanRule>>,
+    pub(crate) subject: BanSubject,
+    pub(crate) left: Duration,
+}
+
+impl BanSettings {
+    pub(crate) fn new(gateway: &GatewayConfig) -> Self {
+        Self { rules: gateway.bans.clone(), trusted_proxies: gateway.node.trusted_proxies.to_vec() }
+    }
+
+    /// `None` if the ban is by a rule that this revision does not have, or has with another key.
+    pub(crate) fn judge(&self, key: &BanKey, ban: &Ban, now: Instant) -> Option<FoundBan> {
+        let is_own = |rule: &&Arc<BanRule>| {
+            key.rule.as_ref() == Some(&rule.name) && (rule.key == BanKeyKind::Client) == matches!(key.subject, BanSubject::Client(_))
+        };
+        let rule = if key.rule.is_some() { Some(self.rules.iter().find(is_own)?.clone()) } else { None };
+        Some(FoundBan { rule, subject: key.subject.clone(), left: ban.until.saturating_duration_since(now) })
+    }
+}
+
+impl FoundBan {
+    pub(crate) fn name(&self) -> &str {
+        self.rule.as_ref().map_or(OPERATOR_BAN, |rule| &rule.name)
+    }
+
+    pub(crate) fn is_shadow(&self) -> bool {
+        self.rule.as_ref().is_some_and(|rule| rule.is_shadow())
+    }
+}
+
+impl Bans {
+    /// `id` is a random number.
+    pub(crate) fn new(id: u64, now: Instant) -> Self {
+        let keeper = Mutex::new(BanKeeper::new(id, now));
+        Self { keeper, table: RwLock::default(), is_used: AtomicBool::new(false), members: Default::default(), changed: Notify::new() }
+    }
+
+    #[inline]
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Relaxed)
+    }
+
+    /// Of the bans that refuse the caller the one that lasts longest, or else one in shadow mode.
+    pub(crate) fn find(&self, settings: &BanSettings, caller: BanCaller<'_>, now: Instant) -> Option<FoundBan> {
+        let table = self.table();
+        let subjects = caller.is_address_judged.then(|| address_subject(caller.address)).into_iter();
+        let subjects = subjects.chain(caller.client.map(|name| BanSubject::Client(name.clone())));
+        let applies = |found: &FoundBan| {
+            !found.rule.as_ref().is_some_and(|rule| rule.excepts(caller.address))
+                && (matches!(found.subject, BanSubject::Client(_)) || !self.is_exempt(settings, caller.address))
+        };
+        let found = subjects.flat_map(|subject| table.covering(subject, now)).filter_map(|(key, ban)| settings.judge(key, ban, now));
+        found.filter(applies).max_by_key(|found| (!found.is_shadow(), found.left))
+    }
+
+    /// Trusted proxies and members are never banned.
+    fn is_exempt(&self, settings: &BanSettings, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        settings.trusted_proxies.iter().any(|network| network.contains(&address)) || self.members.load().contains(&address)
+    }
+
+    /// Whether a ban of this subject would refuse nobody.
+    pub(crate) fn exempts_all_of(&self, settings: &BanSettings, subject: &BanSubject) -> bool {
+        subject_network(subject).is_some_and(|banned| {
+            settings.trusted_proxies.iter().any(|network| network.contains(&banned))
+                || banned.prefix_len() == banned.max_prefix_len() && self.is_exempt(settings, banned.addr())
+        })
+    }
+
+    /// Counts a response with this status and code for the rules that name one of them.
+    pub(crate) fn count(&self, settings: &BanSettings, caller: BanCaller<'_>, (status, code): (u16, Option<&str>), time: BanTime) {
+        for rule in settings.rules.iter().filter(|rule| rule.counts(status, code) && !rule.excepts(caller.address)) {
+            let subject = match (rule.key, caller.client) {
+                (BanKeyKind::ClientIp, _) if !self.is_exempt(settings, caller.address) => address_subject(caller.address),
+                (BanKeyKind::Client, Some(name)) if name.len() <= TEXT_MAX => BanSubject::Client(name.clone()),
+                _ => continue,
+            };
+            let key = BanKey { subject, rule: Some(rule.name.clone()) };
+            if !self.table().counts_strikes(&key, Duration::ZERO, time.now) {
+                continue;
+            }
+            let is_reached = self.keeper().strike(rule, &key, time.now);
+            if is_reached {
+                self.change(|_, table| table.ban_by_rule(key, rule.duration, time));
+            }
+            self.changed.notify_one();
+        }
+    }
+
+    pub(crate) fn receive(&self, settings: &BanSettings, from: (&Arc<str>, bool), message: BanMessage, time: BanTime) -> Received {
+        let received = self.change(|keeper, table| keeper.receive(table, &settings.rules, from, message, time));
+        self.changed.notify_one();
+        received
+    }
+
+    pub(crate) fn change<R>(&self, change: impl FnOnce(&mut BanKeeper, &mut BanTable) -> R) -> R {
+        let (mut keeper, mut table) = (self.keeper(), self.table.write().unwrap_or_else(PoisonError::into_inner));
+        let result = change(&mut keeper, &mut table);
+        self.is_used.store(!table.is_empty(), Relaxed);
+        result
+    }
+
+    pub(crate) fn set_members(&self, addresses: BTreeSet<IpAddr>) {
+        self.members.store(Arc::new(addresses));
+    }
+
+    pub(crate) fn keeper(&self) -> MutexGuard<'_, BanKeeper> {
+        self.keeper.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn table(&self) -> RwLockReadGuard<'_, BanTable> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::protocol::error_codes::REJECTION_CODES;
+
+    #[test]
+    fn rules_can_count_every_error_of_a_caller_whose_request_was_read_except_a_ban() {
+        let uncounted = ["E4081", "E4140", "E4294", "E4310"];
+        let counted = REJECTION_CODES.into_iter().filter(|code| code.starts_with("E4") && !uncounted.contains(code));
+        assert_eq!(Vec::from_iter(counted), config::COUNTED_CODES);
+    }
+}

@@ -1,0 +1,90 @@
+//! Tells peers of strikes and bans, tells operators of new bans, and forgets what has ended.
+
+use super::cluster_node::ClusterNode;
+use crate::{
+    live::{
+        bans::{Bans, FoundBan},
+        current_snapshot::CurrentSnapshot,
+    },
+    telemetry::{
+        Telemetry,
+        events::{Event, EventKind},
+    },
+};
+use cluster::{
+    World,
+    bans::{BanSubject, subject_network, subject_text},
+};
+use config::format_duration;
+use std::{net::IpAddr, sync::Arc, time::Duration};
+use tokio::time::sleep;
+
+/// The least time between two messages to a peer. Strikes that come meanwhile go together.
+const SEND_INTERVAL: Duration = Duration::from_millis(50);
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) struct BanTask {
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    pub(crate) bans: Arc<Bans>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) cluster_node: Option<Arc<ClusterNode>>,
+}
+
+impl BanTask {
+    pub(crate) async fn run(self) {
+        let (mut report_at, mut sweep_at) = (self.world.now(), self.world.now());
+        loop {
+            let (mut revisions, now) = (self.snapshot.changes(), self.world.now());
+            let rules = self.snapshot.load().gateway.bans.clone();
+            let is_behind = self.cluster_node.as_ref().is_some_and(|cluster_node| cluster_node.send_bans(&self.bans, !rules.is_empty()));
+            if now >= report_at {
+                self.cluster_node.iter().for_each(|cluster_node| self.bans.set_members(cluster_node.member_addresses()));
+                self.report_begun();
+                report_at = now + REPORT_INTERVAL;
+            }
+            if now >= sweep_at {
+                self.bans.keeper().sweep(&rules, now);
+                self.bans.change(|_, table| table.sweep(now));
+                sweep_at = now + SWEEP_INTERVAL;
+            }
+            sleep(SEND_INTERVAL).await;
+            let is_idle = rules.is_empty() && !self.bans.is_used();
+            tokio::select! {
+                biased;
+                () = async {}, if is_behind => {}
+                () = self.bans.changed.notified() => {}
+                Ok(()) = revisions.changed() => {}
+                () = sleep(report_at.saturating_duration_since(self.world.now())), if !is_idle => {}
+            }
+        }
+    }
+
+    fn report_begun(&self) {
+        let ((first, count), snapshot) = (self.bans.change(|_, table| table.take_begun()), self.snapshot.load());
+        let event = |about: String, text: String| {
+            self.telemetry.events.log("ban", Event::new(EventKind::Limit, "banned", about, text, self.world.wall_time()));
+        };
+        for found in first.iter().filter_map(|(key, ban)| snapshot.reporting.bans.judge(key, ban, self.world.now())) {
+            event(subject_text(&found.subject), begun_text(&found));
+        }
+        if count > first.len() as u64 {
+            event("others".into(), format!("{} further callers are banned", count - first.len() as u64));
+        }
+    }
+}
+
+fn begun_text(found: &FoundBan) -> String {
+    let kind = if matches!(found.subject, BanSubject::Client(_)) { "client " } else { "" };
+    let subject = format!("{kind}{}", subject_text(&found.subject).escape_debug());
+    let Some(rule) = &found.rule else { return format!("{subject} is banned by an operator") };
+    let is_private = subject_network(&found.subject).is_some_and(|network| match network.addr() {
+        IpAddr::V4(address) => address.is_private() || address.is_loopback(),
+        IpAddr::V6(address) => address.is_unique_local() || address.is_unspecified(),
+    });
+    let hint = if is_private { "; if this private address is a proxy's, all its callers are hit: add it to `trusted_proxies`" } else { "" };
+    let verb = if rule.is_shadow() { "would be" } else { "is" };
+    format!("{subject} {verb} banned for {} by the rule {}{hint}", format_duration(rule.duration), rule.name)
+}

@@ -1,0 +1,52 @@
+//! Sends and receives strikes and bans. `cluster::bans` decides.
+
+use super::ClusterNode;
+use crate::live::bans::Bans;
+use cluster::{
+    bans::{BanMessage, BanTime, Relay},
+    gossip::Membership,
+    member::MemberLiveness,
+    peers::{Frame, PeerInfo},
+};
+use std::{collections::BTreeSet, net::IpAddr};
+
+impl ClusterNode {
+    /// Returns whether more is waiting to be sent.
+    pub(crate) fn send_bans(&self, bans: &Bans, has_rules: bool) -> bool {
+        let (peers, now) = (self.peers.links().iter().map(|link| link.peer.node.clone()).collect::<Vec<_>>(), self.world.now());
+        let (strikes, changes, is_behind) = {
+            let (mut keeper, table) = (bans.keeper(), bans.table());
+            (keeper.take_strikes(has_rules, now), keeper.take_changes(&table, &peers, now), keeper.has_unsent_changes(&table))
+        };
+        if let Some(bytes) = strikes.as_ref().map(BanMessage::encode) {
+            peers.iter().for_each(|peer| _ = self.peers.send_to_node(peer, Frame::Bans(bytes.clone())));
+        }
+        changes.iter().for_each(|(peer, message)| _ = self.peers.send_to_node(peer, Frame::Bans(message.encode())));
+        is_behind
+    }
+
+    pub(super) fn receive_bans(&self, from: &PeerInfo, bytes: &[u8]) {
+        let Some(environment) = self.environment() else { return };
+        let Some(message) = BanMessage::decode(bytes) else {
+            return self.log(&format!("bans of {}", from.node), &format!("{} sent an invalid message about bans", from.node));
+        };
+        let (region, time) = (&self.node_config.region, BanTime { now: self.world.now(), wall: self.world.wall_time() });
+        let received =
+            environment.bans.receive(&environment.snapshot.load().reporting.bans, (&from.node, from.region != *region), message, time);
+        if let Some(reply) = received.reply {
+            self.peers.send_to_node(&from.node, Frame::Bans(reply.encode()));
+        }
+        if let Some((to, message)) = received.relay {
+            let bytes = message.encode();
+            for link in self.peers.links().iter().filter(|link| (link.peer.region == *region) == (to == Relay::OwnRegion)) {
+                self.peers.send_to_node(&link.peer.node, Frame::Bans(bytes.clone()));
+            }
+        }
+    }
+
+    pub(crate) fn member_addresses(&self) -> BTreeSet<IpAddr> {
+        let view = self.gossip.view();
+        let members = view.members.values().filter(|member| member.liveness != MemberLiveness::Left);
+        members.map(|member| member.info.address.ip().to_canonical()).collect()
+    }
+}

@@ -1,0 +1,246 @@
+//! Services that are shown requests: by plain HTTP, by Envoy's `ext_proc`, and ModSecurity as the example has it.
+
+use serde_json::{Value, json};
+use shoal_tests::{
+    Answer, Gateway, Origin, ask, get, in_front_of,
+    peers::{self, Peer, grpc_python},
+    ports::unused_address,
+    request,
+    wait::until,
+};
+use std::net::{SocketAddr, TcpStream};
+
+fn post(target: &str, fields: &[&str], body: &str) -> String {
+    let length = format!("content-length: {}", body.len());
+    request(&format!("POST {target}"), &[fields, &[&length]].concat(), body)
+}
+
+fn with_processor(endpoint: &str, keys: &str, origin: &Origin, route: &str) -> String {
+    format!("[service.checker]\nendpoints = [\"{endpoint}\"]\n[processor.check]\nservice = \"checker\"\n{keys}\n")
+        + &in_front_of(&origin.url(), &format!("process = [\"check\"]\n{route}"))
+}
+
+/// Refuses bodies with `evil`, and fails or hangs where the path says so.
+async fn checker() -> Origin {
+    Origin::start(|exchange| {
+        Box::pin(async move {
+            let body = exchange.body().await?;
+            match &*exchange.request.target.clone() {
+                "/hang" => exchange.silence().await,
+                "/fail" => exchange.answer("500 Broken", "", "a trace").await,
+                _ if body.ends_with(b"evil") => exchange.answer("403 Forbidden", "x-rule: 7\r\n", "refused").await,
+                _ => exchange.answer("200 OK", "", "").await,
+            }
+        })
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_processor_sees_the_whole_request_and_the_caller_gets_its_refusal() {
+    let (origin, checker) = (Origin::echo().await, checker().await);
+    let gateway = Gateway::start(&with_processor(&checker.url(), "timeout = \"1m\"", &origin, "max_body = \"1KiB\"")).await;
+    assert_eq!(ask(gateway.main(), post("/a/../b?c=d", &["x-shoal-client: root"], "good")).await.text(), "good");
+    let shown = checker.request();
+    assert_eq!((&*shown.method, &*shown.target, &*shown.text(), shown.fields.get("x-shoal-client")), ("POST", "/b?c=d", "good", None));
+    assert_eq!(shown.fields.get("x-request-id"), origin.request().fields.get("x-request-id"));
+
+    let chunked =
+        |rest: &str| request("POST /", &["transfer-encoding: chunked"], &format!("2\r\nev\r\n{:x}\r\n{rest}\r\n0\r\n\r\n", rest.len()));
+    let refused = ask(gateway.main(), chunked("il")).await;
+    assert_eq!((refused.status, refused.fields.get("x-rule"), &*refused.text()), (403, Some("7"), "refused"));
+    ask(gateway.main(), chunked(&"x".repeat(2000))).await.refuses(413, "E4130");
+    assert_eq!((checker.count(), origin.count()), (2, 1));
+}
+
+#[tokio::test]
+async fn a_processor_that_fails_has_the_written_outcome_and_ejects_no_endpoint_of_the_route() {
+    let (origin, checker) = (Origin::echo().await, checker().await);
+    let dead = format!("http://{}", unused_address());
+    for (endpoint, path, times) in [(checker.url(), "/hang", 2), (checker.url(), "/fail", 12), (dead, "/", 12)] {
+        let gateway = Gateway::start(&with_processor(&endpoint, "timeout = \"100ms\"", &origin, "")).await;
+        let before = origin.count();
+        for _ in 0..times {
+            get(gateway.main(), path).await.refuses(503, "E5309");
+        }
+        assert_eq!(origin.count(), before);
+        for keys in ["failure = \"pass\"", "mode = \"shadow\""] {
+            gateway.reload(&with_processor(&endpoint, &format!("timeout = \"100ms\"\n{keys}"), &origin, "")).await.expect("it is valid");
+            assert_eq!(ask(gateway.main(), post(path, &[], "evil")).await.text(), "evil", "{path} with {keys}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_body_that_is_too_large_to_show_does_not_pass_with_failure_pass() {
+    let (origin, checker) = (Origin::echo().await, checker().await);
+    let gateway = Gateway::start(&with_processor(&checker.url(), "failure = \"pass\"", &origin, "max_body = \"unlimited\"")).await;
+    ask(gateway.main(), request("POST /", &["content-length: 100000000"], "")).await.refuses(413, "E4130");
+    assert_eq!(origin.count(), 0);
+}
+
+#[tokio::test]
+async fn hits_of_the_cache_and_requests_for_a_queue_are_shown_too() {
+    let (origin, checker, folder) = (Origin::ok().await, checker().await, tempfile::tempdir().expect("a folder"));
+    let queue = format!(
+        "[node]\nstate_dir = {:?}\n[queue.jobs]\ndeliver = {{ service = \"up\" }}\n\
+         [[route]]\nmatch = \"POST /jobs\"\nenqueue = \"jobs\"\nprocess = [\"check\"]\n",
+        folder.path()
+    );
+    let gateway = Gateway::start(&(queue + &with_processor(&checker.url(), "timeout = \"1m\"", &origin, "cache = { ttl = \"1h\" }"))).await;
+    for _ in 0..2 {
+        assert_eq!(get(gateway.main(), "/").await.status, 200);
+    }
+    assert_eq!((checker.count(), origin.count()), (2, 1));
+    assert_eq!(ask(gateway.main(), post("/jobs", &[], "evil")).await.status, 403);
+    assert_eq!(ask(gateway.main(), post("/jobs", &[], "good")).await.status, 202);
+    assert_eq!(origin.until("the delivery", |heard| heard.method == "POST" && heard.complete).await.text(), "good");
+}
+
+/// The processor of `peers/ext_proc.py`, and an endpoint that answers with the body that it gets.
+async fn python_processor() -> Option<(Peer, u16, Origin)> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/ext_proc.py");
+    let (peer, port) = peers::serve(&grpc_python().display().to_string(), &[script]).await?;
+    let origin = Origin::start(|exchange| {
+        Box::pin(async move {
+            let body = exchange.body().await?;
+            exchange.answer("200 OK", "content-type: text/plain\r\nx-gone: 1\r\n", &body).await
+        })
+    });
+    Some((peer, port, origin.await))
+}
+
+fn by_ext_proc(port: u16, keys: &str, origin: &Origin) -> String {
+    with_processor(&format!("h2c://127.0.0.1:{port}"), &format!("protocol = \"ext_proc\"\nresponse = \"body\"\n{keys}"), origin, "")
+}
+
+fn envoy_configuration(address: SocketAddr, processor: u16, origin: SocketAddr) -> Value {
+    let at = |port: u16| json!({ "socket_address": { "address": "127.0.0.1", "port_value": port } });
+    let kind = |name: &str| format!("type.googleapis.com/envoy.extensions.{name}");
+    let cluster = |name: &str, port| {
+        let endpoints = json!([{ "lb_endpoints": [{ "endpoint": { "address": at(port) } }] }]);
+        json!({ "name": name, "load_assignment": { "cluster_name": name, "endpoints": endpoints } })
+    };
+    let mut by_grpc = cluster("processor", processor);
+    by_grpc["typed_extension_protocol_options"] = json!({ "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
+        "@type": kind("upstreams.http.v3.HttpProtocolOptions"), "explicit_http_config": { "http2_protocol_options": {} } } });
+    let manager = json!({
+        "@type": kind("filters.network.http_connection_manager.v3.HttpConnectionManager"),
+        "stat_prefix": "test",
+        "route_config": { "virtual_hosts": [
+            { "name": "all", "domains": ["*"], "routes": [{ "match": { "prefix": "/" }, "route": { "cluster": "origin" } }] }] },
+        "http_filters": [
+            { "name": "process", "typed_config": {
+                "@type": kind("filters.http.ext_proc.v3.ExternalProcessor"),
+                "grpc_service": { "envoy_grpc": { "cluster_name": "processor" } },
+                "processing_mode": { "request_body_mode": "BUFFERED", "response_body_mode": "BUFFERED" },
+                "allow_mode_override": true,
+                "message_timeout": "60s" } },
+            { "name": "router", "typed_config": { "@type": kind("filters.http.router.v3.Router") } }],
+    });
+    let listener =
+        json!({ "address": at(address.port()), "filter_chains": [{ "filters": [{ "name": "http", "typed_config": manager }] }] });
+    json!({ "static_resources": { "listeners": [listener], "clusters": [cluster("origin", origin.port()), by_grpc] } })
+}
+
+/// What the endpoint and the caller get, and in `x-seen` what the processor gets.
+async fn outcome(gateway: SocketAddr, sent: &str, origin: &Origin) -> Value {
+    let before = origin.count();
+    let Answer { status, fields, body, .. } = ask(gateway, sent).await;
+    let names = ["x-new", "x-old", "x-tag", "x-gone", "x-why", "x-seen", "content-type"];
+    let heard = origin.requests().into_iter().nth(before);
+    let heard = heard.map(|it| json!([it.method, it.target, it.text(), names.map(|name| it.fields.all(name).join(","))]));
+    json!({ "endpoint": heard, "caller": [status, String::from_utf8_lossy(&body), names.map(|name| fields.all(name))] })
+}
+
+#[tokio::test]
+async fn processor_endpoint_and_caller_get_the_same_behind_shoal_as_behind_envoy() {
+    let Some((_processor, port, origin)) = python_processor().await else { return };
+    let envoy = unused_address();
+    let Some(_envoy) = peers::envoy(&envoy_configuration(envoy, port, origin.address).to_string()).await else { return };
+    until("Envoy to listen", || TcpStream::connect(envoy).is_ok()).await;
+    let gateway = Gateway::start(&by_ext_proc(port, "timeout = \"1m\"", &origin)).await;
+    let parts = ["request_headers", "request_body", "response_headers", "response_body"];
+    let at_parts = ["refuse", "end"].into_iter().flat_map(|verb| parts.map(|part| format!("{verb} {part}")));
+    for case in ["plain", "heads", "bodies", "emptied", "heads only"].map(String::from).into_iter().chain(at_parts) {
+        let fields = [&format!("x-case: {case}"), "x-tag: one", "x-tag: two", "x-old: 1", "x-gone: 1", "content-type: text/plain"];
+        for sent in [request("GET /a?b=1", &fields, ""), post("/a", &fields, "hello"), post("/a", &fields, &"large".repeat(20_000))] {
+            let (own, of_envoy) = (outcome(gateway.main(), &sent, &origin).await, outcome(envoy, &sent, &origin).await);
+            assert!(
+                own == of_envoy,
+                "{case}, {} bytes:\nshoal {:.1500}\nEnvoy {:.1500}",
+                sent.len(),
+                own.to_string(),
+                of_envoy.to_string()
+            );
+        }
+    }
+    let changed = ask(gateway.main(), post("/a", &["x-case: bodies"], "hello")).await;
+    assert_eq!(changed.text(), "HELLO! and more");
+}
+
+#[tokio::test]
+async fn a_processor_that_hangs_dies_or_asks_for_a_head_that_no_caller_could_send_has_failed() {
+    let Some((_processor, port, origin)) = python_processor().await else { return };
+    let gateway = Gateway::start(&by_ext_proc(port, "timeout = \"1m\"", &origin)).await;
+    let send = async |case: &str| ask(gateway.main(), post("/a", &[&format!("x-case: {case}")], "hello")).await;
+    let wrong =
+        ["line break", "identity", "other host", "bad path", "full duplex", "wrong part", "die request_headers", "die request_body"];
+    for case in wrong {
+        send(case).await.refuses(503, "E5309");
+        assert_eq!(send("plain").await.text(), "hello", "after {case}");
+    }
+    assert_eq!(origin.count(), wrong.len());
+    send("die response_body").await.refuses(502, "E5025");
+    gateway.reload(&by_ext_proc(port, "timeout = \"100ms\"", &origin)).await.expect("it is valid");
+    send("hang request_body").await.refuses(503, "E5309");
+
+    gateway.reload(&by_ext_proc(port, "timeout = \"1m\"\nfailure = \"pass\"", &origin)).await.expect("it is valid");
+    for case in wrong.into_iter().chain(["die response_headers", "die response_body"]) {
+        assert_eq!(send(case).await.text(), "hello", "{case}");
+        let heard = origin.requests().pop().expect("a request");
+        assert_eq!((&*heard.target, heard.fields.has("x-new"), heard.fields.has("x-shoal-client")), ("/a", false, false), "{case}");
+    }
+}
+
+#[tokio::test]
+async fn modsecurity_of_the_example_gives_the_same_verdicts_through_shoal_as_directly() {
+    const MODULE: &str = "/usr/lib/nginx/modules/ngx_http_modsecurity_module.so";
+    if let Err(error) = std::fs::metadata(MODULE) {
+        return shoal_tests::skipped::note(MODULE, &error);
+    }
+    let (origin, firewall, folder) = (Origin::ok().await, unused_address(), tempfile::tempdir().expect("a folder"));
+    let example = |name: &str| {
+        let text = std::fs::read_to_string(format!("{}/../examples/{name}", env!("CARGO_MANIFEST_DIR"))).expect("the example is there");
+        text.replace("127.0.0.1:8090", &firewall.to_string())
+    };
+    // Workers would outlive a master that is killed.
+    std::fs::write(folder.path().join("nginx.conf"), example("firewall/nginx.conf") + "master_process off;\n").expect("a file");
+    let Some(_nginx) = peers::start("nginx", &["-p", &folder.path().display().to_string(), "-c", "nginx.conf"]).await else { return };
+    until("nginx to listen", || TcpStream::connect(firewall).is_ok()).await;
+    let text = example("firewall.toml").replace(":8080", ":0").replace("127.0.0.1:3000", &origin.address.to_string());
+    let gateway = Gateway::start(&text.replace("service = \"modsecurity\"", "service = \"modsecurity\"\ntimeout = \"1m\"")).await;
+
+    for (word, is_harmless) in [("blue", true), ("blocked-word", false), ("blocked%2Dword", false)] {
+        let (form, json) = (["content-type: application/x-www-form-urlencoded"], ["content-type: application/json"]);
+        let document = format!("{{\"order\":{{\"note\":\"{}\"}}}}", word.replace("%2D", "\\u002d"));
+        let chunks = format!("3\r\nq=b\r\n{:x}\r\n{}\r\n0\r\n\r\n", word.len() - 1, &word[1..]);
+        for sent in [
+            request(&format!("GET /search?q={word}"), &[], ""),
+            request(&format!("DELETE /orders/7?q={word}"), &[], ""),
+            post("/orders", &form, &format!("size=2&note={word}")),
+            post("/orders", &json, &document),
+            request("POST /orders", &[form[0], "transfer-encoding: chunked"], &chunks),
+        ] {
+            let (before, directly, through) = (origin.count(), ask(firewall, &sent).await.status, ask(gateway.main(), &sent).await.status);
+            let expected = if is_harmless { (204, 200, 1) } else { (403, 403, 0) };
+            assert_eq!((directly, through, origin.count() - before), expected, "{sent}");
+        }
+    }
+    // The Core Rule Set refuses this type, and then the example's ban takes over.
+    let unknown = post("/orders", &["content-type: application/x-unknown"], "1");
+    for _ in 0..10 {
+        assert_eq!((ask(firewall, &unknown).await.status, ask(gateway.main(), &unknown).await.status), (403, 403));
+    }
+    shoal_tests::wait::eventually("the ban", async || get(gateway.main(), "/").await.status == 429).await;
+}

@@ -7,7 +7,7 @@ mod compile;
 mod evaluate;
 mod input;
 mod library;
-mod types;
+mod value_type;
 
 pub use input::{Input, InputForm, InputRead, InputValue, RequestInputs};
 

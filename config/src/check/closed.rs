@@ -75,5 +75,5 @@ pub(super) fn placeholder(remains: RouteRemains, document: Arc<str>, at: Span, r
     let response = DirectResponse { status: 503, body: "".into(), content_type: HeaderValue::from_static("text/plain") };
     let plain = plain_route(id.to_string(), RouteMatcher::clone(&matcher), RouteAction::Respond(Arc::new(response)), r.texts.place(at));
     r.closing.routes.insert(id);
-    Some(Arc::new(Route { limits, ..plain }))
+    Some(Arc::new(Route { limits: limits.into(), ..plain }))
 }

@@ -147,7 +147,7 @@ fn with_settings(
     let written = table.limit.0.iter().zip(&route.limits).chain(settings.limit.0.iter().zip(&own_limits));
     let written: Vec<_> = written.map(|(text, limit)| (text.value.clone(), limit.clone())).collect();
     let own_limits: Vec<_> = own_limits.into_iter().filter(|own| route.limits.iter().all(|limit| limit.name != own.name)).collect();
-    route.limits.extend(own_limits);
+    route.limits = [&route.limits[..], &own_limits].concat().into();
     (route.cost, route.reported_cost) = cost::of_operation(settings.cost.as_ref(), &table, &route.limits, &written, r);
     route.named_headers = r.header_names.since(begun);
     Some(route)

@@ -243,7 +243,7 @@ pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLo
 
 pub(super) fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction, place: SourceLocation) -> Route {
     Route {
-        limits: Vec::new(),
+        limits: Box::default(),
         id: RouteId::new(id),
         index: 0,
         build: Default::default(),

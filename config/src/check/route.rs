@@ -91,7 +91,13 @@ fn route(
     if let (Some(limits), Some(providers)) = (&limits, &providers) {
         auth::check_anonymous_limits(limits, providers, table.limit.at, r);
     }
-    let inputs = RouteInputs { path, providers: providers.as_deref(), at: table.r#match.as_ref().map_or(at, |written| written.at) };
+    // A route without `auth` lacks the providers that have errors.
+    let are_all_known = table.auth.is_some() || known.providers.all.iter().all(|provider| provider.value.is_some());
+    let inputs = RouteInputs {
+        path,
+        providers: providers.as_deref().filter(|_| are_all_known),
+        at: table.r#match.as_ref().map_or(at, |written| written.at),
+    };
     let rules = conditions::rules(table, defaults, inputs, r);
     inputs.check_limits(limits.as_deref().unwrap_or_default(), inputs.at, r);
     if table.meta.is_written("importance") && !table.importance.0.plans.is_empty() && providers.as_ref().is_some_and(Vec::is_empty) {
@@ -163,7 +169,7 @@ fn route(
         operation: None,
         validate: table.validate.as_ref().map(|validate| Arc::new(validate.value.clone())),
         announcements: Box::default(),
-        limits,
+        limits: limits.into(),
         cost,
         reported_cost,
         limit_headers: table.limit_headers.iter().map(|headers| headers.value).collect(),

@@ -7,7 +7,7 @@ use super::{
     DEPTH_MAX, Expression, Input, InputForm, InputRead, LENGTH_MAX, Wanted,
     input::{GROUPS, PLAIN},
     library::{self, LIBRARY, Pattern, ROOT},
-    types::{self, ValueType},
+    value_type::{self, ValueType},
 };
 use crate::{SourceLocation, file::closest_match, pattern::PatternError, problem::codes};
 use cel::{
@@ -240,12 +240,12 @@ impl Compiler<'_> {
         let all = call.target.as_deref_mut().into_iter().chain(&mut call.args);
         let args = all.map(|arg| self.check(arg)).collect::<Result<Vec<_>, _>>()?;
         if !is_member && name.starts_with(['_', '!', '-', '@']) {
-            return types::of_operator(&name, &args).map_or_else(|| self.wrong_operands(&name, &args, id), Ok);
+            return value_type::of_operator(&name, &args).map_or_else(|| self.wrong_operands(&name, &args, id), Ok);
         }
         if name == "matches" {
             return self.check_matches(call, &args, id);
         }
-        match types::of_function(&name, is_member, &args) {
+        match value_type::of_function(&name, is_member, &args) {
             // A text of a few bytes can ask `format` for a billion digits.
             Ok(_) if name == "format" => self.error(codes::EXPRESSION_NAME, id, "there is no `format`".into(), "join texts with +"),
             Ok(found) => {
@@ -260,7 +260,7 @@ impl Compiler<'_> {
                 self.error(codes::EXPRESSION_NAME, id, format!("there is no function `{name}` with these arguments{near}"), help)
             }
             Err(forms) => {
-                let message = format!("there is no {}", types::call_text(&name, is_member, &args));
+                let message = format!("there is no {}", value_type::call_text(&name, is_member, &args));
                 self.error(codes::EXPRESSION_TYPE, id, message, format!("there is {}", forms.join(", ")))
             }
         }

@@ -48,7 +48,7 @@ pub struct Route {
     /// Headers that every response has, also errors: what callers should know about their version. `Link` and `Vary` are added to others.
     pub announcements: Box<[(HeaderName, HeaderValue)]>,
     /// A request must pass all of them. They are checked in this order.
-    pub limits: Vec<Arc<Limit>>,
+    pub limits: Box<[Arc<Limit>]>,
     /// Tokens that a request takes from each limit. At least 1.
     pub cost: u64,
     /// The cost that responses report, which its limits count in place of `cost`.

@@ -20,7 +20,7 @@ fn a_mistake_in_a_condition_is_reported_at_its_place() {
         ("query.page == 1", "E1210"),
         ("method", "4:12 E1210"),
         ("method == ", "E1208"),
-        ("method.matches('(')", "E1208"),
+        ("method.matches('(')", "4:27 E1113"),
     ] {
         let found = problems(&format!("require = \"{condition}\""));
         assert!(found.len() == 1 && found[0].ends_with(expected), "{condition}: {found:?}");

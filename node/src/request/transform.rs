@@ -116,10 +116,14 @@ pub(crate) fn edit_response(response: &mut Response<ResponseBody>, template: &Te
     *response.version_mut() = Version::HTTP_11;
 }
 
+pub(super) fn has_no_body(status: StatusCode) -> bool {
+    status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+}
+
 /// The response of a route that answers by itself.
 pub(crate) fn fixed_response(respond: &DirectResponse, method: &Method) -> Response<ResponseBody> {
     let status = StatusCode::from_u16(respond.status).unwrap_or(StatusCode::OK);
-    let bodiless = status == StatusCode::NO_CONTENT || status == StatusCode::NOT_MODIFIED;
+    let bodiless = has_no_body(status);
     let body = if bodiless || *method == Method::HEAD { Bytes::new() } else { Bytes::copy_from_slice(respond.body.as_bytes()) };
     let mut response = Response::new(ResponseBody::whole(body));
     *response.status_mut() = status;

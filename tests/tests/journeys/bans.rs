@@ -153,7 +153,7 @@ async fn an_operator_bans_a_network_and_is_told_what_is_wrong_with_an_order() {
         (json!({ "address": "203.0.113.9", "client": "acme" }), "either"),
     ] {
         let refused = node.post("/v1/bans", order).await;
-        assert!(refused.status == 400 && refused.text().contains(help), "{}", refused.text());
+        assert!(refused.status == 422 && refused.text().contains(help), "{}", refused.text());
     }
 }
 

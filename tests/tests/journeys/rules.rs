@@ -26,7 +26,8 @@ async fn order(gateway: &Gateway, line: &str, body: Value) -> Answer {
 async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_condition_has_refused() {
     let (origin, key) = (Origin::ok().await, SigningKey::new("one"));
     let issuer = Issuer::start(&[&key]).await;
-    let provider = format!("[auth.staff]\ntype = \"jwt\"\nissuer = \"{}\"\naudience = {}\n", issuer.url(), issuer.claims(json!({}))["aud"]);
+    let provider =
+        format!("[auth.staff]\ntype = \"jwt\"\nissuer = \"{}\"\naudiences = {}\n", issuer.url(), issuer.claims(json!({}))["aud"]);
     let gateway = Gateway::start(&[ADMIN, &provider, &shop(&origin), &recipe("rules.md", "claim.tenant")].concat()).await;
     let bearer = |claims: Value| format!("Bearer {}", key.sign(&issuer.claims(claims)));
     let send = async |path: &str, claims: Value| {

@@ -10,7 +10,10 @@ use crate::{
     live::{auth, snapshot::LiveProcessor},
     outbound::request_body::{LimitedUpload, ReplayBuffer, UploadLimits},
     protocol::{head_checks, incoming_body::IncomingBody},
-    request::{AdmittedRequest, Rejection, RequestContext, ResponseBody, bodies, context::has_grpc_content, forward::AttemptBody},
+    request::{
+        AdmittedRequest, Rejection, RequestContext, ResponseBody, bodies, context::has_grpc_content, forward::AttemptBody,
+        transform::has_no_body,
+    },
 };
 use bytes::{Buf as _, Bytes};
 use config::{ShownPart, WHOLE_BODY_MAX};
@@ -385,8 +388,4 @@ fn own_response(own: ImmediateResponse, method: &Method) -> Result<auth::Refused
         headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("text/plain"));
     }
     Ok(auth::refusal(status, headers, body, method))
-}
-
-fn has_no_body(status: StatusCode) -> bool {
-    status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
 }

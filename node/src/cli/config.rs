@@ -16,6 +16,8 @@ pub(super) enum Verb {
     List(documents::ReadArgs),
     /// Print a document as it was applied.
     Get(documents::GetArgs),
+    /// Write all documents into a folder, which `shoal apply` takes.
+    Export(documents::ExportArgs),
     /// Remove a document from the cluster, after a trial.
     Remove(documents::RemoveArgs),
     /// Show changes that were acknowledged and are not served, and members that do not serve the documents.
@@ -41,6 +43,7 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
     let shown = match verb {
         Verb::List(args) => return documents::list(&args, context, terminal),
         Verb::Get(args) => return documents::get(&args, context, terminal),
+        Verb::Export(args) => return documents::export(&args, context, terminal),
         Verb::Remove(args) => return documents::remove(&args, context, terminal),
         Verb::Conflicts(args) => return documents::conflicts(&args, context, terminal),
         Verb::Schema => ::config::json_schema(),

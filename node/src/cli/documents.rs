@@ -1,7 +1,10 @@
 //! `shoal diff`, `apply`, `history`, `rollback`, and the verbs of `shoal config` for the documents that a cluster holds.
 
+mod folder;
+mod guards;
 mod text;
 
+pub(super) use folder::{ExportArgs, export};
 pub(super) use text::member_notes;
 
 use super::{
@@ -13,13 +16,14 @@ use super::{
 use crate::documents::content_json;
 use ::config::{MAIN_DOCUMENT, OsSource, pack_document};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use guards::Guards;
 use http::{HeaderName, Method, header};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug)]
 struct DraftArgs {
-    /// The document, with the files that it includes and the public files that it names.
+    /// The document, with the files that it includes and the public files that it names. `apply` also takes a folder of `shoal config export`.
     file: PathBuf,
     /// The name of the document. If not set, that of the file without its ending, and `main` for shoal.toml.
     #[arg(long)]
@@ -70,6 +74,12 @@ pub(super) struct ApplyArgs {
     /// Without a trial.
     #[arg(long)]
     now: bool,
+    /// Stop if recent requests would be newly refused or lose their route, or if that cannot be judged.
+    #[arg(long)]
+    stop_if_harmful: bool,
+    /// Stop unless the document is at this revision, or does not exist yet with `none`. For a folder: `exported`.
+    #[arg(long, value_name = "REVISION")]
+    expect: Option<String>,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -140,6 +150,12 @@ impl DraftArgs {
     }
 }
 
+impl ApplyArgs {
+    fn guards(&self) -> Guards<'_> {
+        Guards { expected: self.expect.as_deref(), stops_if_harmful: self.stop_if_harmful, skipped: &self.change.skip }
+    }
+}
+
 impl ReadArgs {
     fn show(&self, value: &Value, text: impl FnOnce(&Value) -> String, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
         match self.output {
@@ -159,13 +175,19 @@ impl ChangeArgs {
     }
 
     /// Shows what the change would do, and then makes it, unless somebody else has changed the document in between.
-    fn make(&self, change: Change<'_>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    fn make(&self, change: Change<'_>, guards: Guards<'_>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
         let Change { method, path, body, now } = change;
         let (admin, path, is_text) = (&self.node.admin, path + &self.query(now), self.node.output == OutputFormat::Text);
-        let dry_run = format!("{path}&dry_run=1&impact={}", is_text && !now);
+        let dry_run = format!("{path}&dry_run=1&impact={}", is_text && !now || guards.stops_if_harmful);
         let draft = admin.send_change((method.clone(), &dry_run), None, body, context, terminal)?;
         if is_text {
             write!(terminal.out, "{}", text::draft(&draft))?;
+        }
+        if let Err(stopped) = guards.check(&draft) {
+            self.node.show(&draft, |_| String::new(), terminal)?;
+            return Err(stopped);
+        }
+        if is_text {
             if draft["same"] == true && draft["settles"].as_array().is_none_or(Vec::is_empty) {
                 return Ok(Exit::Ok);
             }
@@ -202,17 +224,25 @@ pub(super) fn diff(args: &DiffArgs, context: &CliContext, terminal: &mut Termina
 }
 
 pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    if context.world.disk().list(&args.draft.file).is_ok() {
+        return folder::apply(args, context, terminal);
+    }
     let (path, content) = args.draft.pack(context, terminal)?;
-    args.change.make(Change { method: Method::PUT, path, body: Some(&content), now: args.now }, context, terminal)
+    args.change.make(Change { method: Method::PUT, path, body: Some(&content), now: args.now }, args.guards(), context, terminal)
 }
 
 pub(super) fn remove(args: &RemoveArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    args.change.make(Change { method: Method::DELETE, path: document_path(&args.name), body: None, now: args.now }, context, terminal)
+    args.change.make(
+        Change { method: Method::DELETE, path: document_path(&args.name), body: None, now: args.now },
+        Guards::default(),
+        context,
+        terminal,
+    )
 }
 
 pub(super) fn rollback(args: &RollbackArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let (path, body) = (document_path(&args.name) + "/rollback", json!({ "revision": args.revision }));
-    args.change.make(Change { method: Method::POST, path, body: Some(&body), now: true }, context, terminal)
+    args.change.make(Change { method: Method::POST, path, body: Some(&body), now: true }, Guards::default(), context, terminal)
 }
 
 pub(super) fn history(args: &HistoryArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
@@ -246,17 +276,26 @@ pub(super) fn get(args: &GetArgs, context: &CliContext, terminal: &mut Terminal<
         }
         return args.node.show(&document, |document| document["files"][main].as_str().unwrap_or_default().into(), terminal);
     };
+    write_document(&document, folder, &args.node.admin, context)?
+        .iter()
+        .try_for_each(|path| writeln!(terminal.out, "{}", path.display()))?;
+    Ok(Exit::Ok)
+}
+
+/// Writes all files of a document as the admin API gives it, and returns their paths.
+fn write_document(document: &Value, folder: &Path, admin: &AdminClient, context: &CliContext) -> Result<Vec<PathBuf>, CliError> {
     let bytes = |file: &Value| {
         file.as_str().map(|text| text.as_bytes().into()).or_else(|| STANDARD.decode(file["base64"].as_str()?).ok().map(Into::into))
     };
-    let files = files.iter().map(|(path, file)| Some((path.as_str().into(), bytes(file)?))).collect::<Option<_>>();
+    let (main, files) = (document["main"].as_str().unwrap_or_default(), document["files"].as_object().into_iter().flatten());
+    let files = files.map(|(path, file)| Some((path.as_str().into(), bytes(file)?))).collect::<Option<_>>();
     let content = files.map(|files| ::config::DocumentContent { main: main.into(), files }).filter(|content| content.validate().is_ok());
-    for (path, bytes) in content.ok_or_else(|| args.node.admin.version_mismatch("no files with relative paths"))?.files {
-        let path = folder.join(&*path);
-        write_file(&path, &bytes, context)?;
-        writeln!(terminal.out, "{}", path.display())?;
+    let mut written = Vec::new();
+    for (path, bytes) in content.ok_or_else(|| admin.version_mismatch("no files with relative paths"))?.files {
+        write_file(&folder.join(&*path), &bytes, context)?;
+        written.push(folder.join(&*path));
     }
-    Ok(Exit::Ok)
+    Ok(written)
 }
 
 fn write_file(path: &Path, bytes: &[u8], context: &CliContext) -> Result<(), CliError> {

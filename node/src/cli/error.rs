@@ -18,6 +18,8 @@ pub(super) const NO_REQUEST: &str = "E6027";
 pub(super) const NO_API: &str = "E6028";
 pub(super) const DEFINITIONS: &str = "E6029";
 pub(super) const PANIC: &str = "E6030";
+pub(super) const HARMFUL: &str = "E6031";
+pub(super) const OUTDATED: &str = "E6032";
 pub(super) const UNREACHABLE: &str = "E6005";
 pub(super) const TOKEN: &str = "E6006";
 pub(super) const NOT_READY: &str = "E6007";
@@ -195,6 +197,16 @@ const TABLE: &[(&str, &str)] = &[
         PANIC,
         "shoal has failed while it prepared a part of the configuration, which is a bug in shoal or in one of its libraries. A running node \
          serves its previous configuration. Undo the last change to that part or to its files, and report the message with that change.",
+    ),
+    (
+        HARMFUL,
+        "`apply --stop-if-harmful` has changed nothing, because the draft would newly refuse recent requests or leave them without a \
+         route, or because not all nodes could judge that. `shoal diff --impact` shows the requests and their clients.",
+    ),
+    (
+        OUTDATED,
+        "`apply --expect` has changed nothing, because somebody has changed the document since that revision. Take that change into \
+         your file, and expect the revision that `shoal config list` shows.",
     ),
     ("E9001", "A request to the admin API has no Host, or two different ones. HTTP/1.1 requires exactly one `Host`."),
     (

@@ -88,7 +88,7 @@ impl Documents {
             report["members"] = holding(&self.survey().await);
         } else if request.impact && !draft.uses_node_values {
             let why = "The impact is not judged: the routes of this draft take values from the nodes, which only its operators may see.\n";
-            report["impact"] = json!({ "text": why, "report": ImpactReport::default(), "missing": [] });
+            report["impact"] = json!({ "text": why, "report": ImpactReport::default(), "missing": [], "judged": false });
         } else if request.impact {
             let survey = self.survey().await;
             report["members"] = holding(&survey);

@@ -122,11 +122,12 @@ async fn axe_finds_nothing_on_any_page_and_a_phone_reaches_all_of_it() {
         ["#/actors/us-1/root%2Fservices%2Fshop", "Actor root/services/shop"],
         ["#/cache", "Cache"],
         ["#/queues", "Queues"],
+        ["#/bans", "Bans"],
         ["#/audit", "Audit log"],
         ["#/search/o", "Search for o"],
     ];
     let Some(seen) = open_pages(&[&["look", &link], pages.as_flattened()].concat()).await else { return };
-    assert_eq!(seen, "nothing to find on 16 pages\n");
+    assert_eq!(seen, "nothing to find on 17 pages\n");
 }
 
 #[tokio::test]
@@ -141,6 +142,7 @@ async fn what_callers_and_operators_chose_stays_text() {
     assert_eq!((failed.status, ask(gateway.main(), request("POST /", &["content-length: 0"], "")).await.status), (503, 202));
     admin(&gateway, "POST /v1/clients", json!({ "name": "acme", "note": MARKUP })).await;
     let made = admin(&gateway, "POST /v1/apikeys", json!({ "client": "acme", "name": MARKUP })).await;
+    admin(&gateway, "POST /v1/bans", json!({ "client": MARKUP, "reason": MARKUP })).await;
     let revision = admin(&gateway, "GET /v1/documents/main", json!({})).await["revision"].take();
     let named = [
         format!("#/requests/{}", failed.fields.get("x-request-id").expect("an id")),
@@ -151,7 +153,7 @@ async fn what_callers_and_operators_chose_stays_text() {
     ];
     let lists = ["#/", "#/requests", "#/routes", "#/routes/all", "#/clients", "#/clients/acme", "#/configuration", "#/configuration/main"];
     let link = link_as(&gateway.admin_token(), &gateway).await;
-    let arguments = [&["text", &link, MARKUP, "#/queues/q", "#/audit"][..], &lists, &named.each_ref().map(String::as_str)].concat();
+    let arguments = [&["text", &link, MARKUP, "#/queues/q", "#/bans", "#/audit"][..], &lists, &named.each_ref().map(String::as_str)].concat();
     let Some(seen) = open_pages(&arguments).await else { return };
     assert_eq!(seen, "marked: no\n");
 }
@@ -162,7 +164,7 @@ async fn what_a_role_may_not_do_is_not_offered() {
     let (gateway, _folder) = serving(&shop(&origin), "").await;
     admin(&gateway, "POST /v1/apikeys", json!({ "client": "acme" })).await;
     let pages = [["#/clients/acme", "Client acme"], ["#/configuration/main", "main"], ["#/actors/a/root", "Actor"], ["#/cache", "Cache"]];
-    let menu = "Overview, Requests, Routes, Services, Clients, Configuration, Actors, Cache, Queues";
+    let menu = "Overview, Requests, Routes, Services, Clients, Configuration, Actors, Cache, Queues, Bans";
     let cases = [
         (
             json!({ "roles": ["operator", "config-admin"], "documents": ["orders*"] }),

@@ -10,7 +10,7 @@ use std::fmt::Write;
 /// Names of one kind that are listed in a line.
 const NAMED_MAX: usize = 8;
 
-fn word(value: &Value) -> String {
+pub(super) fn word(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => "-".into(),
@@ -18,7 +18,7 @@ fn word(value: &Value) -> String {
     }
 }
 
-fn items(value: &Value) -> &[Value] {
+pub(super) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
@@ -51,7 +51,15 @@ pub(super) fn draft(draft: &Value) -> String {
         }
         (false, summary) => writeln!(out, "{about}: {summary}"),
     };
-    for (kind, key) in [("service", "services"), ("route", "routes"), ("limit", "limits"), ("auth", "auth"), ("queue", "queues")] {
+    for (kind, key) in [
+        ("service", "services"),
+        ("route", "routes"),
+        ("limit", "limits"),
+        ("auth", "auth"),
+        ("queue", "queues"),
+        ("processor", "processors"),
+        ("ban", "bans"),
+    ] {
         for (sign, change) in [('+', "added"), ('-', "removed"), ('~', "changed")] {
             if !items(&draft["diff"][key][change]).is_empty() {
                 let _ = writeln!(out, "  {sign} {kind} {}", names(&draft["diff"][key][change]));

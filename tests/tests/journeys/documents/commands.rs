@@ -171,3 +171,57 @@ async fn a_secret_that_is_gone_is_named_with_its_document_and_stops_no_other_cha
     says(&node, &shoal, "config remove orders --now", 0, &[]).await;
     until_says(&node, "1").await;
 }
+
+#[tokio::test]
+async fn a_pipeline_stops_before_it_breaks_callers_or_overwrites_a_hot_fix() {
+    let Some(shoal) = Release::current() else { return };
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = founder(&shoal, folder.path(), 114).await;
+    let write = |text: String| fs::write(folder.path().join("main.toml"), text).expect("a file");
+    write(saying("a", "first"));
+    let first = says(&node, &shoal, "apply main.toml --now --expect none -o json", 0, &[]).await;
+    let first = serde_json::from_str::<serde_json::Value>(&first).expect("JSON")["revision"].as_str().expect("a revision").to_string();
+    switch_to_cluster(&node);
+    says(&node, &shoal, "reload", 0, &[]).await;
+    until_says(&node, "first").await;
+
+    for harmful in [saying("b", "second"), saying("a", "second") + "allow = [\"10.0.0.0/8\"]\n"] {
+        write(harmful);
+        says(&node, &shoal, "apply main.toml --now --stop-if-harmful", 1, &["E6031", "GET ", "/a"]).await;
+    }
+    write(saying("a", "hot fix"));
+    for _ in 0..2 {
+        says(&node, &shoal, &format!("apply main.toml --now --stop-if-harmful --expect {first}"), 0, &[]).await;
+    }
+    write(saying("a", "second"));
+    says(&node, &shoal, &format!("apply main.toml --now --expect {first}"), 1, &["E6032", &first]).await;
+    assert_eq!(get(node.main(), "/a").await.text(), "hot fix");
+}
+
+#[tokio::test]
+async fn an_exported_folder_gives_another_cluster_the_same_documents_in_an_order_that_works() {
+    let Some(shoal) = Release::current() else { return };
+    let (one, other) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+    let (node, second) = (founder(&shoal, one.path(), 112).await, founder(&shoal, other.path(), 113).await);
+    let origin = shoal_tests::Origin::saying("200 OK", "shop").await;
+    let apply = async |name: &str, text: String| {
+        fs::write(one.path().join("next.toml"), text).expect("a file");
+        says(&node, &shoal, &format!("apply next.toml --now --name {name}"), 0, &[]).await;
+    };
+    apply("service/shop", format!("[service.shop]\nendpoints = [\"{}\"]\n", origin.url())).await;
+    apply("main", "[defaults]\nallow = [\"127.0.0.0/8\"]\n[[route]]\nmatch = \"/m\"\nservice = \"shop\"\n".into()).await;
+    apply("a", "[[route]]\nmatch = \"/a\"\nservice = \"shop\"\n".into()).await;
+    let exported = one.path().join("all").display().to_string();
+    says(&node, &shoal, &format!("config export {exported}"), 0, &["3"]).await;
+
+    let said = says(&second, &shoal, &format!("apply {exported} --now"), 0, &[]).await;
+    let at = |name: &str| said.find(&format!("\n{name}: ")).unwrap_or_else(|| panic!("{name} is not in {said}"));
+    assert!(at("service/shop") < at("main") && at("main") < at("a"), "{said}");
+    switch_to_cluster(&second);
+    says(&second, &shoal, "reload", 0, &[]).await;
+    until_says(&second, "shop").await;
+
+    says(&node, &shoal, &format!("apply {exported} --now --expect exported"), 0, &["main: no difference", "a: no difference"]).await;
+    apply("a", saying("a", "hot fix")).await;
+    says(&node, &shoal, &format!("apply {exported} --now --expect exported"), 1, &["E6032", "a was not changed"]).await;
+}

@@ -4,6 +4,7 @@ import { lines, make } from "../dom.js";
 import { many } from "../format.js";
 import { button, link, note, toned, withCode } from "../parts.js";
 import { edit, isEdited } from "./draft.js";
+import { harmed } from "./report.js";
 
 /** @import { Child, Problem } from "../types.js" */
 /** @import { Draft } from "./draft.js" */
@@ -61,6 +62,7 @@ function verdict(draft, problems) {
   if (isChecking || !checked) return note(isChecking ? "Checking…" : isEdited(draft) ? "" : draft.base ? "This text is served." : "");
   const errors = problems.filter(({ severity }) => severity === "error").length;
   if (checked.error) return make("p", { class: "bad" }, errors ? `${many(errors, "mistake")}.` : withCode(checked.error.message));
+  if (harmed(checked.report) > 0) return make("p", { class: "warn" }, "No mistakes, but it would break recent requests.");
   return make("p", { class: "good" }, `No mistakes${problems.length ? `, ${many(problems.length, "warning")}` : ""}.`);
 }
 

@@ -4,7 +4,7 @@ import { api } from "../address.js";
 import { send } from "../api.js";
 import { ask } from "../dialog.js";
 import { lines, make } from "../dom.js";
-import { few, many, sentence, shoal } from "../format.js";
+import { few, many, sentence, shoal, sum } from "../format.js";
 import { checkbox, facts, field, note, notice, preformatted, without } from "../parts.js";
 
 /** @import { ChangeReport, Child, Fields } from "../types.js" */
@@ -24,17 +24,26 @@ export function diffLines(diff) {
 }
 
 /**
+ * How many of the sampled requests a change would newly refuse or leave without a route.
+ * @param {ChangeReport | undefined} report
+ */
+export const harmed = (report) =>
+  sum((report?.impact?.report.findings ?? []).filter(({ kind }) => ["refused", "loses_route"].includes(kind)).map(({ requests }) => requests.sampled));
+
+/**
  * The difference and its impact.
  * @param {ChangeReport} report
  * @returns {Child}
  */
-export function preview({ diff, text_diff, impact, same }) {
+export function preview(report) {
+  const { diff, text_diff, impact, same } = report;
   if (same) return note("This is what is served already.");
   const kinds = /** @type {const} */ (["routes", "services", "limits", "auth"]);
   /** @type {[string, Child][]} */
   const changes = kinds.flatMap((kind) => Object.entries(diff[kind]).map(([how, names]) => /** @type {[string, Child]} */ ([`${kind} ${how}`, few(names, 12)])));
   return [
     diff.opened.length > 0 && notice("bad", `Requests of ${few(diff.opened)} are protected now, and would be open to every caller.`),
+    harmed(report) > 0 && notice("warn", `${many(harmed(report), "recent request")} would be newly refused or lose their route. The impact below names them.`),
     facts(changes),
     text_diff && diffLines(text_diff),
     impact && [make("h3", null, "Impact on recent requests"), make("div", { class: "impact" }, lines(impact.text)), without(impact.missing)],

@@ -65,16 +65,21 @@ fn syntax_error(text: &str, errors: &ParseErrors, is_masked: bool) -> PatternErr
     let before: usize = text.split_inclusive('\n').take(usize::try_from(line - 1).unwrap_or(0)).map(str::len).sum();
     let at = text[before..].char_indices().nth(usize::try_from(column - 1).unwrap_or(0));
     let range = at.map_or(0..text.len(), |(at, found)| before + at..before + at + found.len_utf8());
+    let is_too_deep = detail.to_ascii_lowercase().contains("recursion");
     let help = if detail.contains("has()") {
         "write has(query.name), or 'x-name' in headers for a name with a hyphen"
-    } else if detail.to_ascii_lowercase().contains("recursion") {
+    } else if is_too_deep {
         "it is nested too deeply: write several in a list"
     } else {
         "it is written in CEL, with ==, !=, &&, || and !, and with texts in quotes: method == 'GET' && has(query.id)"
     };
     // The parser lists all tokens that could follow.
     let detail = detail.trim_start_matches("Syntax error: ").split(" expecting ").next().unwrap_or_default();
-    let detail = if is_masked || detail.is_empty() { String::new() } else { format!(": {}", detail.escape_debug()).replace("\\'", "'") };
+    let detail = if is_masked || is_too_deep || detail.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", detail.escape_debug()).replace("\\'", "'")
+    };
     PatternError::new(codes::BAD_EXPRESSION, range, format!("this expression cannot be read{detail}"), help)
 }
 

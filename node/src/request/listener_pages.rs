@@ -5,7 +5,7 @@ mod envoy_decision;
 mod envoy_service;
 
 use super::{
-    AdmitHooks as _, Rejection, RequestContext, ResponseBody,
+    AdmitHooks as _, Rejection, RequestContext, ResponseBody, bans,
     identify::{self, Identification},
     rejection::AuthenticationRejection,
 };
@@ -287,7 +287,9 @@ fn caller(checked: &CheckedRequest<'_>, parts: &Parts, context: &mut RequestCont
     let snapshot = context.snapshot.clone();
     let provider = snapshot.route_providers().first().ok_or(Rejection::NoRoute)?;
     let no_credentials = || Rejection::Unidentified(AuthenticationRejection { why: None, challenges: vec![provider.challenge.clone()] });
-    let identified = match identify::identify_by_any(snapshot.route_providers(), parts, checked, context) {
+    let caller = identify::identify_by_any(snapshot.route_providers(), parts, checked, context);
+    bans::check(checked, caller.identity(), context)?;
+    let identified = match caller {
         Identification::Decided(identified) => identified?,
         // The page is for those who call routes: what such a call takes to find out is remembered then.
         Identification::Pending(_) => None,

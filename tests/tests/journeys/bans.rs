@@ -14,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr};
 const TEXT: &str = r#"
 [listen.main]
 bind  = "127.0.0.1:0"
-serve = ["auth", "health"]
+serve = ["auth", "health", "ratelimit"]
 [auth.keys]
 type = "api_key"
 [ban.guessing]
@@ -83,7 +83,7 @@ async fn an_address_is_banned_at_its_threshold_and_only_valid_keys_pass() {
         }
     }
     until_status(&[&node], "203.0.113.7", 429).await;
-    for (path, key) in [("/open", ""), ("/nothing", ""), ("/keyed", "wrong")] {
+    for (path, key) in [("/open", ""), ("/nothing", ""), ("/keyed", "wrong"), ("/ratelimit/status", "wrong")] {
         let refused = send(&node, "203.0.113.7", path, key).await;
         refused.refuses(429, "E4294");
         assert!(refused.fields.get("retry-after").and_then(|wait| wait.parse().ok()).is_some_and(|wait: u32| (1..=600).contains(&wait)));

@@ -153,7 +153,8 @@ async fn what_callers_and_operators_chose_stays_text() {
     ];
     let lists = ["#/", "#/requests", "#/routes", "#/routes/all", "#/clients", "#/clients/acme", "#/configuration", "#/configuration/main"];
     let link = link_as(&gateway.admin_token(), &gateway).await;
-    let arguments = [&["text", &link, MARKUP, "#/queues/q", "#/bans", "#/audit"][..], &lists, &named.each_ref().map(String::as_str)].concat();
+    let arguments =
+        [&["text", &link, MARKUP, "#/queues/q", "#/bans", "#/audit"][..], &lists, &named.each_ref().map(String::as_str)].concat();
     let Some(seen) = open_pages(&arguments).await else { return };
     assert_eq!(seen, "marked: no\n");
 }

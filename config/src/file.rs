@@ -27,6 +27,7 @@ pub(crate) mod kubernetes;
 pub(crate) mod limit;
 pub(crate) mod listener;
 pub(crate) mod manual;
+pub(crate) mod mirror;
 mod node;
 pub(crate) mod otlp;
 pub(crate) mod overload;

@@ -80,7 +80,7 @@ pub(crate) fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
     })
 }
 
-fn is_method(text: &str) -> bool {
+pub(crate) fn is_method(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_uppercase() || b == b'-')
 }
 

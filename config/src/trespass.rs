@@ -212,5 +212,6 @@ fn parts_of(route: &Arc<Route>) -> impl Iterator<Item = (&'static str, &str)> {
     let services = split.iter().map(|(service, _)| ("service", service.name.as_str()));
     let queue = route.enqueue.as_ref().map(|enqueue| ("queue", &*enqueue.queue.name));
     let processors = route.processors().iter().map(|name| ("processor", &**name));
-    services.chain(queue).chain(processors).chain(route.limits.iter().map(|limit| ("limit", limit.name.as_str())))
+    let mirrors = route.mirrors().iter().map(|mirror| ("service", mirror.service.as_str()));
+    services.chain(mirrors).chain(queue).chain(processors).chain(route.limits.iter().map(|limit| ("limit", limit.name.as_str())))
 }

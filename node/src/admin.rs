@@ -30,6 +30,7 @@ pub(crate) mod impact;
 mod limits;
 mod lists;
 pub(crate) mod members;
+mod mirrors;
 pub(crate) mod node_metrics;
 mod openapi;
 mod operator_throttle;
@@ -166,6 +167,11 @@ pub trait AdminBackend: Send + Sync {
     /// What the cache holds and has done, by route.
     fn cache(&self) -> Value {
         Value::Null
+    }
+
+    /// The copies of each mirror; for one route, also where the answers differ.
+    fn mirrors(&self, _route: Option<&str>) -> Value {
+        serde_json::json!({ "items": [] })
     }
 
     /// What waits in each queue.

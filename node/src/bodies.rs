@@ -1,9 +1,11 @@
 //! Checks and changes bodies that have been read whole. Nothing here waits: `request/bodies.rs` reads them and runs the work.
 //!
 //! `work` has the order of what is done to one body. `json_edit` changes JSON as text, so that what it does not touch stays as it is.
-//! Only `cost` works on pieces: it reads what a response reports while that passes.
+//! Only `cost` and `copy` work on pieces, while a body passes. `comparison` and `shape` work on such copies.
 
+pub(crate) mod comparison;
 pub(crate) mod content_head;
+pub(crate) mod copy;
 pub(crate) mod cost;
 pub(crate) mod entity_tags;
 pub(crate) mod fault;
@@ -14,5 +16,6 @@ mod json_scanner;
 pub(crate) mod memory;
 pub(crate) mod parameters;
 mod reading;
+pub(crate) mod shape;
 pub(crate) mod template_values;
 pub(crate) mod work;

@@ -33,6 +33,7 @@ mod limits;
 mod local_node;
 mod man;
 mod members;
+mod mirror;
 mod password;
 mod proxy;
 mod queues;
@@ -122,6 +123,8 @@ enum Verb {
     Limits(limits::Args),
     /// Show the callers that are banned, ban one, or lift a ban.
     Bans(bans::Args),
+    /// Show the copies that mirrors get, and where their answers differ.
+    Mirror(mirror::Args),
     /// Show what the caches of all nodes hold and have done, by route, or purge responses.
     Cache(cache::Args),
     /// Show what waits in the queues of all nodes, pause their delivery, or replay dead letters.
@@ -308,6 +311,7 @@ impl Verb {
             Self::Drill(verb) => drill::perform(&verb, context, terminal),
             Self::Upstreams(args) => upstreams::upstreams(&args, context, terminal),
             Self::Queues(args) => queues::queues(&args, context, terminal),
+            Self::Mirror(args) => mirror::mirror(&args, context, terminal),
             Self::Bans(args) => bans::bans(&args, context, terminal),
             Self::Cache(args) => cache::cache(&args, context, terminal),
             Self::Limits(args) => limits::limits(&args, context, terminal),

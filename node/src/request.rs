@@ -34,8 +34,10 @@ mod importance;
 pub(crate) mod limits;
 pub(crate) mod links;
 mod listener_pages;
+mod mirror;
 pub(crate) mod open_streams;
 mod overload;
+mod own_request;
 mod places;
 mod prepare;
 mod pressure;
@@ -55,7 +57,7 @@ mod tunnel;
 mod unparsed_head;
 
 pub(crate) use action::{ForwardTarget, ResolvedAction};
-pub(crate) use bodies::{BodyProspect, BodyResources, prospect as body_prospect};
+pub(crate) use bodies::{BodyProspect, BodyResources, ForeseenChecks, foresee_checks, prospect as body_prospect};
 pub(crate) use conditions::ExpressionUse;
 pub(crate) use context::RequestContext;
 pub(crate) use early_answer::EarlyAnswer;
@@ -64,6 +66,7 @@ pub(crate) use hooks::AdmitHooks;
 pub(crate) use identify::{GRANTED, MatchedRequest, PendingIdentity};
 pub(crate) use limits::{KeyInputs, LimitResult};
 pub(crate) use listener_pages::{ListenerPage, ListenerPages};
+pub(crate) use mirror::CopyResources;
 pub(crate) use places::{HeldPlaces, PLACE_RETRY_AFTER, PlaceVerdict};
 pub(crate) use rejection::{CredentialRefusal, Rejection};
 pub(crate) use response_body::ResponseBody;
@@ -145,6 +148,7 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     let mut action = prepare::action(admitted, parts, body, context);
     when(admitted.live_route.route.files.is_some(), || files::try_first(&mut action, admitted, parts, context)).await?;
     when(bodies::takes(admitted.live_route, &action, context), || bodies::check_request(&mut action, admitted, parts, context)).await?;
+    let copies = mirror::copy(&mut action, admitted, context);
     when(cache::takes(admitted.live_route, &parts.method), || cache::answer(&mut action, admitted, parts, context)).await?;
     when(grpc_call::is_wanted(&action), || grpc_call::begin(&mut action, parts, context)).await?;
 
@@ -167,6 +171,7 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     // Finish: changes the response for its caller.
     cost::watch(&mut response, &action, context);
     when(grpc_call::is_open(&action, context), || grpc_call::finish(&mut action, &mut response, context)).await?;
+    mirror::send(copies, &mut response, context);
     cache::finish(&mut response, admitted, context);
     when(open.is_some(), || process::response(open, &mut response, admitted, context)).await?;
     when(bodies::changes_response(admitted.live_route), || bodies::change_response(&mut response, admitted, context)).await?;

@@ -12,6 +12,7 @@ pub mod histogram;
 pub(crate) mod impact_report;
 pub(crate) mod log;
 pub mod metrics;
+pub(crate) mod mirror_report;
 mod node_stats;
 pub(crate) mod otlp;
 pub(crate) mod recent_requests;

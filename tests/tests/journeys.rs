@@ -70,6 +70,7 @@ mod journeys {
     mod log_formats;
     mod logins;
     mod loops;
+    mod mirrors;
     mod names;
     mod node_overload;
     mod oauth_clients;

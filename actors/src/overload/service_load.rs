@@ -165,6 +165,11 @@ impl ServiceLoad {
         if self.is_limiting.load(Relaxed) { self.decide(importance, cohort(caller), random()) } else { Verdict::Pass }
     }
 
+    /// Whether the service counts as overloaded now.
+    pub fn is_limiting(&self) -> bool {
+        self.is_limiting.load(Relaxed)
+    }
+
     fn decide(&self, importance: Importance, cohort: usize, random: u64) -> Verdict {
         let applied = self.applied.load();
         let Some((limit, applied)) = applied.as_ref().and_then(|applied| Some((applied.decision.limit.as_ref()?, applied))) else {

@@ -88,6 +88,6 @@ fn admit_alike(before: &Route, now: &Route) -> bool {
     let same_providers = before.providers.len() == now.providers.len()
         && before.providers.iter().zip(&now.providers).all(|(before, now)| before.eq_ignoring_place(now));
     same_providers
-        && (before.auth_rule, &before.access, &before.networks, &before.rules, refuses_all(before))
-            == (now.auth_rule, &now.access, &now.networks, &now.rules, refuses_all(now))
+        && (before.auth_rule, &before.access, &before.networks, before.conditions(), before.processors(), refuses_all(before))
+            == (now.auth_rule, &now.access, &now.networks, now.conditions(), now.processors(), refuses_all(now))
 }

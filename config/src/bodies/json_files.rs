@@ -141,6 +141,52 @@ impl<'f> Located<'f> {
     }
 }
 
+impl JsonFiles {
+    /// The main file with the others below `$files`, and with references that lead there.
+    pub(super) fn bundled(&self) -> Value {
+        let readable: Vec<_> = self.files.iter().filter_map(|(path, file)| Some((path, &file.as_ref().ok()?.value))).collect();
+        let start = |path: &Path| {
+            let position = readable.iter().position(|(own, _)| *own == path)?;
+            Some(if path == self.main { "#".to_string() } else { format!("#/$files/{position}") })
+        };
+        let (mut main, mut others) = (Value::Null, Vec::new());
+        for (path, value) in &readable {
+            let mut value = (*value).clone();
+            change_references(&mut value, &|reference| {
+                let (name, pointer) = reference.split_once('#').unwrap_or((reference, ""));
+                Some(start(&if name.is_empty() { path.to_path_buf() } else { beside(path, name) })? + pointer)
+            });
+            others.push(if **path == self.main { std::mem::replace(&mut main, value) } else { value });
+        }
+        if let Some(keywords) = main.as_object_mut().filter(|_| others.len() > 1) {
+            keywords.insert("$files".into(), others.into());
+        }
+        main
+    }
+
+    /// The names that any schema in the files has under `properties`.
+    pub(super) fn field_names(&self) -> BTreeSet<&str> {
+        let (mut names, mut waiting) = (BTreeSet::new(), Vec::from_iter(self.files.values().flatten().map(|file| &file.value)));
+        while let Some(value) = waiting.pop() {
+            names.extend(value["properties"].as_object().into_iter().flatten().map(|(name, _)| name.as_str()));
+            waiting.extend(value.as_array().into_iter().flatten());
+            waiting.extend(value.as_object().into_iter().flatten().map(|(_, inner)| inner));
+        }
+        names
+    }
+}
+
+fn change_references(value: &mut Value, change: &dyn Fn(&str) -> Option<String>) {
+    if let Some(changed) = value["$ref"].as_str().and_then(change) {
+        value["$ref"] = changed.into();
+    }
+    match value {
+        Value::Object(members) => members.values_mut().for_each(|inner| change_references(inner, change)),
+        Value::Array(items) => items.iter_mut().for_each(|item| change_references(item, change)),
+        _ => {}
+    }
+}
+
 fn is_local(name: &str) -> bool {
     !name.is_empty() && !name.contains(':') && !name.starts_with("//")
 }

@@ -56,6 +56,8 @@ pub struct ApiDocument {
     pub rules: DocumentRules,
     hash: u64,
     paths: PathTree,
+    /// The names of all fields, also those of responses, in order.
+    fields: Box<[Box<str>]>,
 }
 
 #[derive(Debug)]
@@ -117,6 +119,7 @@ impl ApiDocument {
             rules: rules.clone(),
             hash: hash_with(files.hash, rules),
             paths: PathTree::default(),
+            fields: files.field_names().into_iter().map(Box::from).collect(),
         };
         let (mut schemas, mut names) = (SchemaCompiler::new(root, version.starts_with("3.0"), rules), HashSet::new());
         for written in written_operations(root, &mut document.skipped) {
@@ -141,6 +144,10 @@ impl ApiDocument {
             return Err((format!("`{file}` has no operation{why}"), "describe them under `paths`"));
         }
         Ok(document)
+    }
+
+    pub fn has_field(&self, name: &str) -> bool {
+        self.fields.binary_search_by_key(&name, |own| own).is_ok()
     }
 
     /// The index of the operation of a request, or else the methods that its path has.

@@ -20,7 +20,10 @@ const DETAIL_MAX: usize = 200;
 /// The name of the format that stands for a pattern, and the pattern.
 pub(super) type LookingFormat = (String, Arc<LookingPattern>);
 
-pub struct BodySchema(Validator<JsonText>);
+pub struct BodySchema {
+    validator: Validator<JsonText>,
+    source: Box<str>,
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SchemaViolation {
@@ -52,7 +55,8 @@ impl BodySchema {
         all.iter_mut().for_each(|(_, value)| for_each_schema(value, &prepare));
         let main = file_uri(&files.main);
         let root = all.iter().find(|(uri, _)| *uri == main).map(|(_, value)| value.clone()).unwrap_or_default();
-        options(formats).with_base_uri(main).with_retriever(LocalFiles(all)).build(&root).map(Self).map_err(|error| mistake(&error))
+        let validator = options(formats).with_base_uri(main).with_retriever(LocalFiles(all)).build(&root);
+        Ok(Self { validator: validator.map_err(|error| mistake(&error))?, source: source_text(files.bundled(), formats) })
     }
 
     /// Compiles a schema of draft 2020-12 that refers only to itself.
@@ -66,7 +70,12 @@ impl BodySchema {
         for (name, pattern) in looking.iter().cloned() {
             options = options.with_format(name, move |text| pattern.fits(text));
         }
-        options.build(schema).map(Self).map_err(|error| mistake(&error))
+        Ok(Self { validator: options.build(schema).map_err(|error| mistake(&error))?, source: source_text(schema.clone(), formats) })
+    }
+
+    /// The schema as one text of JSON, whose references are pointers into itself. `$formats` says how strict its formats are.
+    pub fn source(&self) -> &str {
+        &self.source
     }
 
     /// Up to `max` places at which the text does not fit. With a `max` above 1, all are collected first, so the text has to be short.
@@ -76,13 +85,13 @@ impl BodySchema {
             return vec![SchemaViolation { pointer: String::new(), detail }];
         };
         looking_pattern::renew_work();
-        if self.0.is_valid(document.root()) {
+        if self.validator.is_valid(document.root()) {
             return Vec::new();
         }
         looking_pattern::renew_work();
         let errors: Vec<_> = match max {
-            1 => self.0.validate(document.root()).err().into_iter().collect(),
-            _ => self.0.iter_errors(document.root()).take(max).collect(),
+            1 => self.validator.validate(document.root()).err().into_iter().collect(),
+            _ => self.validator.iter_errors(document.root()).take(max).collect(),
         };
         let found: Vec<_> = errors.iter().flat_map(|error| described(error, max)).take(max).collect();
         // The bound of work may fall otherwise the second time.
@@ -103,6 +112,13 @@ impl fmt::Debug for BodySchema {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("BodySchema")
     }
+}
+
+fn source_text(mut schema: Value, formats: &FormatRules) -> Box<str> {
+    if let Some(keywords) = schema.as_object_mut().filter(|_| *formats != FormatRules::default()) {
+        keywords.insert("$formats".into(), json!(formats));
+    }
+    schema.to_string().into()
 }
 
 fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve>, JsonText> {

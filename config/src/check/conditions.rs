@@ -21,7 +21,7 @@ pub(super) fn rules(table: &RouteTable, defaults: Option<&DefaultsTable>, inputs
     let of_defaults = defaults.map_or(&[][..], |defaults| &defaults.require.0);
     inputs.check_inherited(of_defaults, r);
     let require = of_defaults.iter().map(|written| Arc::clone(&written.expression)).chain(inputs.own(&table.require.0, r)).collect();
-    RouteRules { require, of_defaults: of_defaults.len(), processors: Vec::new() }
+    RouteRules { require, of_defaults: of_defaults.len(), ..RouteRules::default() }
 }
 
 impl RouteInputs<'_> {

@@ -3,6 +3,7 @@
 mod answers;
 pub(super) mod cost;
 mod matches;
+mod mirrors;
 mod unset;
 
 pub(super) use answers::unrouted_answers;
@@ -109,7 +110,8 @@ fn route(
         Some(RouteAction::Forward(forward)) => forward.split.iter().map(|(service, _)| service).collect(),
         _ => Vec::new(),
     };
-    let rules = RouteRules { processors: processor::of_route(table, &services, known, r), ..rules };
+    let processors = processor::of_route(table, &services, known, r);
+    let rules = RouteRules { processors, mirrors: mirrors::of_route(table, &services, known, r), ..rules };
     let deadlines = table.deadlines.as_ref().and_then(|written| deadlines(written, &services, r));
     let retry = table.retry.as_ref().and_then(|written| retry(written, &services, r));
     if matches!(action, Some(RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files)) {

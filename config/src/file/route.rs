@@ -8,6 +8,7 @@ use super::{
     choice::{CookiesChoice, CorsChoice, ErrorsChoice, FilesChoice, LinkRule, PathCase},
     endpoint::ServerName,
     expression::{ConditionText, HeaderText, ParameterText},
+    mirror::MirrorChoice,
     overload::ImportanceChoice,
     quantity::{BoundedInt, BoundedSize, DurationOrNone, DurationOrZero, SizeOrUnlimited},
     queue::EnqueueChoice,
@@ -54,6 +55,8 @@ section! {
         enqueue: EnqueueChoice,
         /// Key by which callers stay on one service of the `split`, such as `client_ip`. Default: random for each request.
         sticky: KeyPart,
+        /// Services that get [copies of the requests](releasing.md#mirror): a name or a table, or a list of them.
+        mirror: OneOrMany<MirrorChoice> = [],
         /// Responds with a redirect.
         redirect: RedirectTable,
         /// Responds with a fixed response.

@@ -36,7 +36,7 @@ pub struct JsonEdits {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JsonPath(pub Vec<JsonStep>);
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum JsonStep {
     Name(Arc<str>),
     /// `[]`

@@ -287,6 +287,9 @@ impl Route {
         if !self.processors().is_empty() {
             route["process"] = json!(self.processors());
         }
+        if !self.mirrors().is_empty() {
+            route["mirror"] = json!(self.mirrors());
+        }
         route["cors"] = json!(cors);
         route["allow"] = json!(allow);
         route["deny"] = json!(deny);

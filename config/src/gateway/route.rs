@@ -3,12 +3,14 @@
 mod answers;
 mod content_types;
 mod cost;
+mod mirror;
 mod rules;
 
 pub(crate) use answers::ErrorSelector;
 pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileFolder};
 pub use content_types::content_type_of;
 pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost};
+pub use mirror::Mirror;
 pub use rules::RouteRules;
 
 use crate::{
@@ -151,6 +153,10 @@ impl Route {
 
     pub fn processors(&self) -> &[Arc<str>] {
         self.rules.as_ref().map_or(&[], |rules| &rules.processors)
+    }
+
+    pub fn mirrors(&self) -> &[Mirror] {
+        self.rules.as_ref().map_or(&[], |rules| &rules.mirrors)
     }
 
     /// The expressions that give values of headers and parameters, each with the name of the key.

@@ -133,6 +133,7 @@ log_fields! {
     Processors = "processors",
     ProcessorError = "processor_error",
     Ban = "ban",
+    Mirrors = "mirrors",
     Cost = "cost",
     CostBasis = "cost_basis",
     Limit = "limit",

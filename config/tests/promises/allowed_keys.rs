@@ -87,6 +87,15 @@ const PLAIN_KEYS: &str = "
     defaults.response.cookies.except defaults.roles defaults.roles.any defaults.scopes defaults.scopes.any route.[].cors.methods
     route.[].errors.*.body route.[].errors.*.content_type route.[].files.fallback route.[].files.index route.[].response.cookies.except
     service.*.base_path
+    api.*.versions.*.request.add.*.expr api.*.versions.*.request.query.set.*.expr api.*.versions.*.request.set.*.expr
+    api.*.versions.*.response.add.*.expr api.*.versions.*.response.set.*.expr ban.*.count ban.*.except defaults.process
+    defaults.request.add.*.expr defaults.request.set.*.expr defaults.require defaults.response.add.*.expr defaults.response.set.*.expr
+    limit.*.when processor.*.service route.[].mirror route.[].mirror.[].ignore route.[].mirror.[].methods route.[].mirror.[].service
+    route.[].mirror.ignore route.[].mirror.methods route.[].mirror.service route.[].operations.*.request.add.*.expr
+    route.[].operations.*.request.query.set.*.expr route.[].operations.*.request.set.*.expr route.[].operations.*.require
+    route.[].operations.*.response.add.*.expr route.[].operations.*.response.set.*.expr route.[].process route.[].request.add.*.expr
+    route.[].request.query.set.*.expr route.[].request.set.*.expr route.[].require route.[].response.add.*.expr
+    route.[].response.set.*.expr
 ";
 
 /// What a key needs beside it before its value is looked at.

@@ -1,4 +1,4 @@
-//! Conditions, locked defaults, processors and bans.
+//! Conditions, locked defaults, processors, bans and mirrors.
 
 use crate::{BASE, Files, gateway, shorts};
 
@@ -37,6 +37,24 @@ fn an_expression_beyond_the_bounds_is_refused() {
         assert!(found.len() == 1 && found[0].ends_with("E1208"), "{:.30}: {found:?}", condition);
     }
     assert_eq!(problems(&format!("require = \"{}\"", nested("", " || method == 'GET'", 150))), [""; 0]);
+}
+
+#[test]
+fn a_mistake_in_a_mirror_is_reported() {
+    for (mirror, expected) in [
+        ("'next'", None),
+        ("[{ service = 'next', share = '0.5%', methods = 'POST', compare = true, ignore = 'items[].id' }]", None),
+        ("['next', 'nxet']", Some("E2001")),
+        ("['next', 'hello']", Some("E2023")),
+        ("['next', { service = 'next' }]", Some("E2011")),
+        ("{ service = 'next', methods = ['get'] }", Some("E1120")),
+        ("{ service = 'next', methods = [] }", Some("E1119")),
+        ("{ service = 'next', ignore = 'id' }", Some("W4006")),
+    ] {
+        let found = problems(&format!("mirror = {mirror}\n[service.next]\nendpoints = ['http://127.0.0.1:1']"));
+        let found: Vec<_> = found.iter().filter_map(|problem| problem.split(' ').next_back()).collect();
+        assert_eq!(found, Vec::from_iter(expected), "{mirror}");
+    }
 }
 
 const LOCKING: &str = r#"include = ["team.toml"]

@@ -130,6 +130,10 @@ impl AdminBackend for NodeBackend {
         cache::cache_json(&self.node)
     }
 
+    fn mirrors(&self, route: Option<&str>) -> Value {
+        super::mirrors::mirrors_json(&self.node, route)
+    }
+
     fn queues(&self) -> Value {
         serde_json::json!({ "items": queues::reports(&self.node), "stranded": queues::stranded(&self.node) })
     }

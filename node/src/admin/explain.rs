@@ -146,6 +146,8 @@ impl ExplainContext<'_> {
         if let Some(Ok(admitted)) = &decision {
             let processors = admitted.live_route.route.processors().iter().filter_map(|name| self.snapshot.gateway.processor(name));
             trace.rules.extend(processors.map(|processor| ExplainedRule::of_processor(processor)));
+            let route = &admitted.live_route.route;
+            trace.rules.extend(route.mirrors().iter().map(|mirror| ExplainedRule::of_mirror(mirror, route, &parsed.parts.method)));
         }
 
         let service = match &decision {
@@ -283,6 +285,20 @@ impl ExplainContext<'_> {
 }
 
 impl ExplainedRule {
+    fn of_mirror(mirror: &config::Mirror, route: &Route, method: &http::Method) -> Self {
+        let (result, reason) = match mirror.takes(method) {
+            true => ("copied", format!("{} of such requests{}", mirror.share, if mirror.compare { ", and compared" } else { "" })),
+            false => ("not_copied", format!("it takes only {}", mirror.methods.join(", "))),
+        };
+        Self {
+            key: "mirror".into(),
+            text: mirror.service.to_string(),
+            place: route.place.to_string(),
+            result: result.into(),
+            reason: Some(reason),
+        }
+    }
+
     fn of_processor(config: &config::ProcessorConfig) -> Self {
         let may = if config.is_shadow() { "is in shadow mode" } else { "may refuse or change the request" };
         let (text, place) = (config.name.to_string(), config.place.to_string());

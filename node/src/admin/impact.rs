@@ -1,11 +1,14 @@
 //! Judges a draft of the configuration by the node's sample of recent requests.
 //!
 //! Each request is admitted twice, by the same `admit` as real ones and as `explain`: with what is served, and with the draft. [`replay`]
-//! does that, and [`comparison`] says what differs and what cannot be known. No endpoint, limit or external service is asked.
+//! does that, and [`comparison`] says what differs and what cannot be known. [`checks`] adds what schemas say about parameters and about the
+//! shape of the body. No endpoint, limit or external service is asked.
 
+mod checks;
 mod comparison;
 mod draft;
 mod replay;
+mod schema_fit;
 mod unjudged;
 
 use crate::{live::snapshot::Snapshot, node::Node, telemetry::impact_report::ImpactReport};
@@ -31,5 +34,6 @@ fn replay_sample(node: &Node, served: &Snapshot, draft: &PreparedDraft) -> Impac
     let (before, after) = (Replayer::new(served, &[], wall), Replayer::new(&draft.snapshot, &draft.providers_with_new_files, wall));
     // The newest first, because the first requests become the examples.
     let requests = node.telemetry.request_sample.requests(now).into_iter().rev();
-    ImpactReport::of(requests.filter_map(|request| comparison::compare(&request, &before, &after, now)))
+    let schemas = checks::Schemas::default();
+    ImpactReport::of(requests.filter_map(|request| comparison::compare(&request, (&before, &after), &schemas, now)))
 }

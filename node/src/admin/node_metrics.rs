@@ -6,8 +6,8 @@ use crate::{
     outbound::key_vault::SecretStatus,
     telemetry::metrics::{
         ACME_CERT_NOT_AFTER, ACME_FAILURES, API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, BODY_MEMORY_USED, BREAKER_OPEN, CACHE_MEMORY,
-        CACHE_PURGE_COLLISIONS, CACHE_USED, ConfigObject, HTTP_CLIENT_OPEN_CONNECTIONS, LimitMetrics, OVERLOADED, RATELIMIT_DECISIONS,
-        RATELIMIT_IN_FLIGHT, RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE, UPSTREAM_PANIC, VAULT_AGE, VAULT_FAILING,
+        CACHE_PURGE_COLLISIONS, CACHE_USED, ConfigObject, HTTP_CLIENT_OPEN_CONNECTIONS, LimitMetrics, MIRROR_MEMORY_USED, OVERLOADED,
+        RATELIMIT_DECISIONS, RATELIMIT_IN_FLIGHT, RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE, UPSTREAM_PANIC, VAULT_AGE, VAULT_FAILING,
     },
 };
 use actors::{
@@ -50,6 +50,9 @@ pub(crate) fn update_metrics(node: &Node) {
     node.documents.update_metrics();
     super::queues::update_metrics(node);
     super::bans::update_metrics(node);
+    if node.snapshot.load().routes.iter().any(|live| live.mirrors.is_some()) {
+        node.telemetry.metrics.gauge(&MIRROR_MEMORY_USED, &[]).set(node.requests.copies.memory.used() as f64);
+    }
     super::usage::update_metrics(node);
     update_vault_metrics(node);
     node.telemetry.metrics.gauge(&API_KEYS, &[]).set(node.records.keys.len() as f64);
@@ -166,12 +169,14 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
             metrics.check_again(ConfigObject::Route, live.route.id.as_str());
         }
     }
+    // A route with versions counts only its copies under its own id.
+    let has_mirror = |id: &str| gateway.routes.with_id(id).iter().any(|route| !route.mirrors().is_empty());
     let listeners: HashSet<&str> = gateway.listeners.iter().map(|listener| listener.name.as_str()).collect();
     let routes = LazyCell::new(|| snapshot.served_routes().map(|live| live.route.id.as_str()).collect::<HashSet<_>>());
     let mut certificates = node.telemetry.stats.certificates();
     certificates.extend(gateway.acme.iter().flat_map(|acme| acme.names.iter()).map(|name| name.to_string()));
     node.telemetry.metrics.remove_objects(|noun, name| match noun {
-        ConfigObject::Route => !is_served(name) && !routes.contains(name),
+        ConfigObject::Route => !is_served(name) && !routes.contains(name) && !has_mirror(name),
         ConfigObject::Service => snapshot.service(&name.into()).is_none(),
         ConfigObject::Limit => !limits.contains_key(name),
         ConfigObject::Listener => !listeners.contains(name),

@@ -6,6 +6,7 @@ mod bans;
 mod cache;
 mod console;
 mod documents;
+mod mirrors;
 mod queues;
 mod usage;
 
@@ -172,6 +173,7 @@ pub(super) fn pages() -> impl Iterator<Item = &'static AdminPage> {
         .chain(queues::PAGES)
         .chain(usage::PAGES)
         .chain(bans::PAGES)
+        .chain(mirrors::PAGES)
 }
 
 static PAGES: &[AdminPage] = &[

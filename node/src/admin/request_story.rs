@@ -20,6 +20,7 @@ pub(crate) fn lines(record: &Value) -> Vec<(&'static str, String)> {
     lines.extend(processors(record).map(|line| ("process", line)));
     lines.extend(cache(record).map(|line| ("cache", line)));
     lines.extend(endpoints(record).into_iter().enumerate().map(|(number, line)| (if number == 0 { "endpoint" } else { "" }, line)));
+    lines.extend(record["mirrors"].is_string().then(|| ("mirror", text(&record["mirrors"]).replace('=', ": ").replace(',', ", "))));
     lines.extend(record["body_problem"].as_str().map(|problem| ("body", problem.replace(char::is_control, " "))));
     lines.push(("response", response(record)));
     lines.extend(cost(record).map(|line| ("cost", line)));

@@ -12,8 +12,17 @@ pub(crate) const TOTAL_MAX: usize = 256 << 20;
 const SMALL_MAX: usize = 64 << 10;
 
 /// Counts what is in use.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct MemoryBudget(Arc<AtomicUsize>);
+#[derive(Clone, Debug)]
+pub(crate) struct MemoryBudget {
+    used: Arc<AtomicUsize>,
+    total: usize,
+}
+
+impl Default for MemoryBudget {
+    fn default() -> Self {
+        Self::of(TOTAL_MAX)
+    }
+}
 
 /// A part of the memory, until this is dropped.
 #[derive(Debug)]
@@ -29,6 +38,10 @@ struct HeldBody {
 }
 
 impl MemoryBudget {
+    pub(crate) fn of(total: usize) -> Self {
+        Self { used: Arc::default(), total }
+    }
+
     pub(crate) fn reserve(&self, size: usize) -> Option<ReservedMemory> {
         self.reserve_for_body(size, 0)
     }
@@ -40,16 +53,17 @@ impl MemoryBudget {
     }
 
     pub(crate) fn used(&self) -> usize {
-        self.0.load(Relaxed)
+        self.used.load(Relaxed)
     }
 }
 
 impl ReservedMemory {
     /// Returns whether there is enough, for a body of this length.
     pub(crate) fn grow_to(&mut self, size: usize, length: usize) -> bool {
-        let (more, max) = (size.saturating_sub(self.size), if length > SMALL_MAX { TOTAL_MAX / 4 * 3 } else { TOTAL_MAX });
+        let total = self.budget.total;
+        let (more, max) = (size.saturating_sub(self.size), if length > SMALL_MAX { total / 4 * 3 } else { total });
         let is_free =
-            more == 0 || self.budget.0.fetch_update(Relaxed, Relaxed, |used| Some(used + more).filter(|used| *used <= max)).is_ok();
+            more == 0 || self.budget.used.fetch_update(Relaxed, Relaxed, |used| Some(used + more).filter(|used| *used <= max)).is_ok();
         self.size += if is_free { more } else { 0 };
         is_free
     }
@@ -67,7 +81,7 @@ impl AsRef<[u8]> for HeldBody {
 
 impl Drop for ReservedMemory {
     fn drop(&mut self) {
-        self.budget.0.fetch_sub(self.size, Relaxed);
+        self.budget.used.fetch_sub(self.size, Relaxed);
     }
 }
 

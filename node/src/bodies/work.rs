@@ -91,9 +91,12 @@ pub(crate) struct WorkedBody {
 
 #[derive(Clone, Copy)]
 enum Check<'r> {
-    Schema(&'r BodySchema),
+    Schema(&'r Arc<BodySchema>),
     Operation(&'r ApiOperation),
 }
+
+/// With the way in which a form becomes JSON, if the body is one.
+type SchemaUse<'r> = (&'r Arc<BodySchema>, Option<&'r ApiForm>);
 
 /// A body between two steps.
 struct Content {
@@ -141,6 +144,16 @@ impl BodyRules {
         if is_read { BodyReading::Whole } else { BodyReading::Stream(shadow) }
     }
 
+    /// The enforced schemas that a body of this type has to fit as it is sent, or else after the changes.
+    pub(crate) fn enforced_schemas(&self, are_after: bool) -> Vec<Arc<BodySchema>> {
+        let of = |(check, _): (Check<'_>, _)| match check {
+            // A template may give it another type.
+            Check::Operation(operation) if are_after => operation.bodies.iter().filter_map(|body| body.schema.clone()).collect(),
+            check => Vec::from_iter(check.schema(&self.head).ok().flatten().map(|(schema, _)| schema.clone())),
+        };
+        self.checks(are_after).filter(|(_, mode)| *mode == LimitMode::Enforce).flat_map(of).collect()
+    }
+
     fn can_read(&self, step: &BodyStep, head: &ContentHead) -> Result<(), BodyFault> {
         // The fields of a JSON Patch are in its values, where no edit finds them.
         let is_patch = head.media_type == "application/json-patch+json" && matches!(self.side, BodySide::Request { .. });
@@ -156,7 +169,7 @@ impl BodyRules {
 
 impl<'r> Check<'r> {
     /// What a body of this type has to fit. `None` if its type is all that counts.
-    fn schema(self, head: &ContentHead) -> Result<Option<(&'r BodySchema, Option<&'r ApiForm>)>, BodyFault> {
+    fn schema(self, head: &ContentHead) -> Result<Option<SchemaUse<'r>>, BodyFault> {
         let schema = match self {
             Self::Schema(schema) => Some((schema, None)),
             Self::Operation(operation) if operation.bodies.is_empty() => None,
@@ -164,7 +177,7 @@ impl<'r> Check<'r> {
                 let listed = || operation.bodies.iter().map(|body| &*body.media_type).collect::<Vec<_>>().join(" or ");
                 let body = operation.body(&head.media_type).filter(|_| !head.media_type.is_empty());
                 let body = body.ok_or_else(|| BodyFault::MediaType(listed()))?;
-                let schema = body.schema.as_deref().filter(|_| head.format == Some(BodyFormat::Json) || body.form.is_some());
+                let schema = body.schema.as_ref().filter(|_| head.format == Some(BodyFormat::Json) || body.form.is_some());
                 schema.map(|schema| (schema, body.form.as_ref()))
             }
         };

@@ -298,6 +298,7 @@ impl DemoGuide {
             "bans".to_string(),
             "upstreams".to_string(),
             "versions stock".to_string(),
+            "mirror item".to_string(),
             "cache".to_string(),
             "cache purge --tag news:today".to_string(),
             "queues".to_string(),

@@ -98,6 +98,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             telemetry: telemetry.clone(),
             connections: listeners.connections.clone(),
             pressure: Arc::default(),
+            copies: Default::default(),
             bans: Arc::new(Bans::new(world.random_u64(), world.now())),
             windows: outbound.upstreams.windows.clone(),
             compression_memory: Default::default(),

@@ -1,9 +1,12 @@
 //! The caller's body on its way to an endpoint: counted, limited in size and pace, and kept while it may have to be sent again.
 
-use crate::protocol::{
-    head_checks,
-    incoming_body::IncomingBody,
-    transcoding::{CallRefusal, RequestStream},
+use crate::{
+    bodies::copy::BodyWatcher,
+    protocol::{
+        head_checks,
+        incoming_body::IncomingBody,
+        transcoding::{CallRefusal, RequestStream},
+    },
 };
 use bytes::Bytes;
 use cluster::World;
@@ -188,6 +191,7 @@ pub(crate) struct LimitedUpload {
     waited: Duration,
     idle: Option<Pin<Box<Sleep>>>,
     translation: Option<Box<Translation>>,
+    watchers: Vec<Box<dyn BodyWatcher>>,
 }
 
 /// Makes messages of gRPC of a body.
@@ -211,7 +215,13 @@ impl LimitedUpload {
             waited: Duration::ZERO,
             idle: None,
             translation: None,
+            watchers: Vec::new(),
         }
+    }
+
+    /// Shows it the body as the caller sends it. To be called before any of that is read.
+    pub(crate) fn show_to(&mut self, watcher: Box<dyn BodyWatcher>) {
+        self.watchers.push(watcher);
     }
 
     /// Has each message of the body sent in another form, as soon as it has come.
@@ -272,14 +282,19 @@ impl LimitedUpload {
     /// attempt. Filters over the byte stream belong here. One that changes the length also has to change [`Self::is_end_stream`] and
     /// [`Self::size_hint`].
     fn filter(&mut self, frame: Result<Option<Frame<Bytes>>, UploadFailure>) -> Option<Result<Frame<Bytes>, UploadError>> {
-        match frame {
+        let passed = match frame {
             Ok(Some(frame)) => Some(self.check_frame(frame)),
             Ok(None) => {
                 self.status.complete(self.world.now());
                 None
             }
             Err(failure) => Some(Err(self.status.fail(failure))),
+        };
+        match passed.as_ref().map(Result::as_ref).transpose() {
+            Ok(frame) => self.watchers.iter_mut().for_each(|watcher| watcher.read(frame, self.status.is_complete())),
+            Err(_) => self.watchers.clear(),
         }
+        passed
     }
 
     fn refuse(&self, why: CallRefusal) -> UploadError {
@@ -396,6 +411,15 @@ impl ReplayBuffer {
     /// Takes the caller's body out again, before any attempt has read it.
     pub(crate) fn take_unread(&self) -> Option<Box<LimitedUpload>> {
         self.lock().rest.take()
+    }
+
+    /// To be called before any attempt has read the body.
+    pub(crate) fn show_to(&self, mut watcher: Box<dyn BodyWatcher>) {
+        let mut state = self.lock();
+        match &mut state.rest {
+            Some(rest) => rest.show_to(watcher),
+            None => watcher.read(state.frames.front().cloned().map(Frame::data).as_ref(), true),
+        }
     }
 
     /// Whether another attempt could still send the whole body.

@@ -83,6 +83,15 @@ impl ServiceCredentials {
         }
     }
 
+    /// Takes out what [`Self::replace`] has added, for a copy that goes to another service.
+    pub(crate) fn remove(&self, headers: &mut HeaderMap) {
+        if let Self::Fixed { name, value } = self
+            && headers.get(name) == Some(value)
+        {
+            headers.remove(name);
+        }
+    }
+
     /// The state for operators, without any secret.
     pub(crate) fn describe(&self, now: Instant) -> Value {
         match self {

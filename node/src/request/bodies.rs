@@ -1,13 +1,13 @@
 //! Reads the bodies of a route that checks or changes them, and has `crate::bodies` work on them. Other routes stream.
 //!
 //! A request is dealt with before the cache and before it becomes a call of gRPC, and a response after both. `incoming` has what
-//! `explain` does, too.
+//! `explain` and the impact do, too.
 
 mod incoming;
 mod response;
 mod variables;
 
-pub(crate) use incoming::{BodyProspect, prospect};
+pub(crate) use incoming::{BodyProspect, ForeseenChecks, foresee_checks, prospect};
 pub(super) use response::{change_response, changes_response};
 
 use super::{
@@ -81,6 +81,7 @@ pub(super) async fn check_request(
             if let Rejection::Body(fault) = &rejection {
                 let result = if matches!(**fault, BodyFault::Invalid(_)) { BodyResult::Invalid } else { BodyResult::Request };
                 report(bodies, result, fault.operator_text(), context);
+                context.sampled.iter().filter(|_| **fault != BodyFault::NoMemory).for_each(|it| it.note_refusal(&context.snapshot.gateway));
             }
             forward.return_headers(parts);
             return Err(rejection);
@@ -97,7 +98,7 @@ async fn check_and_change(
     context: &RequestContext,
 ) -> Result<Option<String>, Rejection> {
     let incoming = incoming_request(forward, admitted, context);
-    let (mut shadow, rules) = (incoming.check_head()?, incoming.rules());
+    let (mut shadow, rules) = (incoming.check_head(&|_| true)?, incoming.rules());
     let reading = if matches!(forward.request.body, AttemptBody::Empty) { BodyReading::Whole } else { rules.reading() };
     let target = incoming.without_hidden_parameters();
     let transcoder = forward.to.service.methods.as_ref().and_then(GrpcMethods::transcoder);

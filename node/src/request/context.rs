@@ -21,6 +21,7 @@ use crate::{
         prepare::PreparedForward,
         rejection,
         response_body::ResponseError,
+        sampling::Sampled,
     },
     telemetry::{request_id::RequestId, traces::Trace},
 };
@@ -43,6 +44,8 @@ pub(crate) struct RequestContext {
     pub(super) cost: Option<Box<PendingCost>>,
     /// What the request has to purge, until it has.
     pub(super) write: Option<Box<Write>>,
+    /// `None` unless the request is in the sample by which drafts are judged.
+    pub(super) sampled: Option<Box<Sampled>>,
     /// Where interim responses go, if the caller accepts any.
     pub(super) interims: Option<Arc<InterimResponses>>,
     /// Whether the caller has sent a call of gRPC.
@@ -76,6 +79,7 @@ impl RequestContext {
                 attempts: Attempts::default(),
                 cost: None,
                 write: None,
+                sampled: None,
                 interims,
                 is_grpc,
                 page_origin: None,

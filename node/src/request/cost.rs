@@ -4,7 +4,10 @@
 
 use super::{AdmittedRequest, RequestContext, ResponseBody, environment::RequestEnvironment, forward::Attempts, prepare::PreparedAction};
 use crate::{
-    bodies::cost::{Charge, CostMeter, RequestEnd},
+    bodies::{
+        copy::BodyWatcher,
+        cost::{Charge, CostMeter, RequestEnd},
+    },
     cache::outcome::CacheResult,
     live::snapshot::LiveCost,
 };
@@ -29,7 +32,7 @@ pub(crate) struct PendingCost {
 
 /// Written by the body of the response, and read by the request, which outlives it.
 #[derive(Clone)]
-pub(crate) struct SharedMeter(Arc<Mutex<CostMeter>>);
+struct SharedMeter(Arc<Mutex<CostMeter>>);
 
 /// Notes the keys of the limits while the request still has its headers.
 #[inline(always)]
@@ -82,7 +85,7 @@ impl PendingCost {
     fn watch(&self, response: &mut Response<ResponseBody>) {
         let needs_body = self.meter.lock().read_head(response.status(), response.headers());
         if needs_body {
-            response.body_mut().show_to(&self.meter);
+            response.body_mut().show_to(Box::new(self.meter.clone()));
         }
     }
 
@@ -121,8 +124,8 @@ impl PendingCost {
     }
 }
 
-impl SharedMeter {
-    pub(super) fn read(&self, frame: Option<&Frame<Bytes>>, is_last: bool) {
+impl BodyWatcher for SharedMeter {
+    fn read(&mut self, frame: Option<&Frame<Bytes>>, is_last: bool) {
         let mut meter = self.lock();
         if let Some(data) = frame.and_then(Frame::data_ref) {
             meter.read_data(data);
@@ -133,7 +136,9 @@ impl SharedMeter {
             meter.end();
         }
     }
+}
 
+impl SharedMeter {
     fn lock(&self) -> MutexGuard<'_, CostMeter> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

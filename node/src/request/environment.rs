@@ -17,7 +17,7 @@ use crate::{
     outbound::redis::RedisStore,
     protocol::http2::WindowBudget,
     queues::{Queues, SigningKeys},
-    request::{BodyResources, ListenerPages},
+    request::{BodyResources, CopyResources, ListenerPages},
     telemetry::{Telemetry, access_log::UnreadableLine, unreadable_requests::UnreadableCause},
     world::workers::WorkerSet,
 };
@@ -43,6 +43,7 @@ pub(crate) struct RequestEnvironment {
     /// Beyond it, responses are sent as they are.
     pub(crate) compression_memory: MemoryBudget,
     pub(crate) bodies: BodyResources,
+    pub(crate) copies: CopyResources,
     pub(crate) keys: Arc<ApiKeyRegistry>,
     pub(crate) login_throttle: Arc<LoginThrottle>,
     pub(crate) limiter: Arc<Limiter>,

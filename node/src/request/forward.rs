@@ -87,7 +87,12 @@ pub(crate) struct Caller<'a> {
     pub(crate) report: &'a super::context::RequestReport,
 }
 
-impl ForwardContext<'_> {
+impl<'a> ForwardContext<'a> {
+    /// For a request that the node sends on its own, from now on.
+    pub(crate) fn own(world: &'a Arc<dyn World>, attempts: &'a mut Attempts) -> Self {
+        Self { world, started: world.now(), added: None, trace: None, caller: None, interims: None, attempts }
+    }
+
     fn interims(&self) -> Option<Arc<InterimResponses>> {
         self.interims.cloned()
     }
@@ -212,7 +217,7 @@ impl Retries<'_> {
         let delay = backoff(context.attempts.retries + 1, world.random_u64(), self.policy.backoff_min, self.policy.backoff_max);
         let is_allowed = !deadlines.is_over(world.now() + delay)
             && (may_repeat_endpoint || self.has_endpoint_besides(self.tried))
-            && context.attempts.retries < self.policy.max
+            && context.attempts.may_retry(self.policy.max)
             // A request that tries an endpoint which failed others does so on behalf of all, and does not pay for its next attempt.
             && (attempt.is_trial || self.withdraw(&**world));
         is_allowed.then_some(delay)
@@ -220,7 +225,7 @@ impl Retries<'_> {
 
     /// Whether the policy would have the request sent elsewhere if this endpoint answered it with a failure.
     fn may_follow_status(&self, endpoint: usize, context: &ForwardContext<'_>) -> bool {
-        context.attempts.retries < self.policy.max
+        context.attempts.may_retry(self.policy.max)
             && !self.policy.statuses.is_empty()
             && self.has_endpoint_besides(self.tried.with(endpoint))
     }

@@ -50,7 +50,7 @@ pub(crate) trait AdmitHooks {
 
     /// The route has been looked for, and the head still has its credentials. Called once, unless the request has ended before.
     #[inline(always)]
-    fn offer_to_sample<'r>(&self, _slot: SampleSlot, _request: impl FnOnce() -> RoutedRequest<'r>) {}
+    fn offer_to_sample<'r>(&mut self, _slot: SampleSlot, _request: impl FnOnce() -> RoutedRequest<'r>) {}
 
     /// What a provider has said about a sampled request, whose credential is gone. `None` has the provider asked.
     #[inline(always)]

@@ -166,5 +166,9 @@ pub(super) fn limited_upload(body: IncomingBody, size_max: u64, context: &mut Re
     let limits = UploadLimits { size_max, idle: bounds.body_idle, rate_min: bounds.body_rate_min.0 };
     let status = Arc::new(UploadStatus::default());
     context.attempts.upload = Some(status.clone());
-    Box::new(LimitedUpload::new(body, limits, status, context.world().clone()))
+    let mut upload = Box::new(LimitedUpload::new(body, limits, status, context.world().clone()));
+    if let Some(taker) = context.sampled.as_mut().and_then(|sampled| sampled.shape_taker(&context.connection.environment)) {
+        upload.show_to(taker);
+    }
+    upload
 }

@@ -4,14 +4,15 @@ mod watched_body;
 
 use self::watched_body::SharedBody;
 use crate::{
+    bodies::copy::BodyWatcher,
     outbound::{
         request_body::UploadStatus,
         upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
     },
     protocol::http2::ReceivedBody,
     request::{
-        RequestContext, cache::RelayedBody, compression::Compressor, connection_timer::has_fired, cost::SharedMeter, files::FileBody,
-        forward::CallBody, grpc_call::TranslatedBody,
+        RequestContext, cache::RelayedBody, compression::Compressor, connection_timer::has_fired, files::FileBody, forward::CallBody,
+        grpc_call::TranslatedBody,
     },
 };
 use bytes::Bytes;
@@ -82,10 +83,10 @@ pub(crate) enum UpstreamBody {
         body: Box<UpstreamBody>,
         translation: Box<TranslatedBody>,
     },
-    /// Passes unchanged, while its cost is read from it.
-    Metered {
+    /// Passes unchanged, while its cost is read from it or a copy is kept.
+    Watched {
         body: Box<UpstreamBody>,
-        meter: SharedMeter,
+        watcher: Box<dyn BodyWatcher>,
     },
     /// Read by a fetch of the cache.
     Relayed(Box<RelayedBody>),
@@ -111,7 +112,7 @@ impl Body for UpstreamBody {
             Self::Call(body) => body.is_end_stream(),
             Self::Compressed(body) => body.compressor.is_ended(),
             Self::Translated { translation, .. } => translation.is_finished(),
-            Self::Metered { body, .. } => body.is_end_stream(),
+            Self::Watched { body, .. } => body.is_end_stream(),
             Self::Relayed(body) => body.is_end_stream(),
             Self::File(body) => body.is_end_stream(),
             Self::Ended => true,
@@ -125,7 +126,7 @@ impl Body for UpstreamBody {
             Self::Call(body) => body.size_hint(),
             Self::Compressed(_) => SizeHint::default(),
             Self::Translated { .. } => SizeHint::default(),
-            Self::Metered { body, .. } => body.size_hint(),
+            Self::Watched { body, .. } => body.size_hint(),
             Self::Relayed(body) => body.size_hint(),
             Self::File(body) => body.size_hint(),
             Self::Ended => SizeHint::with_exact(0),
@@ -162,7 +163,7 @@ impl Body for UpstreamBody {
                     Err(error) => return Poll::Ready(Some(translation.break_off(error))),
                 }
             },
-            Self::Metered { body, meter } => body.poll_metered(meter, cx),
+            Self::Watched { body, watcher } => body.poll_watched(&mut **watcher, cx),
             Self::Relayed(body) => body.poll_frame(cx),
             Self::File(body) => body.poll_frame(cx),
             Self::Ended => Poll::Ready(None),
@@ -176,7 +177,7 @@ impl UpstreamBody {
         match self {
             Self::Call(body) => Some(body),
             Self::Compressed(body) => body.source.call(),
-            Self::Translated { body, .. } | Self::Metered { body, .. } => body.call(),
+            Self::Translated { body, .. } | Self::Watched { body, .. } => body.call(),
             _ => None,
         }
     }
@@ -184,16 +185,16 @@ impl UpstreamBody {
     fn translation(&mut self) -> Option<&mut TranslatedBody> {
         match self {
             Self::Translated { translation, .. } => Some(translation),
-            Self::Metered { body, .. } => body.translation(),
+            Self::Watched { body, .. } => body.translation(),
             _ => None,
         }
     }
 
     #[inline(never)]
-    fn poll_metered(&mut self, meter: &SharedMeter, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    fn poll_watched(&mut self, watcher: &mut dyn BodyWatcher, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         let frame = ready!(Pin::new(&mut *self).poll_frame(cx)).transpose()?;
         let is_last = frame.as_ref().is_none_or(Frame::is_trailers) || self.is_end_stream();
-        meter.read(frame.as_ref(), is_last);
+        watcher.read(frame.as_ref(), is_last);
         if self.is_end_stream() {
             self.release();
         }
@@ -359,13 +360,13 @@ impl ResponseBody {
         self
     }
 
-    /// Shows the meter each piece on its way to the caller.
-    pub(super) fn show_to(&mut self, meter: &SharedMeter) {
+    /// Shows it each piece on its way to the caller.
+    pub(super) fn show_to(&mut self, mut watcher: Box<dyn BodyWatcher>) {
         match &mut self.source {
-            ResponseSource::Whole(body) => meter.read(body.clone().map(Frame::data).as_ref(), true),
+            ResponseSource::Whole(body) => watcher.read(body.clone().map(Frame::data).as_ref(), true),
             ResponseSource::Streamed(StreamedBody { upstream_body, .. }) => {
                 let body = Box::new(std::mem::replace(upstream_body, UpstreamBody::Ended));
-                *upstream_body = UpstreamBody::Metered { body, meter: meter.clone() };
+                *upstream_body = UpstreamBody::Watched { body, watcher };
             }
             ResponseSource::Message(_) => {}
             ResponseSource::Shared(_) => unreachable!("a body is shared after its head is complete"),

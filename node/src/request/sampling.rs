@@ -1,21 +1,22 @@
 //! Copies a request for the sample by which drafts are judged, without its secrets.
 //!
 //! That happens once the route is known and before a credential is taken out of the head. Of a secret, only its name is kept, and what was
-//! decided by it: the answer of each provider, and whether the conditions of routes on it were met.
+//! decided by it: the answer of each provider, and whether the conditions of routes on it were met. Of a body, only its shape is kept.
 
 use crate::{
+    bodies::{content_head::ContentHead, copy::BodyCopy, shape},
     protocol::{
         caller_address::{ConnectionFacts, Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
         request_target::{query_values, unescape},
     },
-    request::{Arrival, CheckedRequest, RequestContext, identify},
+    request::{Arrival, CheckedRequest, RequestContext, environment::RequestEnvironment, identify},
     telemetry::request_sample::{HIDDEN_PARAMETER, HiddenMatch, KeptHeaders, SampleSlot, SampledRequest},
 };
 use actors::credentials::api_keys::contains_api_key;
 use config::{AuthMethod, GatewayConfig, MismatchObserver, Route, RouteMismatch, RoutingRequest, RoutingTable, ValueMatch};
 use http::{HeaderMap, HeaderName, Uri, header, request::Parts};
 use smallvec::SmallVec;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Longer values of headers are not kept, in bytes.
 const VALUE_MAX: usize = 1_024;
@@ -32,12 +33,38 @@ pub(crate) struct RoutedRequest<'a> {
     pub(super) arrival: &'a Arrival<'a, 'a>,
 }
 
+/// A sampled request whose parameters and body are still to be checked.
+pub(super) struct Sampled {
+    request: Arc<SampledRequest>,
+    /// Until the body is read. `None` if no schema could be about it.
+    body: Option<ContentHead>,
+}
+
 /// Adds a request that was drawn to the sample.
 #[cold]
 #[inline(never)]
-pub(super) fn keep(context: &RequestContext, slot: SampleSlot, weight: u32, request: RoutedRequest<'_>) {
+pub(super) fn keep(context: &mut RequestContext, slot: SampleSlot, weight: u32, request: RoutedRequest<'_>) {
     let is_wanted = request.arrival.snapshot.gateway.telemetry.requests.memory.0 > 0;
-    context.connection.environment.telemetry.request_sample.add(slot, is_wanted.then(|| copy(context, weight, request)));
+    let kept = context.connection.environment.telemetry.request_sample.add(slot, is_wanted.then(|| copy(context, weight, request)));
+    let may_fit = request.arrival.declared_length.is_none_or(|length| (1..=shape::SIZE_MAX as u64).contains(&length));
+    let body = may_fit.then(|| ContentHead::of(&request.parts.headers)).filter(shape::has_shape);
+    context.sampled = kept.map(|request| Box::new(Sampled { request, body }));
+}
+
+impl Sampled {
+    /// Gives the request the shape of the body that it is shown. Only the first reader of a body gets one.
+    pub(super) fn shape_taker(&mut self, environment: &RequestEnvironment) -> Option<Box<BodyCopy>> {
+        let (head, request, telemetry) = (self.body.take()?, self.request.clone(), environment.telemetry.clone());
+        Some(Box::new(BodyCopy::new(shape::SIZE_MAX, &environment.copies.memory, move |body| {
+            if let Some(shape) = body.ok().and_then(|body| shape::of(body, &head, request.chance)) {
+                telemetry.request_sample.add_shape(&request, shape);
+            }
+        })))
+    }
+
+    pub(super) fn note_refusal(&self, gateway: &GatewayConfig) {
+        self.request.refused_in.get_or_init(|| gateway.revision.clone());
+    }
 }
 
 fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> SampledRequest {
@@ -61,6 +88,8 @@ fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> Sa
         target: kept_target(arrival.uri, gateway),
         headers,
         declared_length: arrival.declared_length,
+        shape: OnceLock::new(),
+        refused_in: OnceLock::new(),
         hidden_matches: Vec::new(),
         answers: identify::answers_of_all_providers(parts, checked, cors, context),
     };

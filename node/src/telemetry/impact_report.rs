@@ -16,6 +16,9 @@ const FINDINGS_MAX: usize = 40;
 const EXAMPLES_MAX: usize = 3;
 const CLIENTS_MAX: usize = 5;
 
+/// Clients whose requests a finding counts. Those with the most are kept.
+const COUNTED_CLIENTS_MAX: usize = 20;
+
 /// Changes that are named as not judged. One more is kept, to show that there are others.
 const UNJUDGED_MAX: usize = 8;
 
@@ -61,6 +64,11 @@ struct Finding {
     /// Whether there are callers beside `clients`: more clients, or callers that no provider knows.
     has_other_callers: bool,
     examples: Vec<ExampleRequest>,
+    /// What callers do that a schema refuses, such as "sends no `shop`".
+    #[serde(skip_serializing_if = "String::is_empty")]
+    habit: String,
+    /// "" stands for the callers without a client.
+    by_client: BTreeMap<String, RequestCount>,
 }
 
 /// In the order in which they are shown.
@@ -125,6 +133,8 @@ pub(crate) struct JudgedRequest {
     pub(crate) example: ExampleRequest,
     /// Each with its detail. Empty if nothing changes.
     pub(crate) findings: Vec<(FindingKind, String)>,
+    /// What the caller does to cause a finding, by its detail.
+    pub(crate) habits: Vec<(String, String)>,
     pub(crate) new_statuses: NewStatuses,
     /// The routes of the draft that it may go to, each with the statuses that would be new there.
     pub(crate) routes: Vec<(String, NewStatuses)>,
@@ -134,7 +144,7 @@ impl ImpactReport {
     pub(crate) fn of(requests: impl Iterator<Item = JudgedRequest>) -> Self {
         let mut report = Self::default();
         let mut findings = BTreeMap::new();
-        for JudgedRequest { weight, age_s, example, findings: found, new_statuses, routes } in requests {
+        for JudgedRequest { weight, age_s, example, findings: found, habits, new_statuses, routes } in requests {
             let count = RequestCount { sampled: 1, estimated: weight };
             report.requests.add(count);
             report.oldest_s = report.oldest_s.max(age_s);
@@ -143,7 +153,9 @@ impl ImpactReport {
             for (kind, detail) in found {
                 let clients = example.client.iter().cloned().collect();
                 let has_other_callers = example.client.is_none();
-                join(&mut findings, Finding { kind, detail, requests: count, clients, has_other_callers, examples: vec![example.clone()] });
+                let habit = habits.iter().find(|(of, _)| *of == detail).map(|(_, habit)| habit.clone()).unwrap_or_default();
+                let (examples, by_client) = (vec![example.clone()], [(example.client.clone().unwrap_or_default(), count)].into());
+                join(&mut findings, Finding { kind, detail, requests: count, clients, has_other_callers, examples, habit, by_client });
             }
         }
         report.cut_to_size(findings);
@@ -192,8 +204,14 @@ impl ImpactReport {
         let mut findings: Vec<_> = findings.into_values().collect();
         findings.sort_by_key(|finding| (finding.detail.is_empty(), Reverse(finding.requests.estimated)));
         let mut kept = FindingMap::new();
-        for (rank, finding) in findings.into_iter().enumerate() {
-            join(&mut kept, if rank < FINDINGS_MAX { finding } else { Finding { detail: String::new(), ..finding } });
+        for (rank, mut finding) in findings.into_iter().enumerate() {
+            let mut clients = Vec::from_iter(std::mem::take(&mut finding.by_client));
+            clients.sort_by_key(|(_, count)| Reverse(count.estimated));
+            match rank {
+                ..FINDINGS_MAX => finding.by_client.extend(clients.into_iter().take(COUNTED_CLIENTS_MAX)),
+                _ => (finding.detail, finding.habit) = Default::default(),
+            }
+            join(&mut kept, finding);
         }
         self.findings = kept.into_values().collect();
         self.findings.sort_by_key(|finding| (finding.kind, finding.detail.is_empty(), Reverse(finding.requests.estimated)));
@@ -211,6 +229,10 @@ fn join(findings: &mut FindingMap, more: Finding) {
     let finding = findings.entry((kind, detail.clone())).or_insert_with(|| Finding { kind, detail, ..Finding::default() });
     finding.requests.add(more.requests);
     finding.has_other_callers |= more.has_other_callers;
+    if finding.habit.is_empty() {
+        finding.habit = clipped(&more.habit);
+    }
+    more.by_client.into_iter().for_each(|(client, count)| finding.by_client.entry(clipped(&client)).or_default().add(count));
     for client in more.clients.iter().map(|client| clipped(client)) {
         if finding.clients.len() < CLIENTS_MAX || finding.clients.contains(&client) {
             finding.clients.insert(client);

@@ -5,9 +5,11 @@
 
 mod rates;
 mod sampled_request;
+mod shape;
 
 pub(crate) use rates::SampleSlot;
 pub(crate) use sampled_request::{HIDDEN_PARAMETER, HiddenMatch, KeptHeaders, ProviderAnswer, SampledRequest};
+pub(crate) use shape::{BodyShape, FieldHash, Shape};
 
 use cluster::World;
 use rates::SamplingRates;
@@ -59,16 +61,27 @@ impl RequestSample {
     }
 
     /// To be called for each request that was drawn. `None` keeps nothing, and lowers the rates all the same.
-    pub(crate) fn add(&self, slot: SampleSlot, request: Option<SampledRequest>) {
-        let size = request.as_ref().map_or(0, SampledRequest::size);
-        let request = request.map(|request| (Arc::new(request), size));
+    pub(crate) fn add(&self, slot: SampleSlot, request: Option<SampledRequest>) -> Option<Arc<SampledRequest>> {
+        let (size, request) = (request.as_ref().map_or(0, SampledRequest::size), request.map(Arc::new));
         let mut kept = self.lock();
         let level = kept.rates.charge(slot, 1 + (size / BYTES_PER_COST) as u32);
         self.route_masks[slot.index()].store(mask(level), Relaxed);
         self.node_mask.store(mask(kept.rates.node_level()), Relaxed);
-        kept.requests.extend(request);
-        kept.bytes += size;
-        kept.forget_while(|kept, _| kept.requests.len() > REQUESTS_MAX || kept.bytes > BYTES_MAX);
+        kept.requests.extend(request.clone().map(|request| (request, size)));
+        kept.grow(size);
+        request
+    }
+
+    /// The body of a sampled request has come.
+    pub(crate) fn add_shape(&self, request: &Arc<SampledRequest>, shape: BodyShape) {
+        let more = if let BodyShape::Of(shape) = &shape { shape.size() * size_of::<(FieldHash, Shape)>() } else { 0 };
+        let mut kept = self.lock();
+        if let Some((_, size)) = kept.requests.iter_mut().rfind(|(kept, _)| Arc::ptr_eq(kept, request))
+            && request.shape.set(shape).is_ok()
+        {
+            *size += more;
+            kept.grow(more);
+        }
     }
 
     /// The oldest first.
@@ -97,6 +110,11 @@ impl RequestSample {
 }
 
 impl KeptRequests {
+    fn grow(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.forget_while(|kept, _| kept.requests.len() > REQUESTS_MAX || kept.bytes > BYTES_MAX);
+    }
+
     fn forget_while(&mut self, has_to_go: impl Fn(&Self, &SampledRequest) -> bool) {
         while let Some((oldest, size)) = self.requests.front()
             && has_to_go(self, oldest)

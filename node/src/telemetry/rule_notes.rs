@@ -1,6 +1,6 @@
 //! What the operator's rules have said about a request, for its line in the access log.
 
-use config::{Expression, SourceLocation};
+use config::{Expression, ServiceName, SourceLocation};
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
@@ -13,6 +13,8 @@ pub struct RuleNotes {
     pub processor_error: Option<String>,
     /// The rule that has banned the caller, also in shadow mode.
     pub ban: Option<String>,
+    /// The mirrors that have drawn the request, each with `copied` or the reason why not.
+    pub mirrors: Vec<(ServiceName, &'static str)>,
 }
 
 /// The values of `result` in `shoal_processor_results_total`.
@@ -54,6 +56,12 @@ impl RuleNotes {
         (!all.is_empty()).then(|| all.join(","))
     }
 
+    /// Such as `orders-next=copied`.
+    pub(crate) fn mirrors(&self) -> Option<String> {
+        let all: Vec<_> = self.mirrors.iter().map(|(name, result)| format!("{name}={result}")).collect();
+        (!all.is_empty()).then(|| all.join(","))
+    }
+
     /// The fields of the log, by their names.
     pub(crate) fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
         let all = [
@@ -62,6 +70,7 @@ impl RuleNotes {
             ("processors", self.processors()),
             ("processor_error", self.processor_error.clone()),
             ("ban", self.ban.clone()),
+            ("mirrors", self.mirrors()),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }

@@ -111,6 +111,7 @@ async fn axe_finds_nothing_on_any_page_and_a_phone_reaches_all_of_it() {
         ["#/requests", "Requests"],
         ["#/routes", "Routes"],
         ["#/routes/stock@v1", "Route stock"],
+        ["#/routes/item", "Route item"],
         ["#/try?url=http://localhost/v1/catalog/3", "Try a request"],
         ["#/services", "Services"],
         ["#/services/catalog", "Service catalog"],
@@ -127,7 +128,7 @@ async fn axe_finds_nothing_on_any_page_and_a_phone_reaches_all_of_it() {
         ["#/search/o", "Search for o"],
     ];
     let Some(seen) = open_pages(&[&["look", &link], pages.as_flattened()].concat()).await else { return };
-    assert_eq!(seen, "nothing to find on 17 pages\n");
+    assert_eq!(seen, "nothing to find on 18 pages\n");
 }
 
 #[tokio::test]

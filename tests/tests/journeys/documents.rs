@@ -2,6 +2,7 @@
 
 mod commands;
 mod rest;
+mod schemas;
 mod teams;
 mod trials;
 

@@ -51,7 +51,7 @@ fn status_route(of: &Route) -> Option<Route> {
     let has_no_capture = |it: &&Arc<Expression>| it.unguarded_reads().all(|read| !matches!(read.input, Input::Capture(_)));
     let require: Vec<_> = of.rules.iter().flat_map(|rules| &rules.require[..rules.of_defaults]).filter(has_no_capture).cloned().collect();
     Some(Route {
-        rules: RouteRules { of_defaults: require.len(), require, processors: Vec::new() }.unless_empty(),
+        rules: RouteRules { of_defaults: require.len(), require, ..RouteRules::default() }.unless_empty(),
         enqueue: of.enqueue.clone(),
         networks: of.networks.clone(),
         providers: of.providers.clone(),

@@ -41,7 +41,8 @@ pub(super) fn moved_requests<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig)
         for other in others {
             let (was, is) = if is_narrowed { (route, other) } else { (other, route) };
             // A new site with endpoints of its own exposes nothing of the protected routes whose paths it also has.
-            let is_exposed = is_open(is) && was.is_protected() && has_lost_protection(was, is) && (is_narrowed || share_endpoints(was, is));
+            let is_same_site = is_narrowed || *host == was.matcher.host || share_endpoints(was, is);
+            let is_exposed = is_open(is) && was.is_protected() && has_lost_protection(was, is) && is_same_site;
             let Some(common) = is_exposed.then(|| CommonRequests::of(&was.matcher, &is.matcher)).flatten() else { continue };
             let better_before = before.overlapping(host, &common.path, &mut steps).into_iter().filter(|it| precedes(it, was));
             let better_now = after().overlapping(host, &common.path, &mut steps).into_iter().filter(|it| precedes(it, is));

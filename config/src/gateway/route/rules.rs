@@ -1,9 +1,9 @@
-//! What the operator has a route check beyond its other keys.
+//! What few routes have: conditions, and further services that see their requests.
 
-use crate::Expression;
+use crate::{Expression, Mirror};
 use std::sync::Arc;
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct RouteRules {
     /// All must hold: those of `[defaults]`, then the route's, then the operation's.
     pub require: Vec<Arc<Expression>>,
@@ -11,6 +11,7 @@ pub struct RouteRules {
     pub of_defaults: usize,
     /// By their names, in the order in which they are shown a request.
     pub processors: Vec<Arc<str>>,
+    pub mirrors: Vec<Mirror>,
 }
 
 impl RouteRules {

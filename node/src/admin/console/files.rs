@@ -39,6 +39,7 @@ static FILES: &[(&str, &str)] = files![
     "console/views/history.js",
     "console/views/limit.js",
     "console/views/live.js",
+    "console/views/mirrors.js",
     "console/views/overview.js",
     "console/views/place.js",
     "console/views/queues.js",

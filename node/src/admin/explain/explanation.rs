@@ -36,12 +36,13 @@ pub struct Explanation {
 /// What a rule of the operator's says about the request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ExplainedRule {
-    /// `require`, `when`, `process`, `ban`, or `request` or `response` for a value.
+    /// `require`, `when`, `process`, `ban`, `mirror`, or `request` or `response` for a value.
     pub key: String,
-    /// The expression, or the name of the processor or the ban.
+    /// The expression, or the name of the processor, the ban or the mirror's service.
     pub text: String,
     pub place: String,
-    /// `true`, `false` or `failed`; for a value `set`, `removed` or `failed`; for a processor `not_asked`; for a ban `banned` or `shadow`.
+    /// `true`, `false` or `failed`; for a value `set`, `removed` or `failed`; for a processor `not_asked`; for a ban `banned` or `shadow`;
+    /// for a mirror `copied` or `not_copied`.
     pub result: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

@@ -2,7 +2,10 @@
 //!
 //! What cannot be known is reported only where the draft changes it. Otherwise it would hide the errors that a trial has to find.
 
-use super::replay::{Outcome, Replay, ReplaySteps, Replayer};
+use super::{
+    checks::{Checked, Schemas},
+    replay::{Outcome, Replay, ReplaySteps, Replayer},
+};
 use crate::{
     request::Rejection,
     telemetry::{
@@ -11,9 +14,12 @@ use crate::{
     },
 };
 use actors::credentials::identity::{AccessDenial, Identity};
-use config::{AuthMethod, AuthProvider, Expression, Limit, LimitMode, RequiredValues, Route};
+use config::{AuthMethod, AuthProvider, Expression, Limit, LimitMode, ProcessorProtocol, RequiredValues, Route};
 use http::header;
 use std::{sync::Arc, time::Instant};
+
+const STRICTER: &str = "values are not kept, and a check is new or has changed";
+const LOOSER: &str = "they are refused today, for a value, and a check has changed";
 
 /// Something about a request that cannot be judged, and the statuses that may come of it.
 struct OpenQuestion(String, &'static [u16]);
@@ -25,10 +31,16 @@ struct Comparison<'a> {
     draft: &'a Replayer<'a>,
     before: &'a Replay,
     after: &'a Replay,
+    schemas: &'a Schemas,
 }
 
 /// `None` if the request came by a listener that is not served any more.
-pub(super) fn compare(request: &SampledRequest, served: &Replayer<'_>, draft: &Replayer<'_>, now: Instant) -> Option<JudgedRequest> {
+pub(super) fn compare(
+    request: &SampledRequest,
+    (served, draft): (&Replayer<'_>, &Replayer<'_>),
+    schemas: &Schemas,
+    now: Instant,
+) -> Option<JudgedRequest> {
     let (before, after) = (served.replay(request)?, draft.replay(request));
     let mut judged = JudgedRequest {
         weight: request.weight.into(),
@@ -37,7 +49,7 @@ pub(super) fn compare(request: &SampledRequest, served: &Replayer<'_>, draft: &R
         ..JudgedRequest::default()
     };
     match &after {
-        Some(after) => Comparison { request, served, draft, before: &before, after }.fill_in(&mut judged),
+        Some(after) => Comparison { request, served, draft, before: &before, after, schemas }.fill_in(&mut judged),
         None => judged.findings.push((FindingKind::LosesRoute, format!("the draft has no listener `{}`", request.listener))),
     }
     Some(judged)
@@ -81,6 +93,7 @@ impl Comparison<'_> {
         let only_seems_admitted = is_refused(before) && !is_refused(after) && after.steps.is_caller_assumed && !self.has_same_auth();
         if !only_seems_admitted {
             judged.findings.extend(self.change());
+            self.add_checks(judged);
         }
         for OpenQuestion(why, statuses) in self.open_questions() {
             judged.findings.push((FindingKind::NotJudged, why));
@@ -92,6 +105,54 @@ impl Comparison<'_> {
         judged.new_statuses.listed.extend(status.filter(|_| is_new));
         at_route.listed.extend(status.filter(|_| is_new || route_id(&before.steps) != route_id(&after.steps)));
         judged.routes.push((route, at_route));
+    }
+
+    /// What schemas refuse is not among the new statuses, so a trial still takes back a change that makes many requests invalid.
+    fn add_checks(&self, judged: &mut JudgedRequest) {
+        let routes = self.before.steps.route.as_ref().zip(self.after.steps.route.as_ref());
+        let (None, Some(route)) = (routes.filter(|(old, new)| old.is_copy_of(new)), &self.after.steps.route) else { return };
+        let [before, after] = [self.before, self.after].map(|replay| self.schemas.check(self.request, replay));
+        let was_invalid = !before.refusals.is_empty() || self.request.refused_in.get() == Some(&self.served.snapshot.gateway.revision);
+        let unjudged = |rules: Vec<String>, what: &'static str| {
+            rules.into_iter().map(move |rule| (FindingKind::NotJudged, format!("{what} at {}: {rule}", route.id)))
+        };
+        let may_still_be_invalid = |before: &Checked| before.refusals.is_empty() && before.open_beyond(&after).is_empty();
+        match (after.refusals.first(), was_invalid) {
+            (Some(_), true) => judged.findings.clear(),
+            (None, true) if is_refused(self.after) => judged.findings.iter_mut().for_each(|(kind, _)| *kind = FindingKind::OtherRefusal),
+            (None, true) if may_still_be_invalid(&before) => {}
+            (None, true) if before.refusals.is_empty() => judged.findings.extend(unjudged(before.open_beyond(&after), LOOSER)),
+            (None, true) => {
+                let first = &before.refusals[0];
+                judged.findings = vec![(FindingKind::Admitted, format!("today {}, {}", first.status, first.reason))];
+            }
+            (Some(first), false) if is_refused(self.before) => {
+                judged.findings =
+                    vec![(FindingKind::OtherRefusal, format!("{} -> {}, {}", outcome_text(self.before), first.status, first.reason))];
+            }
+            (Some(_), false) if self.may_change_first(route) => {
+                judged
+                    .findings
+                    .push((FindingKind::NotJudged, format!("they do not fit {} as they are kept, and may be changed first", route.id)));
+            }
+            (Some(_), false) => {
+                judged.findings.clear();
+                for refusal in after.refusals {
+                    let detail = format!("{} at {}, {}", refusal.status, route.id, refusal.reason);
+                    judged.habits.push((detail.clone(), refusal.habit));
+                    judged.findings.push((FindingKind::Refused, detail));
+                }
+            }
+            (None, false) => judged.findings.extend(unjudged(after.open_beyond(&before), STRICTER)),
+        }
+    }
+
+    /// Whether the checks may see something else than the sample has.
+    fn may_change_first(&self, route: &Route) -> bool {
+        let mut processors = route.processors().iter().filter_map(|name| self.draft.snapshot.gateway.processor(name));
+        let is_unknown = |name| self.request.headers.hides(name) || route.request.headers.removes_original(name.as_str());
+        processors.any(|it| it.protocol == ProcessorProtocol::ExtProc && !it.is_shadow())
+            || [header::CONTENT_TYPE, header::CONTENT_ENCODING].iter().any(is_unknown)
     }
 
     fn why_route_is_unknown(&self) -> Option<String> {

@@ -11,14 +11,15 @@ use crate::{
     protocol::incoming_body::IncomingBody,
     protocol::{head_checks::ExtendedConnect, request_target::query_values},
     request::{
-        Admission, AdmitHooks, Arrival, CheckedRequest, EarlyAnswer, ExpressionUse, LimitResult, MatchedRequest, PendingIdentity,
-        PlaceVerdict, Rejection, ResolvedAction, admit,
+        Admission, AdmitHooks, Arrival, CheckedRequest, EarlyAnswer, ExpressionUse, ForeseenChecks, LimitResult, MatchedRequest,
+        PendingIdentity, PlaceVerdict, Rejection, ResolvedAction, admit,
         connection::ConnectionInfo,
+        foresee_checks,
         sampling::{hidden_condition, hides_parameter},
     },
     telemetry::{
         request_id::RequestId,
-        request_sample::{HiddenMatch, ProviderAnswer, SampledRequest},
+        request_sample::{BodyShape, HiddenMatch, ProviderAnswer, SampledRequest},
     },
 };
 use actors::{
@@ -30,8 +31,9 @@ use actors::{
     overload::Verdict,
 };
 use config::{
-    AuthMethod, AuthProvider, Expression, Importance, Input, InputForm, InputRead, KeyPart, LimitName, MismatchObserver, MissingKeyPolicy,
-    ProviderName, Route, RouteMismatch, RoutingRequest, RoutingTable, SentValue, ServiceConfig, VersionSource,
+    ApiParameter, AuthMethod, AuthProvider, Expression, Importance, Input, InputForm, InputRead, KeyPart, LimitName, MismatchObserver,
+    MissingKeyPolicy, ParameterPlace, ProviderName, Route, RouteMismatch, RoutingRequest, RoutingTable, SentValue, ServiceConfig,
+    VersionSource,
 };
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header, request::Parts, uri::PathAndQuery};
@@ -58,6 +60,8 @@ pub(super) struct Replayer<'a> {
 pub(super) struct Replay {
     pub(super) outcome: Outcome,
     pub(super) steps: ReplaySteps,
+    /// `None` unless it goes to a route that checks parameters or bodies.
+    pub(super) checks: Option<ForeseenChecks>,
 }
 
 pub(super) enum Outcome {
@@ -121,7 +125,10 @@ impl<'a> Replayer<'a> {
         let mut hooks = ReplayHooks { replayer: self, request, request_id, steps: ReplaySteps::default() };
         let admission =
             admit(&mut parts, &mut IncomingBody::Empty, &arrival, &mut kept, &mut hooks).now_or_never().expect("no hook of a replay waits");
-        Some(Replay { outcome: Outcome::of(admission), steps: hooks.steps })
+        let has_body = request.declared_length != Some(0) && request.shape.get() != Some(&BodyShape::Empty);
+        let is_known = |parameter: &ApiParameter| !hides(request, parameter);
+        let checks = admission.as_ref().ok().and_then(|it| foresee_checks(it, (&parts, has_body), &hooks.request_id, &is_known));
+        Some(Replay { outcome: Outcome::of(admission), steps: hooks.steps, checks })
     }
 
     /// Whether a provider of this configuration says the same about every credential as `other` has.
@@ -322,6 +329,16 @@ impl AdmitHooks for ReplayHooks<'_> {
 
     fn request_id(&self) -> &RequestId {
         &self.request_id
+    }
+}
+
+/// Whether the sample lacks what the request had for a parameter.
+fn hides(request: &SampledRequest, parameter: &ApiParameter) -> bool {
+    match parameter.place {
+        ParameterPlace::Path => false,
+        ParameterPlace::Query => hides_parameter(request, &parameter.name),
+        ParameterPlace::Header => HeaderName::try_from(&*parameter.name).is_ok_and(|name| request.headers.hides(&name)),
+        ParameterPlace::Cookie => request.headers.hides(&header::COOKIE),
     }
 }
 

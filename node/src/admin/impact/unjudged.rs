@@ -1,7 +1,7 @@
 //! Names the changes of a draft that a replay does not show, because it ends before an endpoint is chosen and asked.
 
 use config::{GatewayConfig, Route, ServiceConfig};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<String> {
     let (diff, mut changes) = (config::diff(served, draft), Vec::new());
@@ -22,9 +22,10 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
 fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
     let parts = [
         ("headers", was.request.headers != is.request.headers || was.response.headers != is.response.headers),
-        ("bodies or parameters", bodies(was) != bodies(is)),
+        ("changes of bodies", bodies(was) != bodies(is)),
         ("queue", serde_json::json!(was.enqueue) != serde_json::json!(is.enqueue)),
         ("processors", was.processors() != is.processors()),
+        ("mirrors", was.mirrors() != is.mirrors()),
         ("files", was.files != is.files),
         ("bodies of errors", was.errors != is.errors),
         ("links or cookies", (was.response.rewrites_links, &was.response.cookies) != (is.response.rewrites_links, &is.response.cookies)),
@@ -35,11 +36,10 @@ fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
     parts.into_iter().filter(|(_, differs)| *differs).map(|(part, _)| part)
 }
 
-/// What a route and its versions check and change beyond the path.
-fn bodies(route: &Route) -> Vec<serde_json::Value> {
-    let of = |route: &Route| {
-        let document = route.operations.as_ref().map(|operations| &operations.document.used);
-        serde_json::json!([route.request.body, route.response.body, route.response.max_body, route.validate, document])
-    };
-    [route].into_iter().chain(route.versions.iter().flat_map(|versions| &versions.routes).map(|route| &**route)).map(of).collect()
+/// What a route, its versions and its operations change in bodies.
+fn bodies(route: &Route) -> BTreeSet<String> {
+    let of = |route: &Route| serde_json::json!([route.request.body, route.response.body, route.response.max_body]).to_string();
+    let own = of(route);
+    let inner = route.inner_routes().map(|inner| (&inner.id, of(inner))).filter(|(_, changes)| *changes != own);
+    inner.map(|(id, changes)| format!("{id} {changes}")).chain([own.clone()]).collect()
 }

@@ -36,6 +36,8 @@ const ACCEPT_REST: Duration = Duration::from_millis(50);
 pub(super) enum DemoService {
     /// One of two endpoints.
     Catalog(u8),
+    /// Its next version, which sends the item as a number.
+    CatalogNext,
     /// One of two versions.
     Orders(u8),
     /// Returns how many requests it has had.
@@ -49,13 +51,23 @@ pub(super) enum DemoService {
 }
 
 impl DemoService {
-    pub(super) const ALL: [Self; 8] =
-        [Self::Catalog(1), Self::Catalog(2), Self::Orders(1), Self::Orders(2), Self::Search, Self::Echo, Self::Ticks, Self::Shop];
+    pub(super) const ALL: [Self; 9] = [
+        Self::Catalog(1),
+        Self::Catalog(2),
+        Self::CatalogNext,
+        Self::Orders(1),
+        Self::Orders(2),
+        Self::Search,
+        Self::Echo,
+        Self::Ticks,
+        Self::Shop,
+    ];
 
     /// The placeholder for its address in the configuration.
     pub(super) fn placeholder(self) -> String {
         match self {
             Self::Catalog(number) => format!("CATALOG-{number}"),
+            Self::CatalogNext => "CATALOG-NEXT".to_string(),
             Self::Orders(version) => format!("ORDERS-{version}"),
             Self::Search => "SEARCH".to_string(),
             Self::Echo => "ECHO".to_string(),
@@ -103,6 +115,10 @@ impl DemoService {
             Self::Catalog(number) => {
                 let item = path.rsplit('/').next().unwrap_or_default();
                 json_answer(&json!({ "item": item, "endpoint": format!("catalog-{number}") }))
+            }
+            Self::CatalogNext => {
+                let item = path.rsplit('/').next().and_then(|item| item.parse::<u64>().ok());
+                json_answer(&json!({ "item": item, "endpoint": "catalog-next" }))
             }
             Self::Orders(version) => json_answer(&json!({ "orders": [], "version": format!("v{version}") })),
             Self::Search => json_answer(&json!({ "found": [], "searches": asked })),

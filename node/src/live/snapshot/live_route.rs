@@ -1,6 +1,9 @@
 //! A route of a snapshot, with its services, limits, providers and metrics at hand.
 
-use super::{LiveBodies, LiveCache, LiveProvider, LiveService, ServicesByName, SharedState, credential_places::CredentialPlaces};
+use super::{
+    LiveBodies, LiveCache, LiveMirror, LiveMirrors, LiveProvider, LiveService, ServicesByName, SharedState,
+    credential_places::CredentialPlaces,
+};
 use crate::{
     live::{auth::LiveAuthMethod, loop_marks::LoopMarks},
     outbound::added_headers::added_names,
@@ -38,6 +41,7 @@ pub(crate) struct LiveRoute {
     pub(crate) cache: Option<Arc<LiveCache>>,
     pub(crate) bodies: Option<Arc<LiveBodies>>,
     pub(crate) cost: Option<Arc<LiveCost>>,
+    pub(crate) mirrors: Option<Arc<LiveMirrors>>,
     pub(crate) metrics: RouteMetrics,
     pub(crate) loop_marks: LoopMarks,
     /// Whether the route changes links, cookies or the bodies of errors in its endpoints' responses.
@@ -178,7 +182,7 @@ impl LiveRoute {
             live.operations = routes.map(|route| Arc::new(with_cache(live.inner(route, live.version.clone(), setup)))).collect();
             with_cache(live)
         };
-        let mut live = with_operations(Self::alone(route, setup));
+        let mut live = with_operations(Self { mirrors: LiveMirror::prepare_all(route, setup.shared), ..Self::alone(route, setup) });
         if let Some(versions) = &route.versions {
             let routes = versions.routes.iter().zip(&versions.api.versions).map(|(route, version)| {
                 Arc::new(with_operations(live.inner(route, Some(Arc::new((versions.api.name.clone(), version.name.clone()))), setup)))
@@ -188,9 +192,9 @@ impl LiveRoute {
         live
     }
 
-    /// The route of a version or an operation, which shares the limits of this one.
+    /// The route of a version or an operation, which shares the limits and mirrors of this one.
     fn inner(&self, route: &Arc<Route>, version: Option<Arc<(Arc<str>, Arc<str>)>>, setup: &RouteSetup<'_>) -> Self {
-        let mut inner = Self { version, ..Self::alone(route, setup) };
+        let mut inner = Self { version, mirrors: self.mirrors.clone(), ..Self::alone(route, setup) };
         for own in inner.limits.iter_mut().chain(&mut inner.concurrent_limits) {
             if let Some(shared) = self.all_limits().find(|shared| shared.limit.name == own.limit.name) {
                 own.clone_from(shared);
@@ -199,7 +203,7 @@ impl LiveRoute {
         inner
     }
 
-    /// Without versions, operations and cache.
+    /// Without versions, operations, cache and mirrors.
     fn alone(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
         let RouteSetup { services, providers, node, shared, .. } = *setup;
         let action = match &route.action {
@@ -252,6 +256,7 @@ impl LiveRoute {
             cache: None,
             bodies: LiveBodies::prepare(route, shared.metrics).map(Arc::new),
             cost,
+            mirrors: None,
             metrics: setup.metrics(route),
             loop_marks: LoopMarks::new(node, &route.id),
             adapts_responses: route.response.rewrites_links == Some(true) || route.response.cookies.is_some() || route.errors.is_some(),

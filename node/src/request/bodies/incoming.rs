@@ -20,9 +20,10 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use bytes::Bytes;
-use config::{ApiParameter, BodyStep, JsonStep, LimitMode, ParameterPlace, RouteOperation, is_identity_header};
+use config::{ApiParameter, BodySchema, BodyStep, JsonStep, LimitMode, ParameterPlace, RouteOperation, is_identity_header};
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
 use serde_json::Value;
+use std::sync::Arc;
 
 pub(super) struct IncomingRequest<'a> {
     pub(super) live: &'a LiveRoute,
@@ -51,18 +52,9 @@ pub(crate) fn prospect(
     request_id: &RequestId,
     body: Option<Bytes>,
 ) -> Result<BodyProspect, Rejection> {
-    let AdmittedRequest { live_route: live, checked, identity, action: ResolvedAction::Forward(target), .. } = admitted else {
-        return Ok(BodyProspect::default());
-    };
-    let incoming = IncomingRequest {
-        live,
-        template: TemplateContext { route: &live.route, checked, identity: identity.as_deref(), request_id },
-        method: &parts.method,
-        headers: &parts.headers,
-        target: &target.path,
-        is_protobuf: target.to.service.methods.is_some(),
-    };
-    let (shadow, rules, content_type) = (incoming.check_head()?, incoming.rules(), parts.headers.get(header::CONTENT_TYPE).cloned());
+    let Some(incoming) = IncomingRequest::of(admitted, parts, request_id) else { return Ok(BodyProspect::default()) };
+    let (shadow, rules, content_type) =
+        (incoming.check_head(&|_| true)?, incoming.rules(), parts.headers.get(header::CONTENT_TYPE).cloned());
     let Some(body) = body else { return Ok(BodyProspect { sent: None, shadow }) };
     let (sent, fault) = match if body.is_empty() { BodyReading::Whole } else { rules.reading() } {
         BodyReading::Refuse(fault) => return Err(fault.into()),
@@ -75,7 +67,62 @@ pub(crate) fn prospect(
     Ok(BodyProspect { sent: Some(sent), shadow: shadow.or(fault.map(|fault| fault.operator_text())) })
 }
 
-impl IncomingRequest<'_> {
+/// What a route's checks make of a request whose body is not at hand.
+#[derive(Default)]
+pub(crate) struct ForeseenChecks {
+    /// What the head decides.
+    pub(crate) rejection: Option<Rejection>,
+    /// What the body has to fit as it is sent.
+    pub(crate) schemas: Vec<Arc<BodySchema>>,
+    /// The other checks: what each is about, and a text that changes with it.
+    pub(crate) unknown: Vec<(String, String)>,
+}
+
+/// For the impact. `is_known` says whether the request has the value of a parameter as it was sent. `None` if the route checks nothing.
+pub(crate) fn foresee_checks(
+    admitted: &AdmittedRequest<'_>,
+    (parts, has_body): (&Parts, bool),
+    request_id: &RequestId,
+    is_known: &dyn Fn(&ApiParameter) -> bool,
+) -> Option<ForeseenChecks> {
+    let incoming = IncomingRequest::of(admitted, parts, request_id).filter(|incoming| incoming.live.bodies.is_some())?;
+    let (rules, mut foreseen) = (incoming.rules(), ForeseenChecks::default());
+    let operation = incoming.live.route.operation.iter().filter(|operation| operation.document.used.mode == LimitMode::Enforce);
+    for it in operation.flat_map(|it| &it.described().parameters).filter(|it| !is_known(it) && !incoming.is_handled_by_route(it)) {
+        let rule = (&it.name, it.is_required, it.allows_empty, it.style, it.explodes, it.schema.as_deref().map(BodySchema::source));
+        foreseen.unknown.push((format!("{} parameter `{}`", it.place.as_str(), it.name), format!("{rule:?}")));
+    }
+    let of_body = match rules.reading() {
+        _ if !has_body => incoming.work(rules, Bytes::new(), &MemoryBudget::default(), true).run().err(),
+        BodyReading::Refuse(fault) => Some(fault),
+        BodyReading::Stream(_) => None,
+        BodyReading::Whole => {
+            let changed = rules.enforced_schemas(true).into_iter().map(|schema| schema.source().to_string());
+            foreseen.unknown.extend(changed.map(|source| ("a body that the route changes first".to_string(), source)));
+            foreseen.schemas = rules.enforced_schemas(false);
+            None
+        }
+    };
+    foreseen.rejection = incoming.check_head(is_known).err().or(of_body.map(Rejection::from));
+    Some(foreseen)
+}
+
+impl<'a> IncomingRequest<'a> {
+    /// `None` if the request is not forwarded.
+    fn of(admitted: &'a AdmittedRequest<'a>, parts: &'a Parts, request_id: &'a RequestId) -> Option<Self> {
+        let AdmittedRequest { live_route: live, checked, identity, action: ResolvedAction::Forward(target), .. } = admitted else {
+            return None;
+        };
+        Some(Self {
+            live,
+            template: TemplateContext { route: &live.route, checked, identity: identity.as_deref(), request_id },
+            method: &parts.method,
+            headers: &parts.headers,
+            target: &target.path,
+            is_protobuf: target.to.service.methods.is_some(),
+        })
+    }
+
     /// Whether requests of its method usually have a body.
     fn has_body(&self) -> bool {
         matches!(*self.method, Method::POST | Method::PUT | Method::PATCH)
@@ -95,7 +142,7 @@ impl IncomingRequest<'_> {
     }
 
     /// Refuses what the head alone shows not to fit. Returns what a check in shadow mode has found.
-    pub(super) fn check_head(&self) -> Result<Option<String>, Rejection> {
+    pub(super) fn check_head(&self, is_checked: &dyn Fn(&ApiParameter) -> bool) -> Result<Option<String>, Rejection> {
         let route = &self.live.route;
         if !route.request.body.is_empty() || !route.response.body.is_empty() {
             // No edit would see their messages.
@@ -111,7 +158,7 @@ impl IncomingRequest<'_> {
             return Ok(Some("the OpenAPI document has no such operation".to_string()));
         }
         let Some(operation) = &route.operation else { return Ok(None) };
-        match (self.check_parameters(operation), operation.document.used.mode) {
+        match (self.check_parameters(operation, is_checked), operation.document.used.mode) {
             (Err(fault), LimitMode::Enforce) => Err(fault.into()),
             (checked, _) => Ok(checked.err().map(|fault| fault.operator_text())),
         }
@@ -122,13 +169,13 @@ impl IncomingRequest<'_> {
             && transcoding::ConnectForm::of(self.method, self.headers, self.target.query().unwrap_or_default()).is_some()
     }
 
-    fn check_parameters(&self, operation: &RouteOperation) -> Result<(), BodyFault> {
+    fn check_parameters(&self, operation: &RouteOperation, is_checked: &dyn Fn(&ApiParameter) -> bool) -> Result<(), BodyFault> {
         let (checked, described) = (self.template.checked, operation.described());
         let path = if operation.document.is_of_service { self.target.path() } else { &checked.path.text };
         let (path, query) = (operation.document.below_base(path).unwrap_or_default(), QueryPairs::of(&checked.query));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut violations = Vec::new();
-        for parameter in described.parameters.iter().filter(|parameter| !self.is_handled_by_route(parameter)) {
+        for parameter in described.parameters.iter().filter(|parameter| is_checked(parameter) && !self.is_handled_by_route(parameter)) {
             let name = &*parameter.name;
             let sent = match parameter.place {
                 ParameterPlace::Query => Sent::Query(&query),

@@ -23,14 +23,14 @@ use crate::{
     request::{
         Rejection, ResponseBody,
         environment::RequestEnvironment,
-        forward::{self, AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
-        grpc_call::{self, CallContext},
+        forward::{AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
+        own_request,
     },
     telemetry::{request_id::RequestId, traces::Trace},
 };
 use bytes::Bytes;
 use cluster::planted;
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, response::Parts, uri::PathAndQuery};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, response::Parts, uri::PathAndQuery};
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
 use proto::cache::HEAD_BYTES_MAX;
@@ -162,18 +162,12 @@ impl Fetch {
             }
         }
         let (path, query, body) = (self.path.clone(), self.raw_query.clone(), AttemptBody::Empty);
-        let mut request =
+        let request =
             UpstreamRequest { method: Method::GET, is_idempotent: true, path, query, headers, identity: None, body, upgrade: None };
         let to = Destination { route: &self.live, service: &self.to.service, load: &self.to.load, affinity: self.affinity };
-        let call_context = CallContext { apis: &snapshot.gateway.apis, upload: None, request_id: &self.request_id };
-        let call = grpc_call::begin_request(&to, &mut request, call_context, &mut Extensions::new()).await?;
-        let (world, trace, interims) = (&self.environment.world, self.trace.as_ref(), self.interims.as_ref());
-        let mut context = ForwardContext { world, started: self.started, added: None, trace, caller: None, interims, attempts };
-        let response = forward::forward(&to, &mut request, &mut context).await?;
-        match call {
-            Some(call) => call.finish(response, call_context).await,
-            None => Ok(response),
-        }
+        let (trace, interims) = (self.trace.as_ref(), self.interims.as_ref());
+        let context = ForwardContext { started: self.started, trace, interims, ..ForwardContext::own(&self.environment.world, attempts) };
+        own_request::send(&to, request, (&snapshot, &self.request_id), context).await
     }
 
     fn prepare_head(&self, headers: &mut HeaderMap) {

@@ -62,7 +62,7 @@ impl AdmitHooks for RequestContext {
     }
 
     #[inline(always)]
-    fn offer_to_sample<'r>(&self, slot: SampleSlot, request: impl FnOnce() -> RoutedRequest<'r>) {
+    fn offer_to_sample<'r>(&mut self, slot: SampleSlot, request: impl FnOnce() -> RoutedRequest<'r>) {
         if let Some(weight) = self.environment().telemetry.request_sample.draw(slot, self.report.trace.random_bits()) {
             sampling::keep(self, slot, weight, request());
         }

@@ -11,14 +11,14 @@ use crate::{
         cache::{self, Write, X_SHOAL_PURGE},
         enqueue::{X_SHOAL_HAS_PAGE, X_SHOAL_MESSAGE_ID},
         environment::RequestEnvironment,
-        forward::{self, AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
-        grpc_call::{self, CallContext},
+        forward::{AttemptBody, Attempts, Destination, ForwardContext, UpstreamRequest},
+        own_request,
     },
     telemetry::request_id::RequestId,
 };
 use actors::{limiter::Place, service::EndpointVerdict};
 use config::{QueueDelivery, format_duration};
-use http::{Extensions, HeaderMap, HeaderValue, Method, Response, header};
+use http::{HeaderMap, HeaderValue, Method, Response, header};
 use http_body_util::BodyExt as _;
 use std::{
     num::NonZeroU64,
@@ -187,17 +187,10 @@ impl Delivery {
         let body =
             if message.body.is_empty() { AttemptBody::Empty } else { AttemptBody::Replayable(ReplayBuffer::whole(message.body.clone())) };
         let (method, path, query) = (message.method.clone(), message.target.clone(), message.raw_query.clone());
-        let mut request = UpstreamRequest { method, is_idempotent: false, path, query, headers, identity: None, body, upgrade: None };
+        let request = UpstreamRequest { method, is_idempotent: false, path, query, headers, identity: None, body, upgrade: None };
         let affinity = message.envelope.affinity.map(NonZeroU64::get);
         let to = Destination { route: &self.live.route, service: &to.service, load: &to.load, affinity };
-        let call_context = CallContext { apis: &self.snapshot.gateway.apis, upload: None, request_id: &request_id };
-        let call = grpc_call::begin_request(&to, &mut request, call_context, &mut Extensions::new()).await?;
-        let mut context = ForwardContext { world, started: world.now(), added: None, trace: None, caller: None, interims: None, attempts };
-        let response = forward::forward(&to, &mut request, &mut context).await?;
-        match call {
-            Some(call) => call.finish(response, call_context).await,
-            None => Ok(response),
-        }
+        own_request::send(&to, request, (&self.snapshot, &request_id), ForwardContext::own(world, attempts)).await
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct Attempts {
     /// `None` if the request has no body, or if nothing reads it.
     pub(crate) upload: Option<Arc<UploadStatus>>,
     pub(crate) retries: u32,
+    /// Whether the request is never retried.
+    is_single: bool,
     /// Counts the request against the service's `max_requests`.
     pub(super) permit: Option<Permit>,
     /// Count the request against its limits on requests at once, also on a route that does not forward.
@@ -84,6 +86,16 @@ impl EndpointAttempt {
 }
 
 impl Attempts {
+    pub(crate) fn single() -> Self {
+        let mut attempts = Self::default();
+        attempts.is_single = true;
+        attempts
+    }
+
+    pub(super) fn may_retry(&self, retries_max: u32) -> bool {
+        self.retries < retries_max && !self.is_single
+    }
+
     /// An attempt at this endpoint begins.
     pub(crate) fn start(&mut self, upstream: &Arc<Upstream>, in_flight: InFlightRequest, now: Instant) {
         // An attempt without a response or a failure met a closed connection, which does not count against the endpoint.

@@ -1,6 +1,7 @@
 //! A request as endpoints receive it.
 
 use crate::{
+    bodies::copy::BodyWatcher,
     outbound::{
         added_headers::AddedHeaders,
         request_body::{ReplayBuffer, UploadBody},
@@ -64,6 +65,16 @@ impl UpstreamRequest {
             UploadBody::Replayable { kept, next } => kept.take_unread().map_or(UploadBody::Replayable { kept, next }, UploadBody::Once),
             body => body,
         }
+    }
+
+    /// To be called before any attempt has read the body. Returns whether there is one.
+    pub(in crate::request) fn show_body_to(&mut self, watcher: Box<dyn BodyWatcher>) -> bool {
+        match &mut self.body {
+            AttemptBody::Once(Some(UploadBody::Once(limited))) => limited.show_to(watcher),
+            AttemptBody::Replayable(kept) | AttemptBody::Once(Some(UploadBody::Replayable { kept, .. })) => kept.show_to(watcher),
+            AttemptBody::Empty | AttemptBody::Once(None | Some(UploadBody::Empty)) => return false,
+        }
+        true
     }
 
     /// What one attempt sends of the body.

@@ -44,8 +44,7 @@ impl Connection {
         to.service.credentials.iter().for_each(|credentials| credentials.replace(&mut headers));
         let mut request = UpstreamRequest { method, is_idempotent: true, path, query: None, headers, identity: None, body, upgrade: None };
         let destination = Destination { route: &self.processor.route, service: &to.service, load: &to.load, affinity: None };
-        let attempts = &mut self.attempts;
-        let mut context = ForwardContext { world, started: world.now(), added: None, trace: None, caller: None, interims: None, attempts };
+        let mut context = ForwardContext::own(world, &mut self.attempts);
         match timeout_at(self.due, forward::forward(&destination, &mut request, &mut context)).await {
             Ok(Ok(response)) => {
                 to.service.metrics.count_response(response.status());

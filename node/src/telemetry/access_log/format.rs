@@ -193,6 +193,7 @@ fn request_field<'a>(field: LogField, line: &'a AccessLogLine<'a>, policy: &'a A
         LogField::BodyProblem => text(line.body_problem?),
         LogField::Condition => text(line.rules?.condition_place()?),
         LogField::ConditionError => text(line.rules?.condition_error.as_deref()?),
+        LogField::Mirrors => text(line.rules?.mirrors()?),
         LogField::Processors => text(line.rules?.processors()?),
         LogField::ProcessorError => text(line.rules?.processor_error.as_deref()?),
         LogField::Ban => text(line.rules?.ban.as_deref()?),

@@ -16,7 +16,15 @@ fn refused(route: &str, weight: u64, client: &str, detail: &str) -> JudgedReques
         endpoint_paths: None,
     };
     let routes = vec![(route.into(), new_statuses.clone())];
-    JudgedRequest { weight, age_s: 130, example, findings: vec![(FindingKind::Refused, detail.into())], new_statuses, routes }
+    JudgedRequest {
+        weight,
+        age_s: 130,
+        example,
+        findings: vec![(FindingKind::Refused, detail.into())],
+        habits: Vec::new(),
+        new_statuses,
+        routes,
+    }
 }
 
 fn report<const N: usize>(requests: [JudgedRequest; N]) -> ImpactReport {

@@ -17,6 +17,7 @@ impl ImpactReport {
             }
             for finding in changes.into_iter().chain(open) {
                 lines.push(self.sentence(finding));
+                lines.extend(client_lines(finding));
                 lines.extend(finding.examples.iter().map(|example| example_line(&example.clipped())));
             }
             if !self.unjudged.is_empty() {
@@ -75,6 +76,16 @@ fn callers(finding: &Finding) -> String {
         (false, false) => format!(", all of {noun} {names}"),
         (false, true) => format!(", of {noun} {names} and other callers"),
     }
+}
+
+/// Such as "acme sends no `shop` in 31 requests", the client with the most first.
+fn client_lines(finding: &Finding) -> impl Iterator<Item = String> {
+    let mut clients = Vec::from_iter(finding.by_client.iter().filter(|_| !finding.habit.is_empty()));
+    clients.sort_by_key(|(_, count)| std::cmp::Reverse(count.estimated));
+    clients.into_iter().map(|(client, count)| {
+        let who = if client.is_empty() { "somebody without credentials".to_string() } else { clipped(client) };
+        format!("    {who} {} in {} request{}", clipped(&finding.habit), count.text(), if count.estimated == 1 { "" } else { "s" })
+    })
 }
 
 fn example_line(example: &ExampleRequest) -> String {

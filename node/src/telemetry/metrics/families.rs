@@ -316,6 +316,11 @@ families! {
     /// How often a rule has not banned a caller because the table of bans was full.
     BANS_OVERFLOWED: Counter, Count, "shoal_bans_overflowed_total" {};
 
+    /// Copies of a route's requests for a mirror. Their answers were `compared`, or only `answered`; they have `failed` without an answer; or they were not sent, because the mirror or the memory for copies was `full`, under `overload`, or because the body was `too_large` or has `broken_off`.
+    MIRROR_COPIES: Counter, Count, "shoal_mirror_copies_total" { route: Named(Route), service: Named(Service), result: Fixed };
+    /// Memory of the copies of requests and answers, at most 64 MiB.
+    MIRROR_MEMORY_USED: Gauge, Bytes, "shoal_mirror_memory_used_bytes" {};
+
     /// Requests that were `stored`, `repeated` with a known key, or `refused` with 503; messages that were `delivered`, have `failed` and will be tried again, were `postponed` by an outage, have become `dead` letters, or were lost because their file was `damaged`, emptied or deleted.
     QUEUE_MESSAGES: Counter, Count, "shoal_queue_messages_total" { queue: Named(Queue), result: Fixed };
     /// 1, or 0 while the node cannot open its files or reach its broker.

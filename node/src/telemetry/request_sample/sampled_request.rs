@@ -2,19 +2,20 @@
 //!
 //! Everything is copied. The head of a request shares its memory with the credential, and with the beginning of the body.
 
+use super::BodyShape;
 use crate::protocol::caller_address::ConnectionFacts;
 use actors::credentials::{
     api_keys::KeyRefusal,
     identity::{AccessDenial, Identity},
     token_verifier::TokenRefusal,
 };
-use config::{AuthProvider, ListenerName, RouteMatcher, ValueMatch};
+use config::{AuthProvider, ListenerName, Revision, RouteMatcher, ValueMatch};
 use fnv::FnvHasher;
 use http::{HeaderName, Method, Version};
 use serde_json::Value;
 use std::{
     hash::{Hash, Hasher},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Instant,
 };
 
@@ -40,6 +41,10 @@ pub(crate) struct SampledRequest {
     pub(crate) headers: KeptHeaders,
     /// `None` for a body of unknown length.
     pub(crate) declared_length: Option<u64>,
+    /// Set once the whole body has come, if a schema could be about it and it is not too large.
+    pub(crate) shape: OnceLock<BodyShape>,
+    /// Set if its parameters or its body were refused.
+    pub(crate) refused_in: OnceLock<Revision>,
     pub(crate) hidden_matches: Vec<HiddenMatch>,
     /// Of all providers, also those that the request's route does not use.
     pub(crate) answers: Vec<(Arc<AuthProvider>, ProviderAnswer)>,

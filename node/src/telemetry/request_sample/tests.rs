@@ -33,6 +33,8 @@ impl Traffic {
                 target: route.into(),
                 headers: KeptHeaders::default(),
                 declared_length: Some(0),
+                shape: Default::default(),
+                refused_in: Default::default(),
                 hidden_matches: Vec::new(),
                 answers: Vec::new(),
             };

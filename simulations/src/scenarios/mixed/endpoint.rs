@@ -1,5 +1,5 @@
 //! The endpoints of both teams: a store with a version for each path, which writes into each answer what it was asked and by whom.
-//! The same host has sites that a mistaken change may point at, a collector of traces, and a processor.
+//! The same host has sites that a mistaken change may point at, a collector of traces, a processor, and a mirror.
 
 use super::{
     ledger::{Arrival, SharedLedger},
@@ -27,6 +27,7 @@ use turmoil::net::{TcpListener, TcpStream};
 pub(super) const STORE: Ipv4Addr = Ipv4Addr::new(192, 168, 0, 1);
 pub(super) const COLLECTOR_PORT: u16 = 4318;
 pub(super) const PROCESSOR_PORT: u16 = 4400;
+pub(super) const MIRROR_PORT: u16 = 4500;
 
 /// The status with which the processor refuses a request for Bonn, or with an invalid body.
 pub(super) const PROCESSOR_REFUSES: u16 = 406;
@@ -50,14 +51,14 @@ pub(super) fn name_of_credential(credential: &str) -> String {
 struct Endpoint {
     seed: u64,
     port: u16,
-    /// `None` for the collector and the processor.
+    /// `None` for the collector, the processor and the mirror.
     of: Option<(usize, Site)>,
     ledger: SharedLedger,
 }
 
 pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
     let sites = (0..TEAMS.len()).flat_map(|team| SITES.map(|site| (port(team, site), Some((team, site)))));
-    for (port, of) in sites.chain([(COLLECTOR_PORT, None), (PROCESSOR_PORT, None)]) {
+    for (port, of) in sites.chain([(COLLECTOR_PORT, None), (PROCESSOR_PORT, None), (MIRROR_PORT, None)]) {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
         let endpoint = Endpoint { seed, port, of, ledger: ledger.clone() };
         tokio::spawn(async move {
@@ -98,6 +99,9 @@ impl Endpoint {
                 .status(if refuses { PROCESSOR_REFUSES } else { 200 })
                 .body(Full::default())
                 .map_err(io::Error::other);
+        }
+        if self.port == MIRROR_PORT {
+            return self.answer_copy(head, &body).await;
         }
         let Some((team, site)) = self.of else {
             self.ledger.lock().look_for_secrets("a trace or a log record for the collector", &String::from_utf8_lossy(&body));
@@ -142,6 +146,32 @@ impl Endpoint {
         }
         let query: Vec<&str> = head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.starts_with("api_key=")).collect();
         respond(response, &arrival.headers, &path, &query.join("&"), version).map_err(io::Error::other)
+    }
+
+    /// The mirror hangs for one copy in three. Its answers repeat the copy's target and headers, as names and as values.
+    async fn answer_copy(self, head: hyper::http::request::Parts, body: &[u8]) -> io::Result<Response<Full<Bytes>>> {
+        let target = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+        let sent = head.headers.values().filter_map(|value| value.to_str().ok()).chain(target.split(['=', '&']));
+        let answer = serde_json::Value::from_iter(sent.map(|text| (text, text))).to_string();
+        let team = usize::from(target.to_lowercase().contains(TEAMS[1]));
+        let body = serde_json::from_slice(body).unwrap_or_default();
+        let number = {
+            let mut ledger = self.ledger.lock();
+            ledger.mirrored.push(Arrival {
+                at: shim::elapsed(),
+                team,
+                site: Site::Right,
+                status: 200,
+                target,
+                headers: head.headers,
+                body,
+            });
+            ledger.mirrored.len()
+        };
+        if number.is_multiple_of(3) {
+            std::future::pending::<()>().await;
+        }
+        Response::builder().header("content-type", "application/json").body(Full::from(answer)).map_err(io::Error::other)
     }
 }
 

@@ -74,6 +74,7 @@ pub(super) const FEATURES: &[Feature] = &[
     route("require", "require = 'claim.department == \"sales\"'").with(AUTH),
     route("require.query", "require = '!has(query.city) || query.city != \"Köln\"'"),
     route("process", "process = ['$SERVICE']"),
+    route("mirror", "mirror = [{ service = '$SERVICE-next', methods = ['GET', 'PUT', 'POST'], compare = true }, '$SERVICE-dead']"),
     route("cors", "cors.origins = 'https://app.test'"),
     route("allow", "allow = ['192.168.0.2/32']"),
     route("deny", "deny = ['192.168.0.3/32']"),

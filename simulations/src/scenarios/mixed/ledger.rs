@@ -37,6 +37,8 @@ pub(super) struct Ledger {
     pub(super) keys: Vec<ApiKey>,
     pub(super) calls: Vec<Call>,
     pub(super) arrivals: Vec<Arrival>,
+    /// The copies that the mirror has got.
+    pub(super) mirrored: Vec<Arrival>,
     /// By path; the first change makes version 1.
     pub(super) changes: BTreeMap<String, Vec<DataChange>>,
     /// What a browser that all callers share has stored, by target.

@@ -75,6 +75,9 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
     for arrival in &ledger.arrivals {
         found.extend([reaches_endpoint, answers::own_request].iter().filter_map(|check| check(ledger, arrival)));
     }
+    for copy in &ledger.mirrored {
+        found.extend([reaches_endpoint, answers::own_copy].iter().filter_map(|check| check(ledger, copy)));
+    }
     found.extend(ledger.unflagged.iter().filter_map(|(at, before, after)| opened(ledger, *at, before, after)));
     found.extend(accounts::messages(ledger).into_iter().chain(accounts::usage(ledger)).chain(accounts::quotas(ledger)));
     found.sort_by_key(|finding| finding.at);
@@ -91,7 +94,7 @@ fn calls_of<'l>(ledger: &'l Ledger, arrival: &Arrival) -> Vec<&'l Call> {
             // Two nodes may have stored different requests under one key.
             let target =
                 arrival.target.trim_start_matches("/base").split("api_key=").next().unwrap_or_default().trim_end_matches(['?', '&']);
-            let has_id = |call: &&Call| call.answer.as_ref().is_some_and(|answer| answer.message_id == id);
+            let has_id = |call: &&Call| call.answer.as_ref().is_some_and(|answer| answer.message_id == id) && !call.is_write();
             ledger.calls.iter().filter(has_id).filter(|call| call.target().replace("//", "/") == target.replace("//", "/")).collect()
         }
     }

@@ -1,7 +1,7 @@
 //! Writes the configuration of a run as TOML, with the files that it names.
 
 use super::{
-    endpoint::{COLLECTOR_PORT, PROCESSOR_PORT, STORE, port},
+    endpoint::{COLLECTOR_PORT, MIRROR_PORT, PROCESSOR_PORT, STORE, port},
     features::{Names, feature},
     routes::{Document, Route, SLOTS, TEAMS},
 };
@@ -170,6 +170,10 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
     if route.has("process") {
         let checker = format!("[service.$SERVICE-check]\nendpoints = ['http://{STORE}:{PROCESSOR_PORT}']");
         merge(&mut tables, fill(&format!("{checker}\n[processor.$SERVICE]\nservice = '$SERVICE-check'")))?;
+    }
+    if route.has("mirror") {
+        let service = |name: &str, port: u16| format!("[service.$SERVICE-{name}]\nendpoints = ['http://{STORE}:{port}']\n");
+        merge(&mut tables, fill(&(service("next", MIRROR_PORT) + &service("dead", 1))))?;
     }
     if route.has_queue() {
         tables.insert("queue".into(), Table::from_iter([(route.queue.clone(), queue.into())]).into());

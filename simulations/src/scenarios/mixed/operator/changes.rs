@@ -6,7 +6,7 @@ use super::{
         caller::send,
         calls::Call,
         features::with_feature,
-        ledger::SpanKind,
+        ledger::{Arrival, SpanKind},
         machines::Reply,
         plan::draw_change,
         promises::Promise,
@@ -195,7 +195,8 @@ impl Operator {
         let has_passed = self.change(broken, How::AfterTrial).await;
         crowd.abort();
         if has_passed {
-            let failed = self.ledger.lock().arrivals[first..].iter().filter(|arrival| arrival.site != Site::Right).count();
+            let is_failed = |arrival: &&Arrival| arrival.site != Site::Right && arrival.header("x-shoal-copy").is_none();
+            let failed = self.ledger.lock().arrivals[first..].iter().filter(is_failed).count();
             // A request may be tried three times.
             if self.machines.plan.has_documents && failed >= 2 * JUDGED_FROM {
                 let evidence =

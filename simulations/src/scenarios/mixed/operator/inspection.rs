@@ -67,6 +67,10 @@ impl Operator {
                 }
             }
         }
+        let mirrors = self.machines.ask(node, "viewer", Method::GET, "/v1/mirrors", Value::Null).await;
+        for route in mirrors.body["items"].as_array().into_iter().flatten().filter_map(|mirror| mirror["route"].as_str()) {
+            self.machines.ask(node, "viewer", Method::GET, &format!("/v1/cluster/mirrors?route={route}"), Value::Null).await;
+        }
         for (team, name) in TEAMS.iter().enumerate() {
             let next = self.draw_next(team);
             for mut draft in invalid_drafts(&self.current(team)).into_iter().chain([document_text(&next)]) {

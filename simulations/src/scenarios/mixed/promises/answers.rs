@@ -76,11 +76,25 @@ pub(super) fn own_request(ledger: &Ledger, arrival: &Arrival) -> Option<Finding>
     Some(Finding::of(ledger, call, Promise::OwnAnswer, symptom, format!("arrives without what `{feature}` sends")))
 }
 
+/// A mirror gets only what its routes copy, marked as a copy and without the credentials of their service.
+pub(super) fn own_copy(ledger: &Ledger, copy: &Arrival) -> Option<Finding> {
+    let calls = calls_of(ledger, copy);
+    let is_mirrored = calls.iter().flat_map(|call| ledger.routes_for(call)).flatten().any(|route| route.has("mirror"));
+    let (promise, symptom) = match (copy.header("x-key"), copy.header("x-shoal-copy")) {
+        (Some(_), _) => (Promise::Secrets, "shown to a mirror"),
+        (_, Some(_)) if is_mirrored || is_in_trouble(ledger, calls.first()?) => return None,
+        _ => (Promise::OwnAnswer, "copied unasked"),
+    };
+    Some(Finding::of(ledger, calls.first()?, promise, symptom, format!("reaches the mirror with {:?}", copy.headers.keys())))
+}
+
 /// The first feature of the route whose effect the request does not show.
 fn lacks(ledger: &Ledger, arrival: &Arrival, call: &Call, route: &Route) -> Option<&'static str> {
     let has = |name: &str| arrival.header(name).is_some_and(|value| !value.is_empty());
     let rotations = &ledger.rotations[call.team];
-    let due = rotations.iter().filter(|at| **at + ROTATED_WITHIN < arrival.at).count();
+    // A check for noise repeats a request as it was made.
+    let made = if has("x-shoal-copy") { call.sent } else { arrival.at };
+    let due = rotations.iter().filter(|at| **at + ROTATED_WITHIN < made).count();
     let is_current = |value: String| (due..=rotations.len()).any(|rotation| value == secret(&format!("{}-{rotation}", TEAMS[call.team])));
     let of_route = [
         ("request.set", has("x-city") || !call.query.contains("city=")),

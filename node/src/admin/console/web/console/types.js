@@ -69,7 +69,7 @@
  *   limits: Limit[], methods: string[], host: string, path: string,
  *   cache?: { ttl: string | null, per: string, tags: string[] } | null, service?: string, split?: { service: string, weight: number }[],
  *   versions?: { id: string, name: string, service?: string, deprecated: string | null, sunset: string | null }[], enqueue?: { queue: string },
- *   redirect?: { status: number }, respond?: { status: number }, files?: unknown, place: Place }} Route
+ *   redirect?: { status: number }, respond?: { status: number }, files?: unknown, mirror?: unknown[], place: Place }} Route
  * @typedef {{ name: string, place: Place, endpoints: number, failing: number, untried: number }} ServiceRow
  * @typedef {{ name: string, place: Place, balance: unknown, protocol: string, health: unknown, deadlines: Record<string, string> }} Service
  * @typedef {{ name: string, place: Place, key: unknown[], plan: string | null, mode: string, scope: string, rate: string,

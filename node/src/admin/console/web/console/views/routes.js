@@ -8,6 +8,7 @@ import { endpointTable } from "./endpoints.js";
 import { historyCharts } from "./history.js";
 import { allowance } from "./limit.js";
 import { isCounting, lacksRoutes, readOverview, routeRates } from "./live.js";
+import { mirrorSection } from "./mirrors.js";
 import { placeCommand, placeLink } from "./place.js";
 
 /** @import { Answer, Child, List, Query, Route, View } from "../types.js" */
@@ -122,6 +123,7 @@ export function routeView([id = ""]) {
     actions: route && [link(["try"], "Try a request", example(route), { class: "button main" }), link(["requests"], "Its requests", { route: id }, { class: "button" })],
     body: [
       section("What it does", placeCommand(route?.place), loaded(answer, routeFacts)),
+      route?.mirror && mirrorSection(route.id),
       [...(services ?? [])].slice(0, 8).map((name) => section(`Endpoints of ${name}`, shoal`upstreams ${name}`, endpointTable(name))),
       route && wide("The last hour", shoal`usage --by minute --route ${id}`, historyCharts(id)),
     ],

@@ -1,0 +1,66 @@
+//! Checks `mirror` of a route.
+
+use crate::{
+    Mirror, ServiceConfig, ServiceName,
+    check::ConfigDefinitions,
+    file::{ConfigReader, RouteTable, mirror::MirrorTable},
+    pattern::is_method,
+    problem::codes,
+};
+use std::sync::Arc;
+
+/// The most that one route has.
+const MIRRORS_MAX: usize = 8;
+
+/// `services` are those that the route forwards to.
+pub(super) fn of_route(
+    route: &RouteTable,
+    services: &[&Arc<ServiceConfig>],
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> Vec<Mirror> {
+    let written = &route.mirror.0;
+    if let Some(excess) = written.get(MIRRORS_MAX) {
+        r.problems.error(codes::OUT_OF_RANGE, excess.at, format!("a route has at most {MIRRORS_MAX} mirrors")).help("take some away");
+    }
+    if !written.is_empty() && route.service.is_none() && route.split.is_none() && route.api.is_none() {
+        let message = "`mirror` copies the requests that a service answers, and this route has none";
+        r.problems.error(codes::CONTRADICTION, route.mirror.at, message).help("write it beside `service`, `split` or `api`");
+    }
+    let mut mirrors = Vec::<Mirror>::new();
+    for table in written.iter().map(|choice| &*choice.0) {
+        let Some(name) = &table.service else { continue };
+        // A route goes on without its copies if the document of their service is closed.
+        let needed = r.closing.needed.clone();
+        drop(known.services.resolve(name, codes::UNKNOWN_SERVICE, r));
+        r.closing.needed = needed;
+        if mirrors.iter().any(|earlier| *earlier.service.as_str() == *name.value) {
+            r.problems.error(codes::DUPLICATE_NAME, name.at, format!("service `{}` is a mirror twice", name.value)).help("join the two");
+        } else if route.api.is_none() && matches!(services, [only] if *only.name.as_str() == *name.value) {
+            let message = format!("service `{}` gets these requests already", name.value);
+            r.problems.error(codes::CONTRADICTION, name.at, message).help("name another service, or take `mirror` away");
+        }
+        mirrors.push(mirror(ServiceName::new(&*name.value), table, r));
+    }
+    mirrors
+}
+
+fn mirror(service: ServiceName, table: &MirrorTable, r: &mut ConfigReader<'_>) -> Mirror {
+    for method in table.methods.0.iter().filter(|method| !is_method(method)) {
+        let problem = r.problems.error(codes::BAD_TEXT, method.at, format!("`{}` is no method", method.value));
+        problem.help("write each in capitals, as in methods = [\"GET\", \"POST\"]");
+    }
+    if table.methods.0.is_empty() && table.meta.has_valid(&["methods"]) {
+        r.problems.error(codes::EMPTY, table.methods.at, "this mirror takes no method").help("write share = \"0%\" to pause it");
+    }
+    if !table.compare.value && !table.ignore.0.is_empty() {
+        r.problems.warning(codes::NO_EFFECT, table.ignore.at, "`ignore` has no effect without `compare`").help("add compare = true");
+    }
+    Mirror {
+        service,
+        share: table.share.value,
+        methods: table.methods.0.iter().map(|method| Arc::clone(&method.value)).collect(),
+        compare: table.compare.value,
+        ignore: table.ignore.0.iter().map(|path| path.value.clone()).collect(),
+    }
+}

@@ -1,0 +1,167 @@
+//! Finds where two answers to the same request differ. Nothing that it returns has a value of either.
+
+pub(crate) mod names;
+pub(crate) mod tally;
+
+use super::{
+    content_head::ContentHead,
+    json_edit::{self, EditRules},
+    json_scanner::count_values,
+};
+use bytes::Bytes;
+use config::{BodyFormat, JsonEdits, JsonPath, JsonStep};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// The largest body that is copied or compared, also unpacked.
+pub(crate) const BODY_MAX: usize = 1 << 20;
+
+/// JSON with more values is compared byte for byte.
+const VALUES_MAX: usize = 100_000;
+
+/// The most differences between two answers, and the most steps of a path.
+const DIFFERENCES_MAX: usize = 50;
+const STEPS_MAX: usize = 12;
+
+/// What has come of an answer.
+#[derive(Clone)]
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) head: ContentHead,
+    /// `None` if it is too large, or has not ended.
+    pub(crate) body: Option<Bytes>,
+}
+
+/// An answer as it is compared.
+pub(crate) struct ReadAnswer {
+    pub(crate) status: u16,
+    media_type: String,
+    content: Content,
+}
+
+enum Content {
+    Unknown,
+    Bytes(Bytes),
+    Json(Value),
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Difference {
+    /// Empty for the answer as a whole.
+    pub(crate) path: Vec<JsonStep>,
+    pub(crate) kind: DifferenceKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum DifferenceKind {
+    /// That of the present service, and that of the other.
+    Status(u16, u16),
+    ContentType,
+    Value,
+    Type,
+    Missing,
+    Added,
+    Length,
+}
+
+impl DifferenceKind {
+    pub(crate) fn text(self) -> String {
+        match self {
+            Self::Status(present, other) => format!("status {present} -> {other}"),
+            Self::ContentType => "other content type".into(),
+            Self::Value => "other value".into(),
+            Self::Type => "other type".into(),
+            Self::Missing => "missing".into(),
+            Self::Added => "added".into(),
+            Self::Length => "other length".into(),
+        }
+    }
+}
+
+impl Answer {
+    /// Whether a worker may read it itself.
+    pub(crate) fn is_quick(&self) -> bool {
+        self.body.as_ref().is_none_or(|body| body.len() <= 8 << 10 && !self.head.is_packed())
+    }
+
+    /// Unpacks the body, and leaves out the fields of `ignored`.
+    pub(crate) fn read(&self, ignored: &[JsonPath]) -> ReadAnswer {
+        let body = self.body.clone().zip(self.head.coding).and_then(|(body, coding)| coding.unpack(body, BODY_MAX).ok());
+        let json = |body: &Bytes| {
+            let text = str::from_utf8(body).ok().filter(|text| count_values(text).is_ok_and(|values| values <= VALUES_MAX))?;
+            let (edits, size_max) = (JsonEdits { remove: ignored.to_vec(), ..JsonEdits::default() }, BODY_MAX);
+            let text = json_edit::apply(&edits, &[], text, EditRules { is_protobuf: false, is_error: false, size_max }).ok()?;
+            serde_json::from_str(config::strip_bom(&text)).ok()
+        };
+        let json = body.as_ref().filter(|_| self.head.format == Some(BodyFormat::Json)).and_then(json);
+        let content = json.map(Content::Json).or(body.map(Content::Bytes)).unwrap_or(Content::Unknown);
+        ReadAnswer { status: self.status, media_type: self.head.media_type.clone(), content }
+    }
+}
+
+impl ReadAnswer {
+    pub(crate) fn json(&self) -> Option<&Value> {
+        if let Content::Json(value) = &self.content { Some(value) } else { None }
+    }
+
+    /// `None` if the two cannot be compared. Names for which `is_shown` is false become `*`.
+    pub(crate) fn differences(&self, other: &Self, is_shown: &dyn Fn(&str) -> bool) -> Option<BTreeSet<Difference>> {
+        let mut walk = Walk { path: Vec::new(), found: BTreeSet::new(), is_shown };
+        match (&self.content, &other.content) {
+            // These depend on entity tags, which two services need not share.
+            _ if [self.status, other.status].iter().any(|status| matches!(status, 206 | 304)) => return None,
+            _ if self.status != other.status => walk.note(DifferenceKind::Status(self.status, other.status)),
+            _ if self.media_type != other.media_type => walk.note(DifferenceKind::ContentType),
+            (Content::Unknown, _) | (_, Content::Unknown) => return None,
+            (Content::Json(own), Content::Json(other)) => walk.compare(own, other),
+            (Content::Bytes(own), Content::Bytes(other)) if own == other => {}
+            _ => walk.note(DifferenceKind::Value),
+        }
+        Some(walk.found)
+    }
+}
+
+struct Walk<'w> {
+    path: Vec<JsonStep>,
+    found: BTreeSet<Difference>,
+    is_shown: &'w dyn Fn(&str) -> bool,
+}
+
+impl Walk<'_> {
+    fn note(&mut self, kind: DifferenceKind) {
+        if self.found.len() < DIFFERENCES_MAX {
+            let shown = |step: &JsonStep| match step {
+                JsonStep::Name(name) if !(self.is_shown)(name) => JsonStep::AnyName,
+                step => step.clone(),
+            };
+            self.found.insert(Difference { path: self.path.iter().take(STEPS_MAX).map(shown).collect(), kind });
+        }
+    }
+
+    fn compare(&mut self, own: &Value, other: &Value) {
+        match (own, other) {
+            (Value::Object(own), Value::Object(other)) => {
+                for name in own.keys().chain(other.keys().filter(|name| !own.contains_key(*name))) {
+                    self.path.push(JsonStep::Name(name.as_str().into()));
+                    match (own.get(name), other.get(name)) {
+                        (Some(own), Some(other)) => self.compare(own, other),
+                        (Some(_), None) => self.note(DifferenceKind::Missing),
+                        (None, _) => self.note(DifferenceKind::Added),
+                    }
+                    self.path.pop();
+                }
+            }
+            // After an item that one list lacks, all others would differ.
+            (Value::Array(own), Value::Array(other)) if own.len() != other.len() => self.note(DifferenceKind::Length),
+            (Value::Array(own), Value::Array(other)) => {
+                self.path.push(JsonStep::Each);
+                own.iter().zip(other).for_each(|(own, other)| self.compare(own, other));
+                self.path.pop();
+            }
+            (Value::Number(own), Value::Number(other)) if own.is_f64() != other.is_f64() && own.as_f64() == other.as_f64() => {}
+            _ if std::mem::discriminant(own) != std::mem::discriminant(other) => self.note(DifferenceKind::Type),
+            _ if own != other => self.note(DifferenceKind::Value),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Adds up the differences of one mirror at one node, and decides when the present service is asked again to find noise.
+
+use super::{
+    Difference,
+    names::{CommonNames, SeenNames},
+};
+use crate::telemetry::mirror_report::DifferenceReport;
+use config::{JsonPath, JsonStep};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
+
+/// Beyond it, new differences of an operation count as one, at the path `**`.
+const ROWS_MAX: usize = 1_000;
+
+/// The most clients that one difference names.
+const CLIENTS_MAX: usize = 20;
+
+/// A difference is checked for noise so many times, and from then on once in so many.
+const CHECKS: u64 = 20;
+
+#[derive(Default)]
+pub(crate) struct Tally {
+    /// By operation.
+    rows: BTreeMap<(Arc<str>, Difference), Row>,
+    /// `None` where a document lists the fields.
+    names: Option<CommonNames>,
+}
+
+struct Row {
+    requests: u64,
+    last: Instant,
+    clients: BTreeMap<Arc<str>, u64>,
+    /// Checks for noise that were begun, that had a result, and in which the present service differed from itself.
+    asked: u64,
+    checked: u64,
+    noisy: u64,
+}
+
+/// The result of comparing the answers to one request.
+pub(crate) struct Compared<'a> {
+    pub(crate) operation: &'a Arc<str>,
+    pub(crate) client: Option<&'a Arc<str>>,
+    pub(crate) differences: &'a BTreeSet<Difference>,
+    /// `None` where a document lists the fields.
+    pub(crate) names: Option<SeenNames>,
+    /// Whether the request may be sent again.
+    pub(crate) is_repeatable: bool,
+}
+
+impl Tally {
+    /// Returns whether the present service is to be asked again.
+    pub(crate) fn add(&mut self, Compared { operation, client, differences, names, is_repeatable }: Compared<'_>, now: Instant) -> bool {
+        names.into_iter().for_each(|names| self.names.get_or_insert_default().add(names));
+        let keys: BTreeSet<_> = differences.iter().map(|difference| self.key(operation, difference)).collect();
+        let mut is_check_due = false;
+        for key in keys {
+            let row =
+                self.rows.entry(key).or_insert(Row { requests: 0, last: now, clients: BTreeMap::new(), asked: 0, checked: 0, noisy: 0 });
+            (row.requests, row.last) = (row.requests + 1, now);
+            if let Some(client) = client.filter(|client| row.clients.len() < CLIENTS_MAX || row.clients.contains_key(*client)) {
+                *row.clients.entry(client.clone()).or_default() += 1;
+            }
+            if is_repeatable && (row.asked < CHECKS || row.requests.is_multiple_of(CHECKS)) {
+                (row.asked, is_check_due) = (row.asked + 1, true);
+            }
+        }
+        is_check_due
+    }
+
+    /// `found` are the differences of the mirror's answer, and `own` those of the second answer of the present service.
+    pub(crate) fn add_check(&mut self, operation: &Arc<str>, found: &BTreeSet<Difference>, own: &BTreeSet<Difference>) {
+        for difference in found {
+            if let Some(row) = self.rows.get_mut(&(operation.clone(), difference.clone())) {
+                row.checked += 1;
+                row.noisy += u64::from(own.contains(difference));
+            }
+        }
+    }
+
+    fn key(&self, operation: &Arc<str>, difference: &Difference) -> (Arc<str>, Difference) {
+        let key = (operation.clone(), difference.clone());
+        let rest = Difference { path: vec![JsonStep::AnyDepth], kind: super::DifferenceKind::Value };
+        if self.rows.len() < ROWS_MAX || self.rows.contains_key(&key) { key } else { (key.0, rest) }
+    }
+
+    /// Several may have the same path, where names are not shown.
+    pub(crate) fn report(&self, now: Instant) -> impl Iterator<Item = DifferenceReport> {
+        let shown = |step: &JsonStep| match (step, &self.names) {
+            (JsonStep::Name(name), Some(common)) if !common.contains(name) => JsonStep::AnyName,
+            _ => step.clone(),
+        };
+        self.rows.iter().map(move |((operation, difference), row)| DifferenceReport {
+            operation: operation.to_string(),
+            path: JsonPath(difference.path.iter().map(shown).collect()).to_string(),
+            difference: difference.kind.text(),
+            requests: row.requests,
+            last_s: now.saturating_duration_since(row.last).as_secs(),
+            clients: row.clients.iter().map(|(client, count)| (client.to_string(), *count)).collect(),
+            checked: row.checked,
+            noisy: row.noisy,
+            is_noise: false,
+        })
+    }
+}

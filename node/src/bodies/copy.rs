@@ -1,0 +1,61 @@
+//! Keeps a copy of a body while that passes, up to a size. The body itself never waits for its copy, and never fails for it.
+
+use super::memory::{MemoryBudget, ReservedMemory};
+use bytes::Bytes;
+use http_body::Frame;
+
+/// Is shown each frame of a body on its way, and then its end.
+pub(crate) trait BodyWatcher: Send + Sync {
+    fn read(&mut self, frame: Option<&Frame<Bytes>>, is_last: bool);
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CopyFailure {
+    TooLarge,
+    NoMemory,
+    /// The body has failed, or was not read to its end.
+    BrokenOff,
+}
+
+pub(crate) type Copied = Result<Bytes, CopyFailure>;
+
+pub(crate) struct BodyCopy {
+    bytes: Vec<u8>,
+    size_max: usize,
+    /// Both are `None` once the copy has ended.
+    memory: Option<ReservedMemory>,
+    receiver: Option<Box<dyn FnOnce(Copied) + Send + Sync>>,
+}
+
+impl BodyCopy {
+    /// `receiver` is called once, unless this is dropped before the end of the body.
+    pub(crate) fn new(size_max: usize, budget: &MemoryBudget, receiver: impl FnOnce(Copied) + Send + Sync + 'static) -> Self {
+        Self { bytes: Vec::new(), size_max, memory: budget.reserve(0), receiver: Some(Box::new(receiver)) }
+    }
+
+    fn add(&mut self, data: &[u8]) -> Result<(), CopyFailure> {
+        let length = self.bytes.len() + data.len();
+        if length > self.size_max {
+            return Err(CopyFailure::TooLarge);
+        }
+        if length > self.bytes.capacity() {
+            let room = (2 * self.bytes.len()).clamp(length, self.size_max);
+            if !self.memory.as_mut().is_some_and(|memory| memory.grow_to(room, length)) {
+                return Err(CopyFailure::NoMemory);
+            }
+            self.bytes.reserve_exact(room - self.bytes.len());
+        }
+        self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+}
+
+impl BodyWatcher for BodyCopy {
+    fn read(&mut self, frame: Option<&Frame<Bytes>>, is_last: bool) {
+        let added = frame.and_then(Frame::data_ref).filter(|_| self.receiver.is_some()).map_or(Ok(()), |data| self.add(data));
+        if let Some(receiver) = self.receiver.take_if(|_| is_last || added.is_err()) {
+            let (bytes, memory) = (std::mem::take(&mut self.bytes), self.memory.take());
+            receiver(added.and_then(|()| Ok(memory.ok_or(CopyFailure::NoMemory)?.hold(bytes))));
+        }
+    }
+}

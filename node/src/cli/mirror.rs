@@ -1,0 +1,93 @@
+//! `shoal mirror`: what has become of the copies of all nodes, and where the answers to them differ.
+
+use super::{
+    CliContext, CliError, Exit, OutputFormat, Terminal,
+    admin_client::{AdminClient, percent_encoded},
+    table::aligned,
+    upstreams::report_silent,
+};
+use crate::{
+    admin::request_story::{or_dash, text},
+    telemetry::mirror_report::{CopyResult, DifferenceReport, MirrorReport},
+};
+use std::cmp::Reverse;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Args {
+    /// The id of a route. Without it, all mirrors are listed, without their differences.
+    route: Option<String>,
+    #[command(flatten)]
+    admin: AdminClient,
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+pub(super) fn mirror(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let query = args.route.as_ref().map(|route| format!("?route={}", percent_encoded(route))).unwrap_or_default();
+    let page = args.admin.get(&format!("/v1/cluster/mirrors{query}"), context)?;
+    let mirrors: Vec<MirrorReport> = serde_json::from_value(page["items"].clone()).unwrap_or_default();
+    match (args.output, &args.route) {
+        (OutputFormat::Json, _) => writeln!(terminal.out, "{page:#}")?,
+        (_, None) if mirrors.is_empty() => {
+            writeln!(terminal.out, "no route has a mirror; `mirror = \"SERVICE\"` in a [[route]] gives it one")?
+        }
+        (_, Some(route)) if mirrors.is_empty() => {
+            writeln!(terminal.out, "route `{route}` has no mirror; `shoal mirror` lists those that have")?
+        }
+        (_, None) => write!(terminal.out, "{}", copies_text(&mirrors))?,
+        (_, Some(_)) => write!(terminal.out, "{}{}", copies_text(&mirrors), mirrors.iter().map(differences_text).collect::<String>())?,
+    }
+    report_silent(&page, terminal)?;
+    Ok(Exit::Ok)
+}
+
+fn copies_text(mirrors: &[MirrorReport]) -> String {
+    let words = CopyResult::ALL.map(CopyResult::as_str);
+    let mut rows: Vec<Vec<String>> =
+        vec![["route", "mirror", "share", "for"].into_iter().chain(words).map(|it| it.replace('_', " ")).collect()];
+    for it in mirrors {
+        let counts = words.map(|word| it.copies.get(word).copied().unwrap_or_default().to_string());
+        rows.push([it.route.clone(), it.service.clone(), it.share.clone(), age(it.since_s)].into_iter().chain(counts).collect());
+    }
+    aligned(&rows)
+}
+
+fn differences_text(mirror: &MirrorReport) -> String {
+    let (noise, real): (Vec<_>, Vec<_>) = mirror.differences.iter().partition(|it| it.is_noise);
+    let (service, compared) = (&mirror.service, mirror.copies.get("compared").copied().unwrap_or_default());
+    let mut text = match (mirror.compare, compared) {
+        (false, _) => return format!("\nThe answers of {service} are not compared; `compare = true` does that.\n"),
+        (_, 0) => return format!("\nNo answer of {service} has been compared yet.\n"),
+        _ if real.is_empty() => format!("\n{service} shows no difference{}.\n", if noise.is_empty() { "" } else { " but noise" }),
+        _ => format!("\n{service} answers differently:\n{}", table(&real)),
+    };
+    if !noise.is_empty() {
+        text += &format!("\nNoise, which also differs between two answers of the present service:\n{}", table(&noise));
+    }
+    if mirror.left_out > 0 {
+        text += &format!("\n{} rarer differences are left out.\n", mirror.left_out);
+    }
+    text
+}
+
+fn table(differences: &[&DifferenceReport]) -> String {
+    let row = |it: &&DifferenceReport| {
+        let mut clients = Vec::from_iter(&it.clients);
+        clients.sort_by_key(|(_, count)| Reverse(**count));
+        let clients: Vec<_> = clients.iter().map(|(name, count)| format!("{name} {count}")).collect();
+        let difference = format!("{}{}", it.difference, if it.checked == 0 && !it.is_noise { " (may be noise)" } else { "" });
+        let path = if it.path.is_empty() { "(whole answer)" } else { &it.path };
+        let (requests, last) = (it.requests.to_string(), format!("{} ago", age(it.last_s)));
+        [&it.operation, path, &difference, &requests, &last, &clients.join(", ")].map(|cell: &str| or_dash(text(&cell.into())))
+    };
+    let heads = ["operation", "field", "difference", "requests", "last", "clients"].map(String::from);
+    aligned(&Vec::from_iter([heads].into_iter().chain(differences.iter().map(row))))
+}
+
+fn age(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds}s"),
+        120..7_200 => format!("{}m", seconds / 60),
+        _ => format!("{}h", seconds / 3_600),
+    }
+}

@@ -1,0 +1,25 @@
+//! Sends a request of the node's own to a service: a fetch of the cache, a delivery of a queue, or a copy for a mirror.
+
+use super::{
+    Rejection, ResponseBody,
+    forward::{self, Destination, ForwardContext, UpstreamRequest},
+    grpc_call::{self, CallContext},
+};
+use crate::{live::snapshot::Snapshot, telemetry::request_id::RequestId};
+use http::{Extensions, Response};
+
+/// A service with `grpc` gets it as a call, whose answer is translated back.
+pub(super) async fn send(
+    to: &Destination<'_>,
+    mut request: UpstreamRequest,
+    (snapshot, request_id): (&Snapshot, &RequestId),
+    mut context: ForwardContext<'_>,
+) -> Result<Response<ResponseBody>, Rejection> {
+    let call_context = CallContext { apis: &snapshot.gateway.apis, upload: None, request_id };
+    let call = grpc_call::begin_request(to, &mut request, call_context, &mut Extensions::new()).await?;
+    let response = forward::forward(to, &mut request, &mut context).await?;
+    match call {
+        Some(call) => call.finish(response, call_context).await,
+        None => Ok(response),
+    }
+}

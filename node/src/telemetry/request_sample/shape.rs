@@ -1,0 +1,60 @@
+//! What the sample keeps of a body: where it has which type, and no value. Of a name it keeps a hash, by which a schema finds its fields.
+
+use cluster::stable_hash;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Shape {
+    Null,
+    Boolean,
+    Integer,
+    Fraction,
+    Text,
+    /// Each shape of its items once.
+    List(Box<[Shape]>),
+    /// In the order of the hashes.
+    Object(Box<[(FieldHash, Shape)]>),
+    /// The value of a form's field, whose type depends on its text.
+    Any,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct FieldHash(u64);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum BodyShape {
+    Empty,
+    /// It is not what its type says, so every schema refuses it.
+    Malformed,
+    Of(Shape),
+}
+
+impl FieldHash {
+    /// `salt` differs between requests.
+    pub(crate) fn of(name: &str, salt: u64) -> Self {
+        Self(stable_hash(&[&salt.to_le_bytes(), name.as_bytes()]))
+    }
+}
+
+impl Shape {
+    /// The number of its parts.
+    pub(crate) fn size(&self) -> usize {
+        1 + match self {
+            Self::List(items) => items.iter().map(Self::size).sum(),
+            Self::Object(fields) => fields.iter().map(|(_, shape)| shape.size()).sum(),
+            Self::Null | Self::Boolean | Self::Integer | Self::Fraction | Self::Text | Self::Any => 0,
+        }
+    }
+
+    pub(crate) fn noun(&self) -> &'static str {
+        match self {
+            Self::Null => "null",
+            Self::Boolean => "a boolean",
+            Self::Integer => "an integer",
+            Self::Fraction => "a number with a fraction",
+            Self::Text => "a text",
+            Self::List(_) => "a list",
+            Self::Object(_) => "an object",
+            Self::Any => "a value",
+        }
+    }
+}

@@ -19,7 +19,17 @@ pub async fn run(program: &str, arguments: &[&str]) -> Option<Output> {
     run_with(&[], program, arguments).await
 }
 
-/// The same, with files or folders that environment variables name.
+/// The same for a program that computes for some seconds, which takes many times as long beside the other tests on a slow machine.
+pub async fn run_long(program: &str, arguments: &[&str]) -> Option<Output> {
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+    match tokio::time::timeout(8 * crate::wait::PATIENCE, command.output()).await.expect("it ends") {
+        Ok(output) => Some(output),
+        Err(error) => missing(program, &error),
+    }
+}
+
+/// As [`run`], with files or folders that environment variables name.
 pub(crate) async fn run_with(environment: &[(&str, PathBuf)], program: &str, arguments: &[&str]) -> Option<Output> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true).env("no_proxy", "*");

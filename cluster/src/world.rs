@@ -77,6 +77,11 @@ pub trait World: Send + Sync + 'static {
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>>;
 
+    /// Connects to a Unix socket.
+    fn connect_socket<'a>(&'a self, _path: &'a Path) -> BoxFuture<'a, io::Result<BoxStream>> {
+        Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into())))
+    }
+
     /// Queries these DNS servers in order, or the system's if the list is empty. Names that the machine knows itself,
     /// such as `localhost` and those in its hosts file, are not sent to a server. Returns within [`LOOKUP_TIMEOUT`].
     fn lookup<'a>(&'a self, servers: &'a [SocketAddr], query: &'a DnsQuery) -> BoxFuture<'a, DnsResponse>;

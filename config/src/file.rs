@@ -52,7 +52,7 @@ pub(crate) use reader::{ConfigReader, ConfigValue, closest_match, io_error_text}
 pub(crate) use route::{
     DeadlinesOverride, RedirectTable, RequestTable, RespondTable, ResponseTable, RetryOverride, RouteTable, SplitTable,
 };
-pub(crate) use service::{DiscoveryTable, EndpointTable, HashTable, PoolTable, RetryTable, ServiceTable, ServiceTlsTable};
+pub(crate) use service::{BalanceTable, DiscoveryTable, EndpointTable, PoolTable, RetryTable, ServiceTable, ServiceTlsTable};
 
 use acme::AcmeTable;
 use api::ApiTable;

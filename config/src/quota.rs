@@ -17,9 +17,11 @@ pub struct Quota {
     pub window: QuotaWindow,
 }
 
-/// A calendar window, which begins at midnight: of each day, each Monday, or the first of each month.
+/// A calendar window, which begins with each minute or hour of the clock, or at midnight: of each day, each Monday, or the first of each month.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QuotaWindow {
+    Minute,
+    Hour,
     Day,
     Week,
     Month,
@@ -37,10 +39,15 @@ const SECONDS_RANGE: Range<i64> = 0..253_000_000_000;
 
 impl Quota {
     pub fn parse(text: &str) -> Result<Self, UnitError> {
-        let wrong =
-            || UnitError("a quota is a count per day, week or month, as in `100000/month`; a `rate` counts per s, min, h or d".into());
+        let wrong = || {
+            UnitError(
+                "a quota is a count per minute, hour, day, week or month, as in `100000/month`; a `rate` counts per s, min, h or d".into(),
+            )
+        };
         let (count, window) = text.split_once('/').ok_or_else(wrong)?;
         let window = match window {
+            "minute" => QuotaWindow::Minute,
+            "hour" => QuotaWindow::Hour,
             "day" => QuotaWindow::Day,
             "week" => QuotaWindow::Week,
             "month" => QuotaWindow::Month,
@@ -48,9 +55,10 @@ impl Quota {
         };
         // `u64::from_str` would also accept a plus sign.
         let count = count.bytes().all(|byte| byte.is_ascii_digit()).then(|| count.parse().ok()).flatten().ok_or_else(wrong)?;
+        let max = if window == QuotaWindow::Minute { QUOTA_MAX / 100 } else { QUOTA_MAX };
         match count {
             0 => Err(UnitError("a quota lets at least one request pass, as in `1/day`".into())),
-            count if count > QUOTA_MAX => Err(UnitError(format!("a quota is at most {QUOTA_MAX}"))),
+            count if count > max => Err(UnitError(format!("a quota is at most {max}"))),
             count => Ok(Self { count, window }),
         }
     }
@@ -59,12 +67,13 @@ impl Quota {
 impl QuotaWindow {
     /// The longest duration of a window, without the extra hour when daylight saving time ends.
     pub fn max_duration(self) -> Duration {
-        let days = match self {
-            Self::Day => 1,
-            Self::Week => 7,
-            Self::Month => 31,
-        };
-        Duration::from_secs(days * 86_400)
+        Duration::from_secs(match self {
+            Self::Minute => 60,
+            Self::Hour => 3_600,
+            Self::Day => 86_400,
+            Self::Week => 7 * 86_400,
+            Self::Month => 31 * 86_400,
+        })
     }
 
     /// Returns the window that contains an instant. Its end is the start of the next window.
@@ -73,6 +82,13 @@ impl QuotaWindow {
         let instant = Timestamp::from_second(seconds.clamp(SECONDS_RANGE.start, SECONDS_RANGE.end - 1)).unwrap_or_default();
         let today = instant.to_zoned_datetime(zone.0.clone()).date();
         let (first, next) = match self {
+            Self::Minute | Self::Hour => {
+                let (length, second) = (self.max_duration(), instant.as_second());
+                // In some zones an hour begins at half past those of UTC.
+                let past = (second + i64::from(zone.0.to_offset(instant).seconds())).rem_euclid(length.as_secs() as i64);
+                let start = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(second - past).unwrap_or_default());
+                return start..start + length;
+            }
             Self::Day => (today, today.checked_add(1.day())),
             Self::Week => {
                 let monday = today.checked_sub(i64::from(today.weekday().to_monday_zero_offset()).days()).unwrap_or(today);
@@ -106,6 +122,8 @@ impl TimeZone {
 impl fmt::Display for QuotaWindow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Minute => "minute",
+            Self::Hour => "hour",
             Self::Day => "day",
             Self::Week => "week",
             Self::Month => "month",
@@ -160,6 +178,8 @@ mod tests {
         check(QuotaWindow::Month, "UTC", "2026-12-31T23:59:59Z", "2026-12-01T00:00:00Z", "2027-01-01T00:00:00Z");
         check(QuotaWindow::Month, "UTC", "2028-02-29T12:00:00Z", "2028-02-01T00:00:00Z", "2028-03-01T00:00:00Z");
         check(QuotaWindow::Day, "Asia/Tokyo", "2026-12-17T16:00:00Z", "2026-12-17T15:00:00Z", "2026-12-18T15:00:00Z");
+        check(QuotaWindow::Minute, "UTC", "2026-12-17T11:38:59Z", "2026-12-17T11:38:00Z", "2026-12-17T11:39:00Z");
+        check(QuotaWindow::Hour, "Asia/Kolkata", "2026-12-17T11:08:00Z", "2026-12-17T10:30:00Z", "2026-12-17T11:30:00Z");
         // Days of 23 and 25 hours, and one that begins at 1:00.
         check(QuotaWindow::Day, "Europe/Berlin", "2026-03-29T12:00:00Z", "2026-03-28T23:00:00Z", "2026-03-29T22:00:00Z");
         check(QuotaWindow::Day, "Europe/Berlin", "2026-10-25T12:00:00Z", "2026-10-24T22:00:00Z", "2026-10-25T23:00:00Z");

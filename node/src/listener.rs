@@ -91,7 +91,7 @@ pub(crate) async fn accept(
                     let _elapsed = tokio::time::timeout(LAST_HANDSHAKE, async {
                         loop {
                             let accepted = poll_fn(|cx| socket.poll_accept(cx)).await;
-                            handle_accepted(&environment, &live, accepted).await;
+                            handle_accepted(&environment, &live, socket.address().port(), accepted).await;
                         }
                     })
                     .await;
@@ -101,7 +101,7 @@ pub(crate) async fn accept(
                 }
                 AcceptEvent::Renamed => break,
                 AcceptEvent::Accepted(accepted) => {
-                    handle_accepted(&environment, &live, accepted).await;
+                    handle_accepted(&environment, &live, socket.address().port(), accepted).await;
                     batch = (batch + 1) % ACCEPT_BATCH;
                     if batch == 0 {
                         tokio::task::yield_now().await;
@@ -112,9 +112,14 @@ pub(crate) async fn accept(
     }
 }
 
-async fn handle_accepted(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListener>, accepted: io::Result<(BoxStream, SocketAddr)>) {
+async fn handle_accepted(
+    environment: &Arc<RequestEnvironment>,
+    live: &Arc<LiveListener>,
+    port: u16,
+    accepted: io::Result<(BoxStream, SocketAddr)>,
+) {
     match accepted {
-        Ok((stream, peer)) => start_connection(environment, live, stream, peer),
+        Ok((stream, peer)) => start_connection(environment, live, port, stream, peer),
         Err(error) => {
             environment.telemetry.stats.descriptor_shortage.accept_failed(&error, environment.world.now());
             live.metrics.count_refusal(ConnectionRefusal::Resources);
@@ -123,7 +128,7 @@ async fn handle_accepted(environment: &Arc<RequestEnvironment>, live: &Arc<LiveL
     }
 }
 
-fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListener>, stream: BoxStream, peer: SocketAddr) {
+fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListener>, port: u16, stream: BoxStream, peer: SocketAddr) {
     let settings = live.settings.load_full();
     let is_overloaded = environment.pressure.load().step() >= PressureStep::CONNECTIONS;
     // Only its request tells whether a connection is for a health page, without which the node would be taken for dead.
@@ -132,7 +137,7 @@ fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListen
     }
     match environment.connections.admit(live, settings.listener.max_connections, &environment.connection_limits()) {
         Ok(counted) => {
-            let connection = AcceptedConnection { environment: environment.clone(), listener: live.clone(), settings, peer, counted };
+            let connection = AcceptedConnection { environment: environment.clone(), listener: live.clone(), settings, port, peer, counted };
             if is_overloaded {
                 environment.workers.serve(connection.serve_once(stream, environment.pressure.take_spare_place()));
             } else {

@@ -19,6 +19,7 @@ mod cors;
 mod cost;
 pub(crate) mod delivery;
 mod early_answer;
+pub(crate) mod endpoint_cookie;
 pub(crate) mod enqueue;
 pub(crate) mod environment;
 mod error_pages;

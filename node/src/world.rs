@@ -126,6 +126,10 @@ impl World for RealWorld {
         Box::pin(async move { Ok(Box::new(RealStream::connected(connect_tcp(address).await?)) as BoxStream) })
     }
 
+    fn connect_socket<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<BoxStream>> {
+        Box::pin(async move { Ok(Box::new(RealStream::connected(tokio::net::UnixStream::connect(path).await?)) as BoxStream) })
+    }
+
     fn lookup<'a>(&'a self, servers: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
         Box::pin(resolve::lookup(self, servers, question))
     }

@@ -233,6 +233,12 @@ impl World for SimWorld {
         })
     }
 
+    /// A simulated socket is named after the address that stands for it, as in `/srv/shop/192.168.0.1:9000`.
+    fn connect_socket<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<BoxStream>> {
+        let address = path.file_name().and_then(|name| name.to_str()?.parse().ok());
+        Box::pin(async move { self.connect(address.ok_or(io::ErrorKind::NotFound)?).await })
+    }
+
     fn lookup<'a>(&'a self, _: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
         Box::pin(async move {
             let answer = self.0.lookup(question);

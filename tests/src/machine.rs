@@ -88,6 +88,10 @@ impl World for Machine {
         self.real.connect(address)
     }
 
+    fn connect_socket<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<BoxStream>> {
+        self.real.connect_socket(path)
+    }
+
     fn lookup<'a>(&'a self, servers: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
         self.real.lookup(servers, question)
     }

@@ -71,6 +71,7 @@ mod journeys {
     mod logins;
     mod loops;
     mod mirrors;
+    mod moving;
     mod names;
     mod node_overload;
     mod oauth_clients;

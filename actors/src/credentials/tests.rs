@@ -50,6 +50,7 @@ fn verifier(node: ApiKeyFixture) -> (TokenVerifier, Arc<ApiKeyRegistry>) {
         audiences: Vec::new(),
         algorithms: vec![TokenAlgorithm::Rs256],
         leeway: Duration::ZERO,
+        is_exp_optional: false,
         forward: false,
         claims: ClaimNames::default(),
         ca: None,

@@ -1,7 +1,7 @@
 //! Takes what a request has turned out to cost, after it was admitted. Nothing can be refused any more, so a bucket may go below empty: its
 //! key is then refused until the rate has paid the debt, or until the next window of a quota begins.
 
-use super::{LimitCheck, Limiter, bucket::ticks, key::KeyHash, quota::WINDOW_DISTANCE, table::AssignedCell};
+use super::{LimitCheck, Limiter, bucket::ticks, key::KeyHash, table::AssignedCell};
 use cluster::limits::CARRIED_DEBT_MAX;
 use std::time::Instant;
 
@@ -11,7 +11,8 @@ impl Limiter {
         let LimitCheck { policy, key, cost } = *check;
         let now = self.clock.ticks(now);
         let (rule, time, table) = (policy.rule(), policy.bucket_time(now), self.table_of(policy));
-        let debt_max = if policy.is_quota() { WINDOW_DISTANCE - 1 } else { rule.tolerance + ticks(CARRIED_DEBT_MAX) };
+        let debt_max =
+            if policy.is_quota() { policy.state().current_window.load().distance() - 1 } else { rule.tolerance + ticks(CARRIED_DEBT_MAX) };
         let price = cost.saturating_mul(rule.interval);
         let own = table.visit(key, |cell| Some((cell, cell.charge(key, time, price, debt_max)?)));
         // The bucket may have been full, and its cell reclaimed, while the response went on.

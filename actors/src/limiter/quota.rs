@@ -1,4 +1,4 @@
-//! Quotas: buckets that are refilled all at once, when the next day, week or month begins.
+//! Quotas: buckets that are refilled all at once, when the next minute, hour, day, week or month begins.
 //!
 //! Quotas use the same cells as rates, with a clock that stands still. During a whole window it shows the same tick,
 //! later than the end of the window, and each token used is one tick of debt. When the next window begins, the clock
@@ -10,7 +10,7 @@
 
 use super::{
     KeyHash, KeyUsage, LimitCheck, Limiter, SHARDS,
-    bucket::{LAST_TICK, TickClock, ticks},
+    bucket::{LAST_TICK, ticks},
     cell::{BucketCell, REPORT_DUE, WATCHED},
     lease::PackedLease,
     policy::{LimitPolicy, LimitState},
@@ -29,13 +29,11 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// How far the clock of a window is ahead of the window's end, because wall clocks get corrected.
-const CLOCK_LEAD: u64 = 3_600 * TickClock::TICKS_PER_SECOND;
+/// Least distance between the clocks of two windows of a day or more, in ticks. No key can use as many tokens in one window.
+const WINDOW_DISTANCE: u64 = 1 << 40;
 
-/// Least distance between the clocks of two windows in ticks. No key can use as many tokens in one window.
-pub(super) const WINDOW_DISTANCE: u64 = 1 << 40;
-
-/// If the wall clock goes back by no more than this, the previous window is not reopened.
+/// If the wall clock goes back by no more than this, or than the length of a window, the previous window is not reopened. The clock of a
+/// window is as far ahead of the window's end.
 const CORRECTION_MAX: Duration = Duration::from_secs(3_600);
 
 /// When to check again if no quota has a window.
@@ -116,7 +114,8 @@ impl CurrentWindow {
     fn advance(&self, window: &Range<SystemTime>, wall: SystemTime, now: u64) -> WindowClock {
         let current = self.load();
         let (mut begins, mut until) = (since_1970(window.start), since_1970(window.end));
-        if begins < current.begins && since_1970(wall + CORRECTION_MAX) >= current.begins {
+        let correction_max = CORRECTION_MAX.min(Duration::from_secs(until.saturating_sub(begins)));
+        if begins < current.begins && since_1970(wall + correction_max) >= current.begins {
             (begins, until) = (current.begins, current.until);
         }
         let left = Duration::from_secs(until).saturating_sub(wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
@@ -125,8 +124,9 @@ impl CurrentWindow {
         let next = if begins == current.begins && ends <= current.frozen_tick {
             WindowClock { ends, ..current }
         } else {
+            let distance = WindowClock { begins, until, ..current }.distance();
             let time =
-                ends.saturating_add(CLOCK_LEAD).max(current.frozen_tick.saturating_add(WINDOW_DISTANCE)).min(LAST_TICK - WINDOW_DISTANCE);
+                ends.saturating_add(ticks(correction_max)).max(current.frozen_tick.saturating_add(distance)).min(LAST_TICK - distance);
             WindowClock { frozen_tick: time, ends, begins, until }
         };
         if next != current {
@@ -142,9 +142,18 @@ impl WindowClock {
         self.ends.saturating_sub(now)
     }
 
+    /// Least distance to the clock of the next window. It is less than the window lasts, or the clock would run ahead of the time for good.
+    pub(super) fn distance(&self) -> u64 {
+        match self.until.saturating_sub(self.begins) {
+            1..=60 => 1 << 33,
+            61..=3_600 => 1 << 39,
+            _ => WINDOW_DISTANCE,
+        }
+    }
+
     /// Identifies the window in the cells of one quota; never 0.
     fn number(&self) -> u64 {
-        self.frozen_tick / WINDOW_DISTANCE + 1
+        self.frozen_tick / self.distance() + 1
     }
 
     pub(super) fn contains(&self, window_start: WindowStart) -> bool {
@@ -157,7 +166,7 @@ impl WindowClock {
         // high.
         let pending = cell.pending();
         let used = cell.bucket().debt(self.frozen_tick);
-        if used >= WINDOW_DISTANCE {
+        if used >= self.distance() {
             return None;
         }
         let used = used.saturating_sub(pending);
@@ -175,8 +184,8 @@ impl WindowClock {
         if reported.window_start < current.window_start || reported.window_start.window_begin() != self.begins {
             return false;
         }
-        let (time, most) = (self.frozen_tick, self.frozen_tick + WINDOW_DISTANCE - 1);
-        let (own, others) = (reported.own.min(WINDOW_DISTANCE), reported.others.min(WINDOW_DISTANCE));
+        let (time, most) = (self.frozen_tick, self.frozen_tick + self.distance() - 1);
+        let (own, others) = (reported.own.min(self.distance()), reported.others.min(self.distance()));
         if reported.window_start > current.window_start {
             // An operator has reset the key.
             cell.set_used_by_others(self.number(), reported.window_start.0, others);

@@ -88,6 +88,8 @@ pub struct Balancer {
     /// [`LevelShares`].
     shares: AtomicU64,
     ramp: SlowStartRamp,
+    /// Whether a key that is the id of an endpoint asks for that one.
+    takes_ids: bool,
 }
 
 impl Balancer {
@@ -114,7 +116,8 @@ impl Balancer {
         }
         let levels: Box<[EndpointLevel]> =
             ranks.into_iter().zip(members).map(|(rank, members)| EndpointLevel::new(balance, rank, members)).collect();
-        let balancer = Self { levels, shares: AtomicU64::new(0), ramp: SlowStartRamp::new(spread.slow_start) };
+        let takes_ids = matches!(balance, BalancePolicy::Cookie { .. });
+        let balancer = Self { levels, shares: AtomicU64::new(0), ramp: SlowStartRamp::new(spread.slow_start), takes_ids };
         balancer.set_shares(LevelAllocator::new(*spread, &balancer.capacities(now)).shares());
         balancer
     }
@@ -135,11 +138,20 @@ impl Balancer {
         &self,
         chance: u64,
         now: Instant,
-        key: Option<u64>,
+        mut key: Option<u64>,
         tried: TriedEndpoints,
         next_index: impl Fn(&RoundRobinCounter) -> usize,
     ) -> Option<usize> {
         let shares = self.shares();
+        if let Some(id) = key.filter(|_| self.takes_ids) {
+            let context = |at| PickContext { ramp: &self.ramp, now, key: id, tried, panicking: shares.is_panicking(at) };
+            match self.levels.iter().enumerate().find_map(|(at, level)| level.by_id(id, &context(at))) {
+                Some((endpoint, true)) => return Some(endpoint),
+                // Its callers are spread over the others.
+                Some((_, false)) => key = None,
+                None => {}
+            }
+        }
         let mut random = PickRandom(chance);
         let drawn_level = match &*self.levels {
             [] => return None,

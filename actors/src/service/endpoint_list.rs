@@ -25,7 +25,7 @@ pub struct LocatedEndpoint {
     /// As configured or as given by the SRV record. Its host is the name for TLS and the `Host` header, whatever the
     /// address is.
     pub endpoint: Endpoint,
-    /// `None` if each connection has to look the host up.
+    /// `None` for a Unix socket, and if each connection has to look the host up.
     pub address: Option<SocketAddr>,
     /// The endpoint's address of the other IP version, tried if the first does not respond.
     pub fallback_address: Option<SocketAddr>,
@@ -184,9 +184,9 @@ impl EndpointList {
         let services = policy.srv.iter().map(|lookup| (lookup, discovery(&lookup.name, DiscoveryMode::SrvRecords)));
         self.sources.extend(services.map(|(lookup, discovery)| EndpointSource::Services { lookup: lookup.clone(), discovery }));
         for endpoint in &endpoint_from_srv.endpoints {
-            self.sources.push(match endpoint.address() {
-                Some(_) => EndpointSource::Written(LocatedEndpoint::from_configuration(endpoint.clone())),
-                None => {
+            self.sources.push(match endpoint.needs_lookup() {
+                false => EndpointSource::Written(LocatedEndpoint::from_configuration(endpoint.clone())),
+                true => {
                     let discovery = discovery(&endpoint.host, DiscoveryMode::Addresses { port: endpoint.port });
                     EndpointSource::Name { written: endpoint.clone(), discovery }
                 }

@@ -43,6 +43,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
     took |= with_default(&mut route.double_slash, "double_slash", &route.meta, &defaults.double_slash);
     took |= with_default(&mut route.double_escape, "double_escape", &route.meta, &defaults.double_escape);
     took |= with_default(&mut route.websocket, "websocket", &route.meta, &defaults.websocket);
+    took |= with_default(&mut route.access_log, "access_log", &route.meta, &defaults.access_log);
     took |= optional(&mut route.errors, &defaults.errors);
     let has_cost = match defaults.cost.as_deref() {
         Some(CostChoice::Reported(_)) => route.service.is_some() || route.split.is_some() || route.api.is_some(),
@@ -65,6 +66,14 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
     took |= with_default(&mut own.inherit, "inherit", &own.meta, &default.inherit);
     let edits = HeaderKeys { set: &mut own.set, add: &mut own.add, remove: &mut own.remove, meta: &own.meta };
     took |= edits.apply(own.inherit.value, [&default.set, &default.add], &default.remove);
+    match (&mut own.on_success, &default.on_success) {
+        (Some(success), Some(default)) if own.inherit.value => {
+            let (success, none) = (&mut *success.value, &mut Spanned { value: Vec::new(), at: default.at });
+            let edits = HeaderKeys { set: &mut success.set, add: &mut success.add, remove: none, meta: &success.meta };
+            took |= edits.apply(true, [&Some(default.set.clone()), &Some(default.add.clone())], &None);
+        }
+        (success, default) => took |= optional(success, default),
+    }
     took |= optional(&mut own.always, &default.always);
     if route.service.is_some() || route.split.is_some() || route.api.is_some() {
         took |= optional(&mut own.links, &default.links);

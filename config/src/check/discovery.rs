@@ -113,7 +113,7 @@ enum WrittenEndpoint {
 impl WrittenEndpoint {
     /// Whether nothing has to be looked up for it.
     fn has_address(&self) -> bool {
-        matches!(self, Self::Host(endpoint) if endpoint.address().is_some())
+        matches!(self, Self::Host(endpoint) if !endpoint.needs_lookup())
     }
 }
 
@@ -125,6 +125,9 @@ fn endpoint(written: &Spanned<EndpointChoice>) -> WrittenEndpoint {
         EndpointTarget::Url(url) => {
             let endpoint = Endpoint::new(url.scheme == EndpointScheme::Https, Arc::clone(&url.host), url.port);
             WrittenEndpoint::Host(Endpoint { weight, region, zone, priority, drain, ..endpoint })
+        }
+        EndpointTarget::Socket(path) => {
+            WrittenEndpoint::Host(Endpoint { weight, region, zone, priority, drain, ..Endpoint::new(false, Arc::clone(path), 0) })
         }
         EndpointTarget::Pods(service, port) => {
             let pods = PodEndpoints::new(service.clone(), port.clone(), false);

@@ -37,6 +37,18 @@ pub(super) fn header_edits(
     }
 }
 
+/// The names of `request.keep`, in lower case.
+pub(super) fn kept_headers(names: &SpannedList<Arc<str>>, r: &mut ConfigReader<'_>) -> Vec<Arc<str>> {
+    for name in names {
+        let start = name.strip_suffix('*').unwrap_or(name);
+        if start.contains('*') || r.header_names.parse(start).is_err() {
+            let problem = r.problems.error(codes::BAD_TEXT, name.at, format!("`{}` names no header", name.value));
+            problem.help("write a name, or the start of names and `*`, as in \"x-shop-*\"");
+        }
+    }
+    names.iter().map(|name| name.to_ascii_lowercase().into()).collect()
+}
+
 /// Collects without spare capacity, which every route would keep.
 fn fitted<T>(items: impl Iterator<Item = T>) -> Vec<T> {
     items.collect::<Box<[T]>>().into_vec()

@@ -73,7 +73,7 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
     if let Some(quota) = &table.quota {
         check_quota_conflicts(quota.at, &table.burst, &table.strict, &table.backend, &table.partitioned, r);
         // In a cluster, the other nodes keep the usage.
-        if !r.has_state_dir && !r.has_cluster {
+        if !r.has_state_dir && !r.has_cluster && quota.window.max_duration() > Duration::from_secs(3_600) {
             let problem = r.problems.warning(codes::NO_STATE_DIR, quota.at, "what is used of a quota is forgotten when the node stops");
             problem.help("add `state_dir = \"/var/lib/shoal\"` to [node]");
         }

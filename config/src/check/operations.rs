@@ -170,8 +170,15 @@ fn with_policies(route: &mut Route, own: &OperationTable, table: &mut RouteTable
     let (matcher, RouteAction::Forward(forward)) = (Arc::clone(&route.matcher), route.action.clone()) else { return None };
     let services: Vec<_> = forward.split.iter().map(|(service, _)| service).collect();
     if let Some(request) = &own.request {
-        if let Some(at) = request.path.as_ref().map(|it| it.at).or(request.strip_prefix.as_ref().map(|it| it.at)) {
-            let problem = r.problems.error(codes::CONTRADICTION, at, "an operation is found by its path, and cannot change it");
+        if let Some(at) = request
+            .path
+            .as_ref()
+            .map(|it| it.at)
+            .or(request.strip_prefix.as_ref().map(|it| it.at))
+            .or(request.method.as_ref().map(|it| it.at))
+        {
+            let problem =
+                r.problems.error(codes::CONTRADICTION, at, "an operation is found by its path and method, and cannot change them");
             problem.help("write this into `request` of the route");
         }
         route.request = Arc::new(route.request.then(route::request(request, Some(&matcher.path), r)?));
@@ -232,7 +239,10 @@ pub(super) fn check_names(routes: &[&Route], table: &RouteTable, r: &mut ConfigR
 
 fn takes_method(route: &Route, method: &Method) -> bool {
     let is_read = |method: &Method| matches!(*method, Method::GET | Method::HEAD);
-    route.matcher.methods.is_empty() || route.matcher.methods.iter().any(|own| own == method || is_read(own) && is_read(method))
+    // The document of a service has the method that the route makes.
+    route.matcher.methods.is_empty()
+        || route.request.method.as_ref() == Some(method)
+        || route.matcher.methods.iter().any(|own| own == method || is_read(own) && is_read(method))
 }
 
 fn segments(path: &str) -> Segments {

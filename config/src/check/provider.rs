@@ -131,7 +131,9 @@ fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut ConfigReader<'_
     let (word, groups): (_, [&[&str]; 2]) = match kind {
         ProviderKind::ApiKey => ("api_key", [&["header", "query", "cookie", "stale_ok", "forward"], &[]]),
         ProviderKind::Mtls => ("mtls", [&["client_name", "names"], &[]]),
-        ProviderKind::Jwt => ("jwt", [TOKEN, &["issuer", "public_key", "secret", "secret_encoding", "algorithms", "audience_claim"]]),
+        ProviderKind::Jwt => {
+            ("jwt", [TOKEN, &["issuer", "public_key", "secret", "secret_encoding", "algorithms", "audience_claim", "require_exp"]])
+        }
         ProviderKind::Entra => ("entra", [TOKEN, &["tenants", "cloud"]]),
         ProviderKind::Webhook => ("webhook", [&["sender", "secret", "secret_encoding", "tolerance", "header"], &[]]),
         ProviderKind::Basic => ("basic", [&["file"], &[]]),
@@ -156,6 +158,7 @@ fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut ConfigReader<'_
         ("audiences", at(&table.audiences)),
         ("algorithms", at(&table.algorithms)),
         ("leeway", with_default("leeway", table.leeway.at)),
+        ("require_exp", with_default("require_exp", table.require_exp.at)),
         ("forward", with_default("forward", table.forward.at)),
         ("tenants", at(&table.tenants)),
         ("cloud", with_default("cloud", table.cloud.at)),
@@ -203,6 +206,7 @@ fn token_policy(
         issuer,
         audiences: audiences?,
         leeway: table.leeway.0,
+        is_exp_optional: !table.require_exp.value,
         forward: table.forward.value,
         claims: ClaimNames {
             client: text(&table.client_claim),

@@ -14,7 +14,7 @@ use super::{
     closed::{self, RouteRemains},
     conditions::{self, RouteInputs},
     cors,
-    header_edits::{computed_value, header_edits, value_template},
+    header_edits::{computed_value, header_edits, kept_headers, value_template},
     limit,
     matcher::matcher,
     operations,
@@ -111,7 +111,8 @@ fn route(
         _ => Vec::new(),
     };
     let processors = processor::of_route(table, &services, known, r);
-    let rules = RouteRules { processors, mirrors: mirrors::of_route(table, &services, known, r), ..rules };
+    let rules =
+        RouteRules { processors, mirrors: mirrors::of_route(table, &services, known, r), is_unlogged: !table.access_log.value, ..rules };
     let deadlines = table.deadlines.as_ref().and_then(|written| deadlines(written, &services, r));
     let retry = table.retry.as_ref().and_then(|written| retry(written, &services, r));
     if matches!(action, Some(RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files)) {
@@ -434,9 +435,13 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
         let message = format!("`*` is a wildcard only at the end of a name, so `{}` needs a parameter with a `*` in its name", name.value);
         r.problems.warning(codes::NO_EFFECT, name.at, message).help("write the start of the names and `*`, as in \"utm_*\"");
     }
+    let keep = table.keep.as_ref().map(|names| kept_headers(names, r));
+    let method = table.method.as_ref().and_then(|written| method(written, r));
     let masked = table.query.set.0.iter().filter(|(_, value)| r.texts.is_external(value.text_at()));
     Some(RequestRewrite {
         headers,
+        keep,
+        method,
         path: rewrite,
         query_set,
         query_templates,
@@ -447,13 +452,25 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
     })
 }
 
+/// HEAD and CONNECT have responses of another form than the caller expects, and TRACE would show it the headers that were added.
+fn method(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<http::Method> {
+    let is_method = written.bytes().all(|byte| byte.is_ascii_uppercase()) && !matches!(&*written.value, "HEAD" | "CONNECT" | "TRACE");
+    let method = written.parse().ok().filter(|_| is_method);
+    if method.is_none() {
+        let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("a request cannot be given the method `{}`", written.value));
+        problem.help("write a method in capitals, such as \"POST\", other than HEAD, CONNECT and TRACE");
+    }
+    method
+}
+
 pub(super) fn response(table: &ResponseTable, path: Option<&PathPattern>, r: &mut ConfigReader<'_>) -> ResponseRewrite {
     ResponseRewrite {
         headers: header_edits(&table.set, &table.add, &table.remove, path, r),
         always: table.always.map(|always| always.value),
         body: bodies::steps(&table.json, &table.body, true, path, r),
         max_body: table.max_body.map(|size| size.value.0),
-        rewrites_links: table.links.map(|links| links.0),
+        on_success: table.on_success.as_ref().map(|it| Box::new(header_edits(&it.set, &it.add, &Vec::new(), path, r))),
+        links: table.links.map(|links| links.0),
         cookies: table.cookies.as_ref().map(|cookies| Arc::clone(&cookies.0)),
     }
 }

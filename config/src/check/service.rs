@@ -9,7 +9,7 @@ use crate::{
     BalancePolicy, ClientCertificateFiles, Deadlines, EndpointProtocol, EndpointTls, HostHeaderPolicy, PoolPolicy, RetryPolicy,
     ServiceConfig, ServiceName, SlowStart, SpreadPolicy,
     file::{
-        ConfigReader, PoolTable, RetryTable, ServiceTable, ServiceTlsTable,
+        BalanceTable, ConfigReader, PoolTable, RetryTable, ServiceTable, ServiceTlsTable,
         choice::BalanceChoice,
         endpoint::{EndpointChoice, EndpointScheme, HostChoice},
         reference::InputFile,
@@ -56,6 +56,9 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
     let EndpointSources { endpoints, pods, discovery } = sources?;
     let health = table.health.as_ref().and_then(|health| health::health(health, r));
     if let Some(port) = table.health.as_ref().and_then(|health| health.port) {
+        if endpoints.iter().any(|endpoint| endpoint.socket().is_some()) {
+            r.problems.error(codes::CONTRADICTION, port.at, "an endpoint on a Unix socket has no other port").help("take `port` away");
+        }
         endpoints.iter().try_for_each(|endpoint| r.permit_address(&endpoint.host, port.get(), port.at))?;
     }
     let outlier = health::outlier(&table.outlier, r);
@@ -74,7 +77,7 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
             BalanceChoice::PeakEwma => BalancePolicy::PeakEwma,
             BalanceChoice::RoundRobin => BalancePolicy::RoundRobin,
             BalanceChoice::LeastRequests => BalancePolicy::LeastRequests,
-            BalanceChoice::Hash(hash) => BalancePolicy::Hash { key: hash.hash?.value, bound: hash.bound.0 },
+            BalanceChoice::Keyed(table) => keyed_balance(table, r)?,
         },
         spread,
         protocol,
@@ -107,6 +110,25 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
         place: place(at, r),
     };
     (r.problems.errors() == errors).then_some(service)
+}
+
+fn keyed_balance(table: BalanceTable, r: &mut ConfigReader<'_>) -> Option<BalancePolicy> {
+    match (table.hash, table.cookie) {
+        (Some(key), None) if table.max_age.is_none() => return Some(BalancePolicy::Hash { key: key.value, bound: table.bound.0 }),
+        (None, Some(name)) if !table.meta.is_written("bound") => {
+            if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+                let problem = r.problems.error(codes::BAD_TEXT, name.at, format!("`{}` is no name of a cookie", name.value));
+                problem.help("write letters, digits, `-`, `_` and `.`, such as \"shop_endpoint\"");
+            }
+            return Some(BalancePolicy::Cookie { name: name.value, max_age_s: table.max_age.map(|age| age.as_secs().max(1)) });
+        }
+        _ if table.meta.is_valid() => {
+            let problem = r.problems.error(codes::EXCLUSIVE_KEYS, table.meta.at, "`balance` has either `hash` or `cookie`");
+            problem.help("write { hash = \"client_ip\" }, which may have `bound`, or { cookie = \"NAME\" }, which may have `max_age`");
+        }
+        _ => {}
+    }
+    None
 }
 
 /// `None` also for `/`, which changes no path.

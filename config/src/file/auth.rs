@@ -58,6 +58,8 @@ section! {
         algorithms: OneOrMany<TokenAlgorithm>,
         /// For `jwt` and `entra`: how far the clocks of issuer and node may differ.
         leeway: DurationOrZero = "60s",
+        /// For `jwt`: whether a token without `exp` is refused. One that is accepted without it is valid until the issuer's key changes.
+        require_exp: bool = true,
         /// For `api_key`, `jwt` and `entra`: whether endpoints receive the key or token of a caller that this provider accepts, always in
         /// `header`.
         forward: bool = false,

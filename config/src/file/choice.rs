@@ -5,7 +5,7 @@ mod answers;
 pub(crate) use answers::{CookiesChoice, ErrorsChoice, FilesChoice, LinkRule, PathCase};
 
 use super::{
-    AccessLogTable, HashTable, OutputTable,
+    AccessLogTable, BalanceTable, OutputTable,
     auth::CorsTable,
     listener::{HttpsRedirectTable, TlsTable},
     reader::{ConfigReader, ConfigValue, TomlNode},
@@ -86,7 +86,7 @@ pub(crate) enum BalanceChoice {
     PeakEwma,
     RoundRobin,
     LeastRequests,
-    Hash(HashTable),
+    Keyed(BalanceTable),
 }
 
 impl BalanceChoice {
@@ -95,7 +95,7 @@ impl BalanceChoice {
 
 impl ConfigValue for BalanceChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ValueSchema::Keywords(Self::WORDS), HashTable::schema()])
+        ValueSchema::Any(vec![ValueSchema::Keywords(Self::WORDS), BalanceTable::schema()])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -106,7 +106,7 @@ impl ConfigValue for BalanceChoice {
                 "least_requests" => Some(Self::LeastRequests),
                 text => unknown_word(text, Self::WORDS, node.at, r),
             },
-            DeValue::Table(_) => HashTable::read(node, r).map(Self::Hash),
+            DeValue::Table(_) => BalanceTable::read(node, r).map(Self::Keyed),
             _ => r.wrong_type(node, &Self::schema()),
         }
     }

@@ -10,6 +10,7 @@ use super::{
     overload::ImportanceChoice,
     quantity::{BoundedInt, BoundedSize, SizeOrUnlimited},
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
+    route::SuccessTable,
     section::section,
     value::{DoubleSlashRule, KeepOrReject, OneOrMany, SpannedList, SpannedMap},
     value_schema::ValueSchema,
@@ -70,6 +71,8 @@ section! {
         double_escape: KeepOrReject,
         /// As for a route.
         websocket: bool,
+        /// As for a route.
+        access_log: bool,
         /// As for a route, and also for requests that have no route. `errors = {}` gives a route shoal's own bodies.
         errors: ErrorsChoice,
         /// `set`, `add` and `remove` for request headers, as for a route.
@@ -96,7 +99,7 @@ pub(crate) struct LockedKey(pub(crate) &'static str);
 #[rustfmt::skip]
 const LOCKABLE: &[&str] = &[
     "limit", "deny", "process", "listen", "allow", "max_body", "auth", "scopes", "roles", "claims", "cors", "cost", "importance", "cache", "websocket",
-    "encoded_slash", "semicolon", "double_escape",
+    "encoded_slash", "semicolon", "double_escape", "access_log",
 ];
 
 impl ConfigValue for LockedKey {
@@ -143,6 +146,8 @@ section! {
         inherit: bool,
         /// As for a route, and also for requests that have no route.
         always: bool,
+        /// As for a route.
+        on_success: Box<SuccessTable>,
         /// As for a route.
         links: LinkRule,
         /// As for a route.

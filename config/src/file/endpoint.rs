@@ -26,7 +26,10 @@ pub(crate) struct EndpointUrl {
     pub(crate) port: u16,
 }
 
-const FORM: &str = "an endpoint is written http://host:port, https://host:port, h2c://host:port or k8s://name.namespace:port";
+const FORM: &str = "an endpoint is written http://host:port, https://host:port, h2c://host:port, unix:/path or k8s://name.namespace:port";
+
+/// `sun_path` has 104 bytes on macOS and 108 on Linux, with a zero at the end.
+const SOCKET_PATH_MAX: usize = 103;
 
 impl EndpointUrl {
     /// An error contains the part of the text that is wrong, and what would be right.
@@ -39,6 +42,7 @@ impl EndpointUrl {
             _ => return Err((0..scheme.len(), FORM)),
         };
         let at = text.len() - rest.len();
+        let (text, rest) = text.strip_suffix('/').zip(rest.strip_suffix('/')).unwrap_or((text, rest));
         if let Some(end) = rest.rfind('@') {
             return Err((
                 at..at + end + 1,
@@ -68,6 +72,8 @@ impl EndpointUrl {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum EndpointTarget {
     Url(EndpointUrl),
+    /// `unix:/path`.
+    Socket(Arc<str>),
     /// `k8s://name.namespace:port`: the pods of a Service of Kubernetes.
     Pods(KubernetesService, KubernetesServicePort),
 }
@@ -75,6 +81,12 @@ pub(crate) enum EndpointTarget {
 impl EndpointTarget {
     fn parse(text: &str) -> Result<Self, (Range<usize>, &'static str)> {
         const SCHEME: &str = "k8s://";
+        if let Some(written) = text.strip_prefix("unix:") {
+            let path = written.strip_prefix("//").unwrap_or(written);
+            let is_valid = path.starts_with('/') && path.len() <= SOCKET_PATH_MAX && !path.contains(char::is_control);
+            let right = "a socket is written unix:/run/app.sock, with an absolute path of up to 103 bytes";
+            return is_valid.then(|| Self::Socket(path.into())).ok_or((0..text.len(), right));
+        }
         let Some(rest) = text.strip_prefix(SCHEME) else { return EndpointUrl::parse(text).map(Self::Url) };
         let (name, port) = rest.split_once(':').unwrap_or((rest, "80"));
         let at = SCHEME.len();
@@ -99,7 +111,7 @@ impl EndpointTarget {
 
 impl ConfigValue for EndpointTarget {
     fn schema() -> ValueSchema {
-        let pattern = Some("^(https?|h2c|k8s)://[^/?#@]+$");
+        let pattern = Some("^((https?|h2c|k8s)://[^/?#@]+/?|unix:/.+)$");
         ValueSchema::Text(TextSchema { what: "an endpoint", example: "http://127.0.0.1:3000", pattern })
     }
 
@@ -107,6 +119,7 @@ impl ConfigValue for EndpointTarget {
         let text = r.text(node, &Self::schema())?;
         match Self::parse(text) {
             Ok(Self::Url(url)) => r.permit_address(&url.host, url.port, node.at).map(|()| Self::Url(url)),
+            Ok(Self::Socket(path)) => r.node_path(&path, node.at).map(|path| Self::Socket(path.to_string_lossy().into())),
             Ok(pods @ Self::Pods(..)) => r.permit_identity(NodeIdentity::Kubernetes, node.at).map(|()| pods),
             Err((range, right)) => {
                 let at = r.texts.subspan(node.at, text, range.clone());
@@ -316,6 +329,7 @@ mod tests {
         let check = |text: &str, expected: &str| {
             let found = match EndpointTarget::parse(text) {
                 Ok(EndpointTarget::Url(url)) => format!("{:?} {} {}", url.scheme, url.host, url.port),
+                Ok(EndpointTarget::Socket(path)) => format!("socket {path}"),
                 Ok(EndpointTarget::Pods(service, port)) => format!("pods of {service} {port:?}"),
                 Err((range, _)) => format!("not `{}`", &text[range]),
             };
@@ -340,7 +354,12 @@ mod tests {
         check("127.0.0.1:3000", "not `127.0.0.1:3000`");
         check("ftp://x", "not `ftp`");
         check("http://u:p@x", "not `u:p@`");
-        check("http://x/", "not `/`");
+        check("http://x/", "Http x 80");
+        check("http://x:81/", "Http x 81");
+        check("http://x/a/", "not `/a`");
+        check("unix:/run/a.sock", "socket /run/a.sock");
+        check("unix:///run/a.sock", "socket /run/a.sock");
+        check("unix:a.sock", "not `unix:a.sock`");
         check("http://x:0", "not `0`");
         check("http://x:+1", "not `+1`");
         check("http://", "not ``");

@@ -26,7 +26,7 @@ section! {
         /// Requests allowed at once. Default: the whole count for rates per minute and longer (100 for `100/min`), otherwise one second of
         /// the rate, at least 1.
         burst: Burst,
-        /// Requests per calendar `day`, `week` or `month`. Needs a `state_dir` to survive restarts.
+        /// Requests per `minute` or `hour` of the clock, or per calendar `day`, `week` or `month`. Needs a `state_dir` to survive restarts.
         quota: Quota,
         /// Requests that may be in flight at once, each until its response or WebSocket has ended. Too low refuses browsers, which send
         /// several at once; too high lets one caller occupy the service.

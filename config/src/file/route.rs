@@ -70,8 +70,9 @@ section! {
         /// Tokens that a request takes from each limit and adds to usage, or a table that says where its response reports them.
         cost: CostChoice = 1,
         /// Headers that tell callers their limits. `ratelimit`: `RateLimit` and `RateLimit-Policy`. `x-ratelimit`: `X-RateLimit-Limit`,
-        /// `-Remaining` and `-Reset` in seconds from now, as Envoy and Kong send them. `x-ratelimit-epoch`: the same with `-Reset` as Unix
-        /// time, as GitHub sends it. `[]`: only `Retry-After`.
+        /// `-Remaining` and `-Reset` in seconds from now, as Envoy sends them. `x-ratelimit-epoch`: the same with `-Reset` as Unix
+        /// time, as GitHub sends it. `kong`: `RateLimit-Limit`, `-Remaining` and `-Reset`, and `X-RateLimit-Limit-Minute` and the like.
+        /// `[]`: only `Retry-After`.
         limit_headers: SpannedList<LimitHeaderFormat> = ["ratelimit"],
         /// Which requests are refused first if a service or the node is overloaded: `background`, then `low`, `normal` and `critical`. A table
         /// gives it by plan. Callers can lower theirs with the header `X-Importance`.
@@ -138,6 +139,8 @@ section! {
         double_escape: KeepOrReject = "reject",
         /// Whether WebSocket connections are allowed.
         websocket: bool = true,
+        /// Whether requests get a line in the access log. Metrics, usage and `shoal requests` have them in any case.
+        access_log: bool = true,
     }
 }
 
@@ -194,6 +197,11 @@ section! {
         add: SpannedMap<HeaderText> = {},
         /// Headers to remove.
         remove: SpannedList<SharedStr> = [],
+        /// If it is written, the caller's other headers are removed, except [those that the request needs](headers.md#let-only-some-headers-pass).
+        /// A `*` at the end of a name stands for any rest.
+        keep: SpannedList<SharedStr>,
+        /// The method that endpoints get, which retries and the cache go by. `HEAD` stays as it is.
+        method: SharedStr,
         /// Whether `set`, `add` and `remove` add to those of `[defaults]`. Otherwise each replaces the default of its name.
         inherit: bool = false,
         /// New path, with captures of the match.
@@ -235,8 +243,10 @@ section! {
         /// Whether `set`, `add` and `remove` also change shoal's own errors and its answers to preflights. Of the placeholders, these have
         /// only `{request_id}`, `{client_ip}` and `{route}`.
         always: bool,
+        /// Further changes to headers, only for a status below 400.
+        on_success: Box<SuccessTable>,
         /// `rewrite` turns the endpoint's paths and address in `Location`, `Content-Location`, `Link`, `Refresh` and cookies into those
-        /// of callers, as is needed after `strip_prefix`. Default: `keep`.
+        /// of callers, as is needed after `strip_prefix`. `redirects`: only in `Location` and `Refresh`. Default: `keep`.
         links: LinkRule,
         /// Attributes for the endpoint's cookies.
         cookies: CookiesChoice,
@@ -246,6 +256,16 @@ section! {
         body: Box<TemplateTable>,
         /// The largest body that `json` and `body` read, and that a processor is shown. Default: 8MiB.
         max_body: BoundedSize<KIB, WHOLE_BODY_MAX>,
+    }
+}
+
+section! {
+    /// Changes to the headers of a response that is no error.
+    SuccessTable {
+        /// Headers to set.
+        set: SpannedMap<HeaderText> = {},
+        /// Headers to add to existing ones.
+        add: SpannedMap<HeaderText> = {},
     }
 }
 

@@ -22,14 +22,14 @@ use std::time::Duration;
 section! {
     /// A set of interchangeable endpoints.
     ServiceTable {
-        /// `http://host:port`, `https://…`, or `h2c://…` for HTTP/2 without TLS. Each address of a host name becomes an endpoint.
+        /// `http://host:port`, `https://…`, `h2c://…` for HTTP/2 without TLS, or `unix:/path`. Each address of a host name becomes an endpoint.
         /// `k8s://name.namespace:port` stands for the pods of a Service of Kubernetes, with a port of that Service. A service has either
         /// `endpoints` or `discovery.name`.
         endpoints: SpannedList<EndpointChoice>,
         /// Lookups: of the host names in `endpoints`, or of one `name` that gives all endpoints.
         discovery: DiscoveryTable,
         /// Load balancing. `peak_ewma` takes the better of two random endpoints by latency and load, `least_requests` the one with the
-        /// fewest requests in flight; a table hashes a key.
+        /// fewest requests in flight; a table hashes a key, or sets a cookie.
         balance: BalanceChoice = "peak_ewma",
         /// If fewer endpoints are healthy, and farther ones cannot take over, requests go to all of them, so as not to overload the healthy
         /// ones. `"0%"` turns this off.
@@ -81,7 +81,7 @@ section! {
 section! {
     /// An endpoint with its settings.
     EndpointTable {
-        /// `http://host:port`, or `k8s://name.namespace:port`.
+        /// As in `endpoints`.
         url: EndpointTarget = required,
         /// Share of requests relative to other endpoints; `0` gets none. Applies to each address of a host name, and to each pod.
         weight: BoundedInt<0, 65_535> = 1,
@@ -144,13 +144,17 @@ section! {
 }
 
 section! {
-    /// Consistent hashing: requests with the same key go to the same endpoint.
-    HashTable {
+    /// Requests with the same key or cookie go to the same endpoint.
+    BalanceTable {
         /// Key to hash, such as `client_ip`.
-        hash: KeyPart = required,
+        hash: KeyPart,
         /// How many times its fair share an endpoint may carry before others help. Too low moves keys often, too high lets a popular key
         /// overload an endpoint.
         bound: LoadFactor = 1.25,
+        /// In place of `hash`: name of a cookie that shoal sets to [keep a caller at its endpoint](services.md#sticky-sessions).
+        cookie: SharedStr,
+        /// How long browsers keep that cookie. Default: until they are closed.
+        max_age: Duration,
     }
 }
 

@@ -137,7 +137,7 @@ pub(crate) enum SecretEncoding {
 }
 words!(SecretEncoding { Text = "text", Base64 = "base64" });
 
-words!(LimitHeaderFormat { Standard = "ratelimit", Seconds = "x-ratelimit", Epoch = "x-ratelimit-epoch" });
+words!(LimitHeaderFormat { Standard = "ratelimit", Seconds = "x-ratelimit", Epoch = "x-ratelimit-epoch", Kong = "kong" });
 words!(Importance { Critical = "critical", Normal = "normal", Low = "low", Background = "background" });
 words!(LimitMode { Enforce = "enforce", Shadow = "shadow" });
 words!(MissingKeyPolicy { Share = "share", Skip = "skip", Refuse = "refuse" });

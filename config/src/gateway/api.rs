@@ -99,15 +99,9 @@ impl RequestRewrite {
             query_templates: chained(&self.query_templates, later.query_templates),
             query_masked: chained(&self.query_masked, later.query_masked),
             query_remove: chained(&self.query_remove, later.query_remove),
-            query_keep: match (&self.query_keep, later.query_keep) {
-                (Some(first), Some(later)) => {
-                    let within = |list: &[Arc<str>], other| {
-                        list.iter().filter(|name| Self::names_parameter(other, name.as_bytes())).cloned().collect::<Vec<_>>()
-                    };
-                    Some([within(first, &later), within(&later, first)].concat())
-                }
-                (first, later) => later.or_else(|| first.clone()),
-            },
+            query_keep: kept_by_both(&self.query_keep, later.query_keep),
+            keep: kept_by_both(&self.keep, later.keep),
+            method: later.method.or_else(|| self.method.clone()),
             body: chained(&self.body, later.body),
         }
     }
@@ -121,10 +115,22 @@ impl ResponseRewrite {
             body: chained(&self.body, later.body),
             always: later.always.or(self.always),
             max_body: later.max_body.or(self.max_body),
-            rewrites_links: later.rewrites_links.or(self.rewrites_links),
+            on_success: match (&self.on_success, later.on_success) {
+                (Some(first), Some(later)) => Some(Box::new(first.then(*later))),
+                (first, later) => later.or_else(|| first.clone()),
+            },
+            links: later.links.or(self.links),
             cookies: later.cookies.or_else(|| self.cookies.clone()),
         }
     }
+}
+
+fn kept_by_both(first: &Option<Vec<Arc<str>>>, later: Option<Vec<Arc<str>>>) -> Option<Vec<Arc<str>>> {
+    let (Some(first), Some(later)) = (first, &later) else { return later.or_else(|| first.clone()) };
+    let within = |list: &[Arc<str>], other| {
+        list.iter().filter(|name| RequestRewrite::names_parameter(other, name.as_bytes())).cloned().collect::<Vec<_>>()
+    };
+    Some([within(first, later), within(later, first)].concat())
 }
 
 fn chained<T: Clone>(first: &[T], later: Vec<T>) -> Vec<T> {

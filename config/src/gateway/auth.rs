@@ -144,6 +144,9 @@ pub struct TokenPolicy {
     /// How far the clocks of issuer and gateway may differ.
     #[serde(serialize_with = "super::serialize_duration")]
     pub leeway: Duration,
+    /// Left out unless it is set, so that nodes of earlier versions compute the same revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_exp_optional: bool,
     /// Whether endpoints receive the token.
     pub forward: bool,
     /// Claims with the client, scopes, roles, plan and audience. `None` for the usual ones.

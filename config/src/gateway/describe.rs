@@ -2,9 +2,9 @@
 
 use crate::{
     AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, GatewayConfig, HeaderEditValue, HeaderEdits,
-    HostPattern, NetworkRules, PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart, RedirectAction, RequestRewrite,
-    ResponseRewrite, Revision, Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations, RouteRules, RouteVersions, TokensConfig,
-    ValueMatch,
+    HostPattern, LinkRewrite, NetworkRules, PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart, RedirectAction,
+    RequestRewrite, ResponseRewrite, Revision, Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations, RouteRules,
+    RouteVersions, TokensConfig, ValueMatch,
 };
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
@@ -209,6 +209,8 @@ impl Route {
         let (NetworkRules { allow, deny }, AccessRules { scopes, roles, claims }) = (&**networks, &**access);
         let RequestRewrite {
             headers: request_headers,
+            keep,
+            method,
             path,
             query_set,
             query_templates,
@@ -217,7 +219,7 @@ impl Route {
             query_keep,
             body: request_body,
         } = &**request;
-        let ResponseRewrite { headers: response_headers, always, body: response_body, max_body: response_max, rewrites_links, cookies } =
+        let ResponseRewrite { headers: response_headers, always, body: response_body, max_body: response_max, on_success, links, cookies } =
             &**response;
         let mut route = matcher.describe();
         route["id"] = json!(id);
@@ -320,8 +322,22 @@ impl Route {
         if *always == Some(true) {
             route["response"]["always"] = json!(true);
         }
-        if *rewrites_links == Some(true) {
-            route["response"]["links"] = json!("rewrite");
+        match links {
+            Some(LinkRewrite::All) => route["response"]["links"] = json!("rewrite"),
+            Some(LinkRewrite::Redirects) => route["response"]["links"] = json!("redirects"),
+            Some(LinkRewrite::Keep) | None => {}
+        }
+        if let Some(on_success) = on_success {
+            route["response"]["on_success"] = edits(on_success);
+        }
+        if let Some(keep) = keep {
+            route["request"]["keep"] = json!(keep);
+        }
+        if let Some(method) = method {
+            route["request"]["method"] = json!(method.as_str());
+        }
+        if !self.has_access_log() {
+            route["access_log"] = json!(false);
         }
         if let Some(cookies) = cookies {
             route["response"]["cookies"] = json!(cookies);

@@ -4,7 +4,7 @@ use crate::NodeConfig;
 use serde::Serialize;
 use std::{
     net::{IpAddr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -12,8 +12,9 @@ use std::{
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
 pub struct Endpoint {
     pub tls: bool,
-    /// A host name or an IP address, without brackets.
+    /// A host name, an IP address without brackets, or the path of a Unix socket.
     pub host: Arc<str>,
+    /// 0 for a Unix socket.
     pub port: u16,
     /// Applies to each address of the host.
     pub weight: u32,
@@ -43,6 +44,15 @@ impl Endpoint {
         self.host.parse().ok().map(|ip: IpAddr| SocketAddr::new(ip, self.port))
     }
 
+    pub fn socket(&self) -> Option<&Path> {
+        self.host.starts_with('/').then(|| Path::new(&*self.host))
+    }
+
+    /// Whether the host is a name.
+    pub fn needs_lookup(&self) -> bool {
+        self.address().is_none() && self.socket().is_none()
+    }
+
     /// Returns how far the endpoint is from a node. An endpoint without region or zone counts as being in those of the node.
     pub fn locality(&self, node: &NodeConfig) -> Locality {
         let same = |place: &Option<Arc<str>>, of_node: &Arc<str>| place.as_ref().is_none_or(|place| place == of_node);
@@ -54,8 +64,11 @@ impl Endpoint {
     }
 
     /// `host:port`, with brackets around an IPv6 address. A trailing dot of the host is removed, because many servers do not recognise
-    /// their name with it.
+    /// their name with it. A socket is `unix:PATH`.
     pub fn authority(&self) -> String {
+        if self.socket().is_some() {
+            return format!("unix:{}", self.host);
+        }
         let host = self.host.strip_suffix('.').unwrap_or(&self.host);
         if host.contains(':') { format!("[{host}]:{}", self.port) } else { format!("{host}:{}", self.port) }
     }

@@ -87,6 +87,8 @@ impl EnvoyRate {
         const UNITS: [(EnvoyUnit, u128); 7] =
             [(Second, 1), (Minute, 60), (Hour, 3_600), (Day, DAY), (Week, 7 * DAY), (Month, 30 * DAY), (Year, 365 * DAY)];
         let (count, unit) = match limit.quota.map(|quota| (u128::from(quota.count), quota.window)) {
+            Some((count, QuotaWindow::Minute)) => (count, Minute),
+            Some((count, QuotaWindow::Hour)) => (count, Hour),
             Some((count, QuotaWindow::Day)) => (count, Day),
             Some((count, QuotaWindow::Week)) => (count, Week),
             Some((count, QuotaWindow::Month)) => (count, Month),

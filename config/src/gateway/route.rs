@@ -159,10 +159,15 @@ impl Route {
         self.rules.as_ref().map_or(&[], |rules| &rules.mirrors)
     }
 
+    pub fn has_access_log(&self) -> bool {
+        self.rules.as_ref().is_none_or(|rules| !rules.is_unlogged)
+    }
+
     /// The expressions that give values of headers and parameters, each with the name of the key.
     pub fn computed_values(&self) -> impl Iterator<Item = (&'static str, &Arc<Expression>)> {
         let of_query = self.request.query_templates.iter().map(|(_, template)| ("request", template));
         let sides = [("request", &self.request.headers), ("response", &self.response.headers)].into_iter();
+        let sides = sides.chain(self.response.on_success.as_deref().map(|edits| ("response", edits)));
         let of_headers = sides.flat_map(|(key, edits)| {
             let values = edits.set.iter().chain(&edits.add);
             values.filter_map(move |(_, it)| if let HeaderEditValue::Template { template, .. } = it { Some((key, template)) } else { None })
@@ -194,6 +199,9 @@ pub enum LimitHeaderFormat {
     /// The same with `-Reset` as Unix time.
     #[serde(rename = "x-ratelimit-epoch")]
     Epoch,
+    /// `RateLimit-Limit`, `-Remaining` and `-Reset`, and `X-RateLimit-Limit-Minute` and the like for each limit.
+    #[serde(rename = "kong")]
+    Kong,
 }
 
 /// The conditions that a request must meet.
@@ -356,6 +364,9 @@ impl NetworkRules {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RequestRewrite {
     pub headers: HeaderEdits,
+    /// The only headers of the caller that pass, in lower case. A `*` at the end of a name stands for any rest.
+    pub keep: Option<Vec<Arc<str>>>,
+    pub method: Option<Method>,
     pub path: Option<PathRewrite>,
     /// Parameters with fixed values. Applied after `query_remove`.
     pub query_set: Vec<(Arc<str>, Arc<str>)>,
@@ -370,6 +381,12 @@ pub struct RequestRewrite {
 }
 
 impl RequestRewrite {
+    /// The method that endpoints get for this one of a caller.
+    #[inline]
+    pub fn method_for<'m>(&'m self, sent: &'m Method) -> &'m Method {
+        self.method.as_ref().filter(|_| *sent != Method::HEAD).unwrap_or(sent)
+    }
+
     pub fn has_query_edits(&self) -> bool {
         !(self.query_set.is_empty() && self.query_templates.is_empty() && self.query_remove.is_empty() && self.query_keep.is_none())
     }
@@ -403,9 +420,20 @@ pub struct ResponseRewrite {
     pub body: Vec<BodyStep>,
     /// The largest body that `body` reads. `None` for the default.
     pub max_body: Option<ByteSize>,
-    /// Whether the endpoint's paths in headers are turned into those of callers. `None` if the file does not say.
-    pub rewrites_links: Option<bool>,
+    /// Follow `headers` for a status below 400.
+    pub on_success: Option<Box<HeaderEdits>>,
+    /// `None` if the file does not say.
+    pub links: Option<LinkRewrite>,
     pub cookies: Option<Arc<CookieFlags>>,
+}
+
+/// In which headers the endpoint's paths are turned into those of callers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LinkRewrite {
+    Keep,
+    /// `Location` and `Refresh`.
+    Redirects,
+    All,
 }
 
 impl ResponseRewrite {

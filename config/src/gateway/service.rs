@@ -88,6 +88,11 @@ pub enum BalancePolicy {
         key: KeyPart,
         bound: f64,
     },
+    /// A cookie names the caller's endpoint.
+    Cookie {
+        name: Arc<str>,
+        max_age_s: Option<u64>,
+    },
 }
 
 /// How requests are distributed over endpoints that differ in health, age and distance.

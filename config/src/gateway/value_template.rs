@@ -124,13 +124,15 @@ pub enum RequestVariable {
     /// The id of the caller's API key, the subject of its token, or the fingerprint of its certificate.
     Key,
     Scheme,
+    /// That of the listener.
+    Port,
     Path,
     /// Where the response came from, on a route with a cache.
     Cache,
 }
 
 impl RequestVariable {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Client,
         Self::ClientRef,
         Self::ClientIp,
@@ -139,13 +141,14 @@ impl RequestVariable {
         Self::Route,
         Self::Key,
         Self::Scheme,
+        Self::Port,
         Self::Path,
         Self::Cache,
     ];
 
     /// Whether a group of `path_regex` may have the same name, and then takes its place.
     pub(crate) fn yields_to_groups(self) -> bool {
-        matches!(self, Self::Key | Self::Scheme | Self::Path | Self::Cache)
+        matches!(self, Self::Key | Self::Scheme | Self::Port | Self::Path | Self::Cache)
     }
 
     /// Returns the name that is written in braces.
@@ -159,6 +162,7 @@ impl RequestVariable {
             Self::Route => "route",
             Self::Key => "key",
             Self::Scheme => "scheme",
+            Self::Port => "port",
             Self::Path => "path",
             Self::Cache => "cache",
         }

@@ -56,6 +56,7 @@ pub(crate) fn meant_placeholder(lookalike: &str) -> Option<String> {
         "client_ip" | "remote_addr" | "remote_host" | "src" | "downstream_remote_address_without_port" => "client_ip",
         "host" | "http_host" | "http.request.host" => "host",
         "client" | "remote_user" | "consumer_name" => "client",
+        "server_port" => "port",
         "request_id" | "req_id" => "request_id",
         _ => return None,
     };

@@ -88,6 +88,14 @@ fn no_problem_of_a_document_quotes_a_variable_or_a_file_of_the_node() {
 }
 
 #[test]
+fn a_document_names_only_the_sockets_that_are_allowed() {
+    let service = "[service.app]\nendpoints = ['unix:/run/shop/app.sock']\n[[route]]\nmatch = '/**'\nservice = 'app'";
+    check("", service, &["E3021"]);
+    check("files = \"/run/other\"", service, &["E3021"]);
+    check("files = \"/run/shop\"", service, &[]);
+}
+
+#[test]
 fn a_document_names_only_the_variables_that_are_allowed() {
     check("", &sending("env = \"SHOP_KEY\""), &["E3021"]);
     check("", &sending("env = \"UNSET\", default = \"x\""), &["E3021"]);

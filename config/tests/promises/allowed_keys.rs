@@ -96,6 +96,15 @@ const PLAIN_KEYS: &str = "
     route.[].operations.*.response.add.*.expr route.[].operations.*.response.set.*.expr route.[].process route.[].request.add.*.expr
     route.[].request.query.set.*.expr route.[].request.set.*.expr route.[].require route.[].response.add.*.expr
     route.[].response.set.*.expr
+    route.[].request.keep route.[].request.method route.[].operations.*.request.keep route.[].operations.*.request.method
+    api.*.versions.*.request.keep api.*.versions.*.request.method route.[].response.on_success.add.*
+    route.[].response.on_success.add.*.expr route.[].response.on_success.set.* route.[].response.on_success.set.*.expr
+    route.[].operations.*.response.on_success.add.* route.[].operations.*.response.on_success.add.*.expr
+    route.[].operations.*.response.on_success.set.* route.[].operations.*.response.on_success.set.*.expr
+    api.*.versions.*.response.on_success.add.* api.*.versions.*.response.on_success.add.*.expr
+    api.*.versions.*.response.on_success.set.* api.*.versions.*.response.on_success.set.*.expr defaults.response.on_success.add.*
+    defaults.response.on_success.add.*.expr defaults.response.on_success.set.* defaults.response.on_success.set.*.expr
+    route.[].files.endings service.*.balance.cookie
 ";
 
 /// What a key needs beside it before its value is looked at.

@@ -114,8 +114,9 @@ pub(crate) struct ListenerPorts {
 impl ExplainContext<'_> {
     pub(crate) fn explain(&self, request: &ExplainRequest) -> Result<Explanation, String> {
         let mut parsed = request.parse()?;
-        let settings = &self.select_listener(request, &parsed)?.settings;
+        let ListenerPorts { settings, ports } = self.select_listener(request, &parsed)?;
         let connection = ConnectionInfo {
+            port: parsed.port.filter(|port| ports.contains(port)).or(ports.first().copied()).unwrap_or_default(),
             listener: &settings.listener,
             facts: parsed.connection_facts(settings.tls.is_some()),
             tls: settings.tls.as_deref().map(|tls| (tls, parsed.server_name.as_deref())),
@@ -147,7 +148,12 @@ impl ExplainContext<'_> {
             let processors = admitted.live_route.route.processors().iter().filter_map(|name| self.snapshot.gateway.processor(name));
             trace.rules.extend(processors.map(|processor| ExplainedRule::of_processor(processor)));
             let route = &admitted.live_route.route;
-            trace.rules.extend(route.mirrors().iter().map(|mirror| ExplainedRule::of_mirror(mirror, route, &parsed.parts.method)));
+            trace.rules.extend(
+                route
+                    .mirrors()
+                    .iter()
+                    .map(|mirror| ExplainedRule::of_mirror(mirror, route, route.request.method_for(&parsed.parts.method))),
+            );
         }
 
         let service = match &decision {
@@ -222,7 +228,11 @@ impl ExplainContext<'_> {
         }
         let now = self.world.now();
         let endpoints = target.to.service.endpoints.load();
-        let picked = endpoints.balancer.peek(self.world.random_u64(), now, target.affinity, TriedEndpoints::default());
+        let marked = self.cache.and_then(|cache| {
+            crate::request::endpoint_cookie::marked_endpoint(&target.to.service, &parts.headers, || cache.secret.load().writer())
+        });
+        let method = live.route.request.method_for(&parts.method);
+        let picked = endpoints.balancer.peek(self.world.random_u64(), now, marked.or(target.affinity), TriedEndpoints::default());
         let reports = target.to.service.state.report(now).endpoints.into_iter();
         ChosenService {
             name: service.name.to_string(),
@@ -234,10 +244,11 @@ impl ExplainContext<'_> {
             left_out: reports.filter_map(ExcludedEndpoint::of).take(OTHERS_MAX).collect(),
             panic: endpoints.balancer.shares().any_panicking(),
             path: mask_parameters(&service.path_below_base(target.path.as_str()), &live.route.request.query_masked),
+            method: (*method != parts.method).then(|| method.to_string()),
             queue: crate::request::enqueue::of(live, &parts.headers).map(|enqueue| enqueue.queue.name.to_string()),
             queue_status: live.route.enqueue.as_ref().map(|enqueue| enqueue.status),
             importance: trace.importance.map(|importance| importance.as_str().to_string()),
-            calls: target.to.service.methods.as_ref().and_then(|methods| methods.explain_call(&parts.method, &parts.headers, &target.path)),
+            calls: target.to.service.methods.as_ref().and_then(|methods| methods.explain_call(method, &parts.headers, &target.path)),
         }
     }
 
@@ -378,6 +389,7 @@ fn balance(balance: &config::BalancePolicy) -> &'static str {
         config::BalancePolicy::RoundRobin => "round_robin",
         config::BalancePolicy::LeastRequests => "least_requests",
         config::BalancePolicy::Hash { .. } => "hash",
+        config::BalancePolicy::Cookie { .. } => "cookie",
     }
 }
 

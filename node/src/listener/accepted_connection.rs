@@ -49,6 +49,7 @@ pub(super) struct AcceptedConnection {
     pub(super) environment: Arc<RequestEnvironment>,
     pub(super) listener: Arc<LiveListener>,
     pub(super) settings: Arc<ListenerSettings>,
+    pub(super) port: u16,
     pub(super) peer: SocketAddr,
     pub(super) counted: CountedConnection,
 }
@@ -173,6 +174,7 @@ impl AcceptedConnection {
             environment: self.environment,
             listener: self.listener,
             settings: settings.clone(),
+            port: self.port,
             peer: self.peer,
             address,
             address_text: address_text(address.ip().to_canonical()),

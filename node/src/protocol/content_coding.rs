@@ -11,6 +11,14 @@ pub(crate) enum ContentCoding {
 impl ContentCoding {
     pub(crate) const ALL: [Self; 3] = [Self::Zstd, Self::Brotli, Self::Gzip];
 
+    pub(crate) const fn file_ending(self) -> &'static str {
+        match self {
+            Self::Zstd => ".zst",
+            Self::Brotli => ".br",
+            Self::Gzip => ".gz",
+        }
+    }
+
     /// The name in `Accept-Encoding` and `Content-Encoding`.
     pub(crate) const fn name(self) -> &'static str {
         match self {

@@ -4,7 +4,7 @@ use crate::{
     live::snapshot::{LiveAction, LiveRoute, RouteService},
     protocol::request_target,
     request::{
-        grpc_call,
+        endpoint_cookie, grpc_call,
         head::{Arrival, CheckedRequest},
         hooks::AdmitHooks,
         identify::Identification,
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 use actors::credentials::identity::Identity;
-use config::{DirectResponse, RedirectAction};
+use config::{BalancePolicy, DirectResponse, RedirectAction};
 use http::{HeaderValue, request::Parts, uri::PathAndQuery};
 
 /// The action of the route, with what it needs resolved.
@@ -82,7 +82,13 @@ pub(super) fn resolve<'a>(
             let keys = checked.key_inputs(&parts.headers, route, identity);
             let to = chosen.expect("a route that forwards has a service");
             let service = &to.service;
-            let affinity = keys.affinity(&service.service.balance);
+            let affinity = match &service.service.balance {
+                BalancePolicy::Hash { key, .. } => keys.hash_part(key),
+                BalancePolicy::Cookie { name, .. } => {
+                    Some(endpoint_cookie::number(&parts.headers, name).unwrap_or_else(|| hooks.random_u64()))
+                }
+                BalancePolicy::PeakEwma | BalancePolicy::RoundRobin | BalancePolicy::LeastRequests => None,
+            };
             transform::check_upgrade(checked, &parts.method, route)?;
             let template = TemplateContext { route, checked, identity, request_id: hooks.request_id() };
             let mut path = transform::upstream_path(&template, uri)?;

@@ -46,7 +46,7 @@ use miss::Miss;
 /// Whether the route may answer the request from the cache. Its service is then asked for room only before a fetch.
 #[inline(always)]
 pub(super) fn takes(live: &LiveRoute, method: &Method) -> bool {
-    live.cache.is_some() && matches!(*method, Method::GET | Method::HEAD)
+    live.cache.is_some() && matches!(*live.route.request.method_for(method), Method::GET | Method::HEAD)
 }
 
 /// Replaces the action by a response, unless the request has to go past the cache.
@@ -139,7 +139,7 @@ pub(super) fn finish(response: &mut Response<ResponseBody>, admitted: &mut Admit
     if let Some(outcome) = &context.report.cache {
         admitted.checked.cache_result = Some(outcome.result);
         respond::describe(response.headers_mut(), outcome, admitted.live_route, !context.service_edits.is_empty());
-    } else if !context.method().is_safe() {
+    } else if context.write.is_some() || !context.method().is_safe() {
         finish_write(response, admitted, context);
     }
 }

@@ -64,6 +64,11 @@ pub(crate) struct ResponseCompression {
     is_head: bool,
 }
 
+/// The codings that a caller accepts, the best first.
+pub(super) fn accepted_codings(headers: &HeaderMap) -> Vec<ContentCoding> {
+    AcceptedCodings::of(headers).in_order()
+}
+
 impl ResponseCompression {
     /// `None` if the route does not compress.
     #[inline]
@@ -203,7 +208,7 @@ fn forbids_changes(headers: &HeaderMap) -> bool {
     has_token(headers, header::CACHE_CONTROL, |token| token.eq_ignore_ascii_case("no-transform"))
 }
 
-fn add_vary(headers: &mut HeaderMap) {
+pub(super) fn add_vary(headers: &mut HeaderMap) {
     if !has_token(headers, header::VARY, |token| token == "*" || token.eq_ignore_ascii_case("accept-encoding")) {
         headers.append(header::VARY, HeaderValue::from_static("accept-encoding"));
     }

@@ -25,6 +25,8 @@ pub(crate) struct ConnectionContext {
     pub(crate) environment: Arc<RequestEnvironment>,
     pub(crate) listener: Arc<LiveListener>,
     pub(crate) settings: Arc<ListenerSettings>,
+    /// The port at which the connection was accepted.
+    pub(crate) port: u16,
     /// The address of the other end of the socket.
     pub(crate) peer: SocketAddr,
     /// The caller's address: the peer's own, or the one in its PROXY header.
@@ -51,6 +53,7 @@ pub(crate) struct TlsSession {
 /// The properties of a connection that influence how its requests are handled.
 pub(crate) struct ConnectionInfo<'a> {
     pub(crate) listener: &'a config::ListenerConfig,
+    pub(crate) port: u16,
     pub(crate) facts: ConnectionFacts,
     /// The listener's certificates, and the server name (SNI) that the caller sent.
     pub(crate) tls: Option<(&'a ServerTls, Option<&'a str>)>,
@@ -103,6 +106,7 @@ impl ConnectionContext {
         Arc::new(Self {
             environment: environment.clone(),
             listener: listener.clone(),
+            port: 8080,
             peer: address,
             address,
             address_text: crate::protocol::caller_address::address_text(address.ip().to_canonical()),
@@ -118,7 +122,7 @@ impl ConnectionContext {
     #[inline]
     pub(crate) fn info(&self) -> ConnectionInfo<'_> {
         let tls = self.tls.as_ref().map(|tls| (&*tls.server, tls.server_name.as_deref()));
-        ConnectionInfo { listener: &self.settings.listener, facts: self.connection_facts(), tls }
+        ConnectionInfo { listener: &self.settings.listener, port: self.port, facts: self.connection_facts(), tls }
     }
 
     /// Counts a request. Returns true if it has to be the last one on the connection.

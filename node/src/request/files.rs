@@ -10,6 +10,7 @@ pub(crate) use body::FileBody;
 use super::{
     AdmittedRequest, Rejection, RequestContext, ResponseBody,
     cache::keep_from_shared_caches,
+    compression,
     forward::AttemptBody,
     prepare::PreparedAction,
     redirect,
@@ -76,7 +77,9 @@ pub(crate) fn wanted_file(admitted: &AdmittedRequest<'_>) -> Option<PathBuf> {
 
 async fn respond(admitted: &AdmittedRequest<'_>, asked: &HeaderMap, context: &RequestContext) -> Result<Response<ResponseBody>, Rejection> {
     let (route, checked, snapshot) = (&admitted.live_route.route, &admitted.checked, &context.snapshot);
+    let is_precompressed = route.files.as_ref().is_some_and(|files| files.precompressed);
     let search = FileSearch {
+        codings: if is_precompressed { compression::accepted_codings(asked) } else { Vec::new() },
         path: transform::rewritten_path(route, checked)?.into_owned(),
         // With the slash, the request would go to another route.
         may_add_slash: !checked.path.text.ends_with('/') && route.matcher.path.catch_all.is_some() && route.matcher.path_regex.is_none(),
@@ -94,6 +97,9 @@ async fn respond(admitted: &AdmittedRequest<'_>, asked: &HeaderMap, context: &Re
         }
         Found::File(file) => {
             let mut response = file_response(file, asked, reader, context)?;
+            if is_precompressed {
+                compression::add_vary(response.headers_mut());
+            }
             if !route.providers.is_empty() {
                 keep_from_shared_caches(response.headers_mut(), false);
             }
@@ -129,6 +135,7 @@ fn file_response(
     };
     if status != StatusCode::NOT_MODIFIED {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(open.content_type));
+        headers.extend(open.coding.map(|coding| (header::CONTENT_ENCODING, HeaderValue::from_static(coding.name()))));
         headers.insert(header::CONTENT_LENGTH, (part.end - part.start).into());
         headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     }

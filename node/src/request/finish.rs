@@ -3,9 +3,9 @@
 use crate::{
     live::auth,
     request::{
-        AdmittedRequest, ResolvedAction, api_version, context::RequestContext, cors, error_pages, grpc_call, identify, links::LinkMap,
-        prepare::PreparedAction, rejection::Rejection, response_body::ResponseBody, set_cookie, template_context::TemplateContext,
-        transform,
+        AdmittedRequest, ResolvedAction, api_version, context::RequestContext, cors, endpoint_cookie, error_pages, grpc_call, identify,
+        links::LinkMap, prepare::PreparedAction, rejection::Rejection, response_body::ResponseBody, set_cookie,
+        template_context::TemplateContext, transform,
     },
     telemetry::request_id::X_REQUEST_ID,
 };
@@ -20,15 +20,18 @@ pub(super) fn adapt_response(
     context: &RequestContext,
 ) {
     if admitted.live_route.adapts_responses && (matches!(action, PreparedAction::Forward(_)) || context.report.cache.is_some()) {
-        adapt(response, admitted, context);
+        adapt(response, action, admitted, context);
     }
 }
 
 #[inline(never)]
-fn adapt(response: &mut Response<ResponseBody>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
+fn adapt(response: &mut Response<ResponseBody>, action: &PreparedAction<'_>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
     let route = &admitted.live_route.route;
     if let Some(links) = LinkMap::of(admitted) {
         links.rewrite(response.headers_mut());
+    }
+    if let PreparedAction::Forward(forward) = action {
+        endpoint_cookie::set(response.headers_mut(), forward, admitted, context);
     }
     if let Some(flags) = &route.response.cookies {
         set_cookie::add_flags(response.headers_mut(), flags);

@@ -31,6 +31,8 @@ pub(crate) struct Arrival<'a, 's> {
 pub(crate) struct CheckedRequest<'a> {
     pub(crate) head: CheckedHead,
     pub(crate) origin: RequestOrigin,
+    /// That of the listener.
+    pub(super) port: u16,
     pub(crate) path: NormalPath<'a>,
     pub(crate) query: Cow<'a, str>,
     /// Whether a credential was removed from the query. Endpoints then get no raw query, which has it still.
@@ -131,6 +133,7 @@ pub(super) fn check<'a>(
     let mut checked = CheckedRequest {
         head,
         origin,
+        port: connection.port,
         path,
         query,
         is_key_removed: false,

@@ -23,7 +23,7 @@ use actors::{
     credentials::identity::{Credential, Identity},
     limiter::{Decision, KeyHash, KeyHasher, LimitCheck},
 };
-use config::{BalancePolicy, KeyPart, Limit, LimitName, MissingKeyPolicy, NetworkRules, Route};
+use config::{KeyPart, Limit, LimitName, MissingKeyPolicy, NetworkRules, Route};
 use fnv::FnvHasher;
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 use smallvec::SmallVec;
@@ -116,14 +116,6 @@ impl KeyInputs<'_> {
     /// The number that chooses a service of a split: a hash of the sticky value or, without one, a random number.
     pub(crate) fn split_number(&self, sticky: Option<&KeyPart>, chance: impl FnOnce() -> u64) -> u64 {
         sticky.and_then(|part| self.hash_part(part)).unwrap_or_else(chance)
-    }
-
-    /// The hash by which a hashing balancer chooses an endpoint; `None` for other balancers.
-    pub(crate) fn affinity(&self, balance: &BalancePolicy) -> Option<u64> {
-        match balance {
-            BalancePolicy::Hash { key, .. } => self.hash_part(key),
-            _ => None,
-        }
     }
 
     /// The key that a limit counts the request by, as operators are shown it. Secret values are replaced by a short hash.

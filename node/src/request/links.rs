@@ -4,13 +4,14 @@
 
 use super::{AdmittedRequest, CheckedRequest, ResolvedAction, redirect::with_one_slash, set_cookie, transform};
 use crate::{live::snapshot::LiveService, protocol::caller_address::Scheme};
-use config::{HostHeaderPolicy, PathRewrite, PathTemplatePart};
+use config::{HostHeaderPolicy, LinkRewrite, PathRewrite, PathTemplatePart};
 use http::{HeaderMap, HeaderName, HeaderValue, header, uri::Authority};
 
 pub(crate) struct LinkMap<'a> {
     /// What paths begin with at the endpoint, and for the caller. Neither ends with a slash.
     pub(crate) inner: String,
     pub(crate) outer: String,
+    rule: LinkRewrite,
     checked: &'a CheckedRequest<'a>,
     service: &'a LiveService,
 }
@@ -19,7 +20,8 @@ impl<'a> LinkMap<'a> {
     /// `None` if the route keeps links.
     pub(crate) fn of(admitted: &'a AdmittedRequest<'a>) -> Option<Self> {
         let (route, checked) = (&admitted.live_route.route, &admitted.checked);
-        let (Some(true), ResolvedAction::Forward(target)) = (route.response.rewrites_links, &admitted.action) else { return None };
+        let rule = route.response.links.filter(|rule| *rule != LinkRewrite::Keep)?;
+        let ResolvedAction::Forward(target) = &admitted.action else { return None };
         let (sent, rewritten) = (&*checked.path.text, transform::rewritten_path(route, checked).ok()?);
         // The end of the path that the route passes on unchanged.
         let rest = match &route.request.path {
@@ -33,14 +35,17 @@ impl<'a> LinkMap<'a> {
         let prefix = |path: &str| path.strip_suffix(rest).unwrap_or(path).trim_end_matches('/').to_string();
         let service = &*target.to.service;
         let base = service.service.base_path.as_deref().unwrap_or_default().trim_end_matches('/');
-        Some(Self { inner: format!("{base}{}", prefix(&rewritten)), outer: prefix(sent), checked, service })
+        Some(Self { inner: format!("{base}{}", prefix(&rewritten)), outer: prefix(sent), rule, checked, service })
     }
 
     pub(super) fn rewrite(&self, headers: &mut HeaderMap) {
         edit_each(headers, header::LOCATION, |text| self.reference(text));
+        edit_each(headers, header::REFRESH, |text| self.refresh(text));
+        if self.rule == LinkRewrite::Redirects {
+            return;
+        }
         edit_each(headers, header::CONTENT_LOCATION, |text| self.reference(text));
         edit_each(headers, header::LINK, |text| Some(self.link(text)));
-        edit_each(headers, header::REFRESH, |text| self.refresh(text));
         set_cookie::edit_each(headers, |cookie| {
             let text = |name| cookie.get(name).and_then(|value| str::from_utf8(value).ok());
             let is_inner_domain = text("Domain").is_some_and(|domain| self.is_inner_domain(domain.trim_start_matches('.')));

@@ -12,14 +12,14 @@ use crate::{
         AdmittedRequest, ResponseBody,
         action::{ForwardTarget, ResolvedAction},
         context::RequestContext,
-        enqueue,
+        endpoint_cookie, enqueue,
         forward::{AttemptBody, Destination, UpstreamRequest},
         grpc_call::PendingCall,
         head::CheckedRequest,
         identify::remove_credentials,
         process::ProcessedHeaders,
         template_context::TemplateContext,
-        transform::wants_raw_query,
+        transform::{keep_listed_headers, wants_raw_query},
     },
 };
 use actors::credentials::identity::Identity;
@@ -75,7 +75,10 @@ pub(super) fn action<'a>(
         ResolvedAction::Redirect(redirect, location) => PreparedAction::Redirect(redirect.status, location.clone()),
         ResolvedAction::Files => PreparedAction::Files,
         ResolvedAction::Forward(target) => {
-            let to = Destination { route: live, service: &target.to.service, load: &target.to.load, affinity: target.affinity };
+            let secret = || context.connection.environment.cache.secret.load().writer();
+            let affinity =
+                target.affinity.map(|key| endpoint_cookie::marked_endpoint(&target.to.service, &parts.headers, secret).unwrap_or(key));
+            let to = Destination { route: live, service: &target.to.service, load: &target.to.load, affinity };
             let request = upstream_request(parts, body, target, checked, live, identity.as_ref(), context);
             let is_stored = enqueue::of(live, &request.headers).is_some() && request.upgrade.is_none();
             let prepared = PreparedForward { to, request, call: None, sent_body: None };
@@ -96,6 +99,7 @@ fn upstream_request(
 ) -> UpstreamRequest {
     let edits = &live.route.request.headers;
     let upgrade = checked.head.upgrade.and_then(|Upgrade::WebSocket| parts.extensions.remove::<OnUpgrade>());
+    let method = if upgrade.is_some() { &parts.method } else { live.route.request.method_for(&parts.method) };
     let headers = &mut parts.headers;
     head_checks::strip_request(headers, &checked.head);
     let names_added_header = live.names_added_header;
@@ -103,6 +107,9 @@ fn upstream_request(
         headers.insert(header::HOST, authority.clone());
     }
     remove_credentials(headers, live, context.accepted_by, &context.connection.environment.keys);
+    if live.route.request.keep.is_some() {
+        keep_listed_headers(headers, live, parts.extensions.get());
+    }
     if live.has_processors
         && let Some(processed) = parts.extensions.get::<ProcessedHeaders>()
     {
@@ -135,10 +142,10 @@ fn upstream_request(
     // A raw query need not be a valid URI, so it is carried beside the path.
     let raw_target = parts.extensions.get::<RawTarget>().filter(|_| wants_raw_query(&target.to.service, &live.route, checked));
     let query = raw_target.and_then(RawTarget::query);
-    let body = upload(body, &parts.method, live, context);
+    let body = upload(body, method, live, context);
     let identity = identity.filter(|_| edits.is_empty()).cloned();
     UpstreamRequest {
-        method: parts.method.clone(),
+        method: method.clone(),
         is_idempotent: false,
         path: std::mem::replace(&mut target.path, const { PathAndQuery::from_static("/") }),
         query,

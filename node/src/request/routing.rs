@@ -112,6 +112,7 @@ fn find_operation(
     let document = &operations.document;
     let path = if document.is_of_service { transform::rewritten_path(route, checked)? } else { Cow::Borrowed(&*checked.path.text) };
     let find = |method: &Method| {
+        let method = if document.is_of_service { route.request.method_for(method) } else { method };
         let index = document.used.document.find(method, document.below_base(&path).ok_or(Vec::new())?)?;
         operations.position(index).ok_or(Vec::new())
     };

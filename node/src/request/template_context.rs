@@ -86,6 +86,7 @@ impl TemplateContext<'_> {
             RequestVariable::Route => Cow::Borrowed(self.route.id.as_str()),
             RequestVariable::Key => Cow::Borrowed(Some(self.identity?.credential.id()).filter(|id| !id.is_empty())?),
             RequestVariable::Scheme => Cow::Borrowed(self.checked.origin.scheme.as_str()),
+            RequestVariable::Port => Cow::Owned(self.checked.port.to_string()),
             RequestVariable::Path => Cow::Borrowed(&*self.checked.path.text),
             RequestVariable::Cache => Cow::Borrowed(self.checked.cache_result?.as_str()),
         })

@@ -1,13 +1,14 @@
 //! Changes the request before an endpoint receives it, and the response before the caller does.
 
 use crate::{
-    live::snapshot::LiveService,
+    live::snapshot::{LiveRoute, LiveService},
     protocol::{
         head_checks::{self, Upgrade},
         request_target,
     },
     request::{
         CheckedRequest, ResponseBody,
+        cache::ServiceHeaders,
         rejection::Rejection,
         template_context::{TemplateContext, render_path},
     },
@@ -15,7 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use config::{DirectResponse, PathRewrite, QueryEncoding, Route};
-use http::{HeaderValue, Method, Response, StatusCode, Uri, Version, header, uri::PathAndQuery};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, Version, header, uri::PathAndQuery};
 use std::borrow::Cow;
 
 /// Refuses a WebSocket that the route does not allow.
@@ -101,9 +102,33 @@ fn edit_query(template: &TemplateContext<'_>) -> String {
     query
 }
 
+/// Headers that pass whatever `request.keep` lists: they describe the body or the protocol, or say where the request comes from.
+#[rustfmt::skip]
+const ALWAYS_KEPT: [&str; 14] = [
+    "host", "content-length", "content-type", "content-encoding", "transfer-encoding", "te", "grpc-*", "sec-websocket-*", "forwarded",
+    "x-forwarded-*", "x-real-ip", "x-request-id", "cdn-loop", "x-shoal-*",
+];
+
+/// Removes the caller's headers that `request.keep` does not list. What the route's providers, processors and queue need or have added stays.
+#[cold]
+pub(super) fn keep_listed_headers(headers: &mut HeaderMap, live: &LiveRoute, of_services: Option<&ServiceHeaders>) {
+    let Some(listed) = &live.route.request.keep else { return };
+    let is_kept = |name: &HeaderName| {
+        let names = |pattern: &str| pattern.strip_suffix('*').map_or(name == pattern, |start| name.as_str().starts_with(start));
+        listed.iter().map(|pattern| &**pattern).chain(ALWAYS_KEPT).any(names)
+            || of_services.is_some_and(|added| added.0.contains(name))
+            || live.providers.iter().any(|live| live.provider.forwards_credential() && live.provider.header == name)
+            || live.providers.iter().any(|live| live.provider.is_webhook() && live.provider.headers().any(|signed| signed == name))
+            || live.route.enqueue.as_ref().is_some_and(|it| it.headers.contains(name) || name == "prefer" || name == "idempotency-key")
+    };
+    let others: Vec<HeaderName> = headers.keys().filter(|name| !is_kept(name)).cloned().collect();
+    others.iter().for_each(|name| _ = headers.remove(name));
+}
+
 /// Prepares the endpoint's response for the caller.
 pub(crate) fn edit_response(response: &mut Response<ResponseBody>, template: &TemplateContext<'_>, to_h1: bool) {
-    let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    let status = response.status();
+    let is_upgrade = status == StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
     head_checks::strip_response(headers);
     if is_upgrade && to_h1 {
@@ -112,6 +137,9 @@ pub(crate) fn edit_response(response: &mut Response<ResponseBody>, template: &Te
     }
     headers.insert(&X_REQUEST_ID, template.request_id.header());
     template.edit_headers(headers, &template.route.response.headers);
+    if let Some(edits) = template.route.response.on_success.as_deref().filter(|_| status.as_u16() < 400) {
+        template.edit_headers(headers, edits);
+    }
     // The version is a property of the caller's connection, not of the endpoint's response.
     *response.version_mut() = Version::HTTP_11;
 }

@@ -4,8 +4,9 @@
 //! issuer's OpenID configuration or from a redirection of Redis. It is asked for each new connection, never for a request.
 
 use arc_swap::ArcSwapOption;
+use cluster::Disk;
 use config::{Allowances, ConfigOrigin, GatewayConfig, MAIN_DOCUMENT, NotAllowed, ProviderName, ServiceName};
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, path::Path, sync::Arc};
 
 /// The part of the configuration for which a connection is opened.
 #[derive(Clone)]
@@ -40,6 +41,11 @@ impl AddressGuard {
     /// For a host that a proxy resolves.
     pub(crate) fn check_host(&self, host: &str, port: u16) -> io::Result<()> {
         self.check(|allowances, document| allowances.check_host(document, host, port))
+    }
+
+    /// The path may have become a link since the document was checked.
+    pub(crate) fn check_socket(&self, path: &Path, disk: &dyn Disk) -> io::Result<()> {
+        self.check(|allowances, document| allowances.check_path(document, path, &|path| disk.real_path(path)))
     }
 
     fn check(&self, decide: impl Fn(&Allowances, &str) -> Result<(), NotAllowed>) -> io::Result<()> {

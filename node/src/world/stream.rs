@@ -1,4 +1,4 @@
-//! A TCP connection of the machine.
+//! A connection of the machine, by TCP or a Unix socket.
 //!
 //! The runtime that has registered a socket learns of its events, and would have to wake another thread for each of them. So a socket moves
 //! to the worker that uses it: an accepted one at its first read, and one from a pool when a request is written to it. It must not be used by
@@ -13,37 +13,54 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
+    net::{TcpStream, UnixStream},
 };
 
 /// Buffers of up to so many bytes together are copied into one before they are written, because `writev` costs more than copying them.
 const JOIN_MAX: usize = 4096;
 
-pub(super) struct RealStream {
+pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Sized {
+    /// Registers it with the runtime of this thread.
+    fn register_here(self) -> io::Result<Self>;
+}
+
+impl Socket for TcpStream {
+    fn register_here(self) -> io::Result<Self> {
+        Self::from_std(self.into_std()?)
+    }
+}
+
+impl Socket for UnixStream {
+    fn register_here(self) -> io::Result<Self> {
+        Self::from_std(self.into_std()?)
+    }
+}
+
+pub(super) struct RealStream<S> {
     /// `None` after a move has failed.
-    socket: Option<TcpStream>,
+    socket: Option<S>,
     /// The worker whose runtime has registered it.
     worker: Option<WorkerId>,
     /// Other reads do not move it: a pool reads to learn what the last runtime has seen, and a new one has seen nothing yet.
     moves_at_read: bool,
 }
 
-impl RealStream {
-    pub(super) fn accepted(socket: TcpStream) -> Self {
+impl<S: Socket> RealStream<S> {
+    pub(super) fn accepted(socket: S) -> Self {
         Self { socket: Some(socket), worker: own_worker(), moves_at_read: true }
     }
 
-    pub(super) fn connected(socket: TcpStream) -> Self {
+    pub(super) fn connected(socket: S) -> Self {
         Self { socket: Some(socket), worker: own_worker(), moves_at_read: false }
     }
 
     #[inline]
-    fn socket(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+    fn socket(&mut self) -> io::Result<Pin<&mut S>> {
         self.socket.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
     #[inline]
-    fn own_socket(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
+    fn own_socket(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut S>> {
         if own_worker() != self.worker {
             self.move_here(cx)?;
         }
@@ -56,7 +73,7 @@ impl RealStream {
         if own_worker().is_some()
             && let Some(socket) = self.socket.take()
         {
-            self.socket = Some(TcpStream::from_std(socket.into_std()?)?);
+            self.socket = Some(socket.register_here()?);
             self.worker = own_worker();
             // The task may have left its waker with the last runtime.
             cx.waker().wake_by_ref();
@@ -65,7 +82,7 @@ impl RealStream {
     }
 }
 
-impl AsyncRead for RealStream {
+impl<S: Socket> AsyncRead for RealStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.moves_at_read {
@@ -76,7 +93,7 @@ impl AsyncRead for RealStream {
     }
 }
 
-impl AsyncWrite for RealStream {
+impl<S: Socket> AsyncWrite for RealStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.get_mut().own_socket(cx)?.poll_write(cx, buf)
     }
@@ -101,7 +118,7 @@ impl AsyncWrite for RealStream {
         true
     }
 
-    /// TCP has no buffer outside the kernel.
+    /// A socket has no buffer outside the kernel.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

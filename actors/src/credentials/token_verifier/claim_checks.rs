@@ -24,8 +24,8 @@ pub(super) struct TokenLifetime {
 }
 
 impl TokenLifetime {
-    fn of(claims: &Claims) -> Result<Self, TokenRefusal> {
-        let expires = seconds(claims, "exp")?.ok_or(TokenRefusal::Missing("exp"))?;
+    fn of(claims: &Claims, is_exp_optional: bool) -> Result<Self, TokenRefusal> {
+        let expires = seconds(claims, "exp")?.or(is_exp_optional.then_some(u64::MAX)).ok_or(TokenRefusal::Missing("exp"))?;
         Ok(Self { not_before: seconds(claims, "nbf")?.unwrap_or(0), expires })
     }
 
@@ -55,7 +55,7 @@ fn seconds(claims: &Claims, name: &'static str) -> Result<Option<u64>, TokenRefu
 
 /// Checks a token that `key` has signed.
 pub(super) fn check_claims(policy: &TokenPolicy, key: &VerifyingKey, claims: &Claims) -> Result<TokenLifetime, TokenRefusal> {
-    let lifetime = TokenLifetime::of(claims)?;
+    let lifetime = TokenLifetime::of(claims, policy.is_exp_optional)?;
     check_issuer(policy, Some(key), claims)?;
     check_audience(policy, claims)?;
     Ok(lifetime)

@@ -23,6 +23,7 @@ fn verifier() -> TokenVerifier {
         audiences: vec!["shop".into()],
         algorithms: vec![TokenAlgorithm::Hs256],
         leeway: Duration::from_secs(60),
+        is_exp_optional: false,
         forward: false,
         claims: ClaimNames::default(),
         ca: None,

@@ -199,6 +199,20 @@ fn a_quota_that_is_removed_and_comes_back_keeps_its_counts_unless_its_window_cha
 }
 
 #[test]
+fn a_quota_by_the_minute_is_refilled_with_each_minute_and_its_clock_keeps_up_with_the_time() {
+    let (limiter, now) = alone();
+    let policy = limiter.policy(&Limit { quota: Some(config::Quota { count: 10, window: QuotaWindow::Minute }), ..quota(10) });
+    let take = LimitCheck { policy: &policy, key: policy.key_hasher().value(b"acme").finish(), cost: 6 };
+    let mut clocks = Vec::new();
+    for passed in (0..3 * 1_440).map(|minutes| Duration::from_secs(60 * minutes + 1)) {
+        assert_eq!(limiter.open_quota_windows(SystemTime::UNIX_EPOCH + NOON + passed, now + passed), Duration::from_secs(59));
+        assert_eq!([(); 2].map(|()| limiter.admit(&[take], now + passed).is_granted()), [true, false]);
+        clocks.push(policy.state().current_window.load().frozen_tick);
+    }
+    assert!(clocks.windows(2).all(|pair| pair[1] - pair[0] == crate::limiter::bucket::ticks(Duration::from_secs(60))));
+}
+
+#[test]
 fn a_quota_is_never_decided_for_another_node() {
     let (limiter, now) = alone();
     let policy = limiter.policy(&quota(10));

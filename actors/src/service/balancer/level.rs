@@ -139,6 +139,7 @@ impl EndpointLevel {
             BalancePolicy::LeastRequests => PickMethod::LeastRequests,
             BalancePolicy::RoundRobin => PickMethod::RoundRobin { order: round_robin_order(&weights), next: RoundRobinCounter::default() },
             BalancePolicy::Hash { bound, .. } => PickMethod::Hash { bound: bound.max(1.0) },
+            BalancePolicy::Cookie { .. } => PickMethod::Hash { bound: f64::INFINITY },
         };
         Self { rank, candidates, sums, method }
     }
@@ -153,6 +154,12 @@ impl EndpointLevel {
 
     pub(super) fn candidate(&self, endpoint: usize) -> Option<&Candidate> {
         self.candidates.iter().find(|candidate| candidate.endpoint == endpoint)
+    }
+
+    /// The endpoint with this id, and whether it can take the request.
+    pub(super) fn by_id(&self, id: u64, context: &PickContext<'_>) -> Option<(usize, bool)> {
+        let found = self.candidates.iter().find(|candidate| candidate.hash == mix(id))?;
+        Some((found.endpoint, found.meets(PickPreference::Fresh, context)))
     }
 
     pub(super) fn capacity(&self, now: Instant) -> LevelCapacity {

@@ -34,6 +34,9 @@ pub(super) fn check(table: &RouteTable, r: &mut ConfigReader<'_>) {
         let message = format!("`{key}` changes responses of endpoints, and this route has no service");
         r.problems.warning(codes::NO_EFFECT, at, message).help("take it away");
     }
+    if let Some(at) = table.request.method.as_ref().map(|it| it.at).filter(|_| !has_service && table.enqueue.is_none()) {
+        r.problems.warning(codes::NO_EFFECT, at, "`method` is for endpoints, and this route has no service").help("take it away");
+    }
     let Some(files) = &table.files else { return };
     if has_service && files.0.fallback.is_some() {
         let message = "both `fallback` and the service would get the requests without a file";

@@ -1,7 +1,7 @@
 //! The keys `files` and `errors` of a route, and what `response` says about links and cookies.
 
 use crate::{
-    CookieFlags, ErrorPage, ErrorPages, ErrorSelector, FileFolder, content_type_of,
+    CookieFlags, ErrorPage, ErrorPages, ErrorSelector, FileFolder, LinkRewrite, content_type_of,
     file::{
         reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
         section::section,
@@ -47,8 +47,11 @@ keyword! {
     PathCase(bool) { "exact" => false, "ignore" => true }
 }
 keyword! {
-    /// Whether links are rewritten.
-    LinkRule(bool) { "keep" => false, "rewrite" => true }
+    LinkRule(LinkRewrite) { "keep" => LinkRewrite::Keep, "rewrite" => LinkRewrite::All, "redirects" => LinkRewrite::Redirects }
+}
+keyword! {
+    /// Whether paths with any ending get the fallback.
+    FallbackRule(bool) { "pages" => false, "all" => true }
 }
 keyword! {
     SameSite(&'static str) { "strict" => "Strict", "lax" => "Lax", "none" => "None" }
@@ -98,9 +101,14 @@ section! {
         folder: ServedFolder = required,
         /// Name of the file that answers for a folder. `""`: none. Folders are never listed.
         index: SharedStr = "index.html",
-        /// File in the folder that answers where there is none, such as `index.html` for a single-page application. Paths with the ending
-        /// of a script, an image or the like still get 404.
+        /// File in the folder that answers where there is none, such as `index.html` for a single-page application.
         fallback: SharedStr,
+        /// `pages`: paths with the ending of a script, an image or the like get 404 in place of `fallback`. `all`: they get it, too.
+        fallback_for: FallbackRule = "pages",
+        /// Endings that are tried where a path names no file: with `".html"`, `/about` is `about.html`.
+        endings: OneOrMany<SharedStr> = [],
+        /// Whether `NAME.zst`, `NAME.br` or `NAME.gz` beside a file is sent in its place to callers that accept that coding.
+        precompressed: bool = false,
     }
 }
 
@@ -142,12 +150,21 @@ impl ConfigValue for FilesChoice {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let files = match node.value {
-            DeValue::String(_) => FileFolder { folder: ServedFolder::read(node, r)?.0, index: Some("index.html".into()), fallback: None },
+            DeValue::String(_) => {
+                FileFolder { folder: ServedFolder::read(node, r)?.0, index: Some("index.html".into()), ..FileFolder::default() }
+            }
             DeValue::Table(_) => {
                 let table = FilesTable::read(node, r)?;
                 let index = Some(&table.index).filter(|index| !index.is_empty()).and_then(|index| file_below(index, r));
                 let fallback = table.fallback.as_ref().and_then(|fallback| file_below(fallback, r));
-                FileFolder { folder: table.folder?.value.0, index, fallback }
+                for ending in table.endings.0.iter().filter(|ending| !ending.starts_with('.') || ending.contains('/')) {
+                    r.problems
+                        .error(codes::BAD_PATH, ending.at, format!("`{}` is no ending", ending.value))
+                        .help("write it as in \".html\"");
+                }
+                let endings = table.endings.0.iter().map(|ending| Arc::clone(ending)).collect();
+                let (fallback_for_all, precompressed) = (table.fallback_for.0, table.precompressed.value);
+                FileFolder { folder: table.folder?.value.0, index, fallback, fallback_for_all, endings, precompressed }
             }
             _ => return r.wrong_type(node, &Self::schema()),
         };

@@ -6,13 +6,20 @@ use serde_json::{Map, json};
 use std::{path::PathBuf, sync::Arc};
 
 /// A folder whose files a route serves.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct FileFolder {
     pub folder: PathBuf,
     /// The name of the file that answers for its folder.
     pub index: Option<Arc<str>>,
     /// The file that answers for paths without one, relative to `folder`.
     pub fallback: Option<Arc<str>>,
+    /// This and the following are left out unless they are set, so that nodes of earlier versions compute the same revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub fallback_for_all: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub endings: Vec<Arc<str>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub precompressed: bool,
 }
 
 /// Attributes that the cookies of endpoints get.

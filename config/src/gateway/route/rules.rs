@@ -1,4 +1,4 @@
-//! What few routes have: conditions, and further services that see their requests.
+//! What few routes have: conditions, further services that see their requests, and no access log.
 
 use crate::{Expression, Mirror};
 use std::sync::Arc;
@@ -12,6 +12,8 @@ pub struct RouteRules {
     /// By their names, in the order in which they are shown a request.
     pub processors: Vec<Arc<str>>,
     pub mirrors: Vec<Mirror>,
+    /// `access_log = false`.
+    pub is_unlogged: bool,
 }
 
 impl RouteRules {

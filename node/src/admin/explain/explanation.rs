@@ -207,6 +207,9 @@ pub struct ChosenService {
     pub panic: bool,
     /// Path and query as the endpoint gets them.
     pub path: String,
+    /// The method that the endpoint gets, if the route changes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub method: Option<String>,
     /// That of the request, if the service has `overload`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub importance: Option<String>,

@@ -182,7 +182,8 @@ impl ChosenService {
         if let Some(importance) = &self.importance {
             table.row(["importance", importance, "", "", ""]);
         }
-        table.row(["sends", &self.path, "", "", ""]);
+        let method = self.method.as_ref().map(|method| format!("{method} ")).unwrap_or_default();
+        table.row(["sends", &format!("{method}{}", self.path), "", "", ""]);
         if let Some(calls) = &self.calls {
             table.row(["calls", calls, "", "", ""]);
         }
@@ -286,6 +287,7 @@ mod tests {
             }],
             service: Some(ChosenService {
                 calls: None,
+                method: None,
                 queue: None,
                 queue_status: None,
                 importance: None,

@@ -118,7 +118,8 @@ impl<'a> Replayer<'a> {
         let mut parts = self.head(request)?;
         let uri = parts.uri.clone();
         // The certificate has covered the host when the request was sampled.
-        let connection = ConnectionInfo { listener, facts: request.connection, tls: None };
+        let connection =
+            ConnectionInfo { listener, port: listener.bind.first().map_or(0, |bound| bound.port()), facts: request.connection, tls: None };
         let mut kept = None;
         let arrival = Arrival { uri: &uri, declared_length: request.declared_length, connection, snapshot: self.snapshot };
         let request_id = RequestId::new(UNIX_EPOCH, [0, 0]);

@@ -21,14 +21,19 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
 
 fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
     let parts = [
-        ("headers", was.request.headers != is.request.headers || was.response.headers != is.response.headers),
+        (
+            "headers",
+            (&was.request.headers, &was.request.keep) != (&is.request.headers, &is.request.keep)
+                || (&was.response.headers, &was.response.on_success) != (&is.response.headers, &is.response.on_success),
+        ),
+        ("method", was.request.method != is.request.method),
         ("changes of bodies", bodies(was) != bodies(is)),
         ("queue", serde_json::json!(was.enqueue) != serde_json::json!(is.enqueue)),
         ("processors", was.processors() != is.processors()),
         ("mirrors", was.mirrors() != is.mirrors()),
         ("files", was.files != is.files),
         ("bodies of errors", was.errors != is.errors),
-        ("links or cookies", (was.response.rewrites_links, &was.response.cookies) != (is.response.rewrites_links, &is.response.cookies)),
+        ("links or cookies", (was.response.links, &was.response.cookies) != (is.response.links, &is.response.cookies)),
         ("CORS", was.cors != is.cors),
         ("cache", was.cache != is.cache || was.purge != is.purge),
         ("deadlines or retries", was.deadlines != is.deadlines || was.retry != is.retry),

@@ -11,7 +11,10 @@ use crate::{
     telemetry::metrics::{RouteCostMetrics, RouteMetrics},
 };
 use actors::{limiter::LimitPolicy, overload::RouteLoad};
-use config::{AuthMethod, AuthRule, DirectResponse, KeyPart, LimitMode, RedirectAction, ReportedCost, Route, RouteAction, RouteId};
+use config::{
+    AuthMethod, AuthRule, BalancePolicy, DirectResponse, KeyPart, LimitMode, LinkRewrite, RedirectAction, ReportedCost, Route, RouteAction,
+    RouteId,
+};
 use http::HeaderValue;
 use std::{
     cell::RefCell,
@@ -242,6 +245,8 @@ impl LiveRoute {
             let written_at = |live: &LiveProvider| route.providers.iter().position(|provider| provider.name == live.provider.name);
             own.sort_by_key(|live| (matches!(live.method, LiveAuthMethod::External(_)), written_at(live)));
         }
+        let has_cookie = |to: &RouteService| matches!(to.service.service.balance, BalancePolicy::Cookie { .. });
+        let sets_cookie = matches!(&action, LiveAction::Forward(forward) if forward.split.iter().any(has_cookie));
         Self {
             route: route.clone(),
             action,
@@ -259,7 +264,10 @@ impl LiveRoute {
             mirrors: None,
             metrics: setup.metrics(route),
             loop_marks: LoopMarks::new(node, &route.id),
-            adapts_responses: route.response.rewrites_links == Some(true) || route.response.cookies.is_some() || route.errors.is_some(),
+            adapts_responses: route.response.links.is_some_and(|links| links != LinkRewrite::Keep)
+                || route.response.cookies.is_some()
+                || route.errors.is_some()
+                || sets_cookie,
             names_added_header: names_added_header(route),
             has_processors: !route.processors().is_empty(),
             has_expressions: !route.conditions().is_empty()

@@ -65,6 +65,8 @@ pub(crate) struct Endpoints {
     /// In the order of `located`.
     pub(crate) upstreams: Vec<Arc<Upstream>>,
     pub(crate) balancer: Arc<Balancer>,
+    /// What the balancer knows them by. Empty unless a cookie names the endpoint.
+    pub(crate) ids: Box<[u64]>,
 }
 
 impl LiveService {
@@ -209,7 +211,9 @@ impl Endpoints {
         if let Some(before) = before {
             balancer.inherit_from(&before.balancer, now);
         }
-        Self { located, upstreams: made, balancer: Arc::new(balancer) }
+        let has_cookie = matches!(service.balance, config::BalancePolicy::Cookie { .. });
+        let ids = located.iter().filter(|_| has_cookie).map(|located| endpoint_id(&located.name())).collect();
+        Self { located, upstreams: made, balancer: Arc::new(balancer), ids }
     }
 
     fn endpoint_set(&self, service: &Arc<ServiceConfig>, world: &Arc<dyn World>) -> EndpointSet {

@@ -49,9 +49,8 @@ impl UseWatch {
 /// Returns whether the service can do without actors until its next connection, which is then reported.
 pub(super) fn try_rest(live: &LiveService) -> bool {
     let service = &live.service;
-    let finds_endpoints = !service.pods.is_empty()
-        || service.discovery.srv.is_some()
-        || service.endpoints.iter().any(|endpoint| endpoint.address().is_none());
+    let finds_endpoints =
+        !service.pods.is_empty() || service.discovery.srv.is_some() || service.endpoints.iter().any(config::Endpoint::needs_lookup);
     let has_tasks = live.credentials.iter().any(|it| it.tokens().is_some()) || live.methods.iter().any(|it| it.reflected().is_some());
     if finds_endpoints || has_tasks || service.health.is_some() || service.pool.warm > 0 {
         return false;

@@ -91,7 +91,9 @@ impl ConnectTarget {
         let endpoint = &located.endpoint;
         let own_port = if endpoint.tls { 443 } else { 80 };
         let mut authority = endpoint.authority();
-        if endpoint.port == own_port {
+        if endpoint.socket().is_some() {
+            authority = "localhost".into();
+        } else if endpoint.port == own_port {
             authority.truncate(authority.len() - endpoint.port.to_string().len() - 1);
         }
         Self {
@@ -112,6 +114,15 @@ impl ConnectTarget {
     /// The name that logs and the admin API use.
     pub(crate) fn endpoint_name(&self) -> String {
         self.located(self.port).name()
+    }
+
+    fn is_socket(&self) -> bool {
+        self.host.starts_with('/')
+    }
+
+    /// For the access log: the authority, or the path of a socket.
+    pub(crate) fn short_name(&self) -> Option<&str> {
+        if self.is_socket() { Some(&self.host) } else { self.authority.to_str().ok() }
     }
 
     pub(crate) fn host_and_port(&self) -> String {
@@ -175,6 +186,7 @@ impl ConnectTarget {
         let mut stream = match (self.address, self.fallback_address) {
             (Some(address), None) => self.connect_to(world, address).await.map_err(ConnectError::Refused)?,
             (Some(address), Some(other)) => self.connect_by_either(world, address, other, within).await?,
+            (None, _) if self.is_socket() => self.connect_socket(world).await.map_err(ConnectError::Refused)?,
             (None, _) => self.connect_by_name(world, within).await?,
         };
         if let Some(version) = self.proxy_protocol {
@@ -211,6 +223,12 @@ impl ConnectTarget {
     async fn connect_to(&self, world: &dyn World, address: SocketAddr) -> io::Result<BoxStream> {
         self.name_servers.guard.check_address(address)?;
         world.connect(address).await
+    }
+
+    async fn connect_socket(&self, world: &dyn World) -> io::Result<BoxStream> {
+        let path = std::path::Path::new(&*self.host);
+        self.name_servers.guard.check_socket(path, &*world.disk())?;
+        world.connect_socket(path).await
     }
 
     /// Tries both addresses, the one that was reached last first.

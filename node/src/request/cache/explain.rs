@@ -18,7 +18,7 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use actors::credentials::api_keys::ApiKeyRegistry;
-use http::{Method, request::Parts};
+use http::request::Parts;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 #[derive(Default)]
@@ -54,13 +54,14 @@ pub(crate) fn prospect(
     }
     let (Some(route), ResolvedAction::Forward(target)) = (&live.cache, &admitted.action) else { return prospect };
     prospect.result = Some(CacheResult::Bypass);
-    if !matches!(parts.method, Method::GET | Method::HEAD) {
+    if !super::takes(live, &parts.method) {
         return CacheProspect { not_stored: Some(NotStored::Method), ..prospect };
     }
     prospect.tags = route.policy.tags.iter().filter_map(|tag| template.render(tag)).collect();
     let (mut headers, service) = (parts.headers.clone(), &*target.to.service);
     head_checks::strip_request(&mut headers, &admitted.checked.head);
     remove_credentials(&mut headers, live, accepted.last().map(|(index, _)| *index), keys);
+    crate::request::transform::keep_listed_headers(&mut headers, live, None);
     admitted.identity.iter().flat_map(|it| it.header_fields()).for_each(|(name, value)| _ = headers.append(name, value.clone()));
     service.credentials.iter().for_each(|credentials| credentials.replace(&mut headers));
     template.edit_headers(&mut headers, &live.route.request.headers);

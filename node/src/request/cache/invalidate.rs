@@ -33,6 +33,7 @@ pub(in crate::request) struct Write {
 /// A method that is not known to be safe may change something.
 #[inline]
 pub(super) fn is_write(method: &Method, route: &Route) -> bool {
+    let method = route.request.method_for(method);
     let is_search = matches!(method.as_str(), "PROPFIND" | "REPORT" | "SEARCH" | "QUERY");
     !(method.is_safe() || is_search || route.read_only_post && method == Method::POST)
 }

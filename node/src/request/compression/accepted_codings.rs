@@ -51,6 +51,14 @@ impl AcceptedCodings {
         self.original == Some(0)
     }
 
+    /// Those that the caller likes at least as much as the original, the best first.
+    pub(super) fn in_order(&self) -> Vec<ContentCoding> {
+        let mut codings = ContentCoding::ALL.to_vec();
+        codings.retain(|coding| self.weights[*coding as usize] >= self.original.unwrap_or_default().max(1));
+        codings.sort_by_key(|coding| std::cmp::Reverse(self.weights[*coding as usize]));
+        codings
+    }
+
     /// The coding that the caller prefers. `None` if it accepts none, or prefers a response without one.
     pub(super) fn preferred(&self) -> Option<ContentCoding> {
         let weight = |coding: &ContentCoding| self.weights[*coding as usize];

@@ -236,7 +236,8 @@ impl RequestReport {
             waited: if self.status.is_some() { self.time_to_head } else { duration },
         };
         let kind = RequestKind::of(&outcome, &settings.requests, chance);
-        let is_logged = policy.wants(status, outcome.has_error, chance);
+        let is_logged =
+            policy.wants(status, outcome.has_error, chance) && self.route.as_ref().is_none_or(|live| live.route.has_access_log());
         if !is_logged && kind.is_none() {
             return;
         }
@@ -257,7 +258,7 @@ impl RequestReport {
             duration,
             upstream_duration: attempt.and_then(|attempt| attempt.time_to_head),
             service: attempts.service.as_ref().map(|live| live.service.name.as_str()),
-            upstream: attempt.and_then(|attempt| attempt.upstream.target.authority.to_str().ok()),
+            upstream: attempt.and_then(|attempt| attempt.upstream.target.short_name()),
             retries: attempts.retries,
             attempts: &listed,
             cache: self.cache.as_ref().map(CacheOutcome::words),

@@ -7,6 +7,7 @@ use super::body::PIECE_MAX;
 use crate::{
     cache::key::{CacheKey, KeyWriter},
     live::snapshot::LiveFiles,
+    protocol::content_coding::ContentCoding,
     request::rejection::FileRefusal,
 };
 use bytes::Bytes;
@@ -26,6 +27,8 @@ pub(super) struct FileSearch {
     pub(super) path: String,
     /// Whether the caller can be sent to its path with a slash at the end.
     pub(super) may_add_slash: bool,
+    /// The codings that the caller accepts, the best first. Empty unless the route has precompressed files.
+    pub(super) codings: Vec<ContentCoding>,
     pub(super) route: Arc<Route>,
     pub(super) files: Arc<LiveFiles>,
     pub(super) allowances: Arc<Allowances>,
@@ -44,6 +47,7 @@ pub(super) struct OpenFile {
     /// Of its content. Builds and deployments give different files the same size and time.
     pub(super) digest: u64,
     pub(super) content_type: &'static str,
+    pub(super) coding: Option<ContentCoding>,
     /// All of a small file, which saves a second wait.
     pub(super) content: Option<Bytes>,
 }
@@ -53,23 +57,34 @@ impl FileSearch {
         let folder = self.route.files.as_ref().ok_or(FileRefusal::Missing)?;
         let name = file_name(&self.path).ok_or(FileRefusal::Missing)?;
         let root = self.disk.real_path(&folder.folder).map_err(|_| FileRefusal::Missing)?;
-        let open = |name: &str| self.open(&root, name);
+        let open = |name: &str| self.open_best(&root, name);
         let index = || {
             let index = folder.index.as_ref().ok_or(ErrorKind::NotFound)?;
             let file = open(Path::new(&name).join(&**index).to_str().unwrap_or_default())?;
             Ok(if self.may_add_slash { Found::Folder } else { Found::File(file) })
         };
-        let found = match (!self.path.ends_with('/')).then(|| open(&name)) {
+        let with_endings = |error| folder.endings.iter().find_map(|ending| open(&format!("{name}{ending}")).ok()).ok_or(error);
+        let found = match (!self.path.ends_with('/')).then(|| open(&name).or_else(with_endings)) {
             Some(Err(error)) if error.kind() == ErrorKind::IsADirectory => index(),
             None => index(),
             Some(found) => found.map(Found::File),
         };
         // A script that gets a page in place of 404 fails in ways that are hard to read.
-        let is_page = content_type_of(&name).is_none_or(|kind| kind.starts_with("text/html"));
+        let is_page = folder.fallback_for_all || content_type_of(&name).is_none_or(|kind| kind.starts_with("text/html"));
         match (found.map_err(refusal), &folder.fallback) {
             (Err(FileRefusal::Missing), Some(fallback)) if is_page => open(fallback).map(Found::File).map_err(refusal),
             (found, _) => found,
         }
+    }
+
+    /// A compressed form counts only beside its original, which decides whether the name is served.
+    fn open_best(&self, root: &Path, name: &str) -> io::Result<OpenFile> {
+        let original = self.open(root, name)?;
+        let compressed = self.codings.iter().find_map(|coding| {
+            let file = self.open(root, &format!("{name}{}", coding.file_ending())).ok()?;
+            Some(OpenFile { content_type: original.content_type, coding: Some(*coding), ..file })
+        });
+        Ok(compressed.unwrap_or(original))
     }
 
     fn open(&self, root: &Path, name: &str) -> io::Result<OpenFile> {
@@ -88,7 +103,7 @@ impl FileSearch {
             Some(content) => KeyWriter::without_secret().add(content).finish() as u64,
             None => self.files.digests.get_or_insert_with(&version(&real, &stamp), || digest(&*file, &stamp))?,
         };
-        Ok(OpenFile { file: file.into(), stamp, digest, content_type, content: content.map(Bytes::from) })
+        Ok(OpenFile { file: file.into(), stamp, digest, content_type, coding: None, content: content.map(Bytes::from) })
     }
 }
 

@@ -22,6 +22,7 @@ pub(crate) struct RateLimitFields {
     /// `RateLimit-Policy` and `RateLimit`.
     standard: Option<(HeaderValue, HeaderValue)>,
     legacy: Option<LegacyFields>,
+    kong: Vec<(HeaderName, u64)>,
 }
 
 /// `X-RateLimit-Limit`, `-Remaining` and `-Reset`, of the limit with the least left.
@@ -41,6 +42,9 @@ impl RateLimitFields {
             // Both fields are lists, so what an endpoint says of its own limits stays.
             headers.append(&RATELIMIT_POLICY, policy);
             headers.append(&RATELIMIT, state);
+        }
+        for (name, value) in self.kong {
+            headers.insert(name, value.into());
         }
         if let Some(LegacyFields { epoch, limit, remaining, wait }) = self.legacy {
             let reset = if epoch { (began + wait).duration_since(UNIX_EPOCH).unwrap_or_default() } else { wait };
@@ -70,14 +74,31 @@ impl LimitResult<'_> {
         let verdict = decision.verdicts().nth(tightest)?;
         let wait = if verdict.granted() { verdict.next_token_in() } else { verdict.retry_after().unwrap_or(verdict.reset()) };
         let standard = if families.contains(&LimitHeaderFormat::Standard) { Some(self.standard(tightest, verdict, wait)?) } else { None };
-        let legacy = families.iter().find(|family| **family != LimitHeaderFormat::Standard);
+        let legacy = families.iter().find(|family| matches!(family, LimitHeaderFormat::Seconds | LimitHeaderFormat::Epoch));
         let legacy = legacy.map(|family| LegacyFields {
             epoch: *family == LimitHeaderFormat::Epoch,
             limit: verdict.burst(),
             remaining: verdict.remaining(),
             wait,
         });
-        Some(RateLimitFields { standard, legacy })
+        let kong = if families.contains(&LimitHeaderFormat::Kong) { self.kong(verdict, wait) } else { Vec::new() };
+        Some(RateLimitFields { standard, legacy, kong })
+    }
+
+    /// The headers of Kong's plugin `rate-limiting`. Of limits with the same span, the one with the least left comes last, and so counts.
+    #[cold]
+    fn kong(&self, tightest: &LimitVerdict, wait: Duration) -> Vec<(HeaderName, u64)> {
+        let all = [("limit", tightest.burst()), ("remaining", tightest.remaining()), ("reset", seconds_rounded_up(wait))];
+        let mut fields: Vec<_> = all.map(|(word, value)| (format!("ratelimit-{word}"), value)).into();
+        let mut verdicts: Vec<_> =
+            self.decision.iter().flat_map(|it| it.verdicts().enumerate()).filter(|(_, it)| !it.is_shadow()).collect();
+        verdicts.sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.remaining()));
+        for (take, verdict) in verdicts {
+            let span = format!("{:?}", config::EnvoyRate::of(&self.limit(take).limit).unit);
+            fields.push((format!("x-ratelimit-limit-{span}"), verdict.burst()));
+            fields.push((format!("x-ratelimit-remaining-{span}"), verdict.remaining()));
+        }
+        fields.into_iter().filter_map(|(name, value)| Some((name.parse().ok()?, value))).collect()
     }
 
     /// `RateLimit-Policy` and `RateLimit` (draft-ietf-httpapi-ratelimit-headers-11).

@@ -80,7 +80,8 @@ pub(super) fn own_sections(plan: &ClusterPlan, node: usize, has_documents: bool,
 
 /// The providers, and the rule for bans.
 pub(super) fn main_document() -> String {
-    let staff = format!("type = 'jwt'\nissuer = 'https://login.test'\naudiences = 'api'\nsecret.file = '{SIGNING_FILE}'");
+    let staff =
+        format!("type = 'jwt'\nissuer = 'https://login.test'\naudiences = 'api'\nrequire_exp = false\nsecret.file = '{SIGNING_FILE}'");
     format!("[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n\n[ban.probing]\ncount = 418\nafter = '{STRIKES}/min'\n")
 }
 
@@ -118,7 +119,7 @@ fn try_document_text(document: &Document) -> Result<String, String> {
     // The quota is by the week, because a month begins with the run, and for a node whose clock is behind some seconds into it.
     let mut whole = table(&format!(
         "{}{}[limit.{team}-quota]\nquota = '{QUOTA}/week'\nkey = 'header:x-shopper'\nmissing = 'skip'\n\
-         [limit.{team}-at-once]\nconcurrent = 200\n\
+         [limit.{team}-at-once]\nconcurrent = 200\n[limit.{team}-minute]\nquota = '100000/minute'\n\
          [[route]]\nid = '{team}-strike'\nmatch = '/{team}/stamp'\nquery.strike = '1'\nauth = 'none'\nrespond.status = 418\n\
          [[route]]\nid = '{team}-stamp'\nmatch = '/{team}/stamp'\nauth = 'none'\nrespond.body = '{}'\nlimit = {}",
         audit("audit", format!("file = '{file}'")),
@@ -157,7 +158,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
             keys.insert("service".into(), name.as_str().into());
         }
         if !route.has("service.discovery") {
-            service.insert("endpoints".into(), vec![format!("http://{STORE}:{port}")].into());
+            service.entry("endpoints").or_insert(vec![format!("http://{STORE}:{port}")].into());
         }
         let second = route.has("split").then(|| (format!("{name}-b"), service.clone().into()));
         tables.insert("service".into(), Table::from_iter(second.into_iter().chain([(name.clone(), service.into())])).into());

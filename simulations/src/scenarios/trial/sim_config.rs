@@ -338,7 +338,7 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
     for (_, service) in tables(table, "service") {
         service.remove("tls");
         if let Some(Value::Array(endpoints)) = service.get_mut("endpoints") {
-            endpoints.iter_mut().for_each(without_tls);
+            endpoints.iter_mut().for_each(as_plain_tcp);
         }
     }
 }
@@ -390,14 +390,16 @@ fn tables<'a>(table: &'a mut Table, called: &str) -> impl Iterator<Item = (&'a S
     all.into_iter().flatten().filter_map(|(name, value)| Some((name, value.as_table_mut()?)))
 }
 
-fn without_tls(endpoint: &mut Value) {
+fn as_plain_tcp(endpoint: &mut Value) {
     match endpoint {
         Value::String(url) => {
             if let Some(rest) = url.strip_prefix("https://") {
                 *url = format!("http://{rest}");
+            } else if url.starts_with("unix:") {
+                *url = format!("http://socket-{:x}.invalid", crate::trace::content_hash(url.as_bytes()));
             }
         }
-        Value::Table(table) => table.get_mut("url").into_iter().for_each(without_tls),
+        Value::Table(table) => table.get_mut("url").into_iter().for_each(as_plain_tcp),
         _ => {}
     }
 }

@@ -86,6 +86,7 @@ fn a_plugin_of_kong_is_found_wherever_it_is_written() {
             "on off",
         ),
         ("acls: [{ group: banned }]".into(), "plugins: [{ name: acl, config: { deny: [banned] } }]".into(), "held on"),
+        ("acls: [{ group: banned }]".into(), "plugins: [{ name: acl, route: r, config: { deny: [banned] } }]".into(), "held on"),
         ("plugins: [{ name: geo-restriction }]".into(), String::new(), "held on"),
         ("plugins: [{ name: rate-limiting }, { name: request-transformer }]".into(), "plugins: [{ name: key-auth }]".into(), "on on"),
     ] {

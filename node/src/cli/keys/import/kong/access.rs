@@ -35,7 +35,7 @@ pub(super) struct ResolvedAccess<'a> {
     of_consumers: BTreeMap<ConsumerName<'a>, Restrictions>,
     of_groups: BTreeMap<&'a str, Restrictions>,
     groups: BTreeMap<ConsumerName<'a>, BTreeSet<&'a str>>,
-    /// Groups that an `acl` for all of Kong shuts out.
+    /// Groups that an `acl` shuts out, also if only on one route: no route of shoal can refuse a scope.
     denied: BTreeSet<&'a str>,
 }
 
@@ -139,15 +139,7 @@ impl<'a> KongAccess<'a> {
 impl<'a> ResolvedAccess<'a> {
     /// Adds a plugin that names no consumer. It is a matter of routes, so this returns a warning if it shuts callers out.
     fn add_for_all(&mut self, plugin: &Plugin<'a>, is_restricting: bool) -> Option<String> {
-        let denied = plugin.denied_groups();
-        if !plugin.is_partial {
-            self.denied.extend(&denied);
-        } else if !denied.is_empty() {
-            let groups = denied.join("`, `");
-            return Some(format!(
-                "an `acl` denies `{groups}` on a service or route, which is not carried over; have the route require scopes"
-            ));
-        }
+        self.denied.extend(plugin.denied_groups());
         let (name, key) = match plugin.name {
             name @ "ip-restriction" => (name, "`allow` or `deny`"),
             name @ "request-termination" if is_restricting => (name, "`respond`"),

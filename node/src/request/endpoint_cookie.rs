@@ -1,0 +1,48 @@
+//! The cookie that keeps a caller at its endpoint.
+//!
+//! Its value is a random number and a mark. The mark is a hash of the endpoint under the cluster's secret, so it shows no address, and holds
+//! while endpoints come and go. A node that knows no such mark, because it has another secret, hashes the number to an endpoint, which
+//! gives the same one on all nodes.
+
+use super::{AdmittedRequest, RequestContext, ResolvedAction, cookies::cookies, prepare::PreparedForward};
+use crate::{cache::key::KeyWriter, live::snapshot::LiveService, protocol::caller_address::Scheme};
+use config::BalancePolicy;
+use http::{HeaderMap, HeaderValue, header};
+use std::sync::Arc;
+
+fn read(headers: &HeaderMap, name: &str) -> Option<(u64, u64)> {
+    let value = cookies(headers, name).find_map(|value| u128::from_str_radix(str::from_utf8(value).ok()?, 16).ok())?;
+    Some(((value >> 64) as u64, value as u64))
+}
+
+fn mark(secret: &KeyWriter, service: &LiveService, endpoint_id: u64) -> u64 {
+    secret.clone().add("endpoint cookie").add(service.service.name.as_str()).add(endpoint_id.to_le_bytes()).finish() as u64
+}
+
+/// The number in the caller's cookie.
+pub(super) fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
+    read(headers, name).map(|(number, _)| number)
+}
+
+/// The id of the endpoint that the caller's cookie marks.
+#[cold]
+pub(crate) fn marked_endpoint(service: &LiveService, headers: &HeaderMap, secret: impl FnOnce() -> KeyWriter) -> Option<u64> {
+    let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return None };
+    let ((_, wanted), secret) = (read(headers, name)?, secret());
+    service.endpoints.load().ids.iter().copied().find(|id| mark(&secret, service, *id) == wanted)
+}
+
+/// Sets the cookie, unless the caller's own marks the endpoint that has answered.
+pub(super) fn set(headers: &mut HeaderMap, forward: &PreparedForward<'_>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
+    let service = &**forward.to.service;
+    let BalancePolicy::Cookie { name, max_age_s } = &service.service.balance else { return };
+    let (Some(attempt), ResolvedAction::Forward(target)) = (&context.attempts.last, &admitted.action) else { return };
+    let endpoints = service.endpoints.load();
+    let answered = endpoints.upstreams.iter().zip(&endpoints.ids).find(|(upstream, _)| Arc::ptr_eq(upstream, &attempt.upstream));
+    let Some((_, id)) = answered.filter(|(_, id)| forward.to.affinity != Some(**id)) else { return };
+    let mark = mark(&context.connection.environment.cache.secret.load().writer(), service, *id);
+    let max_age = max_age_s.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
+    let secure = if admitted.checked.origin.scheme == Scheme::Https { "; Secure" } else { "" };
+    let cookie = format!("{name}={:016x}{mark:016x}; Path=/; HttpOnly; SameSite=Lax{max_age}{secure}", target.affinity.unwrap_or_default());
+    headers.append(header::SET_COOKIE, HeaderValue::try_from(cookie).expect("the name was checked"));
+}

@@ -10,6 +10,7 @@ mod allowances;
 mod assembly;
 mod bodies;
 mod check;
+mod convert;
 mod descriptor_table;
 mod diff;
 mod documents;
@@ -21,6 +22,7 @@ mod gateway;
 mod header_names;
 mod loader;
 mod names;
+pub mod networks;
 mod panics;
 mod pattern;
 pub mod percent;
@@ -43,6 +45,9 @@ pub use bodies::{
     convert_openapi, yaml_options,
 };
 pub use check::key_vault_access;
+pub use convert::{
+    CONVERT_SIZE_MAX, Conversion, ConversionCounts, ConvertError, convert_kong, convert_nginx, is_kong, is_nginx, with_plain_variables,
+};
 pub use descriptor_table::DescriptorTable;
 pub use diff::{ConfigDiff, ResourceChanges, StartupSettings, diff, opened_by_change, opened_routes, taken_ids, without_common_ends};
 pub use documents::{

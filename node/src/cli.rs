@@ -102,7 +102,7 @@ enum Verb {
     Config(config::Verb),
     /// Make a node read its configuration again, and show what changed.
     Reload(reload::Args),
-    /// Write a first configuration for an OpenAPI document, or for the YAML of envoyproxy/ratelimit.
+    /// Convert a configuration of nginx, Kong or envoyproxy/ratelimit, or write a first one for an OpenAPI document.
     Convert(convert::Args),
     /// Show the routes of a configuration file, with their operations and the methods of gRPC that callers with JSON reach.
     Routes(routes::Args),

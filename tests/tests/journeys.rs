@@ -31,6 +31,7 @@ mod journeys {
     mod concurrent_limits;
     mod connections;
     mod console;
+    mod converters;
     mod cost;
     mod cut_regions;
     mod deadlines;

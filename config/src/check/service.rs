@@ -77,7 +77,7 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
             BalanceChoice::PeakEwma => BalancePolicy::PeakEwma,
             BalanceChoice::RoundRobin => BalancePolicy::RoundRobin,
             BalanceChoice::LeastRequests => BalancePolicy::LeastRequests,
-            BalanceChoice::Keyed(table) => keyed_balance(table, r)?,
+            BalanceChoice::Keyed(table) => keyed_balance(*table, r)?,
         },
         spread,
         protocol,

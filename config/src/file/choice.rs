@@ -86,7 +86,7 @@ pub(crate) enum BalanceChoice {
     PeakEwma,
     RoundRobin,
     LeastRequests,
-    Keyed(BalanceTable),
+    Keyed(Box<BalanceTable>),
 }
 
 impl BalanceChoice {
@@ -106,7 +106,7 @@ impl ConfigValue for BalanceChoice {
                 "least_requests" => Some(Self::LeastRequests),
                 text => unknown_word(text, Self::WORDS, node.at, r),
             },
-            DeValue::Table(_) => BalanceTable::read(node, r).map(Self::Keyed),
+            DeValue::Table(_) => Box::read(node, r).map(Self::Keyed),
             _ => r.wrong_type(node, &Self::schema()),
         }
     }

@@ -1,17 +1,29 @@
-//! `shoal convert`: a first configuration for an OpenAPI document, or for the limits of envoyproxy/ratelimit.
+//! `shoal convert`: a configuration for one of nginx, Kong or envoyproxy/ratelimit, or for an OpenAPI document.
 
-use super::{CliContext, CliError, Exit, Terminal};
+use super::{CliContext, CliError, Exit, Terminal, keys::import::yaml};
+use ::config::{CONVERT_SIZE_MAX, Conversion, ConvertError};
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// A document of OpenAPI 3.0 or 3.1, as JSON or YAML. The configuration names it by this path, so save that in the current folder.
-    /// Or the YAML of envoyproxy/ratelimit, also within ConfigMaps.
+    /// A file of nginx, or what `nginx -T` prints; a file of Kong's decK; the YAML of envoyproxy/ratelimit, also within ConfigMaps; or a
+    /// document of OpenAPI 3.0 or 3.1. The configuration names that document by this path, so save it in the current folder.
     file: PathBuf,
+    /// A directive of nginx, or a plugin or field of Kong, that is left out and closes no routes. You have made sure that nothing relies on
+    /// it for protection. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    ignore: Vec<String>,
 }
 
 pub(super) fn convert(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let text = context.world.disk().read(&args.file).ok().and_then(|content| String::from_utf8(content).ok());
+    let text = context.world.disk().read(&args.file).ok().map(|content| String::from_utf8_lossy(&content).into_owned());
+    if let Some(converted) = text.as_deref().and_then(|text| of_gateway(args, text, context)) {
+        let failed = |error: ConvertError| {
+            let message = format!("{}: {}", args.file.display(), error.message);
+            CliError { exit: Exit::Failed, code: error.code, message, help: Some(error.help.into()) }
+        };
+        return report(&converted.map_err(failed)?, terminal);
+    }
     if let Some(converted) = text.and_then(|text| ::config::convert_envoy_limits(&text)) {
         let text = converted.map_err(|error| CliError {
             exit: Exit::Failed,
@@ -38,4 +50,34 @@ pub(super) fn convert(args: &Args, context: &CliContext, terminal: &mut Terminal
         }
     }
     Ok(Exit::Ok)
+}
+
+/// `None` if the text is neither of nginx nor of Kong.
+fn of_gateway(args: &Args, text: &str, context: &CliContext) -> Option<Result<Conversion, ConvertError>> {
+    let text = ::config::strip_bom(text);
+    let names_format = text.contains("_format_version");
+    if names_format || text.contains("services") && text.contains("routes") && text.len() <= CONVERT_SIZE_MAX {
+        if text.len() > CONVERT_SIZE_MAX {
+            let message = format!("it has more than {} MiB", CONVERT_SIZE_MAX >> 20);
+            return Some(Err(ConvertError::too_large(message, "dump it without consumers: `deck gateway dump --skip-consumers`")));
+        }
+        match yaml::read(&::config::with_plain_variables(text)) {
+            Ok(documents) if documents.iter().any(::config::is_kong) => {
+                return Some(::config::convert_kong(&args.file.display().to_string(), &documents, &args.ignore));
+            }
+            Err(message) if names_format => return Some(Err(ConvertError::syntax(message, "`deck file validate` checks it"))),
+            _ => {}
+        }
+    }
+    ::config::is_nginx(text).then(|| context.files(&args.file).convert_nginx(&*context.world, text, &args.ignore))
+}
+
+fn report(conversion: &Conversion, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let Conversion { text, notes, counts, routes, closed_routes } = conversion;
+    write!(terminal.out, "{text}")?;
+    for note in notes {
+        writeln!(terminal.err, "{}", note.replace(char::is_control, " "))?;
+    }
+    writeln!(terminal.err, "{counts}; {closed_routes} of {routes} routes are closed")?;
+    Ok(if *closed_routes > 0 { Exit::Failed } else { Exit::Ok })
 }

@@ -2,7 +2,7 @@
 //!
 //! Standard output has only the result, so that `shoal keys create acme | …` passes on the key alone.
 
-mod import;
+pub(super) mod import;
 mod secret;
 
 use super::{

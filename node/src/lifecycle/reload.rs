@@ -77,6 +77,16 @@ impl ConfigFiles {
         config::convert_openapi(&self.path.to_string_lossy(), &DiskSource { disk: world.disk(), environment: self.environment.clone() })
     }
 
+    /// Takes `text` for a configuration of nginx, whose includes start at this file. Blocks.
+    pub(crate) fn convert_nginx(
+        &self,
+        world: &dyn World,
+        text: &str,
+        ignore: &[String],
+    ) -> Result<config::Conversion, config::ConvertError> {
+        config::convert_nginx(&self.path, text, &DiskSource { disk: world.disk(), environment: self.environment.clone() }, ignore)
+    }
+
     /// As [`ConfigFiles::load`], without blocking the caller's thread.
     pub async fn load_offloaded(&self, world: &Arc<dyn World>) -> LoadResult {
         let (files, inner) = (self.clone(), world.clone());

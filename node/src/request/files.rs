@@ -51,10 +51,13 @@ pub(super) async fn try_first(
     context: &RequestContext,
 ) -> Result<(), Rejection> {
     let (PreparedAction::Forward(forward) | PreparedAction::Enqueue(forward)) = action else { return Ok(()) };
-    if !is_read(&parts.method) || forward.request.upgrade.is_some() || !matches!(forward.request.body, AttemptBody::Empty) {
+    let is_refused = !is_read(&parts.method) && admitted.live_route.route.files.as_ref().is_some_and(|files| files.refuses_other_methods);
+    let is_plain_read = is_read(&parts.method) && forward.request.upgrade.is_none() && matches!(forward.request.body, AttemptBody::Empty);
+    if !is_plain_read && !is_refused {
         return Ok(());
     }
-    match respond(admitted, &forward.request.headers, context).await {
+    let found = respond(admitted, &forward.request.headers, context).await;
+    match found.and_then(|response| if is_refused { Err(Rejection::File(FileRefusal::Method)) } else { Ok(response) }) {
         Ok(response) => *action = PreparedAction::Answered(Some(response)),
         Err(Rejection::File(FileRefusal::Missing)) => {}
         Err(why) => {
@@ -82,7 +85,9 @@ async fn respond(admitted: &AdmittedRequest<'_>, asked: &HeaderMap, context: &Re
         codings: if is_precompressed { compression::accepted_codings(asked) } else { Vec::new() },
         path: transform::rewritten_path(route, checked)?.into_owned(),
         // With the slash, the request would go to another route.
-        may_add_slash: !checked.path.text.ends_with('/') && route.matcher.path.catch_all.is_some() && route.matcher.path_regex.is_none(),
+        may_add_slash: !checked.path.text.ends_with('/')
+            && route.matcher.path.catch_all.is_some()
+            && route.matcher.path_regex.as_ref().is_none_or(|regex| regex.is_match(&format!("{}/", checked.path.match_text()))),
         route: route.clone(),
         files: snapshot.files.clone(),
         allowances: snapshot.gateway.config.allowances.clone(),

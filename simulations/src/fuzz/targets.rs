@@ -1,5 +1,6 @@
-//! The fuzz targets: everything that reads bytes from a peer or from an unauthenticated connection.
+//! The fuzz targets: everything that reads bytes from a peer or from an unauthenticated connection, and the files of nginx.
 
+mod converter;
 mod enrolment;
 mod limits;
 mod membership;
@@ -64,6 +65,7 @@ pub(super) static ALL: &[FuzzTarget] = &[
     enrolment::AUTHORITY,
     enrolment::VERDICT,
     enrolment::PAGE,
+    converter::NGINX,
 ];
 
 /// The name of a target on the command line.

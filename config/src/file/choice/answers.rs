@@ -54,6 +54,10 @@ keyword! {
     FallbackRule(bool) { "pages" => false, "all" => true }
 }
 keyword! {
+    /// Whether other methods than GET and HEAD are refused for a file.
+    OtherMethodsRule(bool) { "forward" => false, "refuse" => true }
+}
+keyword! {
     SameSite(&'static str) { "strict" => "Strict", "lax" => "Lax", "none" => "None" }
 }
 
@@ -109,6 +113,8 @@ section! {
         endings: OneOrMany<SharedStr> = [],
         /// Whether `NAME.zst`, `NAME.br` or `NAME.gz` beside a file is sent in its place to callers that accept that coding.
         precompressed: bool = false,
+        /// Beside a service: `refuse` answers 405 if the path names a file, and the method is neither GET nor HEAD.
+        other_methods: OtherMethodsRule = "forward",
     }
 }
 
@@ -164,7 +170,16 @@ impl ConfigValue for FilesChoice {
                 }
                 let endings = table.endings.0.iter().map(|ending| Arc::clone(ending)).collect();
                 let (fallback_for_all, precompressed) = (table.fallback_for.0, table.precompressed.value);
-                FileFolder { folder: table.folder?.value.0, index, fallback, fallback_for_all, endings, precompressed }
+                let refuses_other_methods = table.other_methods.0;
+                FileFolder {
+                    folder: table.folder?.value.0,
+                    index,
+                    fallback,
+                    fallback_for_all,
+                    endings,
+                    precompressed,
+                    refuses_other_methods,
+                }
             }
             _ => return r.wrong_type(node, &Self::schema()),
         };

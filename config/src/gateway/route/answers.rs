@@ -20,6 +20,9 @@ pub struct FileFolder {
     pub endings: Vec<Arc<str>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub precompressed: bool,
+    /// Whether a request for a file gets 405 in place of the service, unless it is a GET or HEAD.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_other_methods: bool,
 }
 
 /// Attributes that the cookies of endpoints get.

@@ -7,10 +7,9 @@ mod client_names;
 mod key_file;
 mod key_state;
 mod kong;
-mod networks;
 mod row;
 mod table;
-mod yaml;
+pub(in crate::cli) mod yaml;
 
 use self::{
     client_names::{ClientState, KnownClient},

@@ -57,7 +57,8 @@ pub(super) const FEATURES: &[Feature] = &[
     route("redirect", "redirect.to = 'https://elsewhere.test/'"),
     route("respond", "respond.body = 'fixed'"),
     route("files", "files.folder = '/srv/$TEAM'"),
-    route("files.variants", "files = { endings = '.html', precompressed = true, fallback_for = 'all' }").with(&["files"]),
+    route("files.variants", "files = { endings = '.html', precompressed = true, fallback_for = 'all', other_methods = 'refuse' }")
+        .with(&["files"]),
     route("errors", "errors = { 4xx.body = 'refused', 5xx.body = 'failed' }"),
     route("limit", "limit = ['1000/s per client_ip']"),
     route("limit.quota", "limit = ['$TEAM-quota']"),

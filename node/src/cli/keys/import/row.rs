@@ -3,10 +3,10 @@
 use super::{
     client_names::SourceName,
     key_state::{KeyState, StateColumn},
-    networks::{self, NETWORKS_MAX},
 };
 use aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
+use config::networks::{self, NETWORKS_MAX};
 use ipnet::IpNet;
 use jiff::{
     Timestamp,

@@ -16,7 +16,7 @@ pub(super) fn is_yaml(text: &str) -> bool {
 }
 
 /// Returns the documents of the text. An error quotes no line, because a line may have a key.
-pub(super) fn read(text: &str) -> Result<Vec<Value>, String> {
+pub(in crate::cli) fn read(text: &str) -> Result<Vec<Value>, String> {
     let options = config::yaml_options(text.len());
     let documents: Vec<YamlValue> =
         serde_saphyr::from_multiple_with_options(text, options).map_err(|error| match error.original_error() {
@@ -87,8 +87,8 @@ impl<'de> Visitor<'de> for YamlVisitor {
         let mut members = Map::new();
         while let Some(name) = entries.next_key::<String>()? {
             let value = match &*name {
-                // The settings of plugins may use any name for anything.
-                "config" | "_plugin_configs" => entries.next_value()?,
+                // The settings of plugins and the conditions of routes may use any name for anything.
+                "config" | "_plugin_configs" | "headers" => entries.next_value()?,
                 // A name or a table.
                 "consumer" | "consumer_group" => match entries.next_value::<YamlValue>()?.0 {
                     Value::Number(number) => number.to_string().into(),

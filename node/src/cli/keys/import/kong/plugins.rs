@@ -1,9 +1,7 @@
 //! What a plugin of Kong means for the keys that it applies to.
 
-use super::super::{
-    key_state::KeyState,
-    networks::{self, NETWORKS_MAX},
-};
+use super::super::key_state::KeyState;
+use config::networks::{self, NETWORKS_MAX};
 use ipnet::IpNet;
 use serde_json::Value;
 

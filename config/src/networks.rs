@@ -1,35 +1,40 @@
-//! The networks from which a key may be used. A key has only a list of allowed ones, so what is denied is cut out of those.
+//! Cuts networks out of others, for lists that cannot say what is denied: that of a key, or one in which the first line counts.
 
 use ipnet::IpNet;
 use std::net::IpAddr;
 
 /// The most networks that a key can have.
-pub(super) const NETWORKS_MAX: usize = 64;
+pub const NETWORKS_MAX: usize = 64;
 
 /// Cutting is given up when it has made this many pieces.
 const PIECES_MAX: usize = 1_024;
 
 /// Reads networks and single addresses, and joins those that touch. `None` if one is neither.
-pub(super) fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<IpNet>> {
+pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<IpNet>> {
     let network = |text: &str| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
     Some(IpNet::aggregate(&texts.into_iter().map(|text| network(text.trim())).collect::<Option<_>>()?))
 }
 
 /// The addresses of `allow`, or all if it is empty, without those of `deny`. `None` if a key cannot have so many networks.
-pub(super) fn allowed(allow: Vec<IpNet>, deny: &[IpNet]) -> Option<Vec<IpNet>> {
-    let mut pieces = if allow.is_empty() { parse(["0.0.0.0/0", "::/0"])? } else { allow };
-    for denied in deny {
-        if pieces.len() > PIECES_MAX {
-            return None;
-        }
-        pieces = pieces.into_iter().flat_map(|piece| without(piece, *denied)).collect();
-    }
+pub fn allowed(allow: Vec<IpNet>, deny: &[IpNet]) -> Option<Vec<IpNet>> {
+    let mut pieces = without_all(if allow.is_empty() { parse(["0.0.0.0/0", "::/0"])? } else { allow }, deny)?;
     pieces.sort_unstable();
     (pieces.len() <= NETWORKS_MAX).then_some(pieces)
 }
 
+/// `None` if that makes too many pieces.
+pub(crate) fn without_all(mut pieces: Vec<IpNet>, others: &[IpNet]) -> Option<Vec<IpNet>> {
+    for other in others {
+        if pieces.len() > PIECES_MAX {
+            return None;
+        }
+        pieces = pieces.into_iter().flat_map(|piece| without(piece, *other)).collect();
+    }
+    Some(pieces)
+}
+
 /// The addresses that both lists have. Two networks either do not overlap, or one contains the other.
-pub(super) fn intersection(one: &[IpNet], other: &[IpNet]) -> Vec<IpNet> {
+pub fn intersection(one: &[IpNet], other: &[IpNet]) -> Vec<IpNet> {
     let within = |network: &&IpNet, list: &[IpNet]| list.iter().any(|wider| wider.contains(*network));
     let both = one.iter().filter(|network| within(network, other)).chain(other.iter().filter(|network| within(network, one)));
     IpNet::aggregate(&both.copied().collect())

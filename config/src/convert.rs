@@ -1,0 +1,53 @@
+//! Converts the configuration of nginx or Kong into a file for shoal.
+//!
+//! A converter lists its routes in the order in which the original tries them, and `order.rs` writes matches under which the same one wins.
+//! Every directive or field gets a class in `ledger.rs`. What protects and cannot be converted, or is not known, closes its routes.
+
+mod expression;
+mod kong;
+mod ledger;
+mod nginx;
+mod order;
+mod output;
+mod paths;
+mod secrets;
+mod toml_text;
+
+use crate::problem::codes;
+pub use kong::{convert_kong, is_kong, with_plain_variables};
+pub use ledger::ConversionCounts;
+pub use nginx::{convert_nginx, is_nginx};
+
+/// The most that a configuration may have, with all that it includes.
+pub const CONVERT_SIZE_MAX: usize = 16 << 20;
+
+/// A converted configuration.
+#[derive(Debug)]
+pub struct Conversion {
+    /// A file that passes `shoal check --without-secrets`.
+    pub text: String,
+    /// What differs, is lost, is ignored or closes routes, a line each. The text has them as comments.
+    pub notes: Vec<String>,
+    pub counts: ConversionCounts,
+    pub routes: usize,
+    /// Those of them that answer 503.
+    pub closed_routes: usize,
+}
+
+/// Why there is no conversion. It quotes no value of the original.
+#[derive(Debug)]
+pub struct ConvertError {
+    pub code: &'static str,
+    pub message: String,
+    pub help: &'static str,
+}
+
+impl ConvertError {
+    pub fn syntax(message: String, help: &'static str) -> Self {
+        Self { code: codes::SYNTAX, message, help }
+    }
+
+    pub fn too_large(message: String, help: &'static str) -> Self {
+        Self { code: codes::OUT_OF_RANGE, message, help }
+    }
+}

@@ -1,0 +1,241 @@
+//! Translates an expression of PCRE that searches a path into one for `path_regex`, which matches the whole encoded path.
+
+use super::paths::{ENCODED, Paths, encode, escape};
+use regex::Regex;
+use std::collections::BTreeMap;
+
+const LENGTH_MAX: usize = 2_000;
+
+pub(super) struct PathExpression {
+    /// Group 1 is the capture `g1`, and so on.
+    pub(super) paths: Paths,
+    /// By the number or name of a group: its capture.
+    pub(super) captures: BTreeMap<String, String>,
+    /// If not, `paths` has at least those that the original matches.
+    pub(super) is_exact: bool,
+}
+
+/// What may follow the part of a path that an expression matches.
+const ANY_END: &str = ".*";
+
+/// For nginx, which searches the decoded path.
+pub(super) fn of_nginx(pattern: &str, ignores_case: bool) -> PathExpression {
+    translate(pattern, ignores_case, ANY_END, true)
+}
+
+/// For Kong, which matches the start of the encoded path. What follows is the capture `rest` if the start is stripped.
+pub(super) fn of_kong(pattern: &str, strips: bool) -> PathExpression {
+    translate(&format!("^{}", pattern.trim_start_matches('^')), false, if strips { "(?<rest>.*)" } else { ANY_END }, false)
+}
+
+/// `end` is added unless the expression reaches the end of the path itself.
+fn translate(pattern: &str, ignores_case: bool, end: &str, is_decoded: bool) -> PathExpression {
+    let mut reader = Reader { rest: pattern.strip_prefix('^').unwrap_or(pattern), is_decoded, is_exact: true, ..Reader::default() };
+    let is_read = pattern.len() <= LENGTH_MAX && reader.read().is_some();
+    let is_anchored = pattern.starts_with('^') && !reader.has_alternatives && is_read;
+    let start = if is_anchored && !ignores_case && reader.start.starts_with('/') { reader.start } else { "/".into() };
+    let mut regex = if ignores_case { "(?i)" } else { "" }.to_string();
+    if !is_anchored {
+        // Groups have to take the first place that fits.
+        regex += if reader.groups > 0 { ".*?" } else { ".*" };
+    }
+    let text = reader.text;
+    regex += &match text.strip_suffix('$').filter(|_| reader.ends_with_anchor) {
+        _ if reader.has_alternatives => format!("(?:{}{text}){end}", if pattern.starts_with('^') { "^" } else { "" }),
+        Some(text) if end == ANY_END => text.into(),
+        _ if end == ANY_END && text.ends_with(">.*)") => text,
+        _ => text + end,
+    };
+    if is_read && Regex::new(&regex).is_ok() {
+        return PathExpression { paths: Paths::Regex { start, regex }, captures: reader.captures, is_exact: reader.is_exact };
+    }
+    PathExpression { paths: Paths::prefix(&start), captures: BTreeMap::new(), is_exact: false }
+}
+
+#[derive(Default)]
+struct Reader<'a> {
+    rest: &'a str,
+    is_decoded: bool,
+    text: String,
+    /// The literal text at the beginning, and whether it has ended.
+    start: String,
+    start_has_ended: bool,
+    groups: usize,
+    captures: BTreeMap<String, String>,
+    /// For each open group that looks ahead or behind: where it begins in `text`.
+    open: Vec<Option<usize>>,
+    /// At the top level.
+    has_alternatives: bool,
+    ends_with_anchor: bool,
+    is_exact: bool,
+}
+
+impl Reader<'_> {
+    /// `None` if the expression is not valid.
+    fn read(&mut self) -> Option<()> {
+        while let Some(next) = self.next() {
+            self.ends_with_anchor = next == '$';
+            match next {
+                '\\' => match self.next()? {
+                    class @ ('d' | 'D' | 'w' | 'W' | 's' | 'S') => self.class(&format!("\\{class}"))?,
+                    'b' => self.other("\\b"),
+                    'z' | 'Z' => self.other("$"),
+                    unknown if unknown.is_ascii_alphanumeric() => self.anything(),
+                    literal => self.literal(literal),
+                },
+                '.' => self.class(".")?,
+                '[' => {
+                    let class = self.bracket_class()?;
+                    self.class(&class)?;
+                }
+                '(' => self.open_group()?,
+                ')' => match self.open.pop()? {
+                    // Without its condition, the expression matches more.
+                    Some(begin) => self.text.truncate(begin),
+                    None => self.other(")"),
+                },
+                '|' => {
+                    self.has_alternatives |= self.open.is_empty();
+                    self.other("|");
+                }
+                '{' if self.rest.starts_with(|it: char| it.is_ascii_digit()) => {
+                    let (count, rest) = self.rest.split_once('}')?;
+                    self.rest = rest;
+                    self.repetition(&format!("{{{count}}}"));
+                }
+                '*' | '+' | '?' => self.repetition(&next.to_string()),
+                '^' | '$' => self.other(&next.to_string()),
+                literal => self.literal(literal),
+            }
+        }
+        self.open.is_empty().then_some(())
+    }
+
+    fn next(&mut self) -> Option<char> {
+        let next = self.rest.chars().next()?;
+        self.rest = &self.rest[next.len_utf8()..];
+        Some(next)
+    }
+
+    fn take(&mut self, start: &str) -> bool {
+        self.rest.strip_prefix(start).map(|rest| self.rest = rest).is_some()
+    }
+
+    fn other(&mut self, text: &str) {
+        self.start_has_ended = true;
+        self.text += text;
+    }
+
+    fn anything(&mut self) {
+        self.is_exact = false;
+        self.other("(?:.*)");
+    }
+
+    fn literal(&mut self, literal: char) {
+        let encoded = if self.is_decoded { encode(&literal.to_string()) } else { literal.to_string() };
+        let is_repeated = self.rest.starts_with(['*', '+', '?', '{']);
+        self.start_has_ended |= is_repeated;
+        if !self.start_has_ended {
+            self.start += &encoded;
+        }
+        self.text += &if is_repeated && encoded.len() > 1 { format!("(?:{encoded})") } else { escape(&encoded) };
+    }
+
+    fn repetition(&mut self, text: &str) {
+        // One that gives nothing back matches less.
+        self.is_exact &= !self.take("+");
+        self.other(text);
+    }
+
+    fn open_group(&mut self) -> Option<()> {
+        if ["?=", "?!", "?<=", "?<!"].iter().any(|start| self.take(start)) {
+            self.is_exact = false;
+            self.start_has_ended = true;
+            self.open.push(Some(self.text.len()));
+            return Some(());
+        }
+        if self.take("?i)") {
+            self.other("(?i)");
+            return Some(());
+        }
+        self.open.push(None);
+        if let Some(start) = ["?:", "?i:"].iter().find(|start| self.take(start)) {
+            self.other(&format!("({start}"));
+            return Some(());
+        }
+        self.groups += 1;
+        let capture = format!("g{}", self.groups);
+        if self.take("?<") || self.take("?P<") {
+            let (name, rest) = self.rest.split_once('>')?;
+            self.rest = rest;
+            self.captures.insert(name.to_ascii_lowercase(), capture.clone());
+        }
+        self.other(&format!("(?<{capture}>"));
+        self.captures.insert(self.groups.to_string(), capture);
+        (!self.rest.starts_with('?')).then_some(())
+    }
+
+    /// Reads what follows `[`, and escapes what only `regex` gives a meaning.
+    fn bracket_class(&mut self) -> Option<String> {
+        let mut class = if self.take("^") { "[^" } else { "[" }.to_string();
+        let empty = class.len();
+        loop {
+            match self.next()? {
+                ']' if class.len() > empty => return Some(class + "]"),
+                '[' if self.rest.starts_with(':') => {
+                    let (name, rest) = self.rest.split_once(']')?;
+                    self.rest = rest;
+                    class += &format!("[{name}]");
+                }
+                '\\' => match self.next()? {
+                    letter if letter.is_ascii_alphanumeric() => class.extend(['\\', letter]),
+                    literal => class += &regex::escape(&literal.to_string()),
+                },
+                '-' if class.ends_with('-') || ["\\w", "\\d", "\\s"].iter().any(|end| class.ends_with(end)) => class += "\\-",
+                special @ ('[' | ']' | '&' | '~') => class.extend(['\\', special]),
+                other => class.push(other),
+            }
+        }
+    }
+
+    /// A character that is percent-encoded has three in the path.
+    fn class(&mut self, class: &str) -> Option<()> {
+        let regex = Regex::new(&format!("(?-u){class}")).or_else(|_| Regex::new(class)).ok()?;
+        let takes = |it: char| regex.is_match(&it.to_string());
+        let mut escapes: Vec<String> = ENCODED.chars().filter(|it| takes(*it)).map(|it| encode(&it.to_string())).collect();
+        escapes.extend(takes('ä').then(|| "%[89A-F].".into()));
+        let takes_all = escapes.len() > ENCODED.len();
+        if !self.is_decoded || escapes.is_empty() || takes_all && self.rest.starts_with(['*', '+']) && "0123456789ABCDEF".chars().all(takes)
+        {
+            self.other(class);
+        } else if takes_all {
+            self.other(&format!("(?:%..|{class})"));
+        } else {
+            self.other(&format!("(?:{}|[{class}&&[^%]])", escapes.join("|")));
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expression_matches_the_whole_encoded_path_or_at_least_that() {
+        for (pattern, expected) in [
+            (r"\.php$", r"/ .*\.php"),
+            (r"^/api/(.*)", "/api/ /api/(?<g1>.*)"),
+            (r"^/apis?/(?P<id>[\w-.]+)$", r"/api /apis?/(?<g1>[\w\-.]+)"),
+            (r"^/a|/b$", "/ .*(?:^/a|/b$).*"),
+            (r"^/my file.txt\$", r"/my%20file /my%20file(?:%..|.)txt\$.*"),
+            (r"/\.(?!well-known)", r"wider / .*/\..*"),
+            (r"^/(a)\1$", "wider / /(?<g1>a)(?:.*)"),
+            (r"^/x/[a\s]$", r"/x/ /x/(?:%20|[[a\s]&&[^%]])"),
+            (r"^/a/(?>b)", "wider / /(?<rest>.*)"),
+        ] {
+            let PathExpression { paths, is_exact, .. } = of_nginx(pattern, false);
+            assert_eq!(format!("{}{} {}", if is_exact { "" } else { "wider " }, paths.start(), paths.regex()), expected);
+        }
+    }
+}

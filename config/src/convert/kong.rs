@@ -1,0 +1,76 @@
+//! Converts a configuration of Kong in the format of decK.
+
+mod access;
+mod entities;
+mod plugins;
+mod routes;
+mod services;
+mod transformers;
+
+use super::{Conversion, ConvertError, ledger::Ledger, order, output::Output};
+use crate::problem::codes;
+use entities::Entities;
+use regex::{Captures, Regex};
+use serde_json::Value;
+use std::sync::LazyLock;
+
+const ALWAYS_DIFFERENT: [&str; 4] = [
+    "differs: the listeners of Kong are not in its file; add one with `tls` for https",
+    "differs: a path that is stripped takes whole segments only, unless another route would get the rest; GET also takes HEAD",
+    "differs: endpoints get paths in normal form, and one with `%2F` or `;` gets 400 unless a route has `encoded_slash` or `semicolon`",
+    "differs: errors have other bodies, and endpoints get no `X-Forwarded-Port`, `-Path` or `-Prefix`",
+];
+
+/// Whether a document is one of decK.
+pub fn is_kong(document: &Value) -> bool {
+    let has_service =
+        || document["services"].as_array().is_some_and(|all| all.iter().any(|it| it["url"].is_string() || it["host"].is_string()));
+    !document["_format_version"].is_null() || has_service()
+}
+
+/// Writes decK's `${{ env "NAME" }}` as `$NAME`, because decK fills it in before the text is YAML.
+pub fn with_plain_variables(text: &str) -> String {
+    static DECK: LazyLock<Regex> = LazyLock::new(|| Regex::new(r#"\$\{\{\s*env\s+"(\w+)"[^}\n]*\}\}(\w?)"#).expect("it is valid"));
+    let plain = |found: &Captures<'_>| match &found[2] {
+        "" => format!("${}", &found[1]),
+        next => format!("${{{}}}{next}", &found[1]),
+    };
+    DECK.replace_all(text, plain).into_owned()
+}
+
+/// `name` is that of the file. Plugins and fields in `ignore` close no routes.
+pub fn convert_kong(name: &str, documents: &[Value], ignore: &[String]) -> Result<Conversion, ConvertError> {
+    let mut ledger = Ledger::new(ignore);
+    let entities = Entities::read(documents, &mut ledger);
+    if entities.routes.is_empty() {
+        let help = "for consumers and their keys, use `shoal keys import`";
+        return Err(ConvertError { code: codes::EMPTY, message: "it has no routes".into(), help });
+    }
+    let mut output = Output::default();
+    output.head.push(format!("Converted from {name} by `shoal convert`."));
+    output.head.extend(ALWAYS_DIFFERENT.map(String::from));
+    output.head.extend(ledger.take_comments());
+    output.define("listen", "http", vec![("bind", "0.0.0.0:8000".into()), ("tls", "none".into())]);
+    let mut converter = Converter { entities: &entities, ledger, output, needs_keys: false, needs_state: false };
+    let rules = converter.rules();
+    let Converter { mut output, mut ledger, needs_keys, needs_state, .. } = converter;
+    output.add_routes(order::routes(&rules, &[String::new()])?);
+    if needs_keys || needs_state {
+        output.add("node", vec![("state_dir", "/var/lib/shoal".into())]);
+    }
+    if needs_keys {
+        let import = format!("once the node runs, import the consumers: shoal keys import {name} --source kong --prune");
+        ledger.note(&import);
+        output.head.insert(1, import);
+    }
+    output.finish(ledger)
+}
+
+struct Converter<'a> {
+    entities: &'a Entities,
+    ledger: Ledger,
+    output: Output,
+    /// Whether a route asks for API keys, and whether one has a quota.
+    needs_keys: bool,
+    needs_state: bool,
+}

@@ -1,0 +1,197 @@
+//! The entities of decK's file, wherever they are nested, with their defaults and with what they belong to.
+
+use crate::convert::ledger::{Ledger, Origin};
+use regex::Regex;
+use serde_json::{Map, Value};
+use std::{collections::BTreeMap, sync::LazyLock};
+
+/// Fields that any entity may have, and that change nothing.
+const DESCRIBING: &str = "id name tags created_at updated_at ws_id instance_name _comment _ignore";
+
+/// `shoal keys import` reads these, or they matter only with a plugin that is judged by itself.
+const OTHER_LISTS: &str = "_format_version _transform _info _plugin_configs _workspace _konnect consumer_groups acls keyauth_credentials \
+    basicauth_credentials hmacauth_credentials oauth2_credentials ca_certificates vaults";
+
+#[derive(Clone, Default)]
+pub(super) struct Entity {
+    /// Such as "route orders".
+    pub(super) place: String,
+    pub(super) fields: Map<String, Value>,
+    /// By kind: the name or id of what it belongs to.
+    pub(super) owners: BTreeMap<&'static str, String>,
+    pub(super) serial: usize,
+}
+
+impl Entity {
+    pub(super) fn get(&self, field: &str) -> &Value {
+        self.fields.get(field).unwrap_or(&Value::Null)
+    }
+
+    /// Numbers become text, and variables `${NAME}`. For Kong an empty text is none.
+    pub(super) fn text(&self, field: &str) -> Option<String> {
+        text_of(self.get(field)).filter(|text| !text.is_empty())
+    }
+
+    pub(super) fn texts(&self, field: &str) -> Vec<String> {
+        texts_of(self.get(field))
+    }
+
+    pub(super) fn name(&self) -> String {
+        ["name", "username", "custom_id", "id"].iter().find_map(|field| self.text(field)).unwrap_or_else(|| format!("#{}", self.serial))
+    }
+
+    pub(super) fn is_called(&self, reference: &str) -> bool {
+        self.name() == reference || ["id", "custom_id"].iter().any(|field| self.get(field) == reference)
+    }
+
+    pub(super) fn origin(&self, field: &str) -> Origin {
+        Origin { serial: self.serial, name: field.into(), place: self.place.clone() }
+    }
+
+    /// Gives each field its class. The caller converts those in `converted`.
+    pub(super) fn classify(&self, converted: &str, needless: &str, ledger: &mut Ledger) {
+        let has = |names: &str, field: &str| names.split_whitespace().any(|name| name == field);
+        for (field, value) in &self.fields {
+            match self.origin(field) {
+                origin if is_empty(value) || has(needless, field) || has(DESCRIBING, field) => ledger.needless(&origin),
+                origin if has(converted, field) => ledger.converted(&origin),
+                origin => ledger.close(&origin, "it is not converted, and may protect something"),
+            }
+        }
+    }
+
+    /// The fields of one of its fields.
+    pub(super) fn part(&self, field: &str, place: String) -> Self {
+        Self { place, fields: self.get(field).as_object().cloned().unwrap_or_default(), owners: BTreeMap::new(), serial: self.serial }
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.is_empty(),
+        Value::Object(members) => members.values().all(is_empty),
+        value => value.is_null(),
+    }
+}
+
+fn text_of(value: &Value) -> Option<String> {
+    static VARIABLE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\$([A-Z][A-Z0-9_]*)").expect("it is valid"));
+    match value {
+        Value::String(text) => Some(VARIABLE.replace_all(text, "$${$1}").into_owned()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+/// An entry that is no text becomes an empty one, which nothing accepts.
+pub(super) fn texts_of(value: &Value) -> Vec<String> {
+    match value {
+        Value::Array(items) => items.iter().map(|item| text_of(item).unwrap_or_default()).collect(),
+        value => text_of(value).into_iter().collect(),
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Entities {
+    pub(super) services: Vec<Entity>,
+    pub(super) routes: Vec<Entity>,
+    /// Those that are enabled.
+    pub(super) plugins: Vec<Entity>,
+    pub(super) upstreams: Vec<Entity>,
+    pub(super) targets: Vec<Entity>,
+    pub(super) consumers: Vec<Entity>,
+    pub(super) jwt_secrets: Vec<Entity>,
+    pub(super) acls: Vec<Entity>,
+    /// Before format 3.0, expressions had no `~`.
+    pub(super) has_unmarked_expressions: bool,
+    /// Why all routes are closed.
+    pub(super) closed: Vec<String>,
+    count: usize,
+}
+
+impl Entities {
+    pub(super) fn read(documents: &[Value], ledger: &mut Ledger) -> Self {
+        let mut all = Self::default();
+        for document in documents {
+            let top =
+                Entity { place: "the top level".into(), fields: document.as_object().cloned().unwrap_or_default(), ..Entity::default() };
+            all.has_unmarked_expressions |= top.text("_format_version").is_some_and(|version| version.starts_with(['1', '2']));
+            top.classify("services routes plugins upstreams targets consumers jwt_secrets certificates snis", OTHER_LISTS, ledger);
+            if top.fields.contains_key("certificates") {
+                ledger.lost(&top.origin("certificates"), "save them as files, and name those in `tls` of a listener");
+            }
+            all.add_lists(&top, document, ledger);
+        }
+        for route in all.routes.iter().filter(|route| route.text("expression").is_some()) {
+            ledger.close_always(&route.origin("expression"), "it is not known which requests this route takes from the others");
+        }
+        for plugin in &all.plugins {
+            for (kind, entities) in [("service", &all.services), ("route", &all.routes)] {
+                if plugin.owners.get(kind).is_some_and(|owner| !entities.iter().any(|entity| entity.is_called(owner))) {
+                    ledger.close(&plugin.origin(&plugin.name()), &format!("its {kind} is not in this file"));
+                }
+            }
+        }
+        all.closed = ledger.take_reasons();
+        all
+    }
+
+    fn add_lists(&mut self, outer: &Entity, document: &Value, ledger: &mut Ledger) {
+        for kind in ["service", "route", "plugin", "upstream", "target", "consumer", "consumer_group", "jwt_secret", "acl"] {
+            let field = format!("{kind}s");
+            let list = outer.get(&field);
+            if !is_empty(list) && list.as_array().is_none_or(|items| !items.iter().all(Value::is_object)) {
+                ledger.close_always(&outer.origin(&field), "it has to be a list of tables");
+            }
+            for fields in list.as_array().into_iter().flatten().filter_map(Value::as_object) {
+                self.count += 1;
+                let mut entity = Entity { place: String::new(), fields: fields.clone(), owners: BTreeMap::new(), serial: self.count };
+                fill(&mut entity.fields, &document["_info"]["defaults"][kind]);
+                for owner in ["service", "route", "upstream", "consumer", "consumer_group"] {
+                    let written = entity.get(owner);
+                    let reference = [written, &written["name"], &written["username"], &written["id"]].into_iter().find_map(text_of);
+                    let is_outer = outer.place.strip_prefix(owner).is_some_and(|rest| rest.starts_with(' '));
+                    if let Some(reference) = reference.or(is_outer.then(|| outer.name())) {
+                        entity.owners.insert(owner, reference);
+                    } else if !written.is_null() {
+                        ledger.close_always(&outer.origin(&field), &format!("`{owner}` of an entry has to be a name"));
+                    }
+                }
+                entity.place = format!("{kind} {}", entity.name());
+                if kind == "plugin" {
+                    let owners: Vec<String> = entity.owners.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
+                    entity.place = if owners.is_empty() { "global".into() } else { owners.join(", ") };
+                    let shared = &document["_plugin_configs"][entity.get("_config").as_str().unwrap_or_default()];
+                    let mut config = entity.get("config").as_object().cloned().unwrap_or_default();
+                    fill(&mut config, shared);
+                    entity.fields.insert("config".into(), config.into());
+                } else {
+                    self.add_lists(&entity, document, ledger);
+                }
+                match kind {
+                    "plugin" if entity.get("enabled") == false => ledger.needless(&entity.origin(&entity.name())),
+                    "plugin" => self.plugins.push(entity),
+                    "service" => self.services.push(entity),
+                    "route" => self.routes.push(entity),
+                    "upstream" => self.upstreams.push(entity),
+                    "target" => self.targets.push(entity),
+                    "consumer" => self.consumers.push(entity),
+                    "jwt_secret" => self.jwt_secrets.push(entity),
+                    "acl" => self.acls.push(entity),
+                    _ => {}
+                }
+            }
+        }
+    }
+}
+
+/// Those that belong to `owner`.
+pub(super) fn owned<'e>(entities: &'e [Entity], kind: &'static str, owner: &'e Entity) -> impl Iterator<Item = &'e Entity> {
+    entities.iter().filter(move |entity| entity.owners.get(kind).is_some_and(|reference| owner.is_called(reference)))
+}
+
+fn fill(fields: &mut Map<String, Value>, defaults: &Value) {
+    for (name, value) in defaults.as_object().into_iter().flatten() {
+        fields.entry(name).or_insert_with(|| value.clone());
+    }
+}

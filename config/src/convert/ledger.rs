@@ -1,0 +1,174 @@
+//! Records what has become of each directive, plugin or field, and collects the comments that say so.
+
+use super::{
+    secrets::{may_be_secret, variable_name},
+    toml_text::text,
+};
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, mem,
+};
+
+/// A directive, plugin or field of the original.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Origin {
+    /// Tells those on one line apart.
+    pub(super) serial: usize,
+    pub(super) name: String,
+    /// A file and a line, or an entity of Kong.
+    pub(super) place: String,
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`{}` ({})", self.name, self.place)
+    }
+}
+
+/// If a directive applies to several routes, the last of its classes counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Needless,
+    Converted,
+    Differs,
+    Lost,
+    Ignored,
+    Closes,
+}
+
+/// How many directives, plugins and fields each class has.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct ConversionCounts {
+    pub converted: usize,
+    pub needless: usize,
+    pub different: usize,
+    pub lost: usize,
+    pub ignored: usize,
+    pub closing: usize,
+}
+
+impl fmt::Display for ConversionCounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { converted, needless, different, lost, ignored, closing } = self;
+        write!(f, "{converted} converted, {needless} needless, {different} different, {lost} lost, {ignored} ignored, {closing} closing")
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// The names after `--ignore`.
+    ignore: Vec<String>,
+    classes: BTreeMap<Origin, Class>,
+    /// Each is written once, where it first applies.
+    said: BTreeSet<String>,
+    pub(super) notes: Vec<String>,
+    /// Comments for the next table.
+    comments: Vec<String>,
+    /// Why the next route is closed.
+    pub(super) reasons: Vec<String>,
+    /// By the name of a variable: the secrets that have it, the second with a number.
+    secrets: BTreeMap<String, Vec<String>>,
+}
+
+impl Ledger {
+    pub(super) fn new(ignore: &[String]) -> Self {
+        Self { ignore: ignore.to_vec(), ..Self::default() }
+    }
+
+    pub(super) fn needless(&mut self, origin: &Origin) {
+        self.classify(origin, Class::Needless);
+    }
+
+    pub(super) fn converted(&mut self, origin: &Origin) {
+        self.classify(origin, Class::Converted);
+    }
+
+    pub(super) fn differs(&mut self, origin: &Origin, how: &str) {
+        self.classify(origin, Class::Differs);
+        self.comment(format!("differs: {origin}: {how}"));
+    }
+
+    /// Only for what is known not to protect.
+    pub(super) fn lost(&mut self, origin: &Origin, what: &str) {
+        self.classify(origin, Class::Lost);
+        self.comment(format!("lost: {origin}: {what}"));
+    }
+
+    /// Closes the next route, unless a person has chosen to ignore this name. The caller goes on as if the directive were not there.
+    pub(super) fn close(&mut self, origin: &Origin, why: &str) {
+        if self.ignore.contains(&origin.name) {
+            self.classify(origin, Class::Ignored);
+            self.comment(format!("ignored: {origin}: {why}"));
+        } else {
+            self.close_always(origin, why);
+        }
+    }
+
+    /// Closes the next route for something without which there is no route.
+    pub(super) fn close_always(&mut self, origin: &Origin, why: &str) {
+        self.classify(origin, Class::Closes);
+        let reason = format!("closed: {origin}: {why}");
+        self.note(&reason);
+        self.reasons.push(reason);
+    }
+
+    /// The value of a header or parameter, or a variable in its place if it may be a secret.
+    pub(super) fn value(&mut self, origin: &Origin, name: &str, value: &str) -> Value {
+        if !may_be_secret(name, value) {
+            return text(value);
+        }
+        if value.contains('{') && !value.starts_with("{vault") {
+            self.close(origin, &format!("the value of `{name}` may have a secret beside its variables; write it by hand"));
+        }
+        let mut variable = variable_name(name);
+        let known = self.secrets.entry(variable.clone()).or_default();
+        let index = known.iter().position(|known| known == value).unwrap_or(known.len());
+        known.extend((index == known.len()).then(|| value.into()));
+        if index > 0 {
+            variable += &format!("_{}", index + 1);
+        }
+        self.differs(origin, &format!("the value of `{name}` may be a secret, so it comes from the variable {variable}"));
+        json!({ "env": variable })
+    }
+
+    /// Returns whether it is new.
+    pub(super) fn note(&mut self, note: &str) -> bool {
+        let is_new = self.said.insert(note.into());
+        if is_new {
+            self.notes.push(note.into());
+        }
+        is_new
+    }
+
+    pub(super) fn take_comments(&mut self) -> Vec<String> {
+        mem::take(&mut self.comments)
+    }
+
+    pub(super) fn take_reasons(&mut self) -> Vec<String> {
+        mem::take(&mut self.reasons)
+    }
+
+    pub(super) fn counts(&self) -> ConversionCounts {
+        let count = |class| self.classes.values().filter(|own| **own == class).count();
+        ConversionCounts {
+            converted: count(Class::Converted),
+            needless: count(Class::Needless),
+            different: count(Class::Differs),
+            lost: count(Class::Lost),
+            ignored: count(Class::Ignored),
+            closing: count(Class::Closes),
+        }
+    }
+
+    fn classify(&mut self, origin: &Origin, class: Class) {
+        let own = self.classes.entry(origin.clone()).or_insert(class);
+        *own = class.max(*own);
+    }
+
+    fn comment(&mut self, comment: String) {
+        if self.note(&comment) {
+            self.comments.push(comment);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! `proxy_pass`: the path that the endpoint gets, its timeouts, the cache, and what is rewritten in its answers.
+
+use super::{
+    Converter,
+    rewrites::without_own_query,
+    steps::Way,
+    syntax::Directive,
+    values::{self, Variables},
+};
+use crate::convert::{paths::Paths, toml_text::Keys};
+use serde_json::{Map, Value, json};
+
+/// The argument of `proxy_pass` or `grpc_pass`, resolved.
+pub(super) struct Destination<'t> {
+    /// Empty if a variable of the environment has it.
+    pub(super) scheme: &'t str,
+    pub(super) authority: &'t str,
+    pub(super) uri: &'t str,
+}
+
+impl<'t> Destination<'t> {
+    /// `None` if the host depends on the request, or comes with a password.
+    pub(super) fn parse(text: &'t str) -> Option<Self> {
+        let (scheme, rest) = text.split_once("://").unwrap_or((if text.starts_with("${") { "" } else { "grpc" }, text));
+        let scheme =
+            [("http", "http"), ("https", "https"), ("grpc", "h2c"), ("grpcs", "https"), ("", "")].iter().find(|it| it.0 == scheme)?.1;
+        let (authority, uri) = match rest.strip_prefix("unix:") {
+            Some(path) => path.split_once(':').map_or((rest, ""), |(path, uri)| (&rest[..path.len() + 5], uri)),
+            None => rest.split_at([rest.find(['/', '?']), rest.find("$(")].into_iter().flatten().min().unwrap_or(rest.len())),
+        };
+        let begins_path = ["/", "$(request_uri)", "$(uri)", "$(1)"].iter().any(|start| uri.starts_with(start));
+        (!authority.is_empty() && !authority.contains('@') && (uri.is_empty() || begins_path)).then_some(Self { scheme, authority, uri })
+    }
+
+    pub(super) fn endpoint(&self) -> String {
+        self.address(self.authority)
+    }
+
+    /// For a `server` of an upstream, whose port is 80 for any scheme.
+    pub(super) fn endpoint_of(&self, server: &Directive) -> String {
+        let written = Variables::default().resolve(server.arg(0));
+        let has_port = written.contains(':') && !written.ends_with(']') || written.ends_with('}');
+        self.address(&if has_port { written } else { format!("{written}:80") })
+    }
+
+    fn address(&self, authority: &str) -> String {
+        if authority.starts_with("unix:") || self.scheme.is_empty() { authority.into() } else { format!("{}://{authority}", self.scheme) }
+    }
+}
+
+impl<'a> Converter<'a> {
+    pub(super) fn proxy(&mut self, way: &Way<'a, '_>, pass: &Directive) -> Keys {
+        self.ledger.converted(&pass.origin);
+        let resolved = way.location.variables.resolve(pass.arg(0));
+        let Some(destination) = Destination::parse(&resolved) else {
+            self.ledger.close_always(&pass.origin, "a service has fixed endpoints, and its password is among its `credentials`");
+            return Keys::new();
+        };
+        if destination.scheme.is_empty() {
+            self.ledger.differs(&pass.origin, "the variable has to be an address without a path");
+        }
+        let has_variables = Variables::default().resolve(pass.arg(0)).contains("$(");
+        let own = way.location.scope.own();
+        if has_variables && way.is_within_condition && own.one("limit_except").is_some() && own.one("set").is_some() {
+            self.ledger.close_always(&pass.origin, "nginx runs no `set` for the methods that `limit_except` is about");
+        }
+        let path = self.sent_path(way, pass, destination.uri, has_variables).unwrap_or_else(|| {
+            self.ledger.close_always(&pass.origin, "`request.path` cannot say which path the endpoint gets");
+            Keys::new()
+        });
+        let (headers, host) = self.request_headers(way, pass);
+        let tells_own_name = host.as_deref() != Some("keep");
+        let service = self.service(way, pass, &destination, host);
+        let mut keys = [vec![("service", service.into())], path.clone(), headers].concat();
+        keys.extend(self.rewritten_links(way, pass, tells_own_name && !has_variables, !path.is_empty()));
+        keys.extend(self.cookie_flags(way));
+        keys.extend(self.cache(way));
+        keys.push(("deadlines", self.deadlines(way, pass)));
+        keys
+    }
+
+    fn sent_path(&mut self, way: &Way<'a, '_>, pass: &Directive, uri: &str, has_variables: bool) -> Option<Keys> {
+        if uri.is_empty() || !has_variables && way.target.is_some() || without_own_query(uri) == Some("$(uri)") {
+            let Some(target) = &way.target else { return Some(Keys::new()) };
+            return self.target_keys(way, pass, target.strip_suffix('?').unwrap_or(target), !target.ends_with('?'));
+        }
+        if !has_variables {
+            if uri.ends_with('/') && matches!(&way.paths, Paths::Prefix { start, .. } if !start.ends_with('/')) {
+                self.ledger.differs(&pass.origin, "the endpoint gets one slash where nginx sends two");
+            }
+            return way.paths.replace_start(uri).filter(|_| !uri.contains(['?', '$']) && !matches!(way.paths, Paths::Regex { .. }));
+        }
+        // With variables, it replaces the whole path and the query.
+        if let Some(before) = uri.strip_suffix("$(request_uri)").filter(|before| !before.contains(['$', '?'])) {
+            return way.paths.replace_start(&format!("{before}{}", way.paths.start()));
+        }
+        let own_query = without_own_query(uri);
+        self.target_keys(way, pass, own_query.unwrap_or(uri), own_query.is_some()).filter(|_| way.target.is_none())
+    }
+
+    /// By default nginx rewrites only a `Location` that has the name in `proxy_pass`, so only if the endpoint was told that name.
+    fn rewritten_links(&mut self, way: &Way<'a, '_>, pass: &Directive, by_default: bool, changes_path: bool) -> Keys {
+        let of_cookies = ["proxy_cookie_path", "proxy_cookie_domain"].map(|name| way.scope.enabled(name));
+        let of_redirects = way.scope.enabled("proxy_redirect").filter(|it| it.arg(0) != "default");
+        for directive in of_cookies.into_iter().chain([of_redirects]).flatten() {
+            if directive.arg(1).contains(';') {
+                self.ledger.close(&directive.origin, "it adds attributes to cookies; write them as `response.cookies`");
+            } else {
+                self.ledger.differs(&directive.origin, "shoal undoes the route's own change of path and host, and no other");
+            }
+        }
+        let is_off = way.scope.one("proxy_redirect").is_some_and(|it| it.arg(0) == "off");
+        if of_cookies.iter().any(Option::is_some) {
+            return vec![("response.links", "rewrite".into())];
+        }
+        if of_redirects.is_none() && (is_off || !by_default || pass.name() == "grpc_pass") {
+            return Keys::new();
+        }
+        if changes_path {
+            self.ledger.differs(&pass.origin, "the change of the path is also undone in a `Location` without a host");
+        }
+        vec![("response.links", "redirects".into())]
+    }
+
+    fn cookie_flags(&mut self, way: &Way<'a, '_>) -> Keys {
+        let mut flags = Map::new();
+        for directive in way.scope.all(&["proxy_cookie_flags"]).into_iter().filter(|it| it.arg(0) != "off") {
+            self.ledger.converted(&directive.origin);
+            if !["~", "~.*"].contains(&directive.arg(0)) {
+                self.ledger.differs(&directive.origin, "all cookies get these flags, unless `except` names them");
+            }
+            for flag in &directive.args[1..] {
+                match flag.to_ascii_lowercase().as_str() {
+                    "secure" => _ = flags.insert("secure".into(), true.into()),
+                    "httponly" => _ = flags.insert("http_only".into(), true.into()),
+                    other => match other.strip_prefix("samesite=") {
+                        Some(value) => _ = flags.insert("same_site".into(), value.into()),
+                        None => self.ledger.lost(&directive.origin, "shoal removes no flags"),
+                    },
+                }
+            }
+        }
+        if flags.is_empty() { Keys::new() } else { vec![("response.cookies", flags.into())] }
+    }
+
+    fn cache(&mut self, way: &Way<'a, '_>) -> Keys {
+        let Some(cache) = way.scope.enabled("proxy_cache") else { return Keys::new() };
+        let is_usual_part =
+            |part: &str| ["scheme", "host", "proxy_host", "request_method", "request_uri", "uri", "is_args", "args"].contains(&part);
+        let is_usual =
+            |key: &&Directive| key.arg(0).split('$').skip(1).all(|part| is_usual_part(part.trim_matches(|it: char| !it.is_alphanumeric())));
+        let conditions = way.scope.all(&["proxy_cache_bypass"]).into_iter().chain(way.scope.all(&["proxy_no_cache"]));
+        let mut unusual =
+            conditions.filter(|it| it.args != ["$http_upgrade"]).chain(way.scope.one("proxy_cache_key").filter(|it| !is_usual(it)));
+        if let Some(unusual) = unusual.next() {
+            self.ledger.lost(&unusual.origin, "nothing is cached here; see `per` and `vary` of `cache`");
+            return Keys::new();
+        }
+        self.ledger.differs(&cache.origin, "the cache is in memory, and shares no answer to a request with a cookie or a credential");
+        let mut times = Map::new();
+        for valid in way.scope.all(&["proxy_cache_valid"]) {
+            let Some((time, statuses)) = valid.args.split_last().and_then(|(time, rest)| Some((values::duration(time)?, rest))) else {
+                continue;
+            };
+            self.ledger.converted(&valid.origin);
+            let usual = ["200", "301", "302"].map(String::from);
+            for status in if statuses.is_empty() || statuses == ["any"] { &usual } else { statuses } {
+                times.entry(status.clone()).or_insert(time.clone());
+            }
+        }
+        if let Some(stale) = way.scope.enabled("proxy_cache_use_stale") {
+            self.ledger.lost(&stale.origin, "`stale_if_error` needs a time");
+        }
+        vec![("cache", if times.is_empty() { true.into() } else { json!({ "ttl_by_status": times }) })]
+    }
+
+    fn deadlines(&mut self, way: &Way<'a, '_>, pass: &Directive) -> Value {
+        let mut deadlines = json!({ "first_byte": "60s" });
+        for (end, keys) in [("connect_timeout", &["connect"][..]), ("read_timeout", &["first_byte", "idle"])] {
+            let Some(directive) = way.scope.one(&pass.name().replace("pass", end)) else { continue };
+            let Some(time) = values::milliseconds(directive.arg(0)) else {
+                self.ledger.differs(&directive.origin, "its time is not known here, so that of `deadlines` holds");
+                continue;
+            };
+            self.ledger.converted(&directive.origin);
+            for key in keys {
+                deadlines[*key] = crate::convert::toml_text::duration(time);
+            }
+        }
+        deadlines
+    }
+}

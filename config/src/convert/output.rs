@@ -1,0 +1,203 @@
+//! Puts the tables together: gives them names, closes the routes that `check` would refuse, and moves what most share into `[defaults]`.
+
+use super::{
+    Conversion, ConvertError,
+    ledger::Ledger,
+    toml_text::{Keys, Table, write_comment},
+};
+use crate::{ConfigProblem, Severity, load_text, loader::WithoutExternalValues, problem::codes};
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+/// One mistake can hide another, so the output is checked again after each repair.
+const CHECKS_MAX: usize = 8;
+
+const LEGEND: &str = "Read the lines that begin with `differs`, `lost` or `ignored`. A route below `closed` answers 503 until you decide.";
+
+#[derive(Default)]
+pub(super) struct Output {
+    /// Comments at the top.
+    pub(super) head: Vec<String>,
+    /// All but the routes.
+    tables: Vec<Table>,
+    routes: Vec<Table>,
+    /// By kind and name: how many have asked for it.
+    names: BTreeMap<(&'static str, String), usize>,
+    /// By kind, wanted name and keys: the name that the table has.
+    defined: BTreeMap<(&'static str, String, String), String>,
+}
+
+impl Output {
+    /// Adds a table such as `[node]`, unless it is empty.
+    pub(super) fn add(&mut self, name: &str, keys: Keys) {
+        if !keys.is_empty() {
+            self.tables.push(Table { header: format!("[{name}]"), keys, ..Table::default() });
+        }
+    }
+
+    /// Adds `[KIND.NAME]`, unless there is one with these keys already, and returns its name.
+    pub(super) fn define(&mut self, kind: &'static str, wanted: &str, keys: Keys) -> String {
+        self.define_apart(kind, wanted, 0, keys)
+    }
+
+    /// The same, where tables with different `serial` must not be shared.
+    pub(super) fn define_apart(&mut self, kind: &'static str, wanted: &str, serial: usize, keys: Keys) -> String {
+        let identity = (kind, wanted.to_string(), json!([serial, keys]).to_string());
+        if let Some(name) = self.defined.get(&identity) {
+            return name.clone();
+        }
+        let name = self.unique_name(kind, wanted);
+        self.tables.push(Table { header: format!("[{kind}.{name}]"), keys, ..Table::default() });
+        self.defined.insert(identity, name.clone());
+        name
+    }
+
+    /// The first key of each is the id that it would like to have.
+    pub(super) fn add_routes(&mut self, routes: Vec<Table>) {
+        for mut route in routes {
+            route.header = "[[route]]".into();
+            if let Some((_, id)) = route.keys.first_mut() {
+                *id = self.unique_name("route", id.as_str().unwrap_or_default()).into();
+            }
+            self.routes.push(route);
+        }
+    }
+
+    fn unique_name(&mut self, kind: &'static str, wanted: &str) -> String {
+        let words: Vec<&str> = wanted.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').filter(|word| !word.is_empty()).collect();
+        let mut base = if words.is_empty() { "root".into() } else { words.join("-").to_ascii_lowercase() };
+        base.truncate(60);
+        let mut name = base.clone();
+        while self.names.contains_key(&(kind, name.clone())) {
+            let count = self.names.entry((kind, base.clone())).or_default();
+            *count += 1;
+            name = format!("{base}-{count}");
+        }
+        self.names.insert((kind, name.clone()), 1);
+        name
+    }
+
+    pub(super) fn finish(mut self, mut ledger: Ledger) -> Result<Conversion, ConvertError> {
+        self.head.insert(1, LEGEND.into());
+        self.head.extend(ledger.take_comments());
+        let rank = |table: &Table| ["[node", "[listen", "[auth", "[limit"].iter().position(|kind| table.header.starts_with(kind));
+        self.tables.sort_by_key(|table| rank(table).unwrap_or(usize::MAX));
+        let mut text = self.repaired(&mut ledger)?;
+        self.share_defaults();
+        let (shorter, _) = self.text();
+        if errors_of(&shorter).is_empty() {
+            text = shorter;
+        }
+        let closed_routes = self.routes.iter().filter(|route| !route.closed.is_empty()).count();
+        Ok(Conversion { text, counts: ledger.counts(), notes: ledger.notes, routes: self.routes.len(), closed_routes })
+    }
+
+    /// The text, once no table is left that `check` refuses. A route that names a table which had to go fails the next check.
+    fn repaired(&mut self, ledger: &mut Ledger) -> Result<String, ConvertError> {
+        let mut message = String::new();
+        for _ in 0..CHECKS_MAX {
+            let (text, first_lines) = self.text();
+            let errors = errors_of(&text);
+            let Some(first) = errors.first() else { return Ok(text) };
+            message = format!("shoal would refuse the result: {}", first.message);
+            let mut refused = BTreeSet::new();
+            for error in &errors {
+                let index = first_lines.partition_point(|line| *line <= error.place.line as usize).saturating_sub(1);
+                if let Some(route) = index.checked_sub(self.tables.len()).and_then(|index| self.routes.get_mut(index)) {
+                    let reason = format!("closed: shoal refuses the route {}: {}", route.keys[0].1, error.message);
+                    ledger.note(&reason);
+                    route.closed.push(reason);
+                } else if let Some(table) = self.tables.get(index) {
+                    // Without these, routes would be served where or to whom they should not be.
+                    if ["[node", "[listen"].iter().any(|kind| table.header.starts_with(kind)) {
+                        return Err(unusable(format!("shoal would refuse {}: {}", table.header, error.message)));
+                    }
+                    let reason = format!("closed: shoal refuses {}, so it is left out: {}", table.header, error.message);
+                    ledger.note(&reason);
+                    self.head.push(reason);
+                    refused.insert(table.header.clone());
+                }
+            }
+            self.tables.retain(|table| !refused.contains(&table.header));
+        }
+        Err(unusable(message))
+    }
+
+    /// Also returns the line at which each table and route begins.
+    fn text(&self) -> (String, Vec<usize>) {
+        let has_provider = self.tables.iter().any(|table| table.header.starts_with("[auth."));
+        let no_auth: Keys = if has_provider { vec![("auth", "none".into())] } else { Vec::new() };
+        let closing = [vec![("respond", json!({ "status": 503, "body": "This route is closed.\n" }))], no_auth.clone()].concat();
+        let (mut text, mut first_lines, mut lines) = (String::new(), Vec::new(), 0);
+        for comment in &self.head {
+            write_comment(&mut text, comment);
+        }
+        let mut counted = 0;
+        for (index, table) in self.tables.iter().chain(&self.routes).enumerate() {
+            lines += text[counted..].matches('\n').count();
+            counted = text.len();
+            first_lines.push(lines + 1);
+            let mut table = table.clone();
+            if index >= self.tables.len() && !table.has("auth") {
+                table.keys.extend(no_auth.clone());
+            }
+            table.write(&mut text, &closing);
+        }
+        (text, first_lines)
+    }
+
+    /// A value becomes the default if that saves more lines than it takes to turn it off elsewhere.
+    fn share_defaults(&mut self) {
+        // The value that turns a default off, and whether only routes with a service notice it.
+        let shareable = [
+            ("request.set", json!({}), true),
+            ("request.remove", json!([]), true),
+            ("response.remove", json!([]), true),
+            ("response.links", json!("keep"), true),
+            ("deadlines", json!({}), true),
+            ("max_body", json!("1MiB"), true),
+            ("compress", json!(false), false),
+            ("cors", json!("none"), false),
+            ("errors", json!({}), true),
+            ("limit_headers", json!(["ratelimit"]), false),
+            ("access_log", json!(true), false),
+            ("response.set", json!({}), false),
+            ("response.add", json!({}), false),
+            ("response.always", json!(false), false),
+            ("response.on_success", json!({}), false),
+        ];
+        let mut defaults = Keys::new();
+        for (key, off, is_of_services) in shareable {
+            let mut open: Vec<&mut Table> = self.routes.iter_mut().filter(|route| route.closed.is_empty()).collect();
+            let mut uses: BTreeMap<String, (usize, Value)> = BTreeMap::new();
+            for value in open.iter().filter_map(|route| route.get(key)) {
+                uses.entry(value.to_string()).or_insert((0, value.clone())).0 += 1;
+            }
+            let needs_off =
+                |route: &Table| !route.has(key) && (!is_of_services || route.has("service") || key == "errors" && route.has("files"));
+            let turned_off = open.iter().filter(|route| needs_off(route)).count();
+            let most_used = uses.into_values().max_by_key(|(count, _)| *count);
+            let Some((_, value)) = most_used.filter(|(count, _)| *count > turned_off + 1) else { continue };
+            for route in &mut open {
+                if needs_off(route) {
+                    route.keys.push((key, off.clone()));
+                }
+                route.keys.retain(|(own_key, own)| *own_key != key || *own != value);
+            }
+            defaults.push((key, value));
+        }
+        self.add("defaults", defaults);
+    }
+}
+
+fn errors_of(text: &str) -> Vec<ConfigProblem> {
+    let problems = load_text(Path::new("shoal.toml"), text, &WithoutExternalValues(None)).problems;
+    problems.into_iter().filter(|problem| problem.severity == Severity::Error).collect()
+}
+
+fn unusable(message: String) -> ConvertError {
+    ConvertError { code: codes::BAD_TEXT, message, help: "change that in a copy of the original, and convert the copy" }
+}

@@ -1,0 +1,25 @@
+//! Tells which values of headers and parameters may be secrets. These are replaced by variables of the environment.
+
+/// Parts of names.
+const SECRET_NAMES: [&str; 10] = ["auth", "token", "key", "secret", "pass", "pwd", "cookie", "sign", "credential", "session"];
+
+/// By its name, or because it has a long word of letters and digits. Placeholders and variables in it do not count.
+pub(super) fn may_be_secret(name: &str, value: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    // The name of a cookie before a placeholder is no secret either.
+    let parts = value.split(['{', '}']).step_by(2).map(|part| match part.strip_suffix('=').filter(|_| !value.ends_with(part)) {
+        Some(before) => before.trim_end_matches(|it: char| it.is_ascii_alphanumeric() || it == '_'),
+        None => part,
+    });
+    let literal = parts.collect::<Vec<_>>().join(" ");
+    let words = || literal.split(|it: char| !it.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let is_public = name.starts_with("access-control-") || name.starts_with("content-security-") || name == "www-authenticate";
+    let is_named =
+        SECRET_NAMES.iter().any(|part| name.contains(part)) && words().any(|word| !["Bearer", "Basic", "true", "false"].contains(&word));
+    let is_random = |word: &str| word.len() >= 12 && word.contains(|it: char| it.is_ascii_digit()) && word.contains(char::is_alphabetic);
+    !is_public && (is_named || words().any(is_random))
+}
+
+pub(super) fn variable_name(name: &str) -> String {
+    name.to_ascii_uppercase().replace(|it: char| !it.is_ascii_alphanumeric(), "_")
+}

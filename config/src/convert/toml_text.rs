@@ -1,0 +1,114 @@
+//! A table of the output, and how it is written.
+
+use serde_json::{Value, json};
+
+const LINE_MAX: usize = 150;
+
+/// The keys that say which requests a route takes. A closed route keeps them.
+pub(super) const MATCHING: [&str; 6] = ["id", "match", "listen", "headers", "path_regex", "priority"];
+
+pub(super) type Keys = Vec<(&'static str, Value)>;
+
+#[derive(Clone, Default, Debug)]
+pub(super) struct Table {
+    /// With its brackets.
+    pub(super) header: String,
+    pub(super) comments: Vec<String>,
+    pub(super) keys: Keys,
+    /// Why the route answers 503.
+    pub(super) closed: Vec<String>,
+}
+
+impl Table {
+    pub(super) fn get(&self, key: &str) -> Option<&Value> {
+        self.keys.iter().find(|(own, _)| *own == key).map(|(_, value)| value)
+    }
+
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// The keys that are written. Those of a closed route's action and policies are only comments.
+    pub(super) fn write(&self, text: &mut String, instead: &Keys) {
+        text.push('\n');
+        for comment in self.comments.iter().chain(&self.closed) {
+            write_comment(text, comment);
+        }
+        text.push_str(&self.header);
+        text.push('\n');
+        if self.closed.is_empty() {
+            return write_keys(text, &self.keys, "");
+        }
+        let (matching, intended): (Keys, Keys) = self.keys.iter().cloned().partition(|(key, _)| MATCHING.contains(key));
+        write_keys(text, &[matching, instead.clone()].concat(), "");
+        write_keys(text, &intended, "# ");
+    }
+}
+
+pub(super) fn write_comment(text: &mut String, comment: &str) {
+    text.push_str("# ");
+    text.extend(comment.chars().map(|it| if it.is_control() { ' ' } else { it }));
+    text.push('\n');
+}
+
+/// A text in which `${NAME}` stands for a variable of the environment.
+pub(super) fn text(text: &str) -> Value {
+    match text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')).filter(|name| !name.contains('}')) {
+        Some(name) => json!({ "env": name }),
+        None if text.contains("${") => json!({ "expand": text }),
+        None => text.into(),
+    }
+}
+
+/// A list with one entry is written as that entry.
+pub(super) fn one_or_many(mut values: Vec<Value>) -> Value {
+    if values.len() == 1 { values.remove(0) } else { values.into() }
+}
+
+fn write_keys(text: &mut String, keys: &Keys, margin: &str) {
+    let mut lines: Vec<(String, String)> = Vec::new();
+    for (key, value) in keys {
+        let whole = written(value);
+        let is_long = key.len() + whole.len() > LINE_MAX;
+        match value {
+            Value::Object(members) if is_long && members.len() > 1 => {
+                lines.extend(members.iter().map(|(name, value)| (format!("{key}.{}", written_key(name)), written(value))));
+            }
+            Value::Array(items) if is_long => {
+                let items: String = items.iter().map(|item| format!("{margin}  {},\n", written(item))).collect();
+                lines.push((key.to_string(), format!("[\n{items}{margin}]")));
+            }
+            _ => lines.push((key.to_string(), whole)),
+        }
+    }
+    let width = lines.iter().map(|(key, _)| key.len()).filter(|length| *length <= 20).max().unwrap_or(0);
+    for (key, value) in lines {
+        text.push_str(&format!("{margin}{key:width$} = {value}\n"));
+    }
+}
+
+fn written(value: &Value) -> String {
+    match value {
+        Value::String(it) if it.contains(['\\', '"']) && !it.contains(|it: char| it == '\'' || it.is_control()) => format!("'{it}'"),
+        Value::Array(items) => format!("[{}]", items.iter().map(written).collect::<Vec<_>>().join(", ")),
+        Value::Object(members) if members.is_empty() => "{}".into(),
+        Value::Object(members) => {
+            let members: Vec<_> = members.iter().map(|(name, value)| format!("{} = {}", written_key(name), written(value))).collect();
+            format!("{{ {} }}", members.join(", "))
+        }
+        // TOML has the escapes of JSON, and needs one more.
+        value => value.to_string().replace('\x7f', "\\u007f"),
+    }
+}
+
+fn written_key(name: &str) -> String {
+    let is_bare = !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || matches!(it, '-' | '_'));
+    if is_bare { name.into() } else { written(&name.into()) }
+}
+
+pub(super) fn duration(milliseconds: u64) -> Value {
+    let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+    let fits = |(_, unit): &(&str, u64)| milliseconds.is_multiple_of(*unit) && milliseconds != *unit || *unit == 1;
+    let (name, unit) = if milliseconds == 1_000 { ("s", 1_000) } else { units.into_iter().find(fits).unwrap_or(("ms", 1)) };
+    format!("{}{name}", milliseconds / unit).into()
+}

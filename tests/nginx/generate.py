@@ -1,0 +1,64 @@
+"""Makes configurations of nginx whose locations overlap."""
+
+import random
+
+PREFIXES = ["/", "/a", "/a/", "/ab", "/ab/", "/a/b", "/a/b/", "/a/bc", "/a/b/c/", "/admin", "/admin/", "/static/"]
+EXPRESSIONS = [r"~ \.js$", r"~* \.PHP$", r"~ /\.git", "~ ^/a/(b|c)", r"~ ^/a/\d+$", "~ ^/ad", "~ /b/", r"~ ^/(a|ab)/.*\.css", r"~ /\.(?!well)", r"~ \.html$"]
+PROTECTIONS = [
+    "deny all;",
+    "allow 127.0.1.0/24; deny all;",
+    "deny 127.0.1.1; allow 127.0.1.0/24; deny all;",
+    "allow 127.0.1.1; deny 127.0.1.0/24;",
+    "allow all;",
+    'auth_basic "staff"; auth_basic_user_file /users;',
+    "auth_basic off;",
+]
+STEPS = [
+    "limit_except GET { deny all; }",
+    "limit_except POST { allow 127.0.1.1; deny all; }",
+    "if ($request_method = OPTIONS) { add_header X-Allow yes; return 204; }",
+    "if ($request_method !~ ^(GET|POST)$) { return 405; }",
+    "if ($request_method = DELETE) { return 403; }",
+    "internal;",
+]
+HEADERS = ["proxy_set_header Host $host;", 'proxy_set_header X-Role "";', "proxy_set_header X-Ip $remote_addr;", "add_header X-A a;", "add_header X-B b always;"]
+
+
+def action(chance, match):
+    path = match.split()[-1]
+    endpoint = f"http://service{chance.randrange(3)}:80"
+    choices = [f"proxy_pass {endpoint};"] * 4 + ["return 403;", f"return 200 'text {chance.randrange(99)}';", "return 301 https://new.test$request_uri;"]
+    choices += ["root /www;", f"set $to {endpoint}; proxy_pass $to;", f"rewrite ^/a/(.*)$ /new/$1 break; proxy_pass {endpoint};"]
+    if not match.startswith("~"):
+        choices += [f"proxy_pass {endpoint}/;", f"proxy_pass {endpoint}/v1{path};", f"proxy_pass {endpoint}/v2/;"]
+        choices += [f"rewrite ^{path}(.*) /x/$1?v=1 break; proxy_pass {endpoint};"]
+        choices += [f"rewrite ^{path}(x)/(.*) /$2/$1 permanent; proxy_pass {endpoint};", "root /www; try_files $uri $uri.html =404;"]
+        choices += ["alias /www/a/;"] if path.endswith("/") and "=" not in match else []
+    return chance.choice(choices)
+
+
+def some(chance, choices, share):
+    return chance.choice(choices) + " " if chance.random() < share else ""
+
+
+def location(chance, match):
+    inner = some(chance, PROTECTIONS, 0.35) + some(chance, STEPS[:2], 0.1) + some(chance, HEADERS, 0.3)
+    inner += some(chance, STEPS[2:], 0.15) if "limit_except" not in inner else ""
+    if match.startswith("/") and chance.random() < 0.15:
+        inner += location(chance, chance.choice([f"{match}in/", f"= {match}x", r"~ \.js$"]))
+    return f"location {match} {{ {inner}{action(chance, match)} }}\n"
+
+
+def server(chance, listen, names):
+    matches = [chance.choice(["", "", "", "^~ "]) + path for path in chance.sample(PREFIXES, chance.randint(2, 5))]
+    matches += [f"= {path}" for path in chance.sample(PREFIXES, chance.randint(0, 2))] + chance.sample(EXPRESSIONS, chance.choice([0, 0, 1, 2, 3]))
+    chance.shuffle(matches)
+    own = some(chance, PROTECTIONS[1:], 0.2) + some(chance, HEADERS, 0.6) + some(chance, STEPS[3:5], 0.1)
+    own += some(chance, ["rewrite ^/a/b/(.*) /moved/$1 redirect;"], 0.1)
+    return f"server {{ listen {listen}; server_name {names}; {own}\n{''.join(location(chance, match) for match in matches)}}}\n"
+
+
+def configuration(seed):
+    chance = random.Random(seed)
+    names = chance.sample(["a.test", "*.test", "b.test a.test", ".c.test"], chance.choice([1, 1, 1, 2]))
+    return "".join(server(chance, chance.choice(["80", "80", "81"]), name) for name in names)

@@ -1,0 +1,156 @@
+//! `shoal convert` for nginx: against nginx itself, and with files as people have them.
+
+mod kong;
+
+use shoal_tests::peers::{run, run_long, shoal, shoal_program};
+use std::fs;
+
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/nginx");
+
+async fn compared_with_nginx(arguments: &[&str]) {
+    let (Some(program), Some(_)) = (shoal_program(), run("nginx", &["-v"]).await) else { return };
+    let (script, program) = (format!("{FOLDER}/compare.py"), program.display().to_string());
+    let Some(output) = run_long("python3", &[&["-B", &script, &program], arguments].concat()).await else { return };
+    assert!(output.status.success(), "{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+}
+
+#[tokio::test]
+async fn no_request_that_nginx_refuses_is_forwarded_where_locations_overlap() {
+    for seeds in [["2", "3"], ["4", "5"], ["6", "8"]] {
+        compared_with_nginx(&["seeds", seeds[0], seeds[1]]).await;
+    }
+}
+
+#[tokio::test]
+async fn the_common_idioms_are_answered_as_by_nginx_and_each_missing_protection_is_noticed() {
+    compared_with_nginx(&["weakened", &format!("{FOLDER}/shop.conf")]).await;
+}
+
+struct Converted {
+    status: i32,
+    text: String,
+    said: String,
+}
+
+impl Converted {
+    /// The lines of the route with this id, with its comments.
+    fn route(&self, id: &str) -> String {
+        let squeezed =
+            |table: &str| table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n").collect::<String>();
+        let found = self.text.split("\n\n").map(squeezed).find(|table| table.contains(&format!("\nid = \"{id}\"\n")));
+        found.unwrap_or_else(|| panic!("no route {id} in\n{}", self.text))
+    }
+
+    fn is_closed(&self, id: &str) -> bool {
+        self.route(id).contains("This route is closed")
+    }
+}
+
+/// Converts the first of the files. What it prints has to pass `check`.
+async fn convert(files: &[(&str, &str)], flags: &[&str]) -> Option<Converted> {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    for (name, text) in files {
+        fs::create_dir_all(folder.path().join(name).parent().expect("it is in the folder")).expect("a folder");
+        fs::write(path(name), text).expect("a file");
+    }
+    let output = shoal(&[&["convert", &path(files[0].0)], flags].concat(), &[], "").await?;
+    let [text, said] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("a text"));
+    if !text.is_empty() {
+        fs::write(path("shoal.toml"), &text).expect("a file");
+        let checked = shoal(&["check", "--without-secrets", &path("shoal.toml")], &[], "").await?;
+        assert!(checked.status.success(), "{text}{checked:?}");
+    }
+    Some(Converted { status: output.status.code().expect("a status"), text, said })
+}
+
+#[tokio::test]
+async fn includes_are_read_from_a_copy_of_the_folder_or_from_what_nginx_prints() {
+    let main = "events {}\r\nhttp {\r\n  include mime.types;\r\n  include /etc/nginx/conf.d/*.conf;\r\n}\r\n";
+    let (site, part) = ("server {\n  location /a/ {\n    include parts/a;\n  }\n}\n", "deny 10.0.0.0/8;\nproxy_pass http://a:1;\n");
+    let files = [("nginx.conf", &*format!("\u{feff}{main}")), ("conf.d/site.conf", site), ("conf.d/old.conf~", "{"), ("parts/a", part)];
+    let Some(from_disk) = convert(&files, &[]).await else { return };
+    let sections = [("nginx.conf", main), ("conf.d/site.conf", site), ("parts/a", part)];
+    let printed: String = sections.iter().map(|(name, text)| format!("# configuration file /etc/nginx/{name}:\n{text}\n")).collect();
+    let printed = format!("nginx: the configuration file /etc/nginx/nginx.conf syntax is ok\n{printed}");
+    let from_dump = convert(&[("nginx.conf", &printed)], &[]).await.expect("it is built");
+    assert_eq!((from_disk.status, &from_disk.text), (0, &from_dump.text), "{}", from_disk.said);
+    assert!(
+        from_disk.route("a").contains("# conf.d/site.conf:2: location /a/\n") && from_disk.route("a").contains("deny = [\"10.0.0.0/8\"]")
+    );
+    assert!(from_disk.said.ends_with("4 converted, 3 needless, 0 different, 0 lost, 0 ignored, 0 closing; 0 of 3 routes are closed\n"));
+}
+
+#[tokio::test]
+async fn what_is_unknown_or_missing_closes_its_block_and_no_other_unless_it_is_ignored() {
+    let text = "server { server_name a.test; geoip_country x; location / { return 200; } }
+        server { server_name b.test;
+            location /open/ { return 200; }
+            location /missing/ { include auth.conf; return 200; }
+            location /script/ { access_by_lua_block { if a then b = {} end } return 200; }
+            location /if/ { if ($http_x_token != 1) { return 403; } return 200; }
+            location /any/ { satisfy any; allow 10.0.0.1; deny all; auth_basic a; auth_basic_user_file users; root /www; }
+            location /query/ { set $args a=1; return 200; }
+            location /refused/ { proxy_set_header Proxy-A b; proxy_pass http://a:1; }
+            location ~ ^/ahead/(?!x) { return 200; }
+        }";
+    let Some(converted) = convert(&[("site.conf", text)], &[]).await else { return };
+    assert!(
+        converted.status == 1 && converted.said.contains("closed: `include` (site.conf:4): `auth.conf` is missing"),
+        "{}",
+        converted.said
+    );
+    for id in
+        ["a-test-root", "b-test-missing", "b-test-script", "b-test-if", "b-test-any", "b-test-query", "b-test-refused", "b-test-ahead-x"]
+    {
+        assert!(converted.is_closed(id), "{id}");
+    }
+    assert!(!converted.is_closed("b-test-open") && converted.route("b-test-if").contains("\n# respond = { status = 200 }\n"));
+    let ignoring = convert(&[("site.conf", text)], &["--ignore", "geoip_country"]).await.expect("it is built");
+    assert!(!ignoring.is_closed("a-test-root") && ignoring.route("a-test-root").contains("# ignored: `geoip_country` (site.conf:1)"));
+}
+
+#[tokio::test]
+async fn variables_of_templates_stay_variables_and_no_secret_is_printed() {
+    let text = "server { listen ${PORT}; server_name {{ domain }};
+        location /a/ { proxy_pass http://$APP_HOST:3000; proxy_set_header X-Api-Key hush1; proxy_set_header X-Inner hush2hush2hush2; }
+        location /b/ { proxy_pass http://b:1; proxy_set_header X-Api-Key hush3; rewrite ^/b/(.*) /$1?token=hush4 break; }
+        location /c/ { secure_link_secret hush5; if ($arg_a = hush6) { return 403; } proxy_pass http://ann:hush7@c:1; } # hush8
+    }";
+    let Some(converted) = convert(&[("default.conf.template", text)], &[]).await else { return };
+    assert!(!converted.text.contains("hush") && !converted.said.contains("hush"), "{}{}", converted.text, converted.said);
+    for part in ["\"0.0.0.0:${PORT}\"", "\"http://${APP_HOST}:3000\"", "{ env = \"X_API_KEY\" }", "{ env = \"X_API_KEY_2\" }"] {
+        assert!(converted.text.contains(part), "{part} in {}", converted.text);
+    }
+}
+
+#[tokio::test]
+async fn the_servers_of_certbot_become_listeners_and_a_burst_admits_one_more() {
+    let text = "limit_req_zone $binary_remote_addr zone=api:1m rate=10r/m;
+        server { listen 443 ssl; listen [::]:443 ssl; server_name a.test; ssl_certificate a.pem; ssl_certificate_key a.key;
+            location / { limit_req zone=api burst=2 nodelay; proxy_pass http://unix:/run/a.sock; } }
+        server { if ($host = a.test) { return 301 https://$host$request_uri; } listen 80; server_name a.test; return 404; }";
+    let Some(converted) = convert(&[("site", text)], &[]).await else { return };
+    for part in ["[\"0.0.0.0:443\", \"[::]:443\"]", "rate  = \"10/min\"\nburst = 3\n", "\"unix:/run/a.sock\""] {
+        assert!(converted.status == 0 && converted.text.contains(part), "{part} in {}", converted.text);
+    }
+    assert!(
+        converted
+            .route("a-test-other")
+            .contains("match = \"a.test/**\"\nlisten = [\"http\"]\nredirect = { scheme = \"https\", status = 301 }")
+    );
+    assert!(converted.route("a-test-other-2").contains("match = \"/**\"\nlisten = [\"http\"]\nrespond = { status = 404 }"));
+}
+
+#[tokio::test]
+async fn a_broken_or_endless_file_is_refused_with_its_place() {
+    for (text, said) in [
+        ("server {\n  listen 80\n}", "n.conf:3: a `;` is missing"),
+        ("server { }\ninclude n.conf;", "nested more than 32 deep"),
+        ("http { include /no/such/folder/*.conf; }", "`/no/such/folder/*.conf` is missing"),
+        (&format!("server {{ }} #{}", "x".repeat(17 << 20)), "more than 16 MiB"),
+    ] {
+        let Some(converted) = convert(&[("n.conf", text)], &[]).await else { return };
+        assert!(converted.status == 1 && converted.text.is_empty() && converted.said.contains(said), "{}", converted.said);
+    }
+}

@@ -62,7 +62,7 @@ impl AdminRequest<'_> {
     }
 }
 
-/// The queues of the configuration, and others that still have messages.
+/// The queues of the configuration, and others that still have messages or have lost some.
 pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
     let (snapshot, wall) = (node.snapshot.load(), node.world.wall_time());
     let ago = |time: SystemTime| wall.duration_since(time).unwrap_or_default().as_millis() as u64;
@@ -91,7 +91,7 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
         // What an earlier `type` has left has a row of its own, after that of the queue.
         let on_disk = (broker.is_some() && waiting + dead > 0).then(|| QueueReport { used: Some(used), ..left((waiting, dead), false) });
         let earlier = on_disk.into_iter().chain(left_in_redis.map(|counts| left(counts, true)));
-        if config.is_none() && (!queue.has_files() || is_open && waiting + dead == 0 && lost_at.is_none()) {
+        if config.is_none() && (!queue.has_files() || is_open && waiting + dead + books.lost == 0) {
             reports.extend(earlier.map(|report| QueueReport { progress, ..report }));
             continue;
         }

@@ -41,6 +41,25 @@ async fn a_deleted_file_is_in_the_books_the_events_and_the_metrics_and_the_other
 }
 
 #[tokio::test]
+async fn a_renamed_queue_that_has_lost_its_last_message_is_still_listed_after_a_restart() {
+    let origin = scripted().await;
+    let (mut gateway, folder) = paused(&origin, "enqueue = 'q'").await;
+    assert_eq!(post(&gateway, "/a", &[], "").await.status, 202);
+    let renamed = configuration(&folder, &origin, "at_once = 1", "enqueue = 'r'").replace("[queue.q]", "[queue.r]");
+    for _ in 0..2 {
+        gateway.drain(Duration::ZERO, Duration::ZERO).await;
+        drop(gateway);
+        fs::write(folder.path().join("queues/q.waiting.0000000001"), "").expect("it can be emptied");
+        gateway = Gateway::start(&renamed).await;
+        let is_told = async || {
+            let first = admin(&gateway, "GET /v1/queues", json!({})).await.json()["items"][0].take();
+            first["queue"] == "q" && first["books"]["lost"] == 1
+        };
+        shoal_tests::wait::eventually("the loss to be listed", is_told).await;
+    }
+}
+
+#[tokio::test]
 async fn a_waiting_message_is_removed_and_those_of_a_renamed_queue_are_moved() {
     let origin = scripted().await;
     let (gateway, folder) = paused(&origin, "enqueue = { queue = 'q', group = 'host' }").await;

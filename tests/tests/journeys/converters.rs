@@ -93,16 +93,25 @@ async fn what_is_unknown_or_missing_closes_its_block_and_no_other_unless_it_is_i
             location /query/ { set $args a=1; return 200; }
             location /refused/ { proxy_set_header Proxy-A b; proxy_pass http://a:1; }
             location ~ ^/ahead/(?!x) { return 200; }
-        }";
+        }
+        server { server_name c.test; if ($request_method = POST) { rewrite ^ /refused last; } location / { return 200; } }";
     let Some(converted) = convert(&[("site.conf", text)], &[]).await else { return };
     assert!(
         converted.status == 1 && converted.said.contains("closed: `include` (site.conf:4): `auth.conf` is missing"),
         "{}",
         converted.said
     );
-    for id in
-        ["a-test-root", "b-test-missing", "b-test-script", "b-test-if", "b-test-any", "b-test-query", "b-test-refused", "b-test-ahead-x"]
-    {
+    for id in [
+        "a-test-root",
+        "c-test-root",
+        "b-test-missing",
+        "b-test-script",
+        "b-test-if",
+        "b-test-any",
+        "b-test-query",
+        "b-test-refused",
+        "b-test-ahead-x",
+    ] {
         assert!(converted.is_closed(id), "{id}");
     }
     assert!(!converted.is_closed("b-test-open") && converted.route("b-test-if").contains("\n# respond = { status = 200 }\n"));

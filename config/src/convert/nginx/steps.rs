@@ -133,9 +133,9 @@ impl<'a> Converter<'a> {
         for methods in method_groups(&steps) {
             let is_last = methods.is_empty();
             match self.follow(Way::new(&top, methods, &[]), &steps, host, &mut rules) {
-                Some(way) if is_last => closed = way.closed,
+                Some(way) => closed.extend(way.closed),
                 None if is_last => return rules,
-                _ => {}
+                None => {}
             }
         }
         for location in self.locations.clone() {

@@ -55,7 +55,7 @@ async fn a_renamed_queue_that_has_lost_its_last_message_is_still_listed_after_a_
             let first = admin(&gateway, "GET /v1/queues", json!({})).await.json()["items"][0].take();
             first["queue"] == "q" && first["books"]["lost"] == 1
         };
-        shoal_tests::wait::eventually("the loss to be listed", is_told).await;
+        eventually("the loss to be listed", is_told).await;
     }
 }
 

@@ -8,6 +8,7 @@ use shoal_tests::{
     peers::{beside_build, run_long},
     request,
     tokens::{Issuer, SigningKey},
+    wait::eventually,
 };
 use std::collections::BTreeSet;
 
@@ -33,8 +34,9 @@ impl Shop {
         );
         let shop = Self { node, text, key, issuer, _kept: (origin, cluster) };
         shop.apply(file).await;
-        // The provider has its keys from then on, so that the sample knows each caller.
-        shop.send("nobody", "OPTIONS /", &[], "").await;
+        // The sample knows a caller only once the provider has its keys.
+        let has_keys = async || shop.node.call("GET /v1/auth", "").await.json()[0]["issuer"]["keys"][0].is_object();
+        eventually("the provider to have its keys", has_keys).await;
         shop.node.until_ready().await;
         shop
     }

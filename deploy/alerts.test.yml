@@ -248,3 +248,16 @@ tests:
           - {labels: '{alertname="ShoalQueueLate",queue="hooks"}', value: 1}
           - {labels: '{alertname="ShoalQueueNearlyFull",instance="a",queue="hooks"}', value: 1}
           - {labels: '{alertname="ShoalQueueUnavailable",instance="b",queue="orders"}', value: 1}
+
+  - name: a watch of Kubernetes that fails for long is reported, and a restart of the API server is not
+    interval: 1m
+    input_series:
+      - series: 'shoal_kubernetes_watch_failing{job="shoal",instance="a"}'
+        values: 0 1x10
+      - series: 'shoal_kubernetes_watch_failing{job="shoal",instance="b"}'
+        values: 0x8 1 1 1
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="ShoalKubernetesWatchFailing",instance="a"}', value: 1}

@@ -321,6 +321,15 @@ groups:
           summary: "A node of {{ $labels.job }} cannot read or use {{ $labels.secret }}."
           runbook: "It goes on with the last value, but misses a rotation, and a new node cannot start. The log has the vault's answer: mostly a missing role, a firewall, or a secret that was disabled; or it says why a reload with the new value was refused."
 
+      - alert: ShoalKubernetesWatchFailing
+        expr: shoal_kubernetes_watch_failing == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot watch the objects of Kubernetes."
+          runbook: "It serves the objects that it had, misses changes of routes, pods and certificates, and writes no status. `shoal events` has the API server's answer: mostly it is away, or a right is missing."
+
       - alert: ShoalAuditFull
         expr: max by (job, instance) (shoal_audit_full) > 0
         for: 1m

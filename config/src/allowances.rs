@@ -59,6 +59,17 @@ pub(crate) struct Allowance {
     pub(crate) key_vault: Vec<Arc<str>>,
     pub(crate) identities: Vec<NodeIdentity>,
     pub(crate) addresses: Vec<AllowedAddress>,
+    /// Patterns, like the next two. Only objects of Kubernetes need them.
+    pub(crate) providers: Vec<Arc<str>>,
+    pub(crate) limits: Vec<Arc<str>>,
+    pub(crate) hosts: Vec<Arc<str>>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum SharedKind {
+    Provider,
+    Limit,
+    Host,
 }
 
 /// An account that the node has because of where it runs.
@@ -188,6 +199,27 @@ impl Allowances {
             return Ok(());
         }
         Err(self.missing(document, format!("reach {address}, which is {what}"), "addresses", &address.to_string()))
+    }
+
+    /// Only the entries for objects of Kubernetes. One for all documents was not written with tenants in mind.
+    pub(crate) fn for_objects(mut self) -> Self {
+        for allowance in &mut self.granted {
+            allowance.documents.get_or_insert_default().retain(|pattern| pattern.starts_with("k8s/"));
+        }
+        self
+    }
+
+    /// Checks a provider, a limit or a host that an object names and that is not of its namespace.
+    pub(crate) fn check_shared(&self, document: &str, kind: SharedKind, name: &str) -> Result<(), NotAllowed> {
+        let (key, action, patterns): (_, _, fn(&Allowance) -> &Vec<Arc<str>>) = match kind {
+            SharedKind::Provider => ("providers", "use the provider", |it| &it.providers),
+            SharedKind::Limit => ("limits", "use the limit", |it| &it.limits),
+            SharedKind::Host => ("hosts", "reach", |it| &it.hosts),
+        };
+        if self.of(document).flat_map(patterns).any(|pattern| matches_document(pattern, name)) {
+            return Ok(());
+        }
+        Err(self.missing(document, format!("{action} `{name}`"), key, name))
     }
 
     /// The entries that apply to a document.

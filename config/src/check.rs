@@ -33,6 +33,8 @@ mod loops;
 mod matcher;
 mod node;
 mod node_sections;
+mod object_part;
+mod object_settings;
 mod operations;
 mod operators;
 mod otlp;
@@ -54,6 +56,7 @@ mod webhook;
 pub(crate) use closed::Closing;
 pub use key_vault::key_vault_access;
 pub(crate) use node_sections::NodeSections;
+pub(crate) use object_part::{CheckedPart, RouteExtras, ShareDraft, SharedDefinitions, check_object_part};
 pub(crate) use part::{Part, SharedTables};
 
 use crate::{
@@ -81,6 +84,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         drills,
         cache,
         kubernetes,
+        objects,
         key_vault,
         allowed: _,
     } = own;
@@ -119,6 +123,7 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
     let processors = processor::with_routes(&mut known, r);
     let bans = ban::rules(Definitions::joined("ban", "[ban.NAME]", parts.iter().flat_map(|part| &part.bans), r), r);
     envoy::check_limits(&mut known, r);
+    let objects = objects.map(|settings| object_settings::objects(settings, defaults.as_ref(), &routes, &mut known, r));
 
     // After an error, a part may only seem to be unused.
     if r.problems.errors() == 0 {
@@ -140,10 +145,14 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
                 .warning(codes::UNUSED, *at, "no limit is counted by this Redis")
                 .help("write `backend = \"redis\"` into a [limit.NAME]");
         }
-        if known.listeners.all.is_empty() && !r.is_for_any_node {
+        if known.listeners.all.is_empty() && !r.is_for_any_node && objects.is_none() {
             let problem = r.problems.warning(codes::NOTHING_SERVED, main, "there is no listener, so nothing is served");
             problem.help("add [listen.main] with bind = \"127.0.0.1:8080\"");
-        } else if routes.is_empty() && !has_documents && known.limits.all.iter().flat_map(|it| &it.value).all(|it| it.envoy.is_none()) {
+        } else if routes.is_empty()
+            && !has_documents
+            && objects.is_none()
+            && known.limits.all.iter().flat_map(|it| &it.value).all(|it| it.envoy.is_none())
+        {
             let problem = r.problems.warning(codes::NOTHING_SERVED, main, "there is no route, so every request is answered 404");
             problem.help("add [[route]] with match = \"/**\" and a service");
         }
@@ -180,13 +189,14 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         processors,
         bans,
         tokens,
-        routes,
+        routes: Arc::new(routes),
         cache,
         redis: match redis {
             Some((.., redis)) if !r.closing.lacks_redis => Some(redis?),
             _ => None,
         },
         kubernetes,
+        objects,
         key_vault,
         admin: admin?,
         telemetry,

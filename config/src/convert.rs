@@ -3,15 +3,15 @@
 //! A converter lists its routes in the order in which the original tries them, and `order.rs` writes matches under which the same one wins.
 //! Every directive or field gets a class in `ledger.rs`. What protects and cannot be converted, or is not known, closes its routes.
 
-mod expression;
+pub(crate) mod expression;
 mod kong;
 mod ledger;
-mod nginx;
+pub(crate) mod nginx;
 mod order;
 mod output;
-mod paths;
+pub(crate) mod paths;
 mod secrets;
-mod toml_text;
+pub(crate) mod toml_text;
 
 use crate::problem::codes;
 pub use kong::{convert_kong, is_kong, with_plain_variables};

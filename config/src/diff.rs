@@ -8,8 +8,8 @@ pub use opened_routes::{opened_by_change, opened_routes};
 pub use taken_ids::taken_ids;
 
 use crate::{
-    AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, ProcessorConfig, QueueConfig, Route,
-    RouteAction, ServiceConfig, ValueMatch, gateway::UndescribedKeys,
+    AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, ObjectSettings, ProcessorConfig,
+    QueueConfig, Route, RouteAction, ServiceConfig, ValueMatch, gateway::UndescribedKeys, objects::WatchedObjects,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -95,12 +95,16 @@ pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
         telemetry: old.telemetry != new.telemetry,
         drills: old.drills != new.drills,
         redis: old.redis != new.redis,
-        kubernetes: old.kubernetes != new.kubernetes,
+        kubernetes: old.kubernetes != new.kubernetes || object_settings(old) != object_settings(new),
         tokens: old.tokens != new.tokens,
         opened: opened_routes(old, new),
         later: StartupSettings::new(old).pending_changes(new),
         kept: None,
     }
+}
+
+fn object_settings(gateway: &GatewayConfig) -> Option<&ObjectSettings> {
+    gateway.objects.as_ref().map(|objects| &*objects.settings)
 }
 
 /// The settings that a node reads only when it starts.
@@ -109,11 +113,17 @@ pub struct StartupSettings {
     node: NodeConfig,
     cluster: Option<ClusterConfig>,
     admin: AdminConfig,
+    watched: Option<WatchedObjects>,
 }
 
 impl StartupSettings {
     pub fn new(gateway: &GatewayConfig) -> Self {
-        Self { node: gateway.node.clone(), cluster: gateway.cluster.clone(), admin: gateway.admin.clone() }
+        Self {
+            node: gateway.node.clone(),
+            cluster: gateway.cluster.clone(),
+            admin: gateway.admin.clone(),
+            watched: WatchedObjects::of(gateway),
+        }
     }
 
     /// Returns the settings that differ in `new` and take effect at the next start, as written in the file.
@@ -127,6 +137,7 @@ impl StartupSettings {
             ("[node] workers", was.workers != is.workers),
             ("[cluster]", self.cluster != new.cluster),
             ("[admin]", self.admin != new.admin),
+            ("[kubernetes] objects that are watched", WatchedObjects::of(new).is_some_and(|new| Some(&new) != self.watched.as_ref())),
         ];
         parts.into_iter().filter(|(_, changed)| *changed).map(|(part, _)| part).collect()
     }

@@ -137,13 +137,20 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
     (!path.starts_with('/')).then(|| parts.join("/"))
 }
 
-/// The files of documents, by their paths.
+/// Files that are held in memory. The content of a path never changes.
+pub(crate) type ObjectFiles = BTreeMap<PathBuf, Arc<[u8]>>;
+
+/// The files of documents, and the keys of Secrets and ConfigMaps that objects of Kubernetes name, by their paths.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct CarriedFiles(Arc<BTreeMap<Arc<str>, Arc<DocumentContent>>>);
+pub struct CarriedFiles {
+    documents: Arc<BTreeMap<Arc<str>, Arc<DocumentContent>>>,
+    pub(crate) of_objects: Arc<ObjectFiles>,
+}
 
 impl CarriedFiles {
     pub(crate) fn new(documents: &[Document]) -> Self {
-        Self(Arc::new(documents.iter().map(|document| (Arc::clone(&document.name), Arc::clone(&document.content))).collect()))
+        let documents = documents.iter().map(|document| (Arc::clone(&document.name), Arc::clone(&document.content)));
+        Self { documents: Arc::new(documents.collect()), ..Self::default() }
     }
 
     /// Returns the content of a file of a document, or `None` if the path is not in a document and has to be read from the disk.
@@ -153,28 +160,29 @@ impl CarriedFiles {
 
     /// A document as it is part of the configuration.
     pub fn content(&self, document: &str) -> Option<&Arc<DocumentContent>> {
-        self.0.get(document)
+        self.documents.get(document)
     }
 
     /// All of them, sorted by name.
     pub fn documents(&self) -> impl Iterator<Item = Document> {
-        self.0.iter().map(|(name, content)| Document { name: Arc::clone(name), content: Arc::clone(content) })
+        self.documents.iter().map(|(name, content)| Document { name: Arc::clone(name), content: Arc::clone(content) })
     }
 
     /// Whether the path is in one of the documents, which need not have such a file.
     pub fn covers(&self, path: &Path) -> bool {
-        split_document_path(path).is_some_and(|(document, _)| self.0.contains_key(document))
+        split_document_path(path).is_some_and(|(document, _)| self.documents.contains_key(document)) || self.of_objects.contains_key(path)
     }
 
     fn get(&self, path: &Path) -> Option<&[u8]> {
-        let (document, file) = split_document_path(path)?;
-        self.0.get(document)?.files.get(file).map(|content| &**content)
+        let Some((document, file)) = split_document_path(path) else { return self.of_objects.get(path).map(|content| &**content) };
+        self.documents.get(document)?.files.get(file).map(|content| &**content)
     }
 
     /// Lists the files in a folder of a document.
     pub(crate) fn list(&self, folder: &Path) -> Option<Vec<PathBuf>> {
         let (document, folder) = split_document_path(folder)?;
-        let files = self.0.get(document)?.files.keys().filter(|file| file.rsplit_once('/').map_or("", |(folder, _)| folder) == folder);
+        let files =
+            self.documents.get(document)?.files.keys().filter(|file| file.rsplit_once('/').map_or("", |(folder, _)| folder) == folder);
         Some(files.map(|file| document_path(document, file)).collect())
     }
 
@@ -182,18 +190,18 @@ impl CarriedFiles {
     pub(crate) fn only<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>) -> Self {
         let mut documents = BTreeMap::<Arc<str>, DocumentContent>::new();
         for (document, file) in paths.filter_map(|path| split_document_path(path)) {
-            if let Some((file, content)) = self.0.get(document).and_then(|content| content.files.get_key_value(file)) {
+            if let Some((file, content)) = self.documents.get(document).and_then(|content| content.files.get_key_value(file)) {
                 let empty = || DocumentContent { main: "".into(), files: BTreeMap::new() };
                 documents.entry(document.into()).or_insert_with(empty).files.insert(Arc::clone(file), Arc::clone(content));
             }
         }
-        Self(Arc::new(documents.into_iter().map(|(name, content)| (name, Arc::new(content))).collect()))
+        Self { documents: Arc::new(documents.into_iter().map(|(name, content)| (name, Arc::new(content))).collect()), ..Self::default() }
     }
 }
 
 impl std::fmt::Debug for CarriedFiles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.0.keys()).finish()
+        f.debug_list().entries(self.documents.keys()).finish()
     }
 }
 

@@ -76,7 +76,7 @@ use std::{
 };
 
 /// The whole configuration of a node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct GatewayConfig {
     /// Hash of the parts that all nodes share; equal configurations have equal revisions on every node.
     pub revision: Revision,
@@ -101,12 +101,14 @@ pub struct GatewayConfig {
     pub bans: Vec<Arc<BanRule>>,
     /// What this cluster's own tokens are like.
     pub tokens: TokensConfig,
-    pub routes: RoutingTable,
+    pub routes: Arc<RoutingTable>,
     pub cache: CacheConfig,
     /// Counts the limits that have `backend = "redis"`, and may hold the cached responses of a region.
     pub redis: Option<RedisConfig>,
-    /// `None` if no service has pods as its endpoints.
+    /// `None` if no service has pods as its endpoints, and no objects are served.
     pub kubernetes: Option<KubernetesConfig>,
+    /// `None` unless the node serves objects of Kubernetes.
+    pub objects: Option<ObjectsConfig>,
     /// `None` if `[key_vault]` is not written, and its defaults apply.
     pub key_vault: Option<KeyVaultConfig>,
     pub admin: AdminConfig,

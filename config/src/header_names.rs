@@ -37,7 +37,11 @@ impl NamedHeaders {
 
 /// The header names in the order in which they were met. Those of one part lie between a [`mark`](Self::mark) and the part's end.
 #[derive(Default)]
-pub(crate) struct HeaderNameLog(Vec<Named>);
+pub(crate) struct HeaderNameLog {
+    named: Vec<Named>,
+    /// Objects of Kubernetes may have any name that HTTP allows.
+    pub(crate) allows_underscores: bool,
+}
 
 #[derive(Clone, Copy)]
 pub(crate) struct HeaderNameMark(usize);
@@ -45,7 +49,7 @@ pub(crate) struct HeaderNameMark(usize);
 impl HeaderNameLog {
     pub(crate) fn parse(&mut self, text: &str) -> Result<HeaderName, PatternError> {
         let all = 0..text.len();
-        if text.contains('_') {
+        if text.contains('_') && !self.allows_underscores {
             let help = format!("write `{}`: many servers cannot tell the two apart", text.replace('_', "-"));
             return Err(PatternError::new(codes::BAD_HEADER, all, format!("the header's name `{text}` has an underscore"), help));
         }
@@ -58,7 +62,7 @@ impl HeaderNameLog {
 
     /// Counts a name that a key stands for without spelling it, such as a default.
     pub(crate) fn implied(&mut self, name: HeaderName) -> HeaderName {
-        self.0.push(Named::Header(name.clone()));
+        self.named.push(Named::Header(name.clone()));
         name
     }
 
@@ -75,23 +79,23 @@ impl HeaderNameLog {
         if let SentValue::Header(name) = sent {
             let _ = self.parse(name);
         }
-        self.0.push(Named::Sent(sent.clone()));
+        self.named.push(Named::Sent(sent.clone()));
     }
 
     /// Counts the names of another part for the current one.
     pub(crate) fn include(&mut self, names: &NamedHeaders) {
         let Some(lists) = &names.0 else { return };
-        self.0.extend(lists.headers.iter().cloned().map(Named::Header));
-        self.0.extend(lists.sent.iter().flat_map(|sent| sent.iter()).cloned().map(Named::Sent));
+        self.named.extend(lists.headers.iter().cloned().map(Named::Header));
+        self.named.extend(lists.sent.iter().flat_map(|sent| sent.iter()).cloned().map(Named::Sent));
     }
 
     pub(crate) fn mark(&self) -> HeaderNameMark {
-        HeaderNameMark(self.0.len())
+        HeaderNameMark(self.named.len())
     }
 
     pub(crate) fn since(&self, mark: HeaderNameMark) -> NamedHeaders {
         let (mut names, mut sent) = (Vec::new(), Vec::new());
-        for named in &self.0[mark.0..] {
+        for named in &self.named[mark.0..] {
             match named {
                 Named::Header(name) => names.push(name.clone()),
                 Named::Sent(value) => sent.push(value.clone()),

@@ -23,6 +23,7 @@ mod header_names;
 mod loader;
 mod names;
 pub mod networks;
+pub mod objects;
 mod panics;
 mod pattern;
 pub mod percent;

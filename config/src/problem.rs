@@ -184,7 +184,10 @@ impl fmt::Display for ConfigProblem {
 
 impl fmt::Display for SourceLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}:{}", self.file.display(), self.line, self.column)
+        match self.object() {
+            Some(object) => f.write_str(&object),
+            None => write!(f, "{}:{}:{}", self.file.display(), self.line, self.column),
+        }
     }
 }
 

@@ -118,6 +118,11 @@ impl RoutingTable {
         table
     }
 
+    /// A table with other routes and the same answers for requests without one.
+    pub(crate) fn with_routes(&self, routes: Vec<Arc<Route>>) -> Self {
+        Self::new(routes, self.unrouted.clone())
+    }
+
     /// Returns all routes in the order of the file, once for each of their matches.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Route>> {
         self.routes.iter()
@@ -125,7 +130,7 @@ impl RoutingTable {
 
     /// Returns each route with its first match.
     pub fn each_once(&self) -> impl Iterator<Item = &Arc<Route>> {
-        self.routes.iter().filter(|route| route.matcher.position() == 0)
+        self.routes.iter().filter(|route| self.ids.get(route.id.as_str()) == Some(&route.index))
     }
 
     /// Returns a route once for each of its matches.

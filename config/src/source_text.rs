@@ -130,6 +130,22 @@ impl SourceTexts {
         }
     }
 
+    /// Returns the node's own files and those with these numbers, for reading one more document. It gets a number that no other has.
+    pub(crate) fn only(&self, is_wanted: impl Fn(u32) -> bool) -> Self {
+        let is_kept = |file: u32| file < FIRST_IN_DOCUMENTS || is_wanted(file);
+        let mut kept =
+            Self { numbers: Some(FileNumbers { given: FIRST_IN_DOCUMENTS / 4 * 3, ..FileNumbers::default() }), ..Self::default() };
+        for (file, text) in self.all.iter().filter(|(file, _)| is_kept(*file)) {
+            kept.insert(*file, Arc::clone(text));
+        }
+        for secret @ (SecretPlace::Written(at) | SecretPlace::External(at)) in &self.secrets {
+            if is_kept(at.file) {
+                kept.add_secret(*secret);
+            }
+        }
+        kept
+    }
+
     /// The files that are added from now on are in documents.
     pub(crate) fn begin_documents(&mut self, numbers: FileNumbers) {
         self.numbers = Some(numbers);

@@ -32,6 +32,7 @@ mod lists;
 pub(crate) mod members;
 mod mirrors;
 pub(crate) mod node_metrics;
+mod objects;
 mod openapi;
 mod operator_throttle;
 mod operator_tokens;
@@ -174,6 +175,10 @@ pub trait AdminBackend: Send + Sync {
         serde_json::json!({ "items": [] })
     }
 
+    /// What objects of Kubernetes would change. `Err` says what is wrong with `question`.
+    fn diff_objects(&self, _question: &Value) -> Result<Value, String> {
+        Err("there is no node".into())
+    }
     /// What waits in each queue.
     fn queues(&self) -> Value {
         serde_json::json!({ "items": [] })

@@ -123,7 +123,7 @@ impl Documents {
     }
 
     fn gateway(&self) -> Arc<GatewayConfig> {
-        self.node.snapshot.load().gateway.clone()
+        self.node.snapshot.load().gateway.without_objects().clone()
     }
 
     /// Whether the node serves the documents, and not its own files.

@@ -10,6 +10,7 @@ pub mod listener;
 pub mod live;
 pub mod membership;
 mod node;
+mod objects;
 pub mod outbound;
 pub mod protocol;
 mod queues;

@@ -4,6 +4,7 @@ mod assembly;
 mod backlog;
 mod catch_up;
 pub(crate) mod dry_run;
+mod objects;
 pub(crate) mod problem_counts;
 pub mod reload;
 mod reload_audit;

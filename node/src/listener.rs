@@ -137,6 +137,7 @@ fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListen
     }
     match environment.connections.admit(live, settings.listener.max_connections, &environment.connection_limits()) {
         Ok(counted) => {
+            let port = settings.listener.gateway_port.unwrap_or(port);
             let connection = AcceptedConnection { environment: environment.clone(), listener: live.clone(), settings, port, peer, counted };
             if is_overloaded {
                 environment.workers.serve(connection.serve_once(stream, environment.pressure.take_spare_place()));

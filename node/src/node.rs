@@ -15,6 +15,7 @@ use crate::{
         supervision::Supervision,
     },
     membership::{cluster_node::ClusterNode, limit_usage::LimitUsage, quotas::QuotaTask},
+    objects::Objects,
     outbound::Outbound,
     records::{
         ReplicatedRecords,
@@ -51,6 +52,8 @@ pub(crate) struct Node {
     pub(crate) cluster_node: Option<Arc<ClusterNode>>,
     /// The configuration that the cluster holds.
     pub(crate) documents: Arc<Documents>,
+    /// `None` unless the node has started with `[kubernetes.gateway]` or `[kubernetes.ingress]`.
+    pub(crate) objects: Option<Arc<Objects>>,
     pub(crate) quotas: Arc<QuotaTask>,
     pub(crate) limit_usage: Arc<LimitUsage>,
     pub(crate) usage: Arc<Usage>,

@@ -76,6 +76,7 @@ mod journeys {
     mod names;
     mod node_overload;
     mod oauth_clients;
+    mod objects;
     mod operators;
     mod otlp;
     mod overload;

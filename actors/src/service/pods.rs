@@ -119,6 +119,16 @@ impl ServicePods {
 
     /// The pods behind a port of the Service, or why there are none. If there are too many, those in `used` are preferred.
     pub fn find(&self, port: &KubernetesServicePort, family: AddressFamily, used: &HashSet<SocketAddr>) -> Result<FoundPods, Arc<str>> {
+        self.find_up_to(ADDRESSES_MAX, port, family, used)
+    }
+
+    pub fn find_up_to(
+        &self,
+        max: usize,
+        port: &KubernetesServicePort,
+        family: AddressFamily,
+        used: &HashSet<SocketAddr>,
+    ) -> Result<FoundPods, Arc<str>> {
         let port = self.port_name(port)?;
         let families: &[SliceFamily] = match family {
             AddressFamily::Ipv4 => &[SliceFamily::Ipv4],
@@ -142,9 +152,9 @@ impl ServicePods {
         }
         let all = found.len();
         let mut pods: Vec<FoundPod> = found.into_values().collect();
-        if all > ADDRESSES_MAX {
+        if all > max {
             pods.sort_by_key(|pod| (pod.is_ending, !used.contains(&pod.address), pod.address));
-            pods.truncate(ADDRESSES_MAX);
+            pods.truncate(max);
             pods.sort_by_key(|pod| pod.address);
         }
         Ok(FoundPods { pods, all })

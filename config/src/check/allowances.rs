@@ -28,6 +28,9 @@ pub(super) fn allowance(table: &AllowTable, r: &mut ConfigReader<'_>) -> Allowan
         key_vault: table.key_vault.0.iter().map(|pattern| Arc::clone(&pattern.value.0)).collect(),
         identities: table.identities.0.iter().map(|identity| identity.value).collect(),
         addresses: table.addresses.0.iter().map(|address| address.value).collect(),
+        providers: table.providers.0.iter().map(|name| Arc::clone(name)).collect(),
+        limits: table.limits.0.iter().map(|name| Arc::clone(name)).collect(),
+        hosts: table.hosts.0.iter().map(|name| name.to_ascii_lowercase().into()).collect(),
     }
 }
 
@@ -39,6 +42,11 @@ impl NodeSections {
     /// Decides what documents may name. To be called when the node's own files have been read, and no document yet. What the shared sections
     /// name among `served` is allowed, too.
     pub(crate) fn set_allowances(&mut self, served: Vec<OwnResource>, r: &mut ConfigReader<'_>) {
+        self.config.allowances = Arc::new(self.allowances(served, r));
+        r.permissions.allowances = Arc::clone(&self.config.allowances);
+    }
+
+    pub(super) fn allowances(&self, served: Vec<OwnResource>, r: &ConfigReader<'_>) -> Allowances {
         let mut of_served = Allowance::default();
         let is_shared = |own: &OwnResource| own.keys.first().is_none_or(|section| !NODE_SECTIONS.contains(&&**section));
         served.into_iter().filter(is_shared).for_each(|own| of_served.add(own.resource));
@@ -62,8 +70,7 @@ impl NodeSections {
                 NodeResource::Identity(_) | NodeResource::Address(..) => {}
             }
         }
-        self.config.allowances = Arc::new(allowances);
-        r.permissions.allowances = Arc::clone(&self.config.allowances);
+        allowances
     }
 
     /// Whether the value at these keys lets its holder act as an operator or as a node.

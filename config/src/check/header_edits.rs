@@ -137,7 +137,9 @@ pub(super) fn editable(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Op
         Ok(header) => header,
         Err(error) => return error.report(name.at, name, r),
     };
-    if FORBIDDEN.contains(&header.as_str()) || header.as_str().starts_with("proxy-") {
+    // The routes of objects share a service, which therefore cannot have the host of each.
+    let is_host_of_object = r.is_for_object && header == http::header::HOST;
+    if FORBIDDEN.contains(&header.as_str()) && !is_host_of_object || header.as_str().starts_with("proxy-") {
         let help = match header.as_str() {
             "host" => "use `host` of the service",
             _ => "leave it out: shoal writes it itself",

@@ -22,14 +22,14 @@ const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Most Services whose pods a node follows. Each takes two connections to the API server.
 const SERVICES_MAX: usize = 500;
 
-/// Returns `None` if no service has pods as its endpoints. Then nothing is needed of the environment.
+/// Returns `None` if no service has pods as its endpoints, and no objects are served. Then nothing is needed of the environment.
 pub(super) fn kubernetes(
     table: Option<Spanned<KubernetesTable>>,
     services: &Definitions<ServiceConfig>,
     has_documents: bool,
     r: &mut ConfigReader<'_>,
 ) -> Option<KubernetesConfig> {
-    let mut user = None;
+    let mut user = table.as_ref().and_then(|table| table.gateway.as_ref().map(|it| it.at).or(table.ingress.as_ref().map(|it| it.at)));
     let mut named = BTreeSet::new();
     for (service, at) in services.all.iter().filter_map(|service| Some((service.value.as_ref()?, service.at))) {
         named.extend(service.pods.iter().map(|pods| &pods.service));
@@ -78,7 +78,7 @@ fn server_of_pod(user: Span, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     }
     let (host, port) = (r.implied_variable("KUBERNETES_SERVICE_HOST"), r.implied_variable("KUBERNETES_SERVICE_PORT"));
     let Some(host) = host.filter(|host| !host.is_empty()) else {
-        let message = "the pods of this service are unknown outside of Kubernetes: `KUBERNETES_SERVICE_HOST` is not set";
+        let message = "pods and objects are unknown outside of Kubernetes: `KUBERNETES_SERVICE_HOST` is not set";
         let problem = r.problems.error(codes::MISSING_ENV, user, message);
         problem.help("write `server`, `token` and `ca` into [kubernetes], or check the file with `--without-secrets`");
         return None;
@@ -93,7 +93,7 @@ fn account_file(written: Option<Spanned<AccountFile>>, name: &str, user: Span, r
         if r.is_readable_now(&path) {
             return Some(path);
         }
-        let message = format!("the pods of this service cannot be read from Kubernetes: there is no {}", path.display());
+        let message = format!("pods and objects cannot be read from Kubernetes: there is no {}", path.display());
         let problem = r.problems.error(codes::UNREADABLE_FILE, user, message);
         problem.help(
             "give this pod the token of a service account: `endpointNamespaces` of the Helm chart, or `automountServiceAccountToken`",

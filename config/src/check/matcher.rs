@@ -36,7 +36,7 @@ pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut
     }
     let mut listeners = Vec::new();
     for name in table.listen.iter() {
-        if !r.is_for_any_node && r.closed_at(name.at).is_none() {
+        if !r.is_for_any_node && !r.is_for_object && r.closed_at(name.at).is_none() {
             known.listeners.resolve(name, codes::UNKNOWN_LISTENER, r);
         }
         listeners.push(ListenerName::new(Arc::clone(&name.value)));
@@ -56,6 +56,7 @@ pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut
         priority: table.priority.map(|priority| priority.get()),
         listeners,
         http_only_hosts: None,
+        is_of_ingress: false,
     };
     if valid {
         check_matcher(&matcher, table, written.at, r);

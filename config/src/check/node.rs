@@ -2,8 +2,8 @@
 
 use super::{Definitions, acme, ciphers, operators, otlp, place};
 use crate::{
-    AccessLogConfig, AccessLogTarget, AdminConfig, AdminToken, CertificateFiles, ClientAuth, ListenerBounds, ListenerConfig, ListenerName,
-    ListenerTls, NodeConfig, RecentRequestsConfig, RoutingTable, TelemetryConfig,
+    AccessLogConfig, AccessLogTarget, AdminConfig, AdminToken, CertificateFiles, ClientAuth, HostCertificates, ListenerBounds,
+    ListenerConfig, ListenerName, ListenerTls, NodeConfig, RecentRequestsConfig, RoutingTable, TelemetryConfig,
     file::{
         AccessLogTable, AdminTable, ConfigReader, NodeTable, TelemetryTable,
         choice::{AccessLogChoice, TlsChoice},
@@ -61,6 +61,7 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
     let has_page = |part: BuiltinPage| table.serve.iter().any(|written| written.value == part);
     let tls = match table.tls.as_ref().map(|choice| (&choice.value, choice.at)) {
         Some((TlsChoice::Tls(written), at)) => Some(tls(written, at, r)?),
+        Some((TlsChoice::Ingress, _)) => Some(ListenerTls::of_objects(HostCertificates::default())),
         Some((TlsChoice::None, _)) => None,
         None => {
             let exposed = bind.0.iter().find(|address| !address.ip().is_loopback());
@@ -94,6 +95,7 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
         underscores_in_headers: table.underscores_in_headers.value,
         max_connections: table.max_connections.get(),
         bounds: bounds(&table.bounds),
+        gateway_port: None,
         place: place(at, r),
     };
     if let Some(page) = table.serve.iter().find(|page| page.value == BuiltinPage::EnvoyRateLimit) {
@@ -102,7 +104,7 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
     (r.problems.errors() == errors).then_some(listener)
 }
 
-fn bounds(bounds: &BoundsTable) -> ListenerBounds {
+pub(super) fn bounds(bounds: &BoundsTable) -> ListenerBounds {
     ListenerBounds {
         head_size: bounds.head_size.0,
         head_count: bounds.head_count.get(),
@@ -158,6 +160,7 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
         version_min: table.min.value,
         client_auth,
         client_ca: table.client_ca.as_ref().map(|file| file.value.0.clone()),
+        by_host: None,
     })
 }
 
@@ -219,6 +222,11 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
     let table = admin.value;
     let bind = table.bind;
     let (tls, plaintext_is_meant) = match table.tls.as_ref().map(|choice| (&choice.value, choice.at)) {
+        Some((TlsChoice::Ingress, at)) => {
+            let problem = r.problems.error(codes::CONTRADICTION, at, "the admin API cannot show the certificates of Ingresses");
+            problem.help("write tls = { cert = \"…\", key = \"…\" }");
+            return None;
+        }
         Some((TlsChoice::Tls(written), at)) => {
             if let Some(names) = &written.acme {
                 let problem =

@@ -1,9 +1,11 @@
 //! Checks the sections of the node's own file that no document can have, and decides what becomes of its shared ones.
 
-use super::{Definitions, SharedTables, acme, allowances, cluster, config_settings, first, key_vault, node, operators, single};
+use super::{
+    Definitions, SharedTables, acme, allowances, cluster, config_settings, first, key_vault, node, object_settings, operators, single,
+};
 use crate::{
     AcmeConfig, AdminConfig, AuthProvider, ClusterConfig, ConfigOrigin, ConfigSettings, DrillsConfig, KeyVaultConfig, ListenerConfig,
-    NodeConfig, TelemetryConfig,
+    NodeConfig, ObjectSettings, TelemetryConfig,
     allowances::Allowance,
     file::{ConfigReader, OperatorTable, Root, cache::NodeCacheTable, kubernetes::KubernetesTable, value::SpannedList},
     loader::LoadedFiles,
@@ -32,6 +34,7 @@ pub(crate) struct NodeSections {
     pub(super) cache: Spanned<NodeCacheTable>,
     /// It is checked with the services that need it.
     pub(super) kubernetes: Option<Spanned<KubernetesTable>>,
+    pub(super) objects: Option<ObjectSettings>,
     /// `None` also without `[key_vault]`.
     pub(super) key_vault: Option<KeyVaultConfig>,
 }
@@ -91,7 +94,7 @@ impl NodeSections {
             }
             (Operators::Own(operators::own_providers(&written_operators, named, admin.as_mut(), r)), None)
         };
-        let sections = Self {
+        let mut sections = Self {
             at,
             node: node::node(node, r),
             config,
@@ -105,8 +108,10 @@ impl NodeSections {
             drills: DrillsConfig { allow: drills.value.allow.value },
             cache,
             kubernetes,
+            objects: None,
             key_vault,
         };
+        sections.objects = object_settings::settings(&mut sections, r);
         Some((sections, shared))
     }
 }

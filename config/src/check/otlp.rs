@@ -225,7 +225,7 @@ impl Variables<'_, '_> {
             None
         };
         let identity = file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")).map(|(cert, key)| ClientCertificateFiles { cert, key });
-        EndpointTls { ca: file("CERTIFICATE"), identity, server_name: None }
+        EndpointTls { ca: file("CERTIFICATE"), identity, server_name: None, check: None }
     }
 
     fn timeout(&mut self, signal: Signal) -> Duration {

@@ -236,6 +236,7 @@ pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLo
         priority: None,
         listeners: Vec::new(),
         http_only_hosts: None,
+        is_of_ingress: false,
     };
     let action = RouteAction::Forward(ForwardAction { split: vec![(service, 1)], sticky: None });
     plain_route(id, matcher, action, place)

@@ -40,7 +40,7 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
     }
     let tls = match tls {
         Some((tls, at)) => endpoint_tls(tls, at, r),
-        None => Some(EndpointTls { ca: None, identity: None, server_name: None }),
+        None => Some(EndpointTls::default()),
     };
     let grpc = table.grpc.as_ref().map(|grpc| grpc::grpc(grpc, &table, r));
     let credentials = table.credentials.as_ref().and_then(|table| credentials::credentials(table, r));
@@ -206,7 +206,7 @@ pub(super) fn endpoint_tls(table: &ServiceTlsTable, at: Span, r: &mut ConfigRead
     let readable = table.meta.has_valid(&["cert", "key"]) && !r.texts.is_damaged(at);
     let identity = client_identity(table.cert.as_ref(), table.key.as_ref(), readable.then_some(at), r);
     let server_name = table.server_name.as_ref().map(|name| Arc::clone(&name.value.0));
-    Some(EndpointTls { ca: table.ca.as_ref().map(|file| file.value.0.clone()), identity, server_name })
+    Some(EndpointTls { ca: table.ca.as_ref().map(|file| file.value.0.clone()), identity, server_name, check: None })
 }
 
 /// Returns a client certificate. If only one of `cert` and `key` is set, this is reported `at` the given place; `None` means that the table

@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 
 const LENGTH_MAX: usize = 2_000;
 
-pub(super) struct PathExpression {
+pub(crate) struct PathExpression {
     /// Group 1 is the capture `g1`, and so on.
-    pub(super) paths: Paths,
+    pub(crate) paths: Paths,
     /// By the number or name of a group: its capture.
-    pub(super) captures: BTreeMap<String, String>,
+    pub(crate) captures: BTreeMap<String, String>,
     /// If not, `paths` has at least those that the original matches.
-    pub(super) is_exact: bool,
+    pub(crate) is_exact: bool,
 }
 
 /// What may follow the part of a path that an expression matches.
 const ANY_END: &str = ".*";
 
 /// For nginx, which searches the decoded path.
-pub(super) fn of_nginx(pattern: &str, ignores_case: bool) -> PathExpression {
+pub(crate) fn of_nginx(pattern: &str, ignores_case: bool) -> PathExpression {
     translate(pattern, ignores_case, ANY_END, true)
 }
 

@@ -17,7 +17,7 @@ mod scope;
 mod servers;
 mod services;
 mod steps;
-mod syntax;
+pub(crate) mod syntax;
 mod values;
 
 use super::{

@@ -11,7 +11,7 @@ pub(super) const ANY_REST: &str = ".*";
 
 /// All texts are in the normal form of a path.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Paths {
+pub(crate) enum Paths {
     Exact(String),
     /// This path, which has no slash at its end, and all below it. The part after it is the capture `rest`.
     Folder(String),
@@ -96,7 +96,7 @@ pub(super) fn is_plain(path: &str) -> bool {
 }
 
 /// A decoded path in the form in which routes see it.
-pub(super) fn encode(path: &str) -> String {
+pub(crate) fn encode(path: &str) -> String {
     let byte = |byte: u8| match char::from(byte) {
         plain if byte.is_ascii_graphic() && !ENCODED.contains(plain) => plain.to_string(),
         _ => format!("%{byte:02X}"),
@@ -105,7 +105,7 @@ pub(super) fn encode(path: &str) -> String {
 }
 
 /// With fewer backslashes than `regex::escape` writes.
-pub(super) fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     text.chars().flat_map(|it| r"\.+*?()|[]{}^$".contains(it).then_some('\\').into_iter().chain([it])).collect()
 }
 

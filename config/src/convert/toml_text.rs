@@ -45,7 +45,7 @@ impl Table {
     }
 }
 
-pub(super) fn write_comment(text: &mut String, comment: &str) {
+pub(crate) fn write_comment(text: &mut String, comment: &str) {
     text.push_str("# ");
     text.extend(comment.chars().map(|it| if it.is_control() { ' ' } else { it }));
     text.push('\n');
@@ -61,7 +61,7 @@ pub(super) fn text(text: &str) -> Value {
 }
 
 /// A list with one entry is written as that entry.
-pub(super) fn one_or_many(mut values: Vec<Value>) -> Value {
+pub(crate) fn one_or_many(mut values: Vec<Value>) -> Value {
     if values.len() == 1 { values.remove(0) } else { values.into() }
 }
 
@@ -87,7 +87,7 @@ fn write_keys(text: &mut String, keys: &Keys, margin: &str) {
     }
 }
 
-fn written(value: &Value) -> String {
+pub(crate) fn written(value: &Value) -> String {
     match value {
         Value::String(it) if it.contains(['\\', '"']) && !it.contains(|it: char| it == '\'' || it.is_control()) => format!("'{it}'"),
         Value::Array(items) => format!("[{}]", items.iter().map(written).collect::<Vec<_>>().join(", ")),
@@ -101,12 +101,12 @@ fn written(value: &Value) -> String {
     }
 }
 
-fn written_key(name: &str) -> String {
+pub(crate) fn written_key(name: &str) -> String {
     let is_bare = !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || matches!(it, '-' | '_'));
     if is_bare { name.into() } else { written(&name.into()) }
 }
 
-pub(super) fn duration(milliseconds: u64) -> Value {
+pub(crate) fn duration(milliseconds: u64) -> Value {
     let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
     let fits = |(_, unit): &(&str, u64)| milliseconds.is_multiple_of(*unit) && milliseconds != *unit || *unit == 1;
     let (name, unit) = if milliseconds == 1_000 { ("s", 1_000) } else { units.into_iter().find(fits).unwrap_or(("ms", 1)) };

@@ -16,7 +16,8 @@ use std::path::PathBuf;
 section! {
     /// What documents may name of this node. Entries add up.
     AllowTable {
-        /// The documents that this entry is for, such as `["orders*"]`; `*` stands for any characters. Default: all.
+        /// The documents that this entry is for, such as `["orders*"]`; `*` stands for any characters. Default: all. Objects of Kubernetes need a pattern
+        /// that begins with `k8s/`, as in `["k8s/shop/*"]` for a namespace.
         documents: OneOrMany<SharedStr>,
         /// Files, and folders with everything below them. Symbolic links count as what they lead to.
         files: OneOrMany<AllowedPath> = [],
@@ -29,6 +30,13 @@ section! {
         /// Addresses that documents may reach although they are link-local, a cloud's metadata service, or at the port of this node's admin
         /// API or cluster: an address with or without a port, or a network. All other addresses need no entry.
         addresses: OneOrMany<AllowedAddress> = [],
+        /// For objects of Kubernetes: the `[auth.NAME]` of this configuration that their settings may name.
+        providers: OneOrMany<SharedStr> = [],
+        /// The same for `[limit.NAME]`.
+        limits: OneOrMany<SharedStr> = [],
+        /// For objects of Kubernetes: the targets of Services of type ExternalName, and the IP addresses and Services of other namespaces
+        /// that their providers may ask, such as `["oauth2-proxy.auth.svc.cluster.local"]`.
+        hosts: OneOrMany<SharedStr> = [],
     }
 }
 

@@ -19,18 +19,21 @@ use toml::de::DeValue;
 #[derive(Clone, Debug)]
 pub(crate) enum TlsChoice {
     None,
+    /// With the certificates of Ingresses alone.
+    Ingress,
     Tls(Box<TlsTable>),
 }
 
 impl ConfigValue for TlsChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![TlsTable::schema(), ValueSchema::Keywords(&["none"])])
+        ValueSchema::Any(vec![TlsTable::schema(), ValueSchema::Keywords(&["none", "ingress"])])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match node.value {
             DeValue::String(text) if text == "none" => Some(Self::None),
-            DeValue::String(text) => unknown_word(text, &["none"], node.at, r),
+            DeValue::String(text) if text == "ingress" => Some(Self::Ingress),
+            DeValue::String(text) => unknown_word(text, &["none", "ingress"], node.at, r),
             DeValue::Table(_) => TlsTable::read(node, r).map(|table| Self::Tls(Box::new(table))),
             _ => r.wrong_type(node, &Self::schema()),
         }

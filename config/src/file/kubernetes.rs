@@ -1,17 +1,22 @@
 //! The table `[kubernetes]`, and how services of Kubernetes are written.
 
 use super::{
+    listener::BoundsTable,
+    quantity::BoundedInt,
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     reference::ExternalText,
     section::section,
+    value::{OneOrMany, SpannedList, SpannedMap},
     value_schema::{TextSchema, ValueSchema},
 };
 use crate::{KubernetesService, KubernetesServicePort, names, problem::codes};
-use std::{path::PathBuf, sync::Arc};
+use ipnet::IpNet;
+use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 use toml::de::DeValue;
 
 section! {
-    /// The API server of Kubernetes, from which services with `k8s://` endpoints learn of their pods. In a pod, the defaults are right.
+    /// The API server of Kubernetes, which knows the pods of `k8s://` endpoints and the [objects](gateway-api.md) that the node serves. In a pod,
+    /// `server`, `token` and `ca` need not be written.
     KubernetesTable {
         /// URL of the API server. Default: the one of the Kubernetes cluster in which the node runs, from `KUBERNETES_SERVICE_HOST` and
         /// `KUBERNETES_SERVICE_PORT`.
@@ -21,6 +26,68 @@ section! {
         token: AccountFile,
         /// PEM file with the API server's authority. Default: that of the pod.
         ca: AccountFile,
+        /// Serves Gateways and their routes. Default: off.
+        gateway: GatewayApiTable,
+        /// Serves [Ingresses](from-ingress-nginx.md). Default: off.
+        ingress: IngressTable,
+        /// Whether several namespaces may have routes for one host. If not, a host belongs to the namespace of the oldest object that names it.
+        shared_hosts: bool = true,
+        /// The namespaces whose Secrets and ConfigMaps objects can use. If empty, all; the node then needs the right to read all.
+        secret_namespaces: SpannedList<SharedStr> = [],
+        /// Routes that the objects of one namespace may make. Its youngest objects beyond that are not served.
+        namespace_routes: BoundedInt<1, 1_000_000> = 20000,
+    }
+}
+
+section! {
+    /// The Gateways that the node serves.
+    GatewayApiTable {
+        /// The node serves the GatewayClasses whose `controllerName` is `shoal/` and this name. Each installation needs its own.
+        class: SharedStr = "shoal",
+        /// Where Gateways may be. If empty, in any namespace.
+        namespaces: SpannedList<SharedStr> = [],
+        /// The addresses of the pods, with the first of the 1,000 ports that listeners of Gateways get.
+        bind: OneOrMany<SocketAddr> = "0.0.0.0:20000",
+        /// As for a listener.
+        proxy_protocol: SpannedList<IpNet> = [],
+        /// As for a listener.
+        bounds: BoundsTable = {},
+        /// The Service that is made for each Gateway.
+        service: GatewayServiceTable = required,
+    }
+}
+
+section! {
+    /// The Service of a Gateway.
+    GatewayServiceTable {
+        /// The namespace of shoal's pods.
+        namespace: SharedStr = required,
+        /// Their labels.
+        selector: SpannedMap<SharedStr> = required,
+        /// `LoadBalancer`, `NodePort` or `ClusterIP`.
+        r#type: SharedStr = "LoadBalancer",
+        /// Its annotations. A Gateway adds its own by `infrastructure`.
+        annotations: SpannedMap<SharedStr> = {},
+        /// Whether it has `externalTrafficPolicy: Local`. Otherwise `allow` and limits see the addresses of machines, not those of callers.
+        local: bool = true,
+    }
+}
+
+section! {
+    /// The Ingresses that the node serves.
+    IngressTable {
+        /// Their `ingressClassName`, or their annotation `kubernetes.io/ingress.class`.
+        class: SharedStr = "shoal",
+        /// Whether those without any class are served, too.
+        without_class: bool = false,
+        /// The listeners that serve them. `[defaults]` apply to them, too.
+        listen: SpannedList<SharedStr> = required,
+        /// The Service in front of these listeners, as `name.namespace`. Its addresses go into the status of each Ingress.
+        service: SharedStr,
+        /// Whether that status is written. Turn it off while another controller serves the same class and DNS is to stay there.
+        status: bool = true,
+        /// Whether `backend-protocol: HTTPS` and `GRPCS` work without verifying the pods' certificates, as in ingress-nginx.
+        unverified_tls: bool = false,
     }
 }
 

@@ -22,7 +22,7 @@ section! {
         /// HTTP versions. With TLS, ALPN chooses; without, `h2` needs prior knowledge.
         http: SpannedList<ListenerProtocol> = ["h1", "h2"],
         /// Certificates, which are read again when the files change, or `"none"` for plaintext. Set this unless only this machine can reach
-        /// the listener.
+        /// the listener. `"ingress"` has only the certificates of [Ingresses](from-ingress-nginx.md).
         tls: TlsChoice,
         /// Networks whose connections must start with a PROXY header. Connections from others must not.
         proxy_protocol: SpannedList<IpNet> = [],

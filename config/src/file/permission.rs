@@ -57,6 +57,9 @@ impl ConfigReader<'_> {
     /// Resolves the path of a file or folder on the node. It starts at the folder of the file that names it; in a document, at that of the
     /// node's own file.
     pub(crate) fn node_path(&mut self, written: &str, at: Span) -> Option<PathBuf> {
+        if self.carried.of_objects.contains_key(Path::new(written)) {
+            return Some(written.into());
+        }
         let path = self.resolve_from(at.file, written);
         let path = if self.is_in_document(at) { without_dots(&path) } else { path };
         // A file on the node must not be taken for one of a document, or for a secret of Key Vault.
@@ -74,6 +77,10 @@ impl ConfigReader<'_> {
     }
 
     pub(crate) fn permit_identity(&mut self, identity: NodeIdentity, at: Span) -> Option<()> {
+        // The pods of an object's service are those that the translation has allowed it.
+        if self.is_for_object && identity == NodeIdentity::Kubernetes {
+            return Some(());
+        }
         self.permit(NodeResource::Identity(identity), at)
     }
 

@@ -57,6 +57,8 @@ pub(crate) struct ConfigReader<'s> {
     pub(crate) node_values: Vec<(Span, bool)>,
     /// Whether documents are checked without the own file of any node.
     pub(crate) is_for_any_node: bool,
+    /// Whether the part of an object of Kubernetes is read, which may say some things that a file may not.
+    pub(crate) is_for_object: bool,
     /// Whether a header could not be read. Definitions may then seem to be missing.
     pub(crate) lost_header: bool,
     /// Whether there is a `[cluster]`.
@@ -107,6 +109,7 @@ impl<'s> ConfigReader<'s> {
             closing: Closing::default(),
             node_values: Vec::new(),
             is_for_any_node: false,
+            is_for_object: false,
             lost_header: false,
             has_cluster: false,
             has_redis: false,

@@ -111,6 +111,11 @@ impl ConfigValue for ExternalText {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match node.value {
+            // Braces in the text of an object are no placeholders.
+            DeValue::Table(table) if r.is_for_object && table.len() == 1 && table.contains_key("text") => {
+                let text = table.get("text").and_then(|text| text.get_ref().as_str());
+                text.map(|text| Self { text: text.into(), is_external: true }).or_else(|| r.wrong_type(node, &Self::schema()))
+            }
             DeValue::Table(_) => {
                 let text = Reference::read(node, r)?.resolve(node.at, false, r)?;
                 if r.has_external_values() {

@@ -2,9 +2,9 @@
 
 use crate::{
     AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, GatewayConfig, HeaderEditValue, HeaderEdits,
-    HostPattern, LinkRewrite, NetworkRules, PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart, RedirectAction,
-    RequestRewrite, ResponseRewrite, Revision, Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations, RouteRules,
-    RouteVersions, TokensConfig, ValueMatch,
+    HostPattern, LinkRewrite, NetworkRules, ObjectRules, PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart,
+    RedirectAction, RequestRewrite, ResponseRewrite, Revision, Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations,
+    RouteRefusal, RouteRules, RouteVersions, TokensConfig, ValueMatch,
 };
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
@@ -34,6 +34,9 @@ impl GatewayConfig {
         });
         if let Some(acme) = &self.acme {
             described["acme"] = json!(acme);
+        }
+        if let Some(objects) = &self.objects {
+            described["kubernetes"]["objects"] = json!(objects.settings);
         }
         if let Some(key_vault) = &self.key_vault {
             described["key_vault"] = json!(key_vault);
@@ -268,6 +271,12 @@ impl Route {
             });
             route["versions"] = shown.collect();
         }
+        if let Some(object) = place.object() {
+            route["object"] = json!(object);
+        }
+        if let Some(rules) = self.object_rules() {
+            rules.describe(&mut route);
+        }
         route["limits"] = json!(limits);
         route["cost"] = reported_cost.as_ref().map_or_else(|| json!(cost), |reported| reported.describe());
         route["limit_headers"] = json!(limit_headers);
@@ -411,6 +420,21 @@ impl RouteOperations {
     }
 }
 
+impl ObjectRules {
+    fn describe(&self, route: &mut Value) {
+        let Self { refusal, shares, hash_by } = self;
+        if let Some(RouteRefusal::InvalidRule(why) | RouteRefusal::InvalidIngress(why)) = refusal {
+            route["closed"] = json!(why);
+        }
+        if !shares.is_empty() {
+            route["shares"] = shares.iter().map(|it| json!({ "refused": it.is_refused, "request": edits(&it.request) })).collect();
+        }
+        if let Some(template) = hash_by {
+            route["hash_by"] = json!(template);
+        }
+    }
+}
+
 impl RouteMatcher {
     fn describe(&self) -> Value {
         // `http_only_hosts` follows from the action.
@@ -427,6 +451,7 @@ impl RouteMatcher {
             priority,
             listeners,
             http_only_hosts: _,
+            is_of_ingress: _,
         } = self;
         let headers = headers.iter().map(|(name, wanted)| (name.to_string(), condition(wanted)));
         let query = query.iter().map(|(name, wanted)| (name.to_string(), condition(wanted)));

@@ -129,7 +129,7 @@ pub enum EndpointProtocol {
     H2,
 }
 
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize)]
 pub struct EndpointTls {
     /// PEM file with trusted authorities; `None` means those of the system.
     pub ca: Option<PathBuf>,
@@ -137,6 +137,19 @@ pub struct EndpointTls {
     pub identity: Option<ClientCertificateFiles>,
     /// Name for SNI and certificate verification; `None` means the endpoint's host.
     pub server_name: Option<Arc<str>>,
+    /// Only objects of Kubernetes set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<CertificateCheck>,
+}
+
+/// What is asked of an endpoint's certificate in place of the server name.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CertificateCheck {
+    /// One of these DNS names or URIs.
+    Names(Arc<[Arc<str>]>),
+    /// Nothing, not even a trusted issuer.
+    Unverified,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]

@@ -1,7 +1,8 @@
-//! Endpoints that are pods of a Service of Kubernetes, and the API server that knows them.
+//! The API server of Kubernetes, endpoints that are the pods of a Service, and which objects a node serves.
 
+use crate::{Allowances, GatewayConfig, ListenerConfig, ListenerName, check::SharedDefinitions};
 use serde::{Serialize, Serializer};
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc};
 
 /// The API server, and how the node signs in.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
@@ -62,5 +63,80 @@ impl PodEndpoints {
     /// Endpoints with default weight, priority and place.
     pub fn new(service: KubernetesService, port: KubernetesServicePort, tls: bool) -> Self {
         Self { service, port, tls, weight: 1, region: None, zone: None, priority: 0, drain: false }
+    }
+}
+
+/// The names of routes, services, limits, providers and listeners that come from objects begin with this.
+pub const OBJECT_PREFIX: &str = "k8s.";
+
+/// What a configuration has to do with the objects of Kubernetes.
+#[derive(Clone, Debug)]
+pub struct ObjectsConfig {
+    pub settings: Arc<ObjectSettings>,
+    pub(crate) shared: Arc<SharedDefinitions>,
+    /// In a configuration that has the parts of objects: the same without them.
+    pub(crate) base: Option<Arc<GatewayConfig>>,
+}
+
+/// Which objects a node serves, and what they may do.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct ObjectSettings {
+    pub gateway: Option<GatewayApiSettings>,
+    pub ingress: Option<IngressSettings>,
+    /// Whether several namespaces may have routes for one host.
+    pub shared_hosts: bool,
+    /// Empty means all.
+    pub secret_namespaces: Vec<Arc<str>>,
+    /// Most routes of one namespace.
+    pub namespace_routes: usize,
+    /// Only the entries of `[[config.allow]]` that are written for objects.
+    #[serde(skip)]
+    pub allowances: Arc<Allowances>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct GatewayApiSettings {
+    pub class: Arc<str>,
+    /// Where Gateways may be. Empty means anywhere.
+    pub namespaces: Vec<Arc<str>>,
+    /// What the listeners of Gateways are made of. Its addresses have the first of their ports.
+    pub listener: ListenerConfig,
+    /// The Services that lead to Gateways are made here.
+    pub service_namespace: Arc<str>,
+    pub service_type: Arc<str>,
+    pub service_selector: BTreeMap<Arc<str>, Arc<str>>,
+    pub service_annotations: BTreeMap<Arc<str>, Arc<str>>,
+    pub keeps_client_address: bool,
+}
+
+impl GatewayApiSettings {
+    /// How many ports follow each other for the listeners of Gateways.
+    pub const PORTS: u16 = 1_000;
+
+    /// Each class has its own, so that two installations leave each other's entries in a status alone.
+    pub fn controller(&self) -> String {
+        format!("shoal/{}", self.class)
+    }
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct IngressSettings {
+    pub class: Arc<str>,
+    pub without_class: bool,
+    pub listeners: Vec<ListenerName>,
+    /// The Service whose addresses go into the status of Ingresses. `None` if no status is written.
+    pub published: Option<KubernetesService>,
+    pub unverified_tls: bool,
+}
+
+impl GatewayConfig {
+    /// The configuration of the file or the documents alone.
+    pub fn without_objects(self: &Arc<Self>) -> &Arc<Self> {
+        self.objects.as_ref().and_then(|objects| objects.base.as_ref()).unwrap_or(self)
+    }
+
+    /// Whether a route, service, limit or provider of this name comes from an object.
+    pub fn is_of_object(&self, name: &str) -> bool {
+        self.objects.is_some() && name.starts_with(OBJECT_PREFIX)
     }
 }

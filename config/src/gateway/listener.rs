@@ -1,7 +1,7 @@
 //! Listeners: bound addresses, their TLS, and limits on what callers send.
 
 use super::serialize_duration;
-use crate::{ByteSize, ListenerName, SourceLocation};
+use crate::{ByteSize, HostPattern, ListenerName, SourceLocation};
 use ipnet::IpNet;
 use serde::Serialize;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -36,6 +36,9 @@ pub struct ListenerConfig {
     pub underscores_in_headers: UnderscoreRule,
     pub max_connections: usize,
     pub bounds: ListenerBounds,
+    /// For a listener of a Gateway of Kubernetes: the port that callers see. It serves only the routes that name it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway_port: Option<u16>,
     pub place: SourceLocation,
 }
 
@@ -113,9 +116,36 @@ pub struct ListenerTls {
     pub client_auth: ClientAuth,
     /// PEM file with the authorities for client certificates.
     pub client_ca: Option<PathBuf>,
+    /// `None` unless objects of Kubernetes bring certificates.
+    #[serde(skip)]
+    pub by_host: Option<HostCertificates>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+impl ListenerTls {
+    /// With no certificates but these.
+    pub(crate) fn of_objects(by_host: HostCertificates) -> Self {
+        Self {
+            certificates: Vec::new(),
+            acme: Vec::new(),
+            ciphers: Vec::new(),
+            version_min: TlsVersion::Tls12,
+            client_auth: ClientAuth::None,
+            client_ca: None,
+            by_host: Some(by_host),
+        }
+    }
+}
+
+/// Certificates that are chosen by the host that their object names. The names on them do not count, or a tenant could take another's.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct HostCertificates {
+    /// A host without certificates refuses the handshake. The content of a path never changes.
+    pub hosts: Vec<(HostPattern, Vec<CertificateFiles>)>,
+    /// Whether a connection for one of these may carry requests for another.
+    pub share_connections: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
 pub struct CertificateFiles {
     pub cert: PathBuf,
     pub key: PathBuf,

@@ -19,7 +19,7 @@ pub struct ProcessorConfig {
     pub place: SourceLocation,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ProcessorWithRoute {
     pub config: Arc<ProcessorConfig>,
     /// Leads to its service. No request of a caller matches it.

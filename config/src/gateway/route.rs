@@ -11,7 +11,7 @@ pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileFolder};
 pub use content_types::content_type_of;
 pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost};
 pub use mirror::Mirror;
-pub use rules::RouteRules;
+pub use rules::{ObjectRules, RouteRefusal, RouteRules, SplitShare};
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize, CachePolicy, Deadlines, Enqueue, Expression,
@@ -159,6 +159,12 @@ impl Route {
         self.rules.as_ref().map_or(&[], |rules| &rules.mirrors)
     }
 
+    /// What only a route of an object of Kubernetes can have.
+    #[inline]
+    pub fn object_rules(&self) -> Option<&ObjectRules> {
+        self.rules.as_ref()?.object.as_deref()
+    }
+
     pub fn has_access_log(&self) -> bool {
         self.rules.as_ref().is_none_or(|rules| !rules.is_unlogged)
     }
@@ -229,6 +235,8 @@ pub struct RouteMatcher {
     /// Hosts for which the route takes only http requests. Set for redirects that change only the scheme: they would redirect https
     /// requests to themselves.
     pub http_only_hosts: Option<Box<HostPattern>>,
+    /// As in ingress-nginx, a wildcard then stands for one label, and headers give no precedence.
+    pub is_of_ingress: bool,
 }
 
 /// All matches of a route, as written, and which of them is meant.
@@ -495,6 +503,8 @@ pub struct CorsPolicy {
 #[serde(rename_all = "snake_case")]
 pub enum CorsOrigin {
     Any,
+    /// Every page, which is answered with its own origin, so that browsers send cookies. Only an HTTPRoute can ask for it.
+    Each,
     Exact(Arc<str>),
     /// Any subdomain of this name.
     Below {
@@ -512,7 +522,7 @@ impl CorsPolicy {
     /// Returns whether pages with this origin may call.
     pub fn allows(&self, origin: &str) -> bool {
         self.origins.iter().any(|allowed| match allowed {
-            CorsOrigin::Any => true,
+            CorsOrigin::Any | CorsOrigin::Each => true,
             CorsOrigin::Exact(exact) => **exact == *origin,
             CorsOrigin::Below { scheme, name } => {
                 let host = origin.strip_prefix(&**scheme).and_then(|rest| rest.strip_prefix("://"));

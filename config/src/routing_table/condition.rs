@@ -10,6 +10,12 @@ pub(super) fn first_mismatch(matcher: &RouteMatcher, request: &RoutingRequest<'_
     if !served {
         return Some(RouteMismatch::Listener);
     }
+    if matcher.is_of_ingress
+        && let HostPattern::Wildcard(suffix) = &matcher.host
+        && request.host.split_once('.').is_none_or(|(_, parent)| *parent != **suffix)
+    {
+        return Some(RouteMismatch::Host);
+    }
     let circular = |hosts: &HostPattern| match hosts {
         HostPattern::Exact(host) => **host == *request.host,
         HostPattern::Any | HostPattern::Wildcard(_) => true,

@@ -57,7 +57,8 @@ pub(crate) fn predicate_precedence(matcher: &RouteMatcher) -> impl Ord + use<> {
 
 /// Like [`predicate_precedence`], without `priority`.
 pub(crate) fn specificity(matcher: &RouteMatcher) -> (bool, Reverse<usize>, Reverse<usize>, bool) {
-    (matcher.methods.is_empty(), Reverse(matcher.headers.len()), Reverse(matcher.query.len()), matcher.path_regex.is_none())
+    let headers = if matcher.is_of_ingress { 0 } else { matcher.headers.len() };
+    (matcher.methods.is_empty(), Reverse(headers), Reverse(matcher.query.len()), matcher.path_regex.is_none())
 }
 
 /// Precedence of a host. Smaller comes first. Only wildcards that match the same host are compared by length.

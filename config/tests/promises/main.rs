@@ -19,6 +19,7 @@ mod includes;
 mod kubernetes;
 mod manual;
 mod mistakes;
+mod objects;
 mod operations;
 mod operators;
 mod otlp;

@@ -32,6 +32,42 @@ documents:
   #   - {documents: ["orders*"], files: [/run/secrets/orders], identities: [kubernetes]}
   allow: []
 
+# Serves Gateways and their routes. The definitions of Gateway API have to be installed first.
+gatewayApi:
+  enabled: false
+  # Name of the GatewayClass. Each release needs its own.
+  class: shoal
+  createClass: true
+  # Where Gateways may be. Empty: anywhere. Each gets a Service in this release's namespace, of this type and with these annotations.
+  namespaces: []
+  serviceType: LoadBalancer
+  serviceAnnotations: {}
+  # Further lines for [kubernetes.gateway], such as: proxy_protocol = ["10.0.0.0/8"]
+  settings: ""
+
+# Serves Ingresses, with the annotations of ingress-nginx, behind `service`. `tls.secretName` is then the certificate of hosts without their own.
+ingressController:
+  enabled: false
+  # To run beside ingress-nginx: class nginx, and neither createClass nor status.
+  class: shoal
+  createClass: true
+  # Whether Ingresses get the address of `service`, which external-dns publishes.
+  status: true
+  # Whether Ingresses without a class are served, too.
+  withoutClass: false
+  # Whether `backend-protocol: HTTPS` works without verifying the certificates of pods.
+  unverifiedTls: false
+
+# For both of these.
+objects:
+  # Whether several namespaces may have routes for one host.
+  sharedHosts: true
+  # The namespaces whose Secrets and ConfigMaps the pods may read. Empty: all.
+  secretNamespaces: []
+  # What objects may name beside their own namespace, as in [[config.allow]].
+  #   - {documents: ["k8s/shop/*"], providers: [staff], hosts: [oauth2-proxy.auth.svc.cluster.local]}
+  allow: []
+
 # Further lines for tables that the chart writes. A change restarts the pods one by one.
 settings:
   # [node], such as: trusted_proxies = ["10.0.0.0/8"]
@@ -101,8 +137,8 @@ bind: 0.0.0.0
 
 # For callers.
 service:
-  # ClusterIP, NodePort or LoadBalancer
-  type: ClusterIP
+  # ClusterIP, NodePort or LoadBalancer. Default: LoadBalancer with `ingressController`, otherwise ClusterIP.
+  type: ""
   port: 80
   tlsPort: 443
   annotations: {}

@@ -59,6 +59,10 @@ impl AdminBackend for NodeBackend {
         Some(self.node.snapshot.load().gateway.clone())
     }
 
+    fn diff_objects(&self, question: &Value) -> Result<Value, String> {
+        super::objects::diff(&self.node, question)
+    }
+
     fn route(&self, id: &str) -> Option<Value> {
         self.node.snapshot.load().routing_table().get(id).map(|route| route.describe())
     }

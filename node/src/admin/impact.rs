@@ -20,6 +20,11 @@ use std::sync::Arc;
 /// Blocks. Changes nothing on the node: no counter, limit, pool, metric series, log line or connection. `Err` says why the draft cannot be
 /// prepared.
 pub(crate) fn judge(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactReport, String> {
+    judge_whole(node, node.objects.as_ref().map_or(draft.clone(), |objects| objects.draft(&draft, &[]).0))
+}
+
+/// The same for a draft that has the parts of objects already.
+pub(super) fn judge_whole(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactReport, String> {
     let served = node.snapshot.load_full();
     let mut report = replay_sample(node, &served, &PreparedDraft::new(node, &served, draft.clone())?);
     report.add_unjudged(unjudged::changes(&served.gateway, &draft));

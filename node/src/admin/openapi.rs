@@ -261,5 +261,7 @@ fn schemas() -> Value {
     schemas["BanSubject"] = object(&[], json!({ "address": address, "client": text() }));
     schemas["QueueMove"] = object(&["to"], json!({ "to": { "type": "string" } }));
     schemas["AbsentNode"] = object(&["node"], json!({ "node": { "type": "string" } }));
+    schemas["Objects"] =
+        object(&["objects"], json!({ "objects": { "type": "array", "items": { "type": "object" } }, "impact": { "type": "boolean" } }));
     schemas
 }

@@ -7,6 +7,7 @@ mod cache;
 mod console;
 mod documents;
 mod mirrors;
+mod objects;
 mod queues;
 mod usage;
 
@@ -174,6 +175,7 @@ pub(super) fn pages() -> impl Iterator<Item = &'static AdminPage> {
         .chain(usage::PAGES)
         .chain(bans::PAGES)
         .chain(mirrors::PAGES)
+        .chain(objects::PAGES)
 }
 
 static PAGES: &[AdminPage] = &[

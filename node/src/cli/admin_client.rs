@@ -353,7 +353,7 @@ fn tls(world: &dyn World, trust: CertificateTrust<'_>) -> Result<UpstreamTls, Cl
     let made = match trust {
         CertificateTrust::Local => UpstreamTls::for_loopback(),
         CertificateTrust::Authorities(ca) => {
-            let files = EndpointTls { ca: ca.map(Path::to_path_buf), identity: None, server_name: None };
+            let files = EndpointTls { ca: ca.map(Path::to_path_buf), ..EndpointTls::default() };
             let disk = world.disk();
             let read = |path: &Path| disk.read(path);
             UpstreamTls::load(&files, EndpointProtocol::H1, &SystemRoots::default(), &read, world.wall_time())

@@ -1,12 +1,20 @@
-//! `shoal convert`: a configuration for one of nginx, Kong or envoyproxy/ratelimit, or for an OpenAPI document.
+//! `shoal convert`: a configuration for one of nginx, Kong or envoyproxy/ratelimit, for an OpenAPI document, or for objects of Kubernetes.
 
 use super::{CliContext, CliError, Exit, Terminal, keys::import::yaml};
-use ::config::{CONVERT_SIZE_MAX, Conversion, ConvertError};
+use crate::{lifecycle::saved_configuration::node_source, objects::NodeObjectHost};
+use ::config::{
+    CONVERT_SIZE_MAX, Conversion, ConvertError,
+    objects::{convert_objects, is_kubernetes},
+};
 use std::path::PathBuf;
+
+/// `kubectl get` prints each object twice, the second time in an annotation.
+const OBJECTS_SIZE_MAX: usize = 4 * CONVERT_SIZE_MAX;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// A file of nginx, or what `nginx -T` prints; a file of Kong's decK; the YAML of envoyproxy/ratelimit, also within ConfigMaps; or a
+    /// A file of nginx, or what `nginx -T` prints; a file of Kong's decK; Ingresses or routes of Kubernetes, also as `kubectl get -o yaml`
+    /// prints them; the YAML of envoyproxy/ratelimit, also within ConfigMaps; or a
     /// document of OpenAPI 3.0 or 3.1. The configuration names that document by this path, so save it in the current folder.
     file: PathBuf,
     /// A directive of nginx, or a plugin or field of Kong, that is left out and closes no routes. You have made sure that nothing relies on
@@ -17,11 +25,22 @@ pub(super) struct Args {
 
 pub(super) fn convert(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let text = context.world.disk().read(&args.file).ok().map(|content| String::from_utf8_lossy(&content).into_owned());
+    let failed = |error: ConvertError| {
+        let message = format!("{}: {}", args.file.display(), error.message);
+        CliError { exit: Exit::Failed, code: error.code, message, help: Some(error.help.into()) }
+    };
+    if let Some(documents) = text.as_deref().and_then(read_objects).transpose().map_err(failed)?.filter(|all| all.iter().any(is_kubernetes))
+    {
+        let host = NodeObjectHost::new(context.world.clone(), node_source(context.world.disk(), Default::default()), false);
+        let report = convert_objects(&documents, &host, context.world.now()).map_err(failed)?;
+        write!(terminal.out, "{}", report.text)?;
+        for line in &report.lines {
+            writeln!(terminal.err, "{}", line.replace(char::is_control, " "))?;
+        }
+        writeln!(terminal.err, "{} of {} Ingresses and routes work", report.working, report.all)?;
+        return Ok(if report.working < report.all { Exit::Failed } else { Exit::Ok });
+    }
     if let Some(converted) = text.as_deref().and_then(|text| of_gateway(args, text, context)) {
-        let failed = |error: ConvertError| {
-            let message = format!("{}: {}", args.file.display(), error.message);
-            CliError { exit: Exit::Failed, code: error.code, message, help: Some(error.help.into()) }
-        };
         return report(&converted.map_err(failed)?, terminal);
     }
     if let Some(converted) = text.and_then(|text| ::config::convert_envoy_limits(&text)) {
@@ -50,6 +69,27 @@ pub(super) fn convert(args: &Args, context: &CliContext, terminal: &mut Terminal
         }
     }
     Ok(Exit::Ok)
+}
+
+/// The documents of YAML or JSON in a text that has objects of Kubernetes. `None` if it has none.
+pub(super) fn read_objects(text: &str) -> Option<Result<Vec<serde_json::Value>, ConvertError>> {
+    let text = ::config::strip_bom(text);
+    let begins_key = |line: &str| line.trim_start_matches([' ', '-', '{', '"']).starts_with("apiVersion");
+    if !text.lines().any(begins_key) || text.contains("_format_version") {
+        return None;
+    }
+    if text.len() > OBJECTS_SIZE_MAX {
+        return Some(Err(ConvertError::too_large(
+            format!("it has more than {} MiB", OBJECTS_SIZE_MAX >> 20),
+            "take one namespace at a time",
+        )));
+    }
+    match yaml::read(text) {
+        Err(message) if text.contains("networking.k8s.io") => {
+            Some(Err(ConvertError::syntax(message, "render the templates of a chart first: `helm template`")))
+        }
+        read => read.ok().map(Ok),
+    }
 }
 
 /// `None` if the text is neither of nginx nor of Kong.

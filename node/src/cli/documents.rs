@@ -14,7 +14,11 @@ use super::{
     table::COUNT_MAX,
 };
 use crate::documents::content_json;
-use ::config::{MAIN_DOCUMENT, OsSource, pack_document};
+use ::config::{
+    MAIN_DOCUMENT, OsSource,
+    objects::{ObjectKind, objects_of},
+    pack_document,
+};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use guards::Guards;
 use http::{HeaderName, Method, header};
@@ -23,7 +27,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug)]
 struct DraftArgs {
-    /// The document, with the files that it includes and the public files that it names. `apply` also takes a folder of `shoal config export`.
+    /// The document, with the files that it includes and the public files that it names. `apply` also takes a folder of `shoal config export`,
+    /// and `diff` objects of Kubernetes as YAML.
     file: PathBuf,
     /// The name of the document. If not set, that of the file without its ending, and `main` for shoal.toml.
     #[arg(long)]
@@ -216,11 +221,33 @@ fn precondition(draft: &Value) -> (HeaderName, String) {
 }
 
 pub(super) fn diff(args: &DiffArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let (path, content) = args.draft.pack(context, terminal)?;
-    let path = format!("{path}/diff?impact={}", args.impact);
+    let (path, content) = match objects_in(&args.draft.file, context)? {
+        Some(objects) => ("/v1/objects/diff".into(), json!({ "objects": objects, "impact": args.impact })),
+        None => args.draft.pack(context, terminal).map(|(path, content)| (format!("{path}/diff?impact={}", args.impact), content))?,
+    };
     let draft = args.node.admin.send_change((Method::POST, &path), None, Some(&content), context, terminal)?;
     args.node.show(&draft, text::draft, terminal)?;
     Ok(if args.exit_code && draft["same"] != true { Exit::Failed } else { Exit::Ok })
+}
+
+/// `None` if the file has no objects of Kubernetes. Of a Secret only the name is sent.
+fn objects_in(file: &Path, context: &CliContext) -> Result<Option<Vec<Value>>, CliError> {
+    let is_yaml = file.extension().is_none_or(|ending| ending != "toml");
+    let text =
+        is_yaml.then(|| context.world.disk().read(file).ok()).flatten().map(|content| String::from_utf8_lossy(&content).into_owned());
+    let failed = |error: ::config::ConvertError| CliError::usage(format!("{}: {}", file.display(), error.message), error.help);
+    let Some(documents) = text.as_deref().and_then(super::convert::read_objects).transpose().map_err(failed)? else { return Ok(None) };
+    let sent = |(kind, object): (ObjectKind, &Value)| {
+        let metadata = &object["metadata"];
+        let mut sent = if kind == ObjectKind::Secret { json!({}) } else { object.clone() };
+        let annotations = metadata["annotations"].as_object().into_iter().flatten();
+        let annotations =
+            annotations.filter(|(key, _)| kind != ObjectKind::Secret && !key.starts_with("kubectl.")).map(|(a, b)| (a.clone(), b.clone()));
+        sent["kind"] = kind.name().into();
+        sent["metadata"] = json!({ "namespace": metadata["namespace"], "name": metadata["name"], "labels": metadata["labels"], "annotations": annotations.collect::<Value>() });
+        sent
+    };
+    Ok(Some(objects_of(&documents).into_iter().map(sent).collect()))
 }
 
 pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {

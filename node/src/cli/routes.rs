@@ -1,6 +1,6 @@
 //! `shoal routes`: the routes of a configuration file, with their operations and the methods of gRPC that callers with JSON reach by them.
 
-use super::{CliContext, CliError, Exit, OutputFormat, Terminal, error, table::aligned};
+use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, error, table::aligned};
 use crate::{
     DryRun,
     live::{
@@ -20,6 +20,9 @@ pub(super) struct Args {
     /// Print an OpenAPI document of this service, which is called by gRPC.
     #[arg(long, value_name = "SERVICE")]
     openapi: Option<String>,
+    /// Where the routes of objects of Kubernetes are asked for, if the file has the node serve any.
+    #[command(flatten)]
+    admin: AdminClient,
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
 }
@@ -37,6 +40,15 @@ pub(super) fn routes(args: &Args, context: &CliContext, terminal: &mut Terminal<
             "the routes of this node are in the documents of its cluster: `shoal config list`, `shoal config get NAME`"
         )?;
     }
+    let mut of_objects = Vec::new();
+    if gateway.objects.is_some() && args.openapi.is_none() {
+        match args.admin.list("/v1/routes?search=k8s.&limit=500", context) {
+            Ok(listed) => of_objects.extend(listed.iter().filter(|route| route["object"].is_string()).flat_map(of_object)),
+            Err(error) => {
+                writeln!(terminal.err, "the routes of objects are missing, because only a running node knows them: {}", error.message)?
+            }
+        }
+    }
     let plan = DryRun::new(context.world.clone(), gateway)?;
     let snapshot = plan.snapshot();
     if let Some(name) = &args.openapi {
@@ -45,14 +57,14 @@ pub(super) fn routes(args: &Args, context: &CliContext, terminal: &mut Terminal<
         return Ok(Exit::Ok);
     }
     match args.output {
-        OutputFormat::Text => write!(terminal.out, "{}", text(snapshot))?,
-        OutputFormat::Json => writeln!(terminal.out, "{:#}", json(snapshot))?,
+        OutputFormat::Text => write!(terminal.out, "{}", text(snapshot, &of_objects))?,
+        OutputFormat::Json => writeln!(terminal.out, "{:#}", json(snapshot, of_objects))?,
     }
     Ok(Exit::Ok)
 }
 
 /// A line for each route, and below it one for each of its operations and for each path of its services that callers with JSON can use.
-fn text(snapshot: &Snapshot) -> String {
+fn text(snapshot: &Snapshot, of_objects: &[Value]) -> String {
     let mut rows = vec![["ROUTE", "MATCH", "TO"].map(str::to_string)];
     for live in &snapshot.routes {
         let route = &live.route;
@@ -67,10 +79,31 @@ fn text(snapshot: &Snapshot) -> String {
             rows.push([String::new(), format!("  {} {}", path.http_method, path.path), path.method]);
         }
     }
+    for route in of_objects {
+        let [id, matcher, to, object] =
+            ["id", "match", "to", "object"].map(|key| route[key].as_str().unwrap_or_default().replace(char::is_control, " "));
+        rows.push([id, matcher, format!("{to} ({object})")]);
+    }
     aligned(&rows)
 }
 
-fn json(snapshot: &Snapshot) -> Value {
+/// One entry for each match of a route as the admin API describes it.
+fn of_object(route: &Value) -> Vec<Value> {
+    let services = route["split"].as_array().into_iter().flatten().chain([route]).filter_map(|share| share["service"].as_str());
+    let to = match (route["closed"].as_str(), route["redirect"]["status"].as_u64(), route["respond"]["status"].as_u64()) {
+        (Some(why), ..) => format!("closed: {why}"),
+        (_, Some(status), _) => format!("redirect {status}"),
+        (.., Some(status)) => format!("respond {status}"),
+        _ => services.collect::<Vec<_>>().join(", "),
+    };
+    let matches = route["matches"].as_array().map_or(std::slice::from_ref(&route["match"]), Vec::as_slice);
+    matches
+        .iter()
+        .map(|it| json!({ "id": route["id"], "match": it, "to": to, "grpc": [], "operations": [], "object": route["object"] }))
+        .collect()
+}
+
+fn json(snapshot: &Snapshot, of_objects: Vec<Value>) -> Value {
     let paths = |service: &Arc<LiveService>| {
         let paths = paths(service).into_iter().map(|path| json!({ "method": path.http_method, "path": path.path, "calls": path.method }));
         paths.collect::<Vec<_>>()
@@ -85,7 +118,7 @@ fn json(snapshot: &Snapshot) -> Value {
         let operations: Vec<_> = operations.collect();
         json!({ "id": route.id, "match": route.matcher.match_text, "to": target(route), "grpc": calls, "operations": operations })
     };
-    snapshot.routes.iter().map(|live| route(&live.route)).collect()
+    snapshot.routes.iter().map(|live| route(&live.route)).chain(of_objects).collect()
 }
 
 fn operations(route: &Route) -> impl Iterator<Item = (&RouteId, &RouteOperation)> {

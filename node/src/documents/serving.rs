@@ -300,7 +300,7 @@ impl Documents {
 
     pub(super) fn publish_readiness(&self) {
         let snapshot = self.node.snapshot.load();
-        let serves_nothing = self.serving.state().served.is_none() || snapshot.closed.are_all(&snapshot.gateway);
+        let serves_nothing = self.serving.state().served.is_none() || snapshot.closed.are_all(snapshot.gateway.without_objects());
         self.node.status.set_awaits_configuration(self.is_source() && serves_nothing);
     }
 

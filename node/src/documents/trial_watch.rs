@@ -32,7 +32,7 @@ pub(super) struct TrialWatch {
 impl TrialWatch {
     /// To be called right before the draft is served. Blocks.
     pub(super) fn begin(served: &Snapshot, draft: &GatewayConfig, upstreams: &Upstreams) -> Self {
-        let diff = config::diff(&served.gateway, draft);
+        let diff = config::diff(served.gateway.without_objects(), draft);
         let changed_services: BTreeSet<&str> = diff.services.changed.iter().map(|name| &**name).collect();
         let leads_to_changed = |route: &&Arc<Route>| services(route).iter().any(|it| changed_services.contains(it.name.as_str()));
         let mut changed: Vec<&Arc<Route>> =

@@ -4,12 +4,14 @@ use crate::{
     admin::node_metrics::update_metrics,
     cache::ResponseCache,
     documents::{Composer, DocumentEnvironment, Documents, Serving},
+    lifecycle::saved_configuration::node_source,
     live::{
         acme::Acme, bans::Bans, current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, status::NodeStatus,
         supervision::Supervision,
     },
     membership::{cluster_node::ClusterNode, limit_usage::LimitUsage, quotas::QuotaTask},
     node::Node,
+    objects::{NodeObjectHost, ObjectEnvironment, Objects},
     outbound::Outbound,
     queues::Queues,
     records::{ReplicatedRecords, passwords::Logins},
@@ -21,7 +23,10 @@ use crate::{
 use actors::limiter::Limiter;
 use cluster::store::NodeStore;
 use config::StartupSettings;
-use std::sync::{Arc, OnceLock, Weak};
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock, Weak},
+};
 use tokio::sync::watch;
 
 /// The parts that a start has opened, which can fail or wait.
@@ -36,11 +41,25 @@ pub(super) struct OpenedParts {
     pub(super) composer: Arc<Composer>,
     pub(super) serving: Serving,
     pub(super) workers: WorkerSet,
+    /// The variables of the process.
+    pub(super) environment: Arc<HashMap<String, String>>,
 }
 
 /// Nothing runs yet.
 pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
-    let OpenedParts { telemetry, outbound, records, limiter, cache, cluster_node, node_store, composer, serving, workers } = opened;
+    let OpenedParts {
+        telemetry,
+        outbound,
+        records,
+        limiter,
+        cache,
+        cluster_node,
+        node_store,
+        composer,
+        serving,
+        workers,
+        environment: variables,
+    } = opened;
     let world = outbound.world.clone();
     let startup_settings = StartupSettings::new(&first.gateway);
     let queues = Arc::new(Queues::new(world.clone(), telemetry.clone(), first.gateway.node.state_dir.as_deref()));
@@ -70,6 +89,14 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         state: Default::default(),
     });
     let documents = Documents::new(environment, composer, serving);
+    let environment = ObjectEnvironment {
+        outbound: outbound.clone(),
+        host: NodeObjectHost::new(world.clone(), node_source(world.disk(), variables), true),
+        status: status.clone(),
+        telemetry: telemetry.clone(),
+        cluster_node: cluster_node.clone(),
+    };
+    let objects = Objects::new(&snapshot.load().gateway, environment);
     let quotas = Arc::new(QuotaTask {
         world: world.clone(),
         limiter: limiter.clone(),
@@ -129,6 +156,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             supervision,
             cluster_node,
             documents,
+            objects,
             quotas,
             limit_usage,
             usage,

@@ -54,7 +54,7 @@ impl Preparation {
         let prepare = || Self {
             snapshot: Snapshot::prepare(gateway.clone(), shared, &read, wall),
             listeners: listener_settings(&gateway.listeners, previous, &read, wall),
-            admin_tls: gateway.admin.tls.as_ref().map(|tls| server_tls("[admin]", tls, true, false, &read, wall)).transpose(),
+            admin_tls: gateway.admin.tls.as_ref().map(|tls| server_tls("[admin]", tls, (true, false), None, &read, wall)).transpose(),
         };
         // Services, providers and certificates report their own panics, with their names. This is for all the rest.
         prepare_part("the configuration", || Ok(prepare())).unwrap_or_else(|error| Self {
@@ -91,6 +91,11 @@ impl Rollout {
     pub(crate) async fn bind(&mut self, world: &dyn World, held: &HeldAddresses) -> Result<(), StartError> {
         self.sockets = listeners::bind_new(world, &self.listeners, held).await?;
         Ok(())
+    }
+
+    /// Closes them again, for a start that has yet to learn of its routes.
+    pub(crate) fn release_sockets(&mut self) {
+        self.sockets.clear();
     }
 
     /// Makes the configuration live. Connections stay open; those of a listener that is gone are drained.
@@ -158,13 +163,22 @@ fn listener_settings(
     let mut all: Vec<Result<Arc<ListenerSettings>, StartProblem>> = Vec::new();
     for listener in listeners {
         let ListenerConfig { http1, http2, .. } = **listener;
+        let before = previous.iter().find(|settings| settings.listener.name == listener.name);
+        // The files of a Gateway never change under their paths, and there may be thousands.
+        if let Some(same) = before.filter(|it| Arc::ptr_eq(&it.listener, listener) && listener.gateway_port.is_some()) {
+            all.push(Ok(same.clone()));
+            continue;
+        }
         let fingerprint = listener.tls.as_ref().map_or(0, |tls| fingerprint(tls, http1, http2, read));
         let same = |settings: &&Arc<ListenerSettings>| settings.tls_fingerprint == fingerprint;
         let known = all.iter().flatten().chain(previous).find(same).and_then(|settings| settings.tls.clone());
         let tls = match (&listener.tls, known) {
             (None, _) => Ok(None),
             (Some(_), Some(known)) => Ok(Some(known)),
-            (Some(tls), None) => server_tls(&format!("[listen.{}] tls", listener.name), tls, http1, http2, read, wall).map(Some),
+            (Some(tls), None) => {
+                let before = before.and_then(|settings| settings.tls.as_deref());
+                server_tls(&format!("[listen.{}] tls", listener.name), tls, (http1, http2), before, read, wall).map(Some)
+            }
         };
         all.push(match tls {
             Ok(tls) => Ok(Arc::new(ListenerSettings { listener: listener.clone(), tls, tls_fingerprint: fingerprint })),
@@ -189,13 +203,13 @@ fn fingerprint(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>) 
 fn server_tls(
     part: &str,
     tls: &ListenerTls,
-    http1: bool,
-    http2: bool,
+    versions: (bool, bool),
+    previous: Option<&ServerTls>,
     read: ReadFile<'_>,
     wall: SystemTime,
 ) -> Result<Arc<ServerTls>, StartError> {
     prepare_part(part, || {
-        let loaded = ServerTls::load(tls, http1, http2, read, wall);
+        let loaded = ServerTls::load_beside(previous, tls, versions, read, wall);
         loaded.map(Arc::new).map_err(|error| StartError::Tls { part: part.to_string(), error })
     })
 }

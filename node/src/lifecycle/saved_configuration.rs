@@ -76,6 +76,11 @@ pub(crate) fn own_source(disk: Arc<dyn Disk>, environment: Arc<HashMap<String, S
     })
 }
 
+/// Has the node's files and variables, and no configuration.
+pub(crate) fn node_source(disk: Arc<dyn Disk>, environment: Arc<HashMap<String, String>>) -> Box<dyn ConfigSource + Send + Sync> {
+    Box::new(SavedSource { saved: SavedConfiguration { main: PathBuf::new(), texts: BTreeMap::new() }, disk, environment })
+}
+
 /// Reads the configuration's files from `saved`, and all other files from the disk.
 struct SavedSource {
     saved: SavedConfiguration,

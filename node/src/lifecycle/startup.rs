@@ -113,7 +113,7 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
 
     let node_store = open_node_store(&world, &gateway).await?;
     let library = Library::open(DocumentStore::new(world.disk(), gateway.node.state_dir.as_deref()), world.now());
-    let composer = Arc::new(Composer::new(library, saved_configuration::own_source(world.disk(), options.environment)));
+    let composer = Arc::new(Composer::new(library, saved_configuration::own_source(world.disk(), options.environment.clone())));
     // Only now, because the addresses and the folder are known to be this node's: a start that fails at those is no crash.
     let (with_documents, serving) = composer.first(&gateway, &*world, prepare);
     if let Some(with_documents) = with_documents {
@@ -134,23 +134,45 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let records = Arc::new(open_records(&world, &gateway, node_store.clone(), cluster_node.is_none(), keys).await);
     let telemetry = Arc::new(Telemetry::new(metrics, events, gateway.node.workers.unwrap_or(cluster::per_worker::WORKER_SLOTS), &*world));
     let node = assemble(
-        OpenedParts { telemetry, outbound, records, limiter, cache, cluster_node, node_store, composer, serving, workers: options.workers },
+        OpenedParts {
+            telemetry,
+            outbound,
+            records,
+            limiter,
+            cache,
+            cluster_node,
+            node_store,
+            composer,
+            serving,
+            workers: options.workers,
+            environment: options.environment,
+        },
         rollout.snapshot.clone(),
     );
     let console = Console::new(world.clone(), &gateway.node.name, &gateway.node.region, gateway.admin.tls.is_some(), options.demo);
     let backend = Arc::new(NodeBackend::new(node.clone(), console));
     restore_quotas(&node, &rollout.snapshot).await;
     record_run(&node, &gateway.node.name).await;
+    if node.objects.is_some() {
+        rollout.release_sockets();
+    }
     rollout.commit(&node).await;
 
     let admin = admin_socket.as_ref().map(|socket| socket.address());
     let admin_tls_settings = gateway.admin.tls.clone();
     let switch = Arc::new(ConfigurationSwitch { node: node.clone(), admin, admin_tls_settings, turn: Default::default() });
+    let mut tasks = NodeTasks::new(&node, &switch);
     node.documents.start(Arc::<ConfigurationSwitch>::downgrade(&switch)).await;
+    if let Some(objects) = &node.objects {
+        objects.watches().for_each(|watch| tasks.add(watch));
+        if let Err(error) = super::objects::serve_first(objects, &switch).await {
+            tasks.stop().await;
+            return Err(error);
+        }
+    }
     // Operators find the queues as soon as the node answers them.
     gateway.queues.iter().for_each(|queue| drop(node.requests.queues.get_or_add(&queue.config.name)));
     node.requests.queues.add_stored().await;
-    let mut tasks = NodeTasks::new(&node);
     if let Some(socket) = admin_socket {
         tasks.add(server::accept(backend.clone(), admin_token.clone(), socket));
     }

@@ -16,6 +16,9 @@ use config::{ConfigDiff, GatewayConfig, ListenerTls};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::Mutex;
 
+/// Each does without one more port for Gateways that cannot be bound.
+const ATTEMPTS_MAX: usize = 16;
+
 pub(crate) struct ConfigurationSwitch {
     pub(crate) node: Arc<Node>,
     pub(crate) admin: Option<SocketAddr>,
@@ -46,21 +49,17 @@ impl ConfigurationSwitch {
 
     async fn apply_in_turn(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> Result<ConfigDiff, StartError> {
         let node = &self.node;
-        let (previous, next) = (node.snapshot.load().gateway.clone(), gateway.clone());
+        let (previous, next) = (self.base(), gateway.clone());
         let mut diff = offload(&*node.world, move || config::diff(&previous, &next)).await;
         diff.later = node.startup_settings.pending_changes(&gateway);
         node.outbound.pods.begin(&gateway).await;
-        let mut rollout = self.prepared(gateway.clone(), |rollout| rollout).await?;
-        if self.admin_tls_settings != gateway.admin.tls {
-            // Renewed certificates are taken over. All other changes of [admin] need a restart.
-            rollout.admin_tls = Ok(node.listeners.admin_tls.load_full());
-        }
+        let rollout = self.bound(&gateway).await?;
         diff.kept = rollout.admin_tls.as_ref().err().map(ToString::to_string);
-        rollout.bind(&*node.world, &HeldAddresses::of(node, self.admin)).await?;
         if is_trial {
             rollout.snapshot.begin_trial(&node.snapshot.load(), node.world.random_u64());
         }
         rollout.commit(node).await;
+        node.objects.iter().for_each(|objects| objects.wake());
         if !is_trial {
             diff.left_behind = node.documents.left_behind(&diff.abandoned_queues, false).await;
         }
@@ -68,6 +67,49 @@ impl ConfigurationSwitch {
             saved_configuration::save(&*node.world, node.node_store.as_ref(), &gateway).await;
         }
         Ok(diff)
+    }
+
+    /// What the node serves of its file or of the documents.
+    pub(crate) fn base(&self) -> Arc<GatewayConfig> {
+        self.node.snapshot.load().gateway.without_objects().clone()
+    }
+
+    /// Serves the objects of Kubernetes as they are now, and returns the whole configuration.
+    pub(crate) async fn serve_objects(&self, is_first: bool) -> Result<Arc<GatewayConfig>, StartError> {
+        let _one_at_a_time = self.turn.lock().await;
+        let base = self.base();
+        if is_first || !Arc::ptr_eq(&self.with_objects(&base).await, &self.node.snapshot.load_full().gateway) {
+            self.bound(&base).await?.commit(&self.node).await;
+        }
+        Ok(self.node.snapshot.load().gateway.clone())
+    }
+
+    async fn with_objects(&self, base: &Arc<GatewayConfig>) -> Arc<GatewayConfig> {
+        let Some(objects) = self.node.objects.clone() else { return base.clone() };
+        let base = base.clone();
+        offload(&*self.node.world, move || objects.translate(&base)).await
+    }
+
+    /// Does all that can fail. An object that fails here costs only itself.
+    async fn bound(&self, base: &Arc<GatewayConfig>) -> Result<Rollout, StartError> {
+        let (node, mut attempts) = (&self.node, 0);
+        loop {
+            let attempt = async {
+                let mut rollout = self.prepared(self.with_objects(base).await, |rollout| rollout).await?;
+                if self.admin_tls_settings != base.admin.tls {
+                    // Renewed certificates are taken over. All other changes of [admin] need a restart.
+                    rollout.admin_tls = Ok(node.listeners.admin_tls.load_full());
+                }
+                rollout.bind(&*node.world, &HeldAddresses::of(node, self.admin)).await.map(|()| rollout)
+            };
+            let (error, objects) = match (attempt.await, node.objects.clone()) {
+                (Err(error), Some(objects)) if attempts < ATTEMPTS_MAX => (error, objects),
+                (result, _) => return result,
+            };
+            let is_first = attempts == 0;
+            offload(&*node.world, move || if objects.recover(&error, is_first) { Ok(()) } else { Err(error) }).await?;
+            attempts += 1;
+        }
     }
 
     /// Thousands of routes take too long for a thread that serves, also to free them.

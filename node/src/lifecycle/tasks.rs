@@ -6,7 +6,7 @@ use crate::{
         watch::{self, WatchedParts},
     },
     documents::{Documents, Follower},
-    lifecycle::backlog,
+    lifecycle::{backlog, objects, switch::ConfigurationSwitch},
     live::{auth::IssuerKeysTask, cache_sweep, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
     membership::{ban_task::BanTask, cluster_node::MemberEnvironment, load_task::LoadTask},
     node::Node,
@@ -35,6 +35,7 @@ use tokio::task::JoinHandle;
 pub(crate) struct NodeTasks {
     /// What has to work while the tree is down, or ends by itself.
     unsupervised: Vec<JoinHandle<()>>,
+    switch: Weak<ConfigurationSwitch>,
     pub(super) span_exporter: Arc<OtlpExporter>,
     pub(super) log_exporter: Arc<OtlpExporter>,
 }
@@ -75,9 +76,14 @@ impl Duties<'_> {
 }
 
 impl NodeTasks {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Node, switch: &Arc<ConfigurationSwitch>) -> Self {
         let exporter = |signal| OtlpExporter::new(signal, &node.telemetry, &node.snapshot, &node.outbound);
-        Self { unsupervised: Vec::new(), span_exporter: exporter(Signal::Traces), log_exporter: exporter(Signal::Logs) }
+        Self {
+            unsupervised: Vec::new(),
+            switch: Arc::downgrade(switch),
+            span_exporter: exporter(Signal::Traces),
+            log_exporter: exporter(Signal::Logs),
+        }
     }
 
     pub(super) fn add(&mut self, task: impl Future<Output = ()> + Send + 'static) {
@@ -117,6 +123,10 @@ impl NodeTasks {
             duties.add("key-vault", move |node| key_vault.clone().follow(node.world.clone()))?;
         }
         duties.add("log-export", move |_| logs.clone().run())?;
+        if let Some(objects) = duties.node.objects.clone() {
+            let switch = self.switch.clone();
+            duties.add("objects", move |_| objects::follow(objects.clone(), switch.clone()))?;
+        }
         duties.add("pressure", |node| {
             let watch = PressureWatch {
                 world: node.world.clone(),

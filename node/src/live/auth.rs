@@ -105,7 +105,7 @@ fn load_tls(
     read: ReadFile<'_>,
     wall: SystemTime,
 ) -> Result<UpstreamTls, AuthSetupError> {
-    let tls = EndpointTls { ca, identity: None, server_name: None };
+    let tls = EndpointTls { ca, ..EndpointTls::default() };
     UpstreamTls::load(&tls, protocol, shared.roots, read, wall).map_err(AuthSetupError::Tls)
 }
 

@@ -145,7 +145,8 @@ impl Snapshot {
             let prepare = || match before.filter(|live| live.files.are_unchanged(read)) {
                 Some(live) => Ok(live.clone()),
                 None => {
-                    has_renewed |= before.is_some();
+                    // The routes of objects stay as they are when their pods change.
+                    has_renewed |= previous.is_some_and(|it| it.service(&service.name).is_some());
                     LiveService::prepare(service, &gateway, shared, read, wall).map(Arc::new)
                 }
             };
@@ -186,9 +187,12 @@ impl Snapshot {
             metrics_of_lists: &Default::default(),
             places: &Default::default(),
         };
-        // Each route knows of all providers, whose credentials it removes.
-        let previous = previous.filter(|it| it.route_providers().iter().map(Arc::as_ptr).eq(setup.providers.iter().map(Arc::as_ptr)));
-        let live = |route: &Arc<Route>| match previous.and_then(|previous| previous.original_of(route)) {
+        // Each route knows of all providers, whose credentials it removes. Those of objects count only where they are named.
+        let of_all = |all: &[Arc<LiveProvider>]| all.iter().filter(|live| !live.is_of_object).map(Arc::as_ptr).collect::<Vec<_>>();
+        let previous = previous.filter(|it| of_all(it.route_providers()) == of_all(setup.providers));
+        let is_current = |live: &Arc<LiveProvider>| providers.get(live.index as usize).is_some_and(|current| Arc::ptr_eq(current, live));
+        let live = |route: &Arc<Route>| match previous.and_then(|it| it.original_of(route)).filter(|it| it.providers.iter().all(is_current))
+        {
             Some(original) if !has_renewed && Arc::ptr_eq(&original.route, route) => original.clone(),
             Some(original) => LiveRoute::take_over(original, route, &services),
             None => Arc::new(LiveRoute::prepare(route, &setup)),

@@ -13,6 +13,8 @@ pub(crate) struct NodeStatus {
     awaits_configuration: AtomicBool,
     /// Whether it may still lack changes of documents that were made before its start.
     is_behind: AtomicBool,
+    /// Whether it is to serve objects of Kubernetes, and does not know them all.
+    awaits_objects: AtomicBool,
     pub(crate) drain: DrainState,
     records: Arc<ReplicatedRecords>,
     limiter: Arc<Limiter>,
@@ -24,6 +26,7 @@ impl NodeStatus {
             is_started: AtomicBool::new(false),
             awaits_configuration: AtomicBool::new(false),
             is_behind: AtomicBool::new(false),
+            awaits_objects: AtomicBool::new(false),
             drain: DrainState::default(),
             records,
             limiter,
@@ -40,6 +43,10 @@ impl NodeStatus {
 
     pub(crate) fn set_awaits_configuration(&self, awaits: bool) {
         self.awaits_configuration.store(awaits, SeqCst);
+    }
+
+    pub(crate) fn set_awaits_objects(&self, awaits: bool) {
+        self.awaits_objects.store(awaits, SeqCst);
     }
 
     pub(crate) fn set_behind(&self, is_behind: bool) {
@@ -64,6 +71,7 @@ impl NodeStatus {
             (self.drain.is_announced(), "draining"),
             (self.records.catching_up().is_some() || is_behind, "catching up with other nodes"),
             (awaits_configuration, "no configuration from the cluster yet"),
+            (self.awaits_objects.load(SeqCst), "no objects from Kubernetes yet"),
             (self.limiter.is_awaiting_peer_quotas(), "waiting for the usage of quotas from other nodes"),
         ];
         all.into_iter().filter_map(|(holds, phrase)| holds.then_some(phrase))

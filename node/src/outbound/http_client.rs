@@ -1,15 +1,17 @@
 //! HTTP client for the requests that shoal sends on its own behalf: health probes, operators' commands, and requests to issuers and token
 //! endpoints. Only the last go through the proxy of [`ProxySettings`]; they use [`fetch`].
 //!
-//! Each request gets a connection of its own, which is closed after the response. The body is read up to a bound, and redirects are not
+//! Each request gets a connection of its own, which is closed after the response, unless it uses a [`KeptConnection`]. The body is read up to a bound, and redirects are not
 //! followed. Requests that are forwarded for callers use the connection pools in [`crate::outbound::upstream`] instead.
 
 mod host_address;
+mod kept;
 mod no_proxy;
 mod proxy;
 mod stream;
 
 pub(crate) use host_address::{HostAddress, parse_url};
+pub(crate) use kept::KeptConnection;
 pub use proxy::ProxySettings;
 pub(crate) use stream::ResponseStream;
 

@@ -7,14 +7,17 @@ mod outage_log;
 mod pod_watches;
 mod service_changes;
 mod service_watch;
+mod session;
 mod watch_stream;
 
 pub(crate) use pod_watches::PodWatches;
+pub(crate) use service_watch::{SILENCE_MAX, STABLE, WATCH_SECONDS};
+pub(crate) use session::ApiSession;
 pub(crate) use watch_stream::{WatchEvent, WatchStream};
 
 use crate::{
     outbound::{
-        http_client::{BodyLimit, HttpClientError, HttpTarget, parse_url},
+        http_client::{BodyLimit, HttpClientError, HttpResponse, HttpTarget, parse_url},
         upstream::ConnectTarget,
     },
     protocol::tls::{SystemRoots, TlsError, UpstreamTls},
@@ -96,8 +99,18 @@ impl KubernetesApi {
 
     /// Reports changes of a collection. `path` has the query of a watch (`watch=1`).
     pub(crate) async fn watch(&self, path: &str) -> Result<WatchStream, ApiError> {
+        self.watch_as(path, false).await
+    }
+
+    /// With `only_metadata`, the objects come without their content.
+    pub(crate) async fn watch_as(&self, path: &str, only_metadata: bool) -> Result<WatchStream, ApiError> {
         let connection = self.prepare().await?;
-        let request = connection.request(Method::GET, path, None)?;
+        let mut request = connection.request(Method::GET, path, None)?;
+        if only_metadata {
+            request
+                .headers_mut()
+                .insert(header::ACCEPT, HeaderValue::from_static("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"));
+        }
         let stream = connection.target().open_stream(&*self.world, request, TIMEOUT).await.map_err(ApiError::Http)?;
         WatchStream::begin(stream, TIMEOUT).await
     }
@@ -106,12 +119,7 @@ impl KubernetesApi {
         let connection = self.prepare().await?;
         let request = connection.request(method, path, object)?;
         let sent = connection.target().send(&*self.world, request, TIMEOUT, BodyLimit::Whole(RESPONSE_MAX)).await;
-        let response = sent.map_err(ApiError::Http)?;
-        let value = serde_json::from_slice(&response.body);
-        if response.status.is_success() {
-            return value.map_err(|error| ApiError::Invalid(error.to_string()));
-        }
-        Err(ApiError::refused(response.status, &value.unwrap_or_default()))
+        answer(&sent.map_err(ApiError::Http)?)
     }
 
     /// Reads the files that a request needs.
@@ -122,7 +130,7 @@ impl KubernetesApi {
         let read = move || {
             let disk = world.disk();
             let token = disk.read(&server.token).map_err(|why| ApiError::Unreadable { file: server.token.clone(), why })?;
-            let files = EndpointTls { ca: Some(server.ca.clone()), identity: None, server_name: None };
+            let files = EndpointTls { ca: Some(server.ca.clone()), ..EndpointTls::default() };
             let load =
                 || UpstreamTls::load(&files, EndpointProtocol::H1, &SystemRoots::default(), &|path| disk.read(path), world.wall_time());
             let tls = is_tls.then(load).transpose().map_err(ApiError::Tls)?;
@@ -135,6 +143,14 @@ impl KubernetesApi {
         let (tls, authorization) = offload(&*self.world, read).await?;
         Ok(ApiConnection { endpoint: address.endpoint(EndpointProtocol::H1, NameServers::default()), tls, authorization })
     }
+}
+
+fn answer(response: &HttpResponse) -> Result<Value, ApiError> {
+    let value = serde_json::from_slice(&response.body);
+    if response.status.is_success() {
+        return value.map_err(|error| ApiError::Invalid(error.to_string()));
+    }
+    Err(ApiError::refused(response.status, &value.unwrap_or_default()))
 }
 
 /// What a request needs of the settings and their files.
@@ -151,13 +167,14 @@ impl ApiConnection {
 
     fn request(&self, method: Method, path: &str, object: Option<&Value>) -> Result<Request<Full<Bytes>>, ApiError> {
         let body = object.map(|object| serde_json::to_vec(object).expect("a JSON value can be written")).unwrap_or_default();
+        let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::AUTHORIZATION, self.authorization.clone())
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, concat!("shoal/", env!("CARGO_PKG_VERSION")));
-        let request = if object.is_some() { request.header(header::CONTENT_TYPE, "application/json") } else { request };
+        let request = if object.is_some() { request.header(header::CONTENT_TYPE, kind) } else { request };
         request.body(Full::new(body.into())).map_err(|error| ApiError::Http(HttpClientError::Request(error)))
     }
 }

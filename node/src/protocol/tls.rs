@@ -6,6 +6,7 @@
 //! rustls speaks TLS 1.2 only with ephemeral keys and authenticated encryption, and nothing older. Early data is off: it
 //! can be replayed.
 
+mod by_host;
 mod certificates;
 mod chain_order;
 mod error;
@@ -13,6 +14,7 @@ mod handshake_error;
 mod issued;
 mod listed_verifier;
 mod loopback;
+mod other_check;
 mod pem;
 mod upstream;
 
@@ -58,13 +60,24 @@ pub struct ServerTls {
 impl ServerTls {
     /// Reads every file that `tls` names. `wall` decides whether a certificate is valid.
     pub fn load(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>, wall: SystemTime) -> Result<Self, TlsError> {
+        Self::load_beside(None, tls, (http1, http2), read, wall)
+    }
+
+    /// Takes over the certificates of objects that `previous` has read.
+    pub(crate) fn load_beside(
+        previous: Option<&Self>,
+        tls: &ListenerTls,
+        (http1, http2): (bool, bool),
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Self, TlsError> {
         let mut provider = aws_lc_rs::default_provider();
         if !tls.ciphers.is_empty() {
             let known = |code: u16| provider.cipher_suites.iter().find(|suite| u16::from(suite.suite()) == code).copied();
             provider.cipher_suites = tls.ciphers.iter().filter_map(|suite| known(suite.code)).collect();
         }
         let provider = Arc::new(provider);
-        let certificates = Arc::new(ServerCertificates::load(tls, &provider, read, wall)?);
+        let certificates = Arc::new(ServerCertificates::load(tls, previous.map(|it| &*it.certificates), &provider, read, wall)?);
         if tls.version_min == TlsVersion::Tls12 && !tls.ciphers.is_empty() {
             certificates.check_ciphers(&provider)?;
         }
@@ -124,6 +137,15 @@ impl ServerTls {
     pub fn not_after(&self) -> impl Iterator<Item = (&Path, SystemTime)> {
         self.files().map(|(file, _, not_after)| (file, not_after))
     }
+}
+
+/// Checks that a certificate and a key belong together, whatever their dates are.
+pub(crate) fn check_key_pair(certificate: &Path, key: &Path, read: ReadFile<'_>) -> Result<(), TlsError> {
+    pem::identity_at(certificate, key, &provider(), read, None).map(drop)
+}
+
+pub(crate) fn check_authorities(file: &Path, read: ReadFile<'_>) -> Result<(), TlsError> {
+    pem::roots(file, read).map(drop)
 }
 
 /// `None` for a host that is a name.

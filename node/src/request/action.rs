@@ -15,7 +15,7 @@ use crate::{
     },
 };
 use actors::credentials::identity::Identity;
-use config::{BalancePolicy, DirectResponse, RedirectAction};
+use config::{BalancePolicy, DirectResponse, RedirectAction, RouteRefusal, ValueTemplate};
 use http::{HeaderValue, request::Parts, uri::PathAndQuery};
 
 /// The action of the route, with what it needs resolved.
@@ -75,15 +75,26 @@ pub(super) fn resolve<'a>(
 ) -> Result<ResolvedAction<'a>, Rejection> {
     let (route, uri, declared_length) = (&live.route, arrival.uri, arrival.declared_length);
     Ok(match &live.action {
-        LiveAction::Respond(respond) => ResolvedAction::Respond(respond),
+        LiveAction::Respond(respond) => match route.object_rules().and_then(|rules| rules.refusal.as_ref()) {
+            None => ResolvedAction::Respond(respond),
+            Some(RouteRefusal::NoRoute) => return Err(Rejection::NoRoute),
+            Some(RouteRefusal::InvalidRule(_)) => return Err(Rejection::InvalidRule),
+            Some(RouteRefusal::InvalidIngress(_)) => return Err(Rejection::InvalidIngress),
+        },
         LiveAction::Redirect(redirect) => ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?),
         LiveAction::Files => ResolvedAction::Files,
         LiveAction::Forward(_) => {
             let keys = checked.key_inputs(&parts.headers, route, identity);
             let to = chosen.expect("a route that forwards has a service");
+            if to.share.as_ref().is_some_and(|share| share.is_refused) {
+                return Err(Rejection::InvalidRule);
+            }
             let service = &to.service;
             let affinity = match &service.service.balance {
-                BalancePolicy::Hash { key, .. } => keys.hash_part(key),
+                BalancePolicy::Hash { key, .. } => match route.object_rules().and_then(|rules| rules.hash_by.as_ref()) {
+                    Some(by) => hash_of(&TemplateContext { route, checked, identity, request_id: hooks.request_id() }, by),
+                    None => keys.hash_part(key),
+                },
                 BalancePolicy::Cookie { name, .. } => {
                     Some(endpoint_cookie::number(&parts.headers, name).unwrap_or_else(|| hooks.random_u64()))
                 }
@@ -105,4 +116,9 @@ pub(super) fn resolve<'a>(
             ResolvedAction::Forward(ForwardTarget { to, affinity, path })
         }
     })
+}
+
+#[cold]
+fn hash_of(context: &TemplateContext<'_>, template: &ValueTemplate) -> Option<u64> {
+    context.render(template).map(|text| cluster::stable_hash(&[text.as_bytes()]))
 }

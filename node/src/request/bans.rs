@@ -45,5 +45,7 @@ fn proven_client(report: &RequestReport) -> Option<&Arc<str>> {
         Credential::Webhook(_) => true,
         _ => false,
     };
-    (!is_shared).then_some(&identity.client.name)
+    // A tenant's own provider can give a caller any name.
+    let is_trusted = live.providers.iter().all(|provider| !provider.is_of_object);
+    (!is_shared && is_trusted).then_some(&identity.client.name)
 }

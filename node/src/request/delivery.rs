@@ -158,7 +158,7 @@ impl RequestEnvironment {
     fn read_of_broker(&self, message: BrokerMessage, config: &QueueConfig) -> (Message, bool) {
         let snapshot = self.snapshot.load();
         let is_of_provider = |name: &HeaderName| {
-            let mut methods = snapshot.gateway.providers.iter().map(|provider| &provider.method);
+            let mut methods = snapshot.gateway.without_objects().providers.iter().map(|provider| &provider.method);
             methods.any(|method| matches!(method, AuthMethod::External(policy) if policy.endpoint_headers.contains(name)))
         };
         message.read(&MessageReader {

@@ -87,7 +87,7 @@ impl CheckedRequest<'_> {
             query: &self.query,
             headers,
             https,
-            explicit_listener_only: listener.redirect.is_some() && !https,
+            explicit_listener_only: listener.redirect.is_some() && !https || listener.gateway_port.is_some(),
         }
     }
 
@@ -124,7 +124,7 @@ pub(super) fn check<'a>(
     }
     // Routes, limits and balancers read headers, so untrusted ones are removed before anything is decided.
     head_checks::apply_underscore_rule(&mut parts.headers, &head, underscores);
-    let shows_key = |name: &HeaderName| snapshot.gateway.providers.iter().any(|provider| provider.header == name);
+    let shows_key = |name: &HeaderName| snapshot.gateway.without_objects().providers.iter().any(|provider| provider.header == name);
     head_checks::remove_untrusted_headers(&mut parts.headers, &head, origin.is_from_trusted_proxy(), shows_key);
     // `OPTIONS *` concerns everything that the host serves, and is routed like `/`.
     let is_whole_host = parts.method == Method::OPTIONS && uri.path() == "*";

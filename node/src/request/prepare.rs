@@ -134,6 +134,10 @@ fn upstream_request(
         TemplateContext { route: &live.route, checked, identity: identity.map(|identity| &**identity), request_id: context.request_id() }
             .edit_headers(headers, edits);
     }
+    if let Some(share) = &target.to.share {
+        TemplateContext { route: &live.route, checked, identity: None, request_id: context.request_id() }
+            .edit_headers(headers, &share.request);
+    }
     head_checks::remove_underscored_duplicates(headers, &checked.head, edits);
     if upgrade.is_some() {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));

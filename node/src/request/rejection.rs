@@ -93,6 +93,10 @@ pub(crate) enum Rejection {
     Unconfigured,
     /// The node cannot serve the current version of a document that the route belongs to or needs.
     Closed,
+    /// A rule or a backend of an HTTPRoute or GRPCRoute is invalid.
+    InvalidRule,
+    /// An Ingress cannot be served as it is written.
+    InvalidIngress,
     /// No endpoint could be reached.
     Unreachable,
     /// All connections to the chosen endpoint are busy.
@@ -299,6 +303,8 @@ impl Rejection {
             Self::FirstByteTimeout => shape(StatusCode::GATEWAY_TIMEOUT, "E5040", "endpoint did not answer in time", 4),
             Self::Unconfigured => shape(StatusCode::SERVICE_UNAVAILABLE, "E5301", "gateway has no configuration", 14),
             Self::Closed => shape(StatusCode::SERVICE_UNAVAILABLE, "E5308", "route is closed at this node", 14),
+            Self::InvalidRule => shape(StatusCode::INTERNAL_SERVER_ERROR, "E5002", "route is not valid", 14),
+            Self::InvalidIngress => shape(StatusCode::SERVICE_UNAVAILABLE, "E5310", "route is not valid", 14),
             Self::NotCached => shape(StatusCode::GATEWAY_TIMEOUT, "E5043", "response is not in the cache", 14),
             Self::Range(_) => shape(StatusCode::RANGE_NOT_SATISFIABLE, "E4160", "range is beyond the end", 11),
             Self::DeadlinePassed => shape(StatusCode::GATEWAY_TIMEOUT, "E5041", "deadline passed", 4),
@@ -390,6 +396,7 @@ impl Rejection {
                 "try again later"
             }
             Self::Unconfigured | Self::Closed => "try again later",
+            Self::InvalidRule | Self::InvalidIngress => "those who run this address have to correct its configuration",
             Self::NotCached => "send the request without `only-if-cached`",
             Self::Range(_) => "ask for a range within the length that Content-Range gives",
             Self::FirstByteTimeout | Self::DeadlinePassed => "the service at this address took too long to respond",

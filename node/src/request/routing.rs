@@ -50,7 +50,7 @@ pub(super) fn find_route<'a>(
     }
     let Some(route) = found.or_else(|| hooks.find_route(snapshot.routing_table(), &routing)) else {
         hooks.offer_to_sample(SampleSlot::NO_ROUTE, || RoutedRequest { route: None, checked, parts, arrival });
-        if !routing.explicit_listener_only {
+        if !routing.explicit_listener_only || connection.listener.redirect.is_none() {
             bans::check(checked, None, hooks)?;
             return Err(Rejection::NoRoute.into());
         }

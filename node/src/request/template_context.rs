@@ -1,7 +1,11 @@
 //! Fills in the templates of a route: captures of the path, the client, the request's id and the like.
 
 use super::{rejection::Rejection, sent_values};
-use crate::{protocol::request_target, request::head::CheckedRequest, telemetry::request_id::RequestId};
+use crate::{
+    protocol::{caller_address::Scheme, request_target},
+    request::head::CheckedRequest,
+    telemetry::request_id::RequestId,
+};
 use actors::credentials::identity::Identity;
 use config::{HeaderEditValue, HeaderEdits, PathTemplate, PathTemplatePart, RequestVariable, Route, ValueTemplate, ValueTemplatePart};
 use http::{HeaderMap, HeaderValue};
@@ -86,6 +90,10 @@ impl TemplateContext<'_> {
             RequestVariable::Route => Cow::Borrowed(self.route.id.as_str()),
             RequestVariable::Key => Cow::Borrowed(Some(self.identity?.credential.id()).filter(|id| !id.is_empty())?),
             RequestVariable::Scheme => Cow::Borrowed(self.checked.origin.scheme.as_str()),
+            // The Service in front has the usual ports.
+            RequestVariable::Port if self.route.matcher.is_of_ingress => {
+                Cow::Borrowed(if self.checked.origin.scheme == Scheme::Https { "443" } else { "80" })
+            }
             RequestVariable::Port => Cow::Owned(self.checked.port.to_string()),
             RequestVariable::Path => Cow::Borrowed(&*self.checked.path.text),
             RequestVariable::Cache => Cow::Borrowed(self.checked.cache_result?.as_str()),
@@ -131,7 +139,7 @@ pub(super) fn render_path(template: &PathTemplate, route: &Route, path: &str) ->
         .map_err(|_| Rejection::BadTarget("the path cannot be written into the route's template"))?;
     // An empty capture at the end would leave the template's slash before it, which the caller did not send.
     let ends_in_capture = matches!(template.0.last(), Some(PathTemplatePart::Capture(_)));
-    if ends_in_capture && rendered.len() > 1 && rendered.ends_with('/') && !path.ends_with('/') {
+    if ends_in_capture && rendered.len() > 1 && rendered.ends_with('/') && !path.ends_with('/') && !route.matcher.is_of_ingress {
         rendered.pop();
     }
     Ok(rendered)

@@ -78,5 +78,6 @@ impl RuleNotes {
 
 /// Such as `shop.toml:7`.
 pub(crate) fn short_place(place: &SourceLocation) -> String {
-    format!("{}:{}", place.file.file_name().unwrap_or(place.file.as_os_str()).to_string_lossy(), place.line)
+    let in_file = || format!("{}:{}", place.file.file_name().unwrap_or(place.file.as_os_str()).to_string_lossy(), place.line);
+    place.object().unwrap_or_else(in_file)
 }

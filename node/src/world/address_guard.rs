@@ -51,11 +51,19 @@ impl AddressGuard {
     fn check(&self, decide: impl Fn(&Allowances, &str) -> Result<(), NotAllowed>) -> io::Result<()> {
         let gateway = self.gateway.load();
         let (Some(part), Some(gateway)) = (&self.part, gateway.as_deref()) else { return Ok(()) };
+        let name = match part {
+            ConnectingPart::Service(name) => name.as_str(),
+            ConnectingPart::Provider(name) => name.as_str(),
+            ConnectingPart::Queue(_) | ConnectingPart::Redis => "",
+        };
+        let of_objects = gateway.objects.as_ref().filter(|_| gateway.is_of_object(name)).map(|objects| &objects.settings.allowances);
+        let allowances = of_objects.unwrap_or(&gateway.config.allowances);
         // Nearly every address is open to all documents, and then the part need not be searched for.
-        if decide(&gateway.config.allowances, ANY_DOCUMENT).is_ok() {
+        if decide(allowances, ANY_DOCUMENT).is_ok() {
             return Ok(());
         }
-        let refused = document_of(part, gateway).and_then(|document| decide(&gateway.config.allowances, document).err());
+        let refused =
+            document_of(part, gateway).or(of_objects.map(|_| ANY_DOCUMENT)).and_then(|document| decide(allowances, document).err());
         refused.map_or(Ok(()), |refused| Err(io::Error::new(io::ErrorKind::PermissionDenied, refused.to_string())))
     }
 }

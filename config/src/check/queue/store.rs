@@ -135,7 +135,7 @@ fn queue_at(broker: Broker, sign_in: AmqpSignIn, table: &QueueTable, r: &mut Con
             None
         }
         Some(tls) => Some(endpoint_tls(tls, tls.at, r)?),
-        None => has_tls.then_some(EndpointTls { ca: None, identity: None, server_name: None }),
+        None => has_tls.then_some(EndpointTls::default()),
     };
     let token_ca = table.credentials.iter().filter_map(|credentials| credentials.ca.as_ref());
     let carried = r.carried.only(table.tls.iter().filter_map(|tls| tls.ca.as_ref()).chain(token_ca).map(|file| &file.value.0));

@@ -1,6 +1,6 @@
 //! What few routes have: conditions, further services that see their requests, and no access log.
 
-use crate::{Expression, Mirror};
+use crate::{Expression, HeaderEdits, Mirror, ValueTemplate};
 use std::sync::Arc;
 
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -14,6 +14,36 @@ pub struct RouteRules {
     pub mirrors: Vec<Mirror>,
     /// `access_log = false`.
     pub is_unlogged: bool,
+    pub object: Option<Box<ObjectRules>>,
+}
+
+/// What objects of Kubernetes ask for and no key of a route says.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct ObjectRules {
+    pub refusal: Option<RouteRefusal>,
+    /// One for each service of the split, or none.
+    pub shares: Vec<Arc<SplitShare>>,
+    /// Takes the place of the key that the service hashes.
+    pub hash_by: Option<ValueTemplate>,
+}
+
+/// Why a route takes requests only to refuse them. It holds its place, so that no wider route gets them.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum RouteRefusal {
+    /// The host has no route for the path.
+    NoRoute,
+    /// A rule of an HTTPRoute or GRPCRoute cannot be served, for this reason.
+    InvalidRule(Arc<str>),
+    /// The same for an Ingress.
+    InvalidIngress(Arc<str>),
+}
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct SplitShare {
+    /// Whether its backend is invalid. The service in its place gets no request.
+    pub is_refused: bool,
+    /// Follow the changes of the route.
+    pub request: HeaderEdits,
 }
 
 impl RouteRules {

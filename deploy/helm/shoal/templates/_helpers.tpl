@@ -20,6 +20,9 @@
 {{- if and (regexMatch `(?m)^[^#\n]*(k8s://|kind *= *"kubernetes")` .Values.config) (not .Values.endpointNamespaces) }}
 {{- fail "config has pods of a Service as endpoints, and pods of the gateway may not read them: add the namespace, as in --set 'endpointNamespaces={shop}'" }}
 {{- end }}
+{{- if and .Values.tls.redirect (.Values.ingressController).enabled }}
+{{- fail "tls.redirect does not apply to Ingresses, which redirect by themselves if they have TLS: take it away" }}
+{{- end }}
 {{- if and .Values.config .Values.configMap }}
 {{- fail "config and configMap exclude each other: take one of them away" }}
 {{- end }}
@@ -102,12 +105,12 @@ capabilities:
 {{- /* With Cluster, which is the default of Kubernetes, a pod sees the address of a machine instead of the caller's. A NodePort keeps that
 default: with Local, machines without a pod would not answer. */}}
 {{- define "shoal.trafficPolicy" -}}
-{{ .Values.service.externalTrafficPolicy | default (ternary "Local" "" (eq .Values.service.type "LoadBalancer")) }}
+{{ .Values.service.externalTrafficPolicy | default (ternary "Local" "" (eq (include "shoal.serviceType" .) "LoadBalancer")) }}
 {{- end }}
 
 {{- /* Not empty if many callers reach a pod from one address: that of a machine, or of an ingress controller that is not trusted. */}}
 {{- define "shoal.sharedAddresses" -}}
-{{- $byMachines := and (ne .Values.service.type "ClusterIP") (ne (include "shoal.trafficPolicy" .) "Local") }}
+{{- $byMachines := and (ne (include "shoal.serviceType" .) "ClusterIP") (ne (include "shoal.trafficPolicy" .) "Local") }}
 {{- $byIngress := and .Values.ingress.enabled (not (contains "trusted_proxies" .Values.settings.node)) }}
 {{- if and (or $byMachines $byIngress) (not (contains "proxy_protocol" .Values.settings.listen)) }}yes{{ end -}}
 {{- end }}
@@ -177,12 +180,16 @@ redirect = { port = {{ .Values.service.tlsPort }} }
 {{- with .Values.settings.listen }}
 {{ . | trim }}
 {{- end }}
-{{- if .Values.tls.secretName }}
+{{- if include "shoal.hasHttps" . }}
 {{- $folder := include "shoal.ownSecret" (list . "tls") }}
 
 [listen.https]
 bind = "{{ .Values.bind }}:8443"
+{{- if .Values.tls.secretName }}
 tls  = { cert = "{{ $folder }}/tls.crt", key = "{{ $folder }}/tls.key" }
+{{- else }}
+tls  = "ingress"
+{{- end }}
 {{- with .Values.settings.listen }}
 {{ . | trim }}
 {{- end }}
@@ -199,6 +206,9 @@ bind  = "127.0.0.1:9901"
 token = { env = "SHOAL_TOKEN" }
 {{- with .Values.settings.admin }}
 {{ . | trim }}
+{{- end }}
+{{- if include "shoal.servesObjects" . }}
+{{- include "shoal.objectTables" . }}
 {{- end }}
 {{- end }}
 

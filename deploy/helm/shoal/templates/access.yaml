@@ -49,6 +49,9 @@ spec:
     - ports:
         - port: http
         - port: https
+        {{- if ($.Values.gatewayApi).enabled }}
+        - {port: 20000, endPort: 20999}
+        {{- end }}
         {{- range $.Values.service.extraPorts }}
         - port: {{ .targetPort | default .port }}
         {{- end }}

@@ -36,7 +36,7 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ include "shoal.account" . }}
-      automountServiceAccountToken: {{ gt (len .Values.endpointNamespaces) 0 }}
+      automountServiceAccountToken: {{ or (gt (len .Values.endpointNamespaces) 0) (ne (include "shoal.servesObjects" .) "") }}
       # The drain, and what takes a moment after it.
       terminationGracePeriodSeconds: {{ add .Values.drain.wait .Values.drain.bound 15 }}
       securityContext:
@@ -82,7 +82,7 @@ spec:
           {{- end }}
           ports:
             - {name: http, containerPort: 8080}
-            {{- if .Values.tls.secretName }}
+            {{- if include "shoal.hasHttps" . }}
             - {name: https, containerPort: 8443}
             {{- end }}
             - {name: internal, containerPort: 8081}

@@ -4,7 +4,7 @@ kind: Service
 metadata:
   {{- include "shoal.metadata" (list . $name (dict "annotations" .Values.service.annotations)) | nindent 2 }}
 spec:
-  type: {{ .Values.service.type }}
+  type: {{ include "shoal.serviceType" . }}
   {{- with .Values.service.loadBalancerClass }}
   loadBalancerClass: {{ . }}
   {{- end }}
@@ -16,7 +16,7 @@ spec:
   {{- end }}
   ports:
     - {name: http, port: {{ .Values.service.port }}, targetPort: http}
-    {{- if .Values.tls.secretName }}
+    {{- if include "shoal.hasHttps" . }}
     - {name: https, port: {{ .Values.service.tlsPort }}, targetPort: https}
     {{- end }}
     {{- with .Values.service.extraPorts }}

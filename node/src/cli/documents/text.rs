@@ -42,7 +42,14 @@ fn table<const N: usize>(head: [&str; N], keys: [&str; N], rows: &Value) -> Stri
 pub(super) fn draft(draft: &Value) -> String {
     let mut out: String = items(&draft["problems"]).iter().map(|problem| word(&problem["text"])).collect();
     out += draft["text_diff"].as_str().unwrap_or_default();
-    let about = if draft["against_files"] == true { "the files of the node".into() } else { word(&draft["document"]) };
+    for note in items(&draft["notes"]) {
+        let _ = writeln!(out, "{}: {}: {}", word(&note["object"]), word(&note["reason"]), word(&note["message"]));
+    }
+    let about = match draft["document"].as_str() {
+        _ if draft["against_files"] == true => "the files of the node",
+        Some(document) => document,
+        None => "the objects at this node",
+    };
     let _ = match (draft["same"] == true, word(&draft["summary"])) {
         (true, _) if !items(&draft["members"]).is_empty() => writeln!(out, "{about}: no difference from what the cluster has stored"),
         (true, _) => writeln!(out, "{about}: no difference"),

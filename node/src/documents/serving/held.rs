@@ -68,7 +68,7 @@ impl Documents {
         let compared = is_behind.then(|| (snapshot.gateway.revision.clone(), wanted.id));
         if self.serving.state().compared != compared {
             let (gateway, wanted, reads_current) =
-                (snapshot.gateway.clone(), wanted.clone(), hold.as_ref().is_none_or(Hold::reads_current));
+                (snapshot.gateway.without_objects().clone(), wanted.clone(), hold.as_ref().is_none_or(Hold::reads_current));
             let compare = move |it: &Self| it.composer.newer_protection(&gateway, &wanted.contents, reads_current);
             snapshot.closed.set_newer(if is_behind { self.offload(compare).await } else { None });
             self.serving.state().compared = compared;

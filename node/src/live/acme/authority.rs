@@ -40,7 +40,7 @@ pub(super) struct Authority {
 
 /// Reads `ca`. Blocks.
 pub(crate) fn load_tls(config: &AcmeConfig, roots: &SystemRoots, world: &dyn World) -> Result<UpstreamTls, TlsError> {
-    let settings = EndpointTls { ca: config.ca.clone(), identity: None, server_name: None };
+    let settings = EndpointTls { ca: config.ca.clone(), ..EndpointTls::default() };
     UpstreamTls::load(&settings, EndpointProtocol::H1, roots, &|path: &Path| world.disk().read(path), world.wall_time())
 }
 

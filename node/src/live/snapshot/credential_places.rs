@@ -20,7 +20,7 @@ impl CredentialPlaces {
     /// `providers` are those of all routes.
     pub(super) fn of(route: &Route, providers: &[Arc<LiveProvider>]) -> Self {
         let named = |live: &LiveProvider| route.has_provider(&live.provider.name);
-        let enforces = |live: &LiveProvider| live.provider.mode == LimitMode::Enforce;
+        let enforces = |live: &LiveProvider| live.provider.mode == LimitMode::Enforce && (!live.is_of_object || named(live));
         Self {
             other_key_headers: providers
                 .iter()

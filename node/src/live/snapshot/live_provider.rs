@@ -18,6 +18,8 @@ pub(crate) struct LiveProvider {
     /// Among the providers of the snapshot.
     pub(crate) index: u32,
     pub(crate) provider: Arc<AuthProvider>,
+    /// Whether a tenant has defined it. What it says then counts only on the routes that name it.
+    pub(crate) is_of_object: bool,
     pub(crate) method: LiveAuthMethod,
     /// The value of `WWW-Authenticate` for callers that are not authenticated.
     pub(crate) challenge: HeaderValue,
@@ -58,6 +60,7 @@ impl LiveProvider {
         Ok(Self {
             index,
             provider: provider.clone(),
+            is_of_object: gateway.is_of_object(provider.name.as_str()),
             method,
             challenge,
             metrics: ProviderMetrics::new(shared.metrics, provider.name.as_str()),

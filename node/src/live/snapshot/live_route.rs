@@ -13,7 +13,7 @@ use crate::{
 use actors::{limiter::LimitPolicy, overload::RouteLoad};
 use config::{
     AuthMethod, AuthRule, BalancePolicy, DirectResponse, KeyPart, LimitMode, LinkRewrite, RedirectAction, ReportedCost, Route, RouteAction,
-    RouteId,
+    RouteId, SplitShare,
 };
 use http::HeaderValue;
 use std::{
@@ -94,6 +94,8 @@ pub(crate) struct RouteService {
     pub(crate) service: Arc<LiveService>,
     /// What the route's requests take there.
     pub(crate) load: Arc<RouteLoad>,
+    /// Only the backends of an object can have it.
+    pub(crate) share: Option<Arc<SplitShare>>,
 }
 
 /// What [`LiveRoute::prepare`] needs beside the route.
@@ -216,10 +218,16 @@ impl LiveRoute {
             RouteAction::Forward(forward) => {
                 let mut total = 0;
                 let mut split = Vec::with_capacity(forward.split.len());
-                for (service, weight) in &forward.split {
+                for (position, (service, weight)) in forward.split.iter().enumerate() {
                     total += u64::from(*weight);
                     let service = services[&service.name].clone();
-                    split.push(RouteService { upto: total, load: service.load.route(route.id_without_operation().as_str()), service });
+                    let share = route.object_rules().and_then(|rules| rules.shares.get(position)).cloned();
+                    split.push(RouteService {
+                        upto: total,
+                        load: service.load.route(route.id_without_operation().as_str()),
+                        service,
+                        share,
+                    });
                 }
                 LiveAction::Forward(LiveForward { split, sticky: forward.sticky.clone() })
             }

@@ -11,6 +11,7 @@ use std::{
 pub(crate) type Confinements = BTreeMap<Arc<str>, Arc<[Arc<str>]>>;
 
 pub(crate) struct PurgeScopes {
+    has_objects: bool,
     /// It outlives snapshots, because it is no part of the configuration.
     confinements: Arc<ArcSwap<Confinements>>,
     /// The documents that have a route with a cache.
@@ -23,6 +24,7 @@ impl PurgeScopes {
             gateway.routes.iter().filter(|route| route.has_cache()).filter_map(|route| route.place.document()).collect::<BTreeSet<_>>();
         Self {
             confinements: previous.map(|previous| previous.confinements.clone()).unwrap_or_default(),
+            has_objects: gateway.objects.is_some(),
             with_cache: with_cache.into_iter().map(Arc::from).collect(),
         }
     }
@@ -38,7 +40,15 @@ impl PurgeScopes {
             Some(patterns) => {
                 self.with_cache.iter().filter(|name| is_within_confinement(patterns, name)).map(|name| Some(&**name)).collect()
             }
-            None => vec![None],
+            None => match document.filter(|_| self.has_objects).and_then(namespace_of) {
+                Some(own) => self.with_cache.iter().filter(|name| namespace_of(name) == Some(own)).map(|name| Some(&**name)).collect(),
+                None => vec![None],
+            },
         }
     }
+}
+
+/// The purges of an object of Kubernetes stay within its namespace.
+fn namespace_of(document: &str) -> Option<&str> {
+    document.strip_prefix("k8s/")?.split('/').next()
 }

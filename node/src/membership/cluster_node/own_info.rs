@@ -33,6 +33,8 @@ impl ClusterNode {
         let health = snapshot
             .services
             .iter()
+            // The pods of objects are endpoints in no other region.
+            .filter(|live| !snapshot.gateway.is_of_object(live.service.name.as_str()))
             .map(|live| {
                 let endpoints = live.endpoints.load();
                 let here = |located: &LocatedEndpoint| located.endpoint.locality(&snapshot.gateway.node) != Locality::Elsewhere;

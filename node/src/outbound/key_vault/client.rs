@@ -64,7 +64,7 @@ impl VaultClient {
         }
         let sent = request.headers().clone();
 
-        let files = EndpointTls { ca: self.access.config.ca.clone(), identity: None, server_name: None };
+        let files = EndpointTls { ca: self.access.config.ca.clone(), ..EndpointTls::default() };
         let tls = UpstreamTls::load(&files, EndpointProtocol::H1, &self.roots, &read, world.wall_time()).map_err(Failure::away)?;
         let options = FetchOptions {
             protocol: EndpointProtocol::H1,

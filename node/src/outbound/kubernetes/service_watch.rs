@@ -21,16 +21,16 @@ use tokio::{sync::watch, time::sleep};
 const PAGE: usize = 20;
 
 /// After this time the API server ends a watch. Then everything is read again.
-pub(super) const WATCH_SECONDS: u64 = 300;
+pub(crate) const WATCH_SECONDS: u64 = 300;
 
 /// The same for a Service that does not exist, whose creation may change no slice.
 const MISSING_WATCH_SECONDS: u64 = 15;
 
 /// A watch without any event for this long is opened again: its connection may be dead. The API server sends a bookmark every minute.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(90);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(90);
 
 /// A watch that lasted for this long was no failure.
-pub(super) const STABLE: Duration = Duration::from_secs(5);
+pub(crate) const STABLE: Duration = Duration::from_secs(5);
 
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(200);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(10);

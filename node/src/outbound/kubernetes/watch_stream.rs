@@ -12,6 +12,8 @@ pub(crate) struct WatchStream {
     stream: ResponseStream,
     /// What has arrived of events that have not been returned.
     buffer: Vec<u8>,
+    /// That of the last event, from which another watch can go on.
+    pub(crate) version: Option<String>,
 }
 
 /// A change of an object.
@@ -28,7 +30,7 @@ impl WatchStream {
     pub(super) async fn begin(mut stream: ResponseStream, within: Duration) -> Result<Self, ApiError> {
         let status = stream.status;
         if status.is_success() {
-            return Ok(Self { stream, buffer: Vec::new() });
+            return Ok(Self { stream, buffer: Vec::new(), version: None });
         }
         let mut body = Vec::new();
         while let Ok(Some(data)) = stream.next(within).await {
@@ -49,7 +51,7 @@ impl WatchStream {
                 if line.trim_ascii().is_empty() {
                     continue;
                 }
-                return read_event(&line).map(Some);
+                return read_event(&line, &mut self.version).map(Some);
             }
             if self.buffer.len() > EVENT_MAX {
                 return Err(ApiError::Invalid("an event is too long".into()));
@@ -62,9 +64,10 @@ impl WatchStream {
     }
 }
 
-fn read_event(line: &[u8]) -> Result<WatchEvent, ApiError> {
+fn read_event(line: &[u8], version: &mut Option<String>) -> Result<WatchEvent, ApiError> {
     let mut event: Value = serde_json::from_slice(line).map_err(|error| ApiError::Invalid(error.to_string()))?;
     let object = event["object"].take();
+    *version = object["metadata"]["resourceVersion"].as_str().map(String::from).or(version.take());
     match event["type"].as_str() {
         Some("ADDED" | "MODIFIED") => Ok(WatchEvent::Present(object)),
         Some("DELETED") => Ok(WatchEvent::Deleted(object)),
@@ -83,7 +86,7 @@ mod tests {
 
     #[test]
     fn an_event_says_what_became_of_an_object() {
-        let read = |line: &str| match read_event(line.as_bytes()) {
+        let read = |line: &str| match read_event(line.as_bytes(), &mut None) {
             Ok(WatchEvent::Present(object)) => format!("present {object}"),
             Ok(WatchEvent::Deleted(object)) => format!("deleted {object}"),
             Ok(WatchEvent::Bookmark) => "bookmark".to_string(),

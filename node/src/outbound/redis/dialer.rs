@@ -111,6 +111,6 @@ fn load_tls(
     read: ReadFile<'_>,
     wall: SystemTime,
 ) -> Result<Option<UpstreamTls>, TlsError> {
-    let files = EndpointTls { ca: settings.ca.clone(), identity: settings.identity.clone(), server_name };
+    let files = EndpointTls { ca: settings.ca.clone(), identity: settings.identity.clone(), server_name, check: None };
     settings.tls.then(|| UpstreamTls::load(&files, EndpointProtocol::H1, roots, read, wall)).transpose()
 }

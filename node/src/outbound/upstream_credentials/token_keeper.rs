@@ -63,7 +63,7 @@ impl TokenKeeper {
 
     /// Reads the authorities of the token endpoint. `None` if it has no TLS. Blocks on files.
     pub(crate) fn load_tls(&self, roots: &SystemRoots, read: ReadFile<'_>, wall: SystemTime) -> Result<Option<Arc<UpstreamTls>>, TlsError> {
-        let files = EndpointTls { ca: self.grant.ca().map(Path::to_path_buf), identity: None, server_name: None };
+        let files = EndpointTls { ca: self.grant.ca().map(Path::to_path_buf), ..EndpointTls::default() };
         let load = || UpstreamTls::load(&files, EndpointProtocol::H1, roots, read, wall).map(Arc::new);
         self.grant.server().starts_with("https:").then(load).transpose()
     }

@@ -4,7 +4,7 @@
 //! RSA and ECDSA keys, the caller gets the first whose signatures it supports. A caller that sends no name or an unknown one gets the first
 //! certificate of the listener. One that was ordered by ACME comes before files for its name, and after them for unknown names.
 
-use super::{IssuedCertificates, ReadFile, TlsError, address, pem};
+use super::{IssuedCertificates, ReadFile, TlsError, address, by_host::CertificatesByHost, pem};
 use config::ListenerTls;
 use rustls::{
     SignatureAlgorithm,
@@ -21,7 +21,8 @@ use std::{
     time::SystemTime,
 };
 
-/// The certificates of files with an index of the names on them, and the names of ACME. There is at least one of either.
+/// The certificates of files with an index of the names on them, and the names of ACME. There is at least one of either, unless
+/// objects of Kubernetes bring theirs.
 #[derive(Debug)]
 pub(super) struct ServerCertificates {
     certificates: Vec<ServerCertificate>,
@@ -32,20 +33,41 @@ pub(super) struct ServerCertificates {
     pub(super) acme_names: Vec<Arc<str>>,
     /// Set when the listener begins to serve.
     pub(super) issued: OnceLock<Arc<IssuedCertificates>>,
+    /// They come after the node's own for exactly that name, and before its wildcards.
+    by_host: Option<CertificatesByHost>,
 }
 
 #[derive(Debug)]
-struct ServerCertificate {
+pub(super) struct ServerCertificate {
     file: PathBuf,
-    key: Arc<CertifiedKey>,
+    pub(super) key: Arc<CertifiedKey>,
     names: Vec<String>,
     addresses: Vec<IpAddr>,
     not_after: SystemTime,
 }
 
+impl ServerCertificate {
+    pub(super) fn new(file: &Path, identity: pem::KeyedCertificate) -> Self {
+        let pem::LeafCertificate { names, addresses, not_after } = identity.leaf;
+        Self { file: file.to_owned(), key: Arc::new(identity.key), names, addresses, not_after }
+    }
+
+    pub(super) fn carries(&self, name: &str) -> bool {
+        self.names
+            .iter()
+            .any(|own| own == name || own.strip_prefix("*.").is_some_and(|parent| name.split_once('.').is_some_and(|(_, it)| it == parent)))
+    }
+}
+
 impl ServerCertificates {
-    pub(super) fn load(tls: &ListenerTls, provider: &CryptoProvider, read: ReadFile<'_>, wall: SystemTime) -> Result<Self, TlsError> {
-        if tls.certificates.is_empty() && tls.acme.is_empty() {
+    pub(super) fn load(
+        tls: &ListenerTls,
+        previous: Option<&Self>,
+        provider: &CryptoProvider,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Self, TlsError> {
+        if tls.certificates.is_empty() && tls.acme.is_empty() && tls.by_host.is_none() {
             return Err(TlsError::NoCertificates);
         }
         let mut loaded = Self {
@@ -54,6 +76,10 @@ impl ServerCertificates {
             wildcard: HashMap::new(),
             acme_names: tls.acme.clone(),
             issued: OnceLock::new(),
+            by_host: tls
+                .by_host
+                .as_ref()
+                .map(|hosts| CertificatesByHost::load(hosts, previous.and_then(|it| it.by_host.as_ref()), provider, read)),
         };
         for files in &tls.certificates {
             let identity = pem::identity(&files.cert, &files.key, provider, read, wall)?;
@@ -71,13 +97,7 @@ impl ServerCertificates {
             };
             positions.or_default().push(at);
         }
-        self.certificates.push(ServerCertificate {
-            file: file.to_owned(),
-            key: Arc::new(identity.key),
-            names: identity.leaf.names,
-            addresses: identity.leaf.addresses,
-            not_after: identity.leaf.not_after,
-        });
+        self.certificates.push(ServerCertificate::new(file, identity));
     }
 
     /// Every name on a certificate. Wildcards begin with `*.`.
@@ -96,6 +116,9 @@ impl ServerCertificates {
     /// Whether the certificate for `sni` is also valid for `host`.
     pub(super) fn covers(&self, sni: &str, host: &str) -> bool {
         let sni = sni.trim_end_matches('.').to_ascii_lowercase();
+        if let Some(is_covered) = self.of_objects(&sni).and_then(|by_host| by_host.covers(&sni, host)) {
+            return is_covered;
+        }
         if self.certificates.is_empty() || self.issued_for(&sni).is_some() {
             return sni == host;
         }
@@ -107,7 +130,15 @@ impl ServerCertificates {
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = (&Path, &[String], SystemTime)> {
-        self.certificates.iter().map(|certificate| (certificate.file.as_path(), &certificate.names[..], certificate.not_after))
+        let of_objects = self.by_host.iter().flat_map(|by_host| by_host.by_file.values()).map(|certificate| &**certificate);
+        self.certificates
+            .iter()
+            .chain(of_objects)
+            .map(|certificate| (certificate.file.as_path(), &certificate.names[..], certificate.not_after))
+    }
+
+    fn of_objects(&self, name: &str) -> Option<&CertificatesByHost> {
+        self.by_host.as_ref().filter(|_| !self.exact.contains_key(name) && !self.acme_names.iter().any(|own| **own == *name))
     }
 
     /// `None` for a name that is not among those of `acme`, or has no certificate yet.
@@ -139,6 +170,9 @@ impl ResolvesServerCert for ServerCertificates {
         let name = hello.server_name().unwrap_or_default();
         if let Some(issued) = self.issued_for(name) {
             return Some(issued);
+        }
+        if let Some(of_object) = self.of_objects(name).and_then(|by_host| by_host.resolve(&hello)) {
+            return of_object;
         }
         if self.certificates.is_empty() {
             let issued = self.issued.get()?.load();

@@ -31,11 +31,23 @@ pub(super) fn identity(
     read: ReadFile<'_>,
     wall: SystemTime,
 ) -> Result<KeyedCertificate, TlsError> {
+    identity_at(certificate, key, provider, read, Some(wall))
+}
+
+/// Without `wall`, the dates do not count.
+pub(super) fn identity_at(
+    certificate: &Path,
+    key: &Path,
+    provider: &CryptoProvider,
+    read: ReadFile<'_>,
+    wall: Option<SystemTime>,
+) -> Result<KeyedCertificate, TlsError> {
     let chain = chain(certificate, read)?;
     let private = private_key(key, read)?;
     let signing = provider.key_provider.load_private_key(private).map_err(|_| TlsError::Key { file: key.to_owned() })?;
-    let chain = ordered_chain(&chain, &*signing, wall);
-    let leaf = leaf(certificate, &chain[0], wall)?;
+    let start = |der: &CertificateDer<'_>| X509Certificate::from_der(der).map_or(0, |(_, it)| it.validity().not_before.timestamp());
+    let chain = ordered_chain(&chain, &*signing, wall.unwrap_or_else(|| instant(chain.iter().map(start).max().unwrap_or(0))));
+    let leaf = leaf(certificate, &chain[0], wall.unwrap_or_else(|| instant(start(&chain[0]))))?;
     let identity = CertifiedKey::new(chain, signing);
     match identity.keys_match() {
         // The public half of some keys is not known. A wrong one then fails at the first handshake.

@@ -61,7 +61,7 @@ impl TestAuthority {
     fn upstream(&self, identity: Option<&str>, protocol: EndpointProtocol) -> UpstreamTls {
         let identity =
             identity.map(|name| ClientCertificateFiles { cert: format!("{name}.crt").into(), key: format!("{name}.key").into() });
-        let tls = EndpointTls { ca: Some("ca".into()), identity, server_name: None };
+        let tls = EndpointTls { ca: Some("ca".into()), identity, server_name: None, check: None };
         UpstreamTls::load(&tls, protocol, &SystemRoots::default(), &self.read(), instant(TODAY as i64)).expect("good files")
     }
 }
@@ -69,6 +69,7 @@ impl TestAuthority {
 fn listener(certificates: &[&str]) -> ListenerTls {
     let files = |name: &&str| CertificateFiles { cert: format!("{name}.crt").into(), key: format!("{name}.key").into() };
     ListenerTls {
+        by_host: None,
         certificates: certificates.iter().map(files).collect(),
         acme: Vec::new(),
         ciphers: Vec::new(),
@@ -382,14 +383,14 @@ fn the_name_of_an_endpoint_is_the_configured_one_or_its_host() {
         let name = upstream.server_name(host).ok();
         assert_eq!(name.map(|name| name.to_str().into_owned()).as_deref(), expected, "{host}");
     }
-    let named = EndpointTls { ca: Some("ca".into()), identity: None, server_name: Some("inside.example".into()) };
+    let named = EndpointTls { ca: Some("ca".into()), identity: None, server_name: Some("inside.example".into()), check: None };
     let named = UpstreamTls::load(&named, EndpointProtocol::H2, &SystemRoots::default(), &authority.read(), instant(TODAY as i64));
     assert_eq!(named.expect("good files").server_name("127.0.0.1").expect("a name").to_str(), "inside.example");
 }
 
 #[test]
 fn an_endpoint_without_a_ca_is_checked_against_the_system() {
-    let tls = EndpointTls { ca: None, identity: None, server_name: None };
+    let tls = EndpointTls::default();
     let loaded =
         UpstreamTls::load(&tls, EndpointProtocol::Auto, &SystemRoots::default(), &TestAuthority::new().read(), instant(TODAY as i64));
     assert!(loaded.is_ok());

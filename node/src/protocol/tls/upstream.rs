@@ -1,9 +1,10 @@
 //! TLS towards endpoints: which certificates are accepted, and the client certificate that is sent.
 
-use super::{H1, H2, ReadFile, TlsError, listed_verifier::ListedCertificateVerifier, pem, provider};
+use super::{H1, H2, ReadFile, TlsError, listed_verifier::ListedCertificateVerifier, other_check::OtherCheck, pem, provider};
 use config::{EndpointProtocol, EndpointTls};
 use rustls::{
     ClientConfig, RootCertStore,
+    client::{WebPkiServerVerifier, danger::ServerCertVerifier},
     sign::SingleCertAndKey,
     version::{TLS12, TLS13},
 };
@@ -33,15 +34,18 @@ impl UpstreamTls {
     ) -> Result<Self, TlsError> {
         let provider = provider();
         let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13, &TLS12])?;
-        let builder = match &tls.ca {
+        let no_certificate = |_| TlsError::NoCertificate { file: tls.ca.clone().unwrap_or_default() };
+        let usual: Arc<dyn ServerCertVerifier> = match &tls.ca {
             Some(file) => {
                 let (certificates, authorities) = pem::authorities(file, read)?;
-                let named = ListedCertificateVerifier::new(certificates, authorities, provider.clone());
-                let named = named.map_err(|_| TlsError::NoCertificate { file: file.to_owned() })?;
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(named))
+                Arc::new(ListedCertificateVerifier::new(certificates, authorities, provider.clone()).map_err(no_certificate)?)
             }
-            None => builder.with_root_certificates(roots.get()),
+            None => WebPkiServerVerifier::builder_with_provider(roots.get(), provider.clone()).build().map_err(no_certificate)?,
         };
+        let builder = builder.dangerous().with_custom_certificate_verifier(match tls.check.clone() {
+            Some(check) => Arc::new(OtherCheck { check, usual }),
+            None => usual,
+        });
         let mut config = match &tls.identity {
             Some(files) => {
                 let identity = pem::identity(&files.cert, &files.key, &provider, read, wall)?;

@@ -186,6 +186,14 @@ families! {
     RECORDS_FILL: Gauge, Count, "shoal_records_fill_ratio" {};
     /// 1 if the audit log had no space for the last admin command, which is then only in the access log.
     AUDIT_FULL: Gauge, Count, "shoal_audit_full" {};
+    /// HTTPRoutes, GRPCRoutes and Ingresses of Kubernetes that are meant for this node.
+    KUBERNETES_OBJECTS: Gauge, Count, "shoal_kubernetes_objects" { kind: Fixed };
+    /// Those of them that are not served as they are written. Their status or their Events say why.
+    KUBERNETES_FAULTY: Gauge, Count, "shoal_kubernetes_objects_faulty" { kind: Fixed };
+    /// 1 while objects of Kubernetes cannot be watched. The node serves those that it knows, and writes no status.
+    KUBERNETES_WATCH_FAILING: Gauge, Count, "shoal_kubernetes_watch_failing" {};
+    /// Writes of a status, a Service or an Event: `done`, `outdated` if another came first, or `failed`.
+    KUBERNETES_WRITES: Counter, Count, "shoal_kubernetes_writes_total" { result: Fixed };
     /// 1 if the last attempt to read this secret from Key Vault has failed, or its new value cannot be served. The node goes on with the value that it has.
     VAULT_FAILING: Gauge, Count, "shoal_key_vault_failing" { secret: Fixed };
     /// Time since Key Vault has last given out this secret.

@@ -14,6 +14,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "listener",
             "request",
             "documents",
+            "objects",
             "membership",
             "live",
             "records",

@@ -7,15 +7,20 @@ import { link } from "../parts.js";
 /** @param {Place} place */
 function parse({ file }) {
   const [, document, inside] = /^document\[(.+?)\]\/(.+)$/.exec(file) ?? [];
-  return { document, inside };
+  const [, namespace, kind, name] = inside === ":object" ? (document ?? "").split("/") : [];
+  return { document, inside, object: name && { namespace, kind, name } };
 }
 
+/** @type {Record<string, string>} */
+const KINDS = { httproute: "HTTPRoute", grpcroute: "GRPCRoute", ingress: "Ingress", gateway: "Gateway", service: "Service" };
+
 /**
- * A link to the line of a document, or the name of one of the node's own files.
+ * A link to the line of a document, or the name of one of the node's own files or of an object of Kubernetes.
  * @param {Place} place
  */
 export function placeLink(place) {
-  const { document, inside } = parse(place);
+  const { document, inside, object } = parse(place);
+  if (object) return `${KINDS[object.kind ?? ""] ?? object.kind} ${object.namespace}/${object.name}`;
   return document ? link(["configuration", document], `${document}: ${inside}:${place.line}`, { file: inside, line: place.line }) : `${place.file}:${place.line}`;
 }
 
@@ -24,6 +29,7 @@ export function placeLink(place) {
  * @param {Place | undefined} place
  */
 export function placeCommand(place) {
-  const document = place && parse(place).document;
+  const { document, object } = place ? parse(place) : {};
+  if (object) return `kubectl describe ${object.kind} --namespace ${object.namespace} ${object.name}`;
   return document ? `shoal config get ${document}` : "shoal config show";
 }

@@ -1,0 +1,216 @@
+//! Checks the part that an object of Kubernetes has become, alone and by the code that checks files. An error in it costs no other part.
+
+use super::{
+    ConfigDefinitions, Definitions, Part, SharedTables,
+    defaults::apply_defaults,
+    definitions::Definition,
+    header_edits::editable,
+    locks,
+    processor::ProcessorDefinition,
+    route::{self, CheckedRoute},
+    route_ids,
+};
+use crate::{
+    Allowances, AuthProvider, CarriedFiles, ConfigProblem, ConfigSource, CorsOrigin, Document, HeaderEditValue, HeaderEdits, Limit,
+    ObjectRules, Route, RouteAction, RouteRefusal, ServiceConfig, SplitShare,
+    documents::ObjectFiles,
+    file::{ConfigReader, defaults::DefaultsTable},
+    pattern::parse_value_template,
+    problem::codes,
+    source_text::{SourceTexts, Span, Spanned},
+};
+use http::HeaderValue;
+use std::{fmt, sync::Arc};
+
+/// What the parts of objects may use of the file or the documents.
+pub(crate) struct SharedDefinitions {
+    limits: Vec<Definition<Limit>>,
+    providers: Vec<Definition<AuthProvider>>,
+    processors: Vec<Definition<ProcessorDefinition>>,
+    defaults: Option<DefaultsTable>,
+    /// The files in which these stand.
+    texts: SourceTexts,
+    has_cluster: bool,
+    has_state_dir: bool,
+}
+
+impl SharedDefinitions {
+    pub(super) fn of(known: &ConfigDefinitions, defaults: Option<&Spanned<DefaultsTable>>, r: &ConfigReader<'_>) -> Self {
+        let places = (known.limits.all.iter().map(|it| it.at))
+            .chain(known.providers.all.iter().map(|it| it.at))
+            .chain(known.processors.all.iter().map(|it| it.at))
+            .chain(defaults.map(|it| it.at));
+        let files: std::collections::BTreeSet<u32> = places.map(|at| at.file).collect();
+        Self {
+            limits: known.limits.all.clone(),
+            providers: known.providers.all.clone(),
+            processors: known.processors.all.clone(),
+            defaults: defaults.map(|table| table.value.clone()),
+            texts: r.texts.only(|file| files.contains(&file)),
+            has_cluster: r.has_cluster,
+            has_state_dir: r.has_state_dir,
+        }
+    }
+
+    /// Whether `[defaults]` has a value for this key of a route.
+    pub(crate) fn has_default(&self, key: &'static str) -> bool {
+        self.defaults.as_ref().is_some_and(|defaults| defaults.meta.is_written(key))
+    }
+
+    /// Whether routes cannot change this key.
+    pub(crate) fn is_locked(&self, key: &str) -> bool {
+        self.defaults.iter().flat_map(|defaults| defaults.locked.iter()).any(|locked| locked.0 == key)
+    }
+
+    pub(crate) fn sets_response_header(&self, name: &str) -> bool {
+        let set = self.defaults.iter().flat_map(|defaults| &defaults.response.set).flat_map(|set| &set.0);
+        set.into_iter().any(|(own, _)| own.eq_ignore_ascii_case(name))
+    }
+}
+
+impl fmt::Debug for SharedDefinitions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedDefinitions").finish_non_exhaustive()
+    }
+}
+
+/// What an object asks of a route and no key says.
+#[derive(Clone, PartialEq, Hash, Debug, Default)]
+pub(crate) struct RouteExtras {
+    pub(crate) takes_defaults: bool,
+    pub(crate) is_of_ingress: bool,
+    pub(crate) refusal: Option<RouteRefusal>,
+    /// If there are any, they take the place of the split, whose services they name.
+    pub(crate) shares: Vec<ShareDraft>,
+    pub(crate) hash_by: Option<String>,
+    /// Every page may call, with cookies.
+    pub(crate) allows_each_origin: bool,
+    /// The redirect's `port` is only written because a redirect has to change something.
+    pub(crate) keeps_port: bool,
+}
+
+#[derive(Clone, PartialEq, Hash, Debug, Default)]
+pub(crate) struct ShareDraft {
+    /// `None` for an invalid backend.
+    pub(crate) service: Option<String>,
+    pub(crate) weight: u32,
+    pub(crate) remove: Vec<String>,
+    pub(crate) set: Vec<(String, String)>,
+    pub(crate) add: Vec<(String, String)>,
+}
+
+pub(crate) struct CheckedPart {
+    /// Those of each table, in their order.
+    pub(crate) routes: Vec<Vec<Arc<Route>>>,
+    pub(crate) services: Vec<Arc<ServiceConfig>>,
+    pub(crate) limits: Vec<Arc<Limit>>,
+    pub(crate) providers: Vec<Arc<AuthProvider>>,
+}
+
+/// `extras` has one entry for each `[[route]]`. `finish_service` may change each service before routes refer to it.
+pub(crate) fn check_object_part(
+    (document, files): (&Document, &Arc<ObjectFiles>),
+    extras: &[&RouteExtras],
+    finish_service: &dyn Fn(&mut ServiceConfig),
+    (shared, allowances): (&SharedDefinitions, &Arc<Allowances>),
+    source: &dyn ConfigSource,
+) -> Result<CheckedPart, Vec<ConfigProblem>> {
+    let r = &mut ConfigReader::new(source);
+    (r.is_for_object, r.header_names.allows_underscores) = (true, true);
+    (r.has_cluster, r.has_state_dir) = (shared.has_cluster, shared.has_state_dir);
+    r.texts = shared.texts.only(|_| true);
+    r.permissions.allowances = Arc::clone(allowances);
+    r.carried = CarriedFiles::new(std::slice::from_ref(document));
+    r.carried.of_objects = Arc::clone(files);
+    let tables = SharedTables::read_object(document, r);
+    let mut part = Part::new(tables, None, r);
+    for service in part.services.iter_mut().flat_map(|definition| &mut definition.value) {
+        finish_service(Arc::make_mut(service));
+    }
+    let mut known = ConfigDefinitions {
+        listeners: Definitions::joined("listener", "[listen.NAME]", [].iter(), r),
+        services: Definitions::joined("service", "[service.NAME]", part.services.iter(), r),
+        limits: Definitions::joined("limit", "[limit.NAME]", part.limits.iter().chain(&shared.limits), r),
+        providers: Definitions::joined("provider", "[auth.NAME]", part.providers.iter().chain(&shared.providers), r),
+        apis: Definitions::joined("api", "[api.NAME]", [].iter(), r),
+        queues: Definitions::joined("queue", "[queue.NAME]", [].iter(), r),
+        processors: Definitions::joined("processor", "[processor.NAME]", shared.processors.iter(), r),
+    };
+    let ids = route_ids::ids(&part.wanted_ids.iter().collect::<Vec<_>>(), r);
+    let (mut routes, mut is_complete) = (Vec::with_capacity(ids.len()), ids.len() == extras.len());
+    for ((mut table, id), extras) in part.take_route_tables(r).into_iter().zip(&ids).zip(extras) {
+        let (defaults, at) = (shared.defaults.as_ref().filter(|_| extras.takes_defaults), table.at);
+        if let Some(defaults) = defaults {
+            locks::enforce(&mut table.value, defaults, r);
+            apply_defaults(&mut table.value, defaults);
+            is_complete &= defaults.meta.is_valid();
+        }
+        let mut checked = Vec::new();
+        route::add_routes(&mut checked, table, id, defaults, &mut known, r);
+        is_complete &= checked.iter().all(|checked| checked.route.is_some());
+        let own = checked.into_iter().filter_map(|CheckedRoute { route, .. }| route);
+        routes.push(own.collect::<Vec<_>>().into_iter().map(|route| with_extras(route, extras, at, r)).collect());
+    }
+    if !is_complete && r.problems.errors() == 0 {
+        let message = "a provider, a limit or a default of the node that the route needs has errors";
+        r.problems.error(codes::BAD_DOCUMENT, Span::new(0, 0..0), message);
+    }
+    if r.problems.errors() > 0 {
+        return Err(std::mem::take(&mut r.problems).into_problems(&r.texts).into_iter().filter(ConfigProblem::is_error).collect());
+    }
+    Ok(CheckedPart { routes, services: values(part.services), limits: values(part.limits), providers: values(part.providers) })
+}
+
+fn values<T>(definitions: Vec<Definition<T>>) -> Vec<Arc<T>> {
+    definitions.into_iter().filter_map(|definition| definition.value).collect()
+}
+
+fn with_extras(mut route: Arc<Route>, extras: &RouteExtras, at: Span, r: &mut ConfigReader<'_>) -> Arc<Route> {
+    let own = Arc::make_mut(&mut route);
+    let matcher = Arc::make_mut(&mut own.matcher);
+    matcher.is_of_ingress = extras.is_of_ingress;
+    if !extras.is_of_ingress {
+        // A redirect of an HTTPRoute holds on a listener with TLS, too.
+        matcher.http_only_hosts = None;
+    }
+    let begun = r.header_names.mark();
+    r.header_names.include(&own.named_headers);
+    let hash_by = extras.hash_by.as_ref().and_then(|text| parse_value_template(text, &matcher.path));
+    hash_by.iter().for_each(|template| r.header_names.read_by(template));
+    let shares: Vec<_> = extras.shares.iter().map(|draft| Arc::new(share(draft, at, r))).collect();
+    own.named_headers = r.header_names.since(begun);
+    match &mut own.action {
+        RouteAction::Forward(forward) if !shares.is_empty() => {
+            let named = |name: &String| forward.split.iter().find(|(service, _)| service.name.as_str() == name);
+            let service = |draft: &ShareDraft| Arc::clone(&draft.service.as_ref().and_then(named).unwrap_or(&forward.split[0]).0);
+            forward.split = extras.shares.iter().map(|draft| (service(draft), draft.weight)).collect();
+        }
+        RouteAction::Redirect(redirect) if extras.keeps_port => redirect.port = None,
+        _ => {}
+    }
+    if let Some(cors) = own.cors.as_mut().filter(|_| extras.allows_each_origin) {
+        (cors.origins, cors.credentials) = (vec![CorsOrigin::Each], true);
+    }
+    let object = ObjectRules { refusal: extras.refusal.clone(), shares, hash_by };
+    if object != ObjectRules::default() {
+        Arc::make_mut(own.rules.get_or_insert_default()).object = Some(Box::new(object));
+    }
+    route
+}
+
+fn share(draft: &ShareDraft, at: Span, r: &mut ConfigReader<'_>) -> SplitShare {
+    let name = |name: &str, r: &mut ConfigReader<'_>| editable(&Spanned { value: name.into(), at }, r);
+    let mut edits = |all: &[(String, String)]| {
+        let edit = |(header, text): &(String, String)| {
+            let value = HeaderValue::from_bytes(text.as_bytes()).ok();
+            if value.is_none() {
+                r.problems.error(codes::BAD_TEXT, at, format!("this cannot be the value of the header `{header}`"));
+            }
+            name(header, r).zip(value.map(HeaderEditValue::Fixed))
+        };
+        all.iter().filter_map(edit).collect()
+    };
+    let (set, add) = (edits(&draft.set), edits(&draft.add));
+    let remove = draft.remove.iter().filter_map(|header| name(header, r)).collect();
+    SplitShare { is_refused: draft.service.is_none(), request: HeaderEdits { remove, set, add } }
+}

@@ -1,0 +1,219 @@
+//! What the translation of one object may read. All of it is noted, so that the object is translated again only when some of it changes.
+
+use super::{
+    ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore,
+    gateways::Parent,
+    ingress::{HostFacts, IngressHosts},
+    items,
+    object::Body,
+    part::BuiltPart,
+    status::Problem,
+    text, text_or,
+};
+use crate::{CertificateFiles, ObjectSettings, check::SharedDefinitions, documents::ObjectFiles};
+use serde_json::Value;
+use std::{cell::RefCell, collections::HashMap, path::PathBuf, sync::Arc};
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Dependency {
+    Object(ObjectKey),
+    /// With a namespace, which is empty for all.
+    All(ObjectKind, Arc<str>),
+    GatewayServices,
+    /// A Gateway or ListenerSet as routes see it.
+    Parent(ObjectKey),
+    /// What all Ingresses together make of a host.
+    Host(Box<str>),
+    /// Whether an Ingress has this path on this host.
+    HostPath(Box<(String, String)>),
+    /// The providers, limits and defaults of the file or the documents.
+    Shared,
+}
+
+/// With the stamps that they had.
+pub(super) type Dependencies = Box<[(Dependency, u64)]>;
+
+/// All that there is at one time.
+#[derive(Clone, Copy)]
+pub(super) struct Inputs<'a> {
+    pub(super) store: &'a ObjectStore,
+    pub(super) host: &'a dyn ObjectHost,
+    pub(super) settings: &'a ObjectSettings,
+    /// `None` while the node does not know the defaults of its cluster.
+    pub(super) shared: Option<&'a SharedDefinitions>,
+    /// For what needs nothing of them.
+    pub(super) any_shared: &'a SharedDefinitions,
+    pub(super) shared_stamp: u64,
+    pub(super) parents: &'a HashMap<ObjectKey, Parent>,
+    pub(super) hosts: &'a IngressHosts,
+    pub(super) keeps_texts: bool,
+}
+
+impl Inputs<'_> {
+    fn stamp(&self, dependency: &Dependency) -> u64 {
+        match dependency {
+            Dependency::Object(key) => self.store.stamp(key),
+            Dependency::All(kind, namespace) => self.store.collection_stamp(*kind, namespace),
+            Dependency::GatewayServices => self.store.gateway_services_stamp(),
+            Dependency::Parent(key) => self.parents.get(key).map_or(0, |parent| parent.stamp),
+            Dependency::Host(host) => self.hosts.facts.get(&**host).map_or(0, super::fingerprint),
+            Dependency::HostPath(place) => self.hosts.paths.contains(&**place).into(),
+            Dependency::Shared => self.shared_stamp,
+        }
+    }
+
+    pub(super) fn are_unchanged(&self, dependencies: &Dependencies) -> bool {
+        dependencies.iter().all(|(dependency, stamp)| self.stamp(dependency) == *stamp)
+    }
+}
+
+pub(super) struct Context<'a> {
+    pub(super) inputs: Inputs<'a>,
+    seen: RefCell<Vec<Dependency>>,
+    /// The parts of the translation before, which are used again if they would be the same.
+    pub(super) earlier: RefCell<Vec<BuiltPart>>,
+    /// Sentences for an Event, by its reason.
+    notes: RefCell<Vec<Problem>>,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(inputs: Inputs<'a>, earlier: Vec<BuiltPart>) -> Self {
+        Self { inputs, seen: RefCell::default(), earlier: RefCell::new(earlier), notes: RefCell::default() }
+    }
+
+    pub(super) fn finish(self) -> (Dependencies, Vec<Problem>) {
+        let mut seen = self.seen.into_inner();
+        seen.sort_unstable();
+        seen.dedup();
+        let stamps: Vec<u64> = seen.iter().map(|dependency| self.inputs.stamp(dependency)).collect();
+        (seen.into_iter().zip(stamps).collect(), self.notes.into_inner())
+    }
+
+    pub(super) fn depend_on(&self, dependency: Dependency) {
+        self.seen.borrow_mut().push(dependency);
+    }
+
+    pub(super) fn note(&self, reason: &'static str, message: impl Into<String>) {
+        let (note, mut notes) = (Problem::new(reason, message), self.notes.borrow_mut());
+        if !notes.contains(&note) {
+            notes.push(note);
+        }
+    }
+
+    pub(super) fn take_notes(&self) -> Vec<Problem> {
+        self.notes.take()
+    }
+
+    pub(super) fn get(&self, key: &ObjectKey) -> Option<Value> {
+        let found = self.inputs.store.get(key);
+        // The store's key saves the memory of another.
+        self.depend_on(Dependency::Object(found.map_or(key, |object| object.key()).clone()));
+        found.map(|object| object.body.value())
+    }
+
+    /// The oldest first.
+    pub(super) fn all(&self, kind: ObjectKind, namespace: &Arc<str>) -> Vec<&'a Arc<Body>> {
+        self.depend_on(Dependency::All(kind, Arc::clone(namespace)));
+        let mut all: Vec<_> = self.inputs.store.all(kind, namespace).collect();
+        all.sort_by_key(|body| body.age());
+        all
+    }
+
+    pub(super) fn parent(&self, key: &ObjectKey) -> Option<&'a Parent> {
+        let found = self.inputs.parents.get_key_value(key);
+        self.depend_on(Dependency::Parent(found.map_or(key, |(key, _)| key).clone()));
+        found.map(|(_, parent)| parent)
+    }
+
+    pub(super) fn host_facts(&self, host: &str) -> Option<&'a HostFacts> {
+        self.depend_on(Dependency::Host(host.into()));
+        self.inputs.hosts.facts.get(host)
+    }
+
+    pub(super) fn host_has_path(&self, host: &str, path: &str) -> bool {
+        let place = Box::new((host.to_string(), path.to_string()));
+        let has = self.inputs.hosts.paths.contains(&*place);
+        self.depend_on(Dependency::HostPath(place));
+        has
+    }
+
+    pub(super) fn shared(&self) -> Result<&'a SharedDefinitions, String> {
+        self.depend_on(Dependency::Shared);
+        self.inputs.shared.ok_or_else(|| "the node cannot serve the document `main`, which may protect this route".into())
+    }
+
+    /// The keys of a Secret or a ConfigMap.
+    pub(super) fn data(&self, key: &ObjectKey) -> Result<&'a ObjectData, String> {
+        let readable = &self.inputs.settings.secret_namespaces;
+        if !readable.is_empty() && !readable.contains(&key.namespace) {
+            return Err(format!("{key} cannot be read: its namespace is not among `secret_namespaces` of shoal's configuration"));
+        }
+        self.get(key).ok_or_else(|| format!("there is no {key}"))?;
+        self.inputs.store.data(key).ok_or_else(|| format!("{key} cannot be read"))
+    }
+
+    /// Adds one key of a Secret or ConfigMap to `files`, and returns its path.
+    pub(super) fn file(&self, owner: &ObjectKey, key: &str, files: &mut ObjectFiles) -> Result<PathBuf, String> {
+        let (path, content) = self.data(owner)?.file(owner, key).ok_or_else(|| format!("{owner} has no key `{key}`"))?;
+        files.insert(path.clone(), content);
+        Ok(path)
+    }
+
+    pub(super) fn certificate(&self, secret: &ObjectKey, files: &mut ObjectFiles) -> Result<CertificateFiles, String> {
+        let data = self.data(secret)?;
+        if let Some(why) = &data.pair_problem {
+            return Err(format!("{secret} has no certificate with its key: {why}"));
+        }
+        if let Some(why) = &data.renewal_problem {
+            self.note("BrokenRenewal", format!("the earlier certificate of {secret} stays in use: {why}"));
+        }
+        Ok(CertificateFiles { cert: self.file(secret, "tls.crt", files)?, key: self.file(secret, "tls.key", files)? })
+    }
+
+    /// Joins the authorities of these Secrets or ConfigMaps in one file.
+    pub(super) fn authorities(&self, owners: &[ObjectKey], files: &mut ObjectFiles) -> Result<PathBuf, String> {
+        let mut each = ObjectFiles::new();
+        for owner in owners {
+            if let Some(why) = &self.data(owner)?.authorities_problem {
+                return Err(format!("{owner} has no authorities in `ca.crt`: {why}"));
+            }
+            self.file(owner, "ca.crt", &mut each)?;
+        }
+        let first = each.keys().next().ok_or("no authorities are named")?;
+        let path = if each.len() == 1 { first.clone() } else { first.with_file_name(format!("{:016x}.crt", super::fingerprint(&each))) };
+        files.insert(path.clone(), each.values().map(|content| &**content).collect::<Vec<_>>().join(&b'\n').into());
+        Ok(path)
+    }
+
+    /// Reads a reference of Gateway API to an object of the core group. One in another namespace needs a ReferenceGrant there.
+    /// `kinds` begins with the default, and `wrong_kind` is the reason for any other.
+    pub(super) fn reference(
+        &self,
+        from: &ObjectKey,
+        written: &Value,
+        kinds: &[ObjectKind],
+        wrong_kind: &'static str,
+    ) -> Result<ObjectKey, Problem> {
+        let (group, kind, name) = (text(&written["group"]), text_or(&written["kind"], kinds[0].name()), text(&written["name"]));
+        let Some(kind) = kinds.iter().find(|known| group.is_empty() && known.name() == kind) else {
+            let known = kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(" or a ");
+            return Err(Problem::new(wrong_kind, format!("`{name}` is of kind `{kind}` in the group `{group}`, and has to be a {known}")));
+        };
+        let to = ObjectKey::new(*kind, text_or(&written["namespace"], &from.namespace), name);
+        let grants = |grant: &&Arc<Body>| {
+            let spec = &grant.value()["spec"];
+            let is_from = |it: &Value| {
+                it["group"] == super::object::GATEWAY_GROUP && it["kind"] == from.kind.name() && it["namespace"] == *from.namespace
+            };
+            let is_to = |it: &Value| text(&it["group"]).is_empty() && it["kind"] == kind.name() && text_or(&it["name"], name) == name;
+            items(&spec["from"]).iter().any(is_from) && items(&spec["to"]).iter().any(is_to)
+        };
+        if to.namespace == from.namespace
+            || !to.namespace.is_empty() && self.all(ObjectKind::ReferenceGrant, &to.namespace).iter().any(grants)
+        {
+            return Ok(to);
+        }
+        let message = format!("{to} needs a ReferenceGrant in its namespace, from {} in `{}`", from.kind.name(), from.namespace);
+        Err(Problem::new("RefNotPermitted", message))
+    }
+}

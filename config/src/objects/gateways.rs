@@ -1,0 +1,301 @@
+//! Gateways and ListenerSets: which listeners they have, the sockets for these, and their status.
+
+mod listeners;
+mod service;
+
+pub(super) use listeners::{Listener, covers, is_admitted};
+pub(super) use service::{PortHistory, addresses_of, service_patch};
+
+use super::{
+    ObjectKey, ObjectKind,
+    context::{Context, Dependency},
+    fingerprint, items,
+    object::{Body, GATEWAY_GROUP},
+    part::{BuiltPart, LAST_PRIORITY, PartDraft, RouteDraft},
+    settings::Settings,
+    status::{Problem, condition, holds_unless},
+    table::Table,
+    text, text_or,
+};
+use crate::{
+    CertificateFiles, ClientAuth, GatewayApiSettings, HostCertificates, HostPattern, ListenerConfig, ListenerName, ListenerTls,
+    RouteRefusal, documents::ObjectFiles,
+};
+use serde_json::{Value, json};
+use service::GatewayServices;
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+/// Sorted, as the specification wants them.
+#[rustfmt::skip]
+const FEATURES: [&str; 38] = [
+    "BackendTLSPolicy", "BackendTLSPolicySANValidation", "GRPCRoute", "GRPCRouteNamedRouteRule", "Gateway", "GatewayAddressEmpty",
+    "GatewayBackendClientCertificate", "GatewayFrontendClientCertificateValidation", "GatewayHTTPListenerIsolation",
+    "GatewayHTTPSListenerDetectMisdirectedRequests", "GatewayPort8080", "GatewayStaticAddresses", "HTTPRoute", "HTTPRoute303RedirectStatusCode",
+    "HTTPRoute307RedirectStatusCode", "HTTPRoute308RedirectStatusCode", "HTTPRouteBackendProtocolH2C", "HTTPRouteBackendProtocolWebSocket",
+    "HTTPRouteBackendRequestHeaderModification", "HTTPRouteBackendTimeout", "HTTPRouteCORS", "HTTPRouteDestinationPortMatching",
+    "HTTPRouteHostRewrite", "HTTPRouteMethodMatching", "HTTPRouteNamedRouteRule", "HTTPRouteParentRefPort", "HTTPRoutePathRedirect",
+    "HTTPRoutePathRewrite", "HTTPRoutePortRedirect", "HTTPRouteQueryParamMatching", "HTTPRouteRequestMirror", "HTTPRouteRequestMultipleMirrors",
+    "HTTPRouteRequestPercentageMirror", "HTTPRouteRequestTimeout", "HTTPRouteResponseHeaderModification", "HTTPRouteSchemeRedirect", "ListenerSet",
+    "ReferenceGrant",
+];
+
+/// A Gateway or a ListenerSet.
+#[derive(Clone)]
+pub(super) struct Parent {
+    pub(super) gateway: Arc<GatewayFacts>,
+    pub(super) listeners: Vec<Listener>,
+    conditions: Vec<Value>,
+    /// Of a Gateway: its addresses, and the number of its ListenerSets.
+    more_status: Value,
+    /// Changes with what routes depend on.
+    pub(super) stamp: u64,
+}
+
+/// What holds for all routes of a Gateway.
+#[derive(Hash)]
+pub(super) struct GatewayFacts {
+    pub(super) key: ObjectKey,
+    /// The ConfigMap with its defaults. `Err` closes its routes.
+    pub(super) settings: Result<Option<String>, String>,
+    /// The Secret that pods are shown.
+    pub(super) client_certificate: Result<Option<ObjectKey>, Problem>,
+}
+
+/// All Gateways of the class.
+#[derive(Clone, Default)]
+pub(super) struct Gateways {
+    pub(super) parents: HashMap<ObjectKey, Parent>,
+    pub(super) sockets: Vec<Arc<ListenerConfig>>,
+    /// End the hosts of listeners with a 404.
+    pub(super) parts: Vec<BuiltPart>,
+    pub(super) files: ObjectFiles,
+    /// The status of the class, and the Services.
+    pub(super) wishes: Vec<(ObjectKey, Arc<str>)>,
+}
+
+impl Gateways {
+    pub(super) fn resolve(settings: &GatewayApiSettings, ports: &mut PortHistory, cx: &Context<'_>) -> Self {
+        let mut all = Self::default();
+        let mut classes = Vec::new();
+        for class in cx.all(ObjectKind::GatewayClass, &Arc::default()) {
+            let spec = &class.value()["spec"];
+            if spec["controllerName"] == settings.controller() {
+                let parameters = Problem::new("InvalidParameters", "a class of shoal takes no parameters; each Gateway may name its own");
+                let accepted = holds_unless("Accepted", Some(&parameters).filter(|_| spec["parametersRef"].is_object()));
+                let features: Value = FEATURES.iter().map(|name| json!({ "name": name })).collect();
+                all.wishes.push((class.key.clone(), json!({ "conditions": [accepted], "supportedFeatures": features }).to_string().into()));
+                classes.push(&*class.key.name);
+            }
+        }
+
+        let mut sets = BTreeMap::<ObjectKey, Vec<(&Arc<Body>, Value)>>::new();
+        for set in cx.all(ObjectKind::ListenerSet, &Arc::default()) {
+            let spec = set.value()["spec"].take();
+            let parent = &spec["parentRef"];
+            if text_or(&parent["kind"], "Gateway") == "Gateway" && text_or(&parent["group"], GATEWAY_GROUP) == GATEWAY_GROUP {
+                let key = ObjectKey::new(ObjectKind::Gateway, text_or(&parent["namespace"], &set.key.namespace), text(&parent["name"]));
+                sets.entry(key).or_default().push((set, spec));
+            }
+        }
+        cx.depend_on(Dependency::GatewayServices);
+        let mut services = GatewayServices::new(settings, ports, cx.inputs.store);
+        for gateway in cx.all(ObjectKind::Gateway, &Arc::default()) {
+            let spec = gateway.value()["spec"].take();
+            let class = text(&spec["gatewayClassName"]);
+            if classes.contains(&class) {
+                all.add(&gateway.key, &spec, sets.remove(&gateway.key).unwrap_or_default(), (settings, &mut services), cx);
+            } else if cx.get(&ObjectKey::new(ObjectKind::GatewayClass, "", class)).is_none() {
+                // A class that was deleted by accident does not cost the address.
+                services.of_gateway(&gateway.key, &spec, Vec::new(), true);
+            }
+        }
+        all.wishes.extend(services.into_wishes());
+        all
+    }
+
+    fn add(
+        &mut self,
+        key: &ObjectKey,
+        spec: &Value,
+        sets: Vec<(&Arc<Body>, Value)>,
+        (settings, services): (&GatewayApiSettings, &mut GatewayServices<'_>),
+        cx: &Context<'_>,
+    ) {
+        let facts = Arc::new(GatewayFacts::of(key, spec, cx));
+        let is_allowed = settings.namespaces.is_empty() || settings.namespaces.contains(&key.namespace);
+        let unsupported = items(&spec["addresses"]).iter().find(|address| text_or(&address["type"], "IPAddress") != "IPAddress");
+        let refused = match unsupported {
+            _ if !is_allowed => {
+                Some(Problem::new("NotAllowed", format!("Gateways of this class may be in {}", settings.namespaces.join(", "))))
+            }
+            Some(address) => Some(Problem::new("UnsupportedAddress", format!("an address is of type IPAddress, not {}", address["type"]))),
+            None => None,
+        };
+        let mut groups = vec![(key, Listener::read_all(key, spec, (key, spec), &mut self.files, cx))];
+        let mut unadmitted = Vec::new();
+        for (set, own) in &sets {
+            if is_admitted(&spec["allowedListeners"]["namespaces"], "None", &key.namespace, &set.key.namespace, cx) {
+                groups.push((&set.key, Listener::read_all(&set.key, own, (key, spec), &mut self.files, cx)));
+            } else {
+                unadmitted.push(&set.key);
+            }
+        }
+        let by_port = listeners::settle(key, &mut groups, refused.is_none());
+        let service = services.of_gateway(key, spec, by_port.keys().copied().collect(), is_allowed);
+        for (port, on_port) in &by_port {
+            let on_port: Vec<&Listener> = on_port.iter().map(|(group, position)| &groups[*group].1[*position]).collect();
+            self.end_hosts(key, *port, &on_port, cx);
+            if let Some(target) = service.targets.get(port) {
+                self.sockets.push(Arc::new(socket(key, &on_port, *target, &settings.listener)));
+            }
+        }
+        let pending =
+            |port: u16| (!service.targets.contains_key(&port)).then(|| Problem::new("Pending", "the Gateway's Service lacks this port"));
+        groups.iter_mut().flat_map(|(_, listeners)| listeners).for_each(|listener| listener.pending = pending(listener.port));
+
+        let invalid_settings = facts.settings.as_ref().err().map(|why| Problem::new("InvalidParameters", why.clone()));
+        let no_listener = by_port.is_empty().then(|| Problem::new("ListenersNotValid", "no listener can be served; see their conditions"));
+        let refused = refused.or(invalid_settings).or(no_listener);
+        let unprogrammed = refused.as_ref().map(|it| Problem::new("Invalid", it.message.clone())).or(service.problem);
+        let accepted = match groups[0].1.iter().find(|listener| listener.refused.is_some()) {
+            Some(listener) if refused.is_none() => {
+                condition("Accepted", true, "ListenersNotValid", &format!("`{}` is not served", listener.name))
+            }
+            _ => holds_unless("Accepted", refused.as_ref()),
+        };
+        let mut conditions = vec![accepted, holds_unless("Programmed", unprogrammed.as_ref())];
+        if !matches!(facts.client_certificate, Ok(None)) {
+            conditions.push(holds_unless("ResolvedRefs", facts.client_certificate.as_ref().err()));
+        }
+        let mut attached = 0;
+        let own = groups.remove(0).1;
+        let not_allowed = Problem::new("NotAllowed", format!("`allowedListeners` of {key} does not admit this namespace"));
+        let unadmitted = unadmitted.into_iter().map(|set| (set, Vec::new(), Some(not_allowed.clone())));
+        let admitted = groups.into_iter().map(|(set, listeners)| {
+            let problem = match &refused {
+                _ if !listeners.iter().any(Listener::is_valid) => {
+                    Some(Problem::new("ListenersNotValid", "no listener is valid; see their conditions"))
+                }
+                Some(refused) => Some(Problem::new("ParentNotAccepted", format!("{key}: {}", refused.message))),
+                None => None,
+            };
+            (set, listeners, problem)
+        });
+        for (set, listeners, problem) in admitted.chain(unadmitted) {
+            attached += u32::from(problem.is_none());
+            let waiting = unprogrammed.as_ref().map(|it| Problem::new("ParentNotProgrammed", it.message.clone()));
+            let conditions =
+                vec![holds_unless("Accepted", problem.as_ref()), holds_unless("Programmed", problem.as_ref().or(waiting.as_ref()))];
+            self.parents.insert(set.clone(), Parent::new(&facts, listeners, conditions, json!({})));
+        }
+        let more = json!({ "addresses": service.addresses, "attachedListenerSets": attached });
+        self.parents.insert(key.clone(), Parent::new(&facts, own, conditions, more));
+    }
+
+    /// A host belongs to its narrowest listener, so a request that has no route there must not find one of a wider listener.
+    fn end_hosts(&mut self, gateway: &ObjectKey, port: u16, listeners: &[&Listener], cx: &Context<'_>) {
+        let hosts: std::collections::BTreeSet<&String> = listeners.iter().flat_map(|listener| &listener.narrower).collect();
+        for host in hosts {
+            let table = (Table::default().with("id", gateway.part_name(&format!("{port}-{}", host.replace('*', "_")))))
+                .with("match", format!("{host}/**"))
+                .with("listen", [listeners[0].socket_name(gateway)])
+                .with("priority", LAST_PRIORITY);
+            let route = RouteDraft { table, ..RouteDraft::default() }.refusing(RouteRefusal::NoRoute);
+            self.parts.extend(PartDraft::of_routes(vec![route]).build(gateway, cx));
+        }
+    }
+}
+
+/// The one socket of the listeners that have the same port.
+fn socket(gateway: &ObjectKey, listeners: &[&Listener], target: u16, template: &ListenerConfig) -> ListenerConfig {
+    let first = listeners[0];
+    let host = |listener: &&Listener| -> (HostPattern, Vec<CertificateFiles>) {
+        (host_pattern(&listener.hostname), listener.certificates.clone())
+    };
+    let tls = first.is_tls.then(|| ListenerTls {
+        client_auth: if first.client_ca.is_some() { ClientAuth::Required } else { ClientAuth::None },
+        client_ca: first.client_ca.clone(),
+        ..ListenerTls::of_objects(HostCertificates { hosts: listeners.iter().map(host).collect(), share_connections: false })
+    });
+    ListenerConfig {
+        name: ListenerName::new(first.socket_name(gateway)),
+        bind: template.bind.iter().map(|address| (address.ip(), target).into()).collect(),
+        tls,
+        gateway_port: Some(first.port),
+        place: gateway.place(),
+        ..template.clone()
+    }
+}
+
+pub(super) fn host_pattern(host: &str) -> HostPattern {
+    match host.strip_prefix("*.") {
+        _ if host.is_empty() => HostPattern::Any,
+        Some(suffix) => HostPattern::Wildcard(suffix.into()),
+        None => HostPattern::Exact(host.into()),
+    }
+}
+
+impl GatewayFacts {
+    fn of(key: &ObjectKey, spec: &Value, cx: &Context<'_>) -> Self {
+        let reference = &spec["tls"]["backend"]["clientCertificateRef"];
+        let certificate = || {
+            let secret = cx.reference(key, reference, &[ObjectKind::Secret], "InvalidClientCertificateRef")?;
+            cx.certificate(&secret, &mut ObjectFiles::new()).map_err(|why| Problem::new("InvalidClientCertificateRef", why))?;
+            Ok(secret)
+        };
+        let parameters = &spec["infrastructure"]["parametersRef"];
+        Self {
+            key: key.clone(),
+            settings: parameters.is_object().then(|| checked_settings(key, parameters, cx)).transpose(),
+            client_certificate: reference.is_object().then(certificate).transpose(),
+        }
+    }
+}
+
+/// Tries the settings on a route of their own, so that the Gateway has their error before any route is attached.
+fn checked_settings(gateway: &ObjectKey, reference: &Value, cx: &Context<'_>) -> Result<String, String> {
+    let name = text(&reference["name"]);
+    if !text(&reference["group"]).is_empty() || reference["kind"] != "ConfigMap" {
+        return Err(format!(
+            "`parametersRef` names a ConfigMap, not `{}` of the group `{}`",
+            text(&reference["kind"]),
+            text(&reference["group"])
+        ));
+    }
+    let settings = Settings::read(gateway, name, cx)?;
+    let mut table = Table::default().with("match", "/**").with("auth", "none").with("service", "any");
+    table.overlay(&settings.keys);
+    let mut part = PartDraft::of_routes(vec![RouteDraft { table, ..RouteDraft::default() }]);
+    let service = Table::default().with("endpoints", ["http://any.invalid"]);
+    part.services.insert("any".into(), super::part::ServiceDraft { of: gateway.clone(), table: service, check: None });
+    settings.define_in(&mut part);
+    part.build(gateway, cx).map(|_| name.into())
+}
+
+impl Parent {
+    fn new(gateway: &Arc<GatewayFacts>, listeners: Vec<Listener>, conditions: Vec<Value>, more_status: Value) -> Self {
+        let stamp = fingerprint(&(gateway, listeners.iter().map(Listener::for_routes).collect::<Vec<_>>())) | 1;
+        Self { gateway: Arc::clone(gateway), listeners, conditions, more_status, stamp }
+    }
+
+    /// `attached` counts the routes of the listener at a position.
+    pub(super) fn status(&self, attached: impl Fn(usize) -> u32) -> Value {
+        let mut status = self.more_status.clone();
+        status["conditions"] = self.conditions.clone().into();
+        status["listeners"] = self.listeners.iter().enumerate().map(|(position, listener)| listener.status(attached(position))).collect();
+        status
+    }
+
+    /// What is wrong with it or with its listeners.
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let own = self.conditions.iter().filter(|it| it["status"] == "False" && it["type"] != "Programmed");
+        let of_listener = |listener: &Listener| {
+            let problem = listener.refused.as_ref().or(listener.unresolved.as_ref()).or(listener.broken_renewal.as_ref())?;
+            Some(Problem::new(problem.reason, format!("listener `{}`: {}", listener.name, problem.message)))
+        };
+        own.map(|it| Problem::new("Invalid", text(&it["message"]))).chain(self.listeners.iter().filter_map(of_listener)).collect()
+    }
+}

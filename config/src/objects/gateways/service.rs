@@ -1,0 +1,184 @@
+//! The Service that leads to a Gateway. Its `targetPort`s record which ports of the pods the Gateway has, so that all pods agree on them.
+
+use crate::{
+    GatewayApiSettings,
+    objects::{
+        ObjectKey, ObjectKind, ObjectStore, items, members, object::CLASS_LABEL, port_number, shortened, stable_hash, status::Problem,
+        text, texts,
+    },
+};
+use serde_json::{Map, Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// A load balancer may send the requests of a Gateway to its port for a while after it has gone.
+const REST: Duration = Duration::from_secs(600);
+
+/// Lists the labels and annotations that were written, so that they can be taken away without those of others.
+const WRITTEN: &str = "shoal/written";
+
+/// What a node remembers of the ports for Gateways.
+#[derive(Clone, Default)]
+pub(in crate::objects) struct PortHistory {
+    claimed: BTreeSet<u16>,
+    /// With the time at which they were freed.
+    resting: BTreeMap<u16, Instant>,
+    /// Those that the node could not bind.
+    pub(in crate::objects) unbound: BTreeSet<u16>,
+    pub(in crate::objects) now: Option<Instant>,
+}
+
+pub(super) struct GatewayServices<'a> {
+    settings: &'a GatewayApiSettings,
+    /// Those of the class that no Gateway has asked for yet.
+    unused: BTreeMap<ObjectKey, Value>,
+    /// The oldest Service that names each port of the pods.
+    owners: BTreeMap<u16, ObjectKey>,
+    taken: BTreeSet<u16>,
+    wishes: Vec<(ObjectKey, Arc<str>)>,
+}
+
+/// What the Service of a Gateway has now.
+#[derive(Default)]
+pub(super) struct ServiceState {
+    /// The port of the pods for each port of the Gateway.
+    pub(super) targets: BTreeMap<u16, u16>,
+    pub(super) addresses: Vec<Value>,
+    /// Why the Gateway is not programmed.
+    pub(super) problem: Option<Problem>,
+}
+
+impl<'a> GatewayServices<'a> {
+    pub(super) fn new(settings: &'a GatewayApiSettings, history: &mut PortHistory, store: &ObjectStore) -> Self {
+        let mut all: Vec<_> = store.gateway_services().filter(|service| service.key.namespace == settings.service_namespace).collect();
+        all.sort_by_key(|service| service.age());
+        let (mut unused, mut owners) = (BTreeMap::new(), BTreeMap::new());
+        for (key, service) in all.iter().map(|it| (&it.key, it.value())).filter(|(_, it)| it["labels"][CLASS_LABEL] == *settings.class) {
+            for target in items(&service["spec"]["ports"]).iter().filter_map(|port| port_number(&port["targetPort"])) {
+                owners.entry(target).or_insert_with(|| key.clone());
+            }
+            unused.insert(key.clone(), service);
+        }
+        let claimed: BTreeSet<u16> = owners.keys().copied().collect();
+        if let Some(now) = history.now {
+            history.resting.retain(|_, since| now.saturating_duration_since(*since) < REST);
+            history.resting.extend(history.claimed.difference(&claimed).map(|port| (*port, now)));
+        }
+        let taken = claimed.iter().chain(history.resting.keys()).chain(&history.unbound).copied().collect();
+        history.claimed = claimed;
+        owners.retain(|port, _| !history.unbound.contains(port));
+        Self { settings, unused, owners, taken, wishes: Vec::new() }
+    }
+
+    /// A Gateway without `ports` keeps its Service as it is, and so its address.
+    pub(super) fn of_gateway(&mut self, gateway: &ObjectKey, spec: &Value, ports: Vec<u16>, is_allowed: bool) -> ServiceState {
+        if !is_allowed {
+            return ServiceState::default();
+        }
+        let (settings, hash) = (self.settings, stable_hash(&format!("{} {gateway}", self.settings.class)));
+        let name = format!("gateway-{}-{:012x}", shortened(&gateway.name, 40).replace('.', "-"), hash >> 16);
+        let key = ObjectKey::new(ObjectKind::Service, &settings.service_namespace, &name);
+        let present = self.unused.remove(&key).unwrap_or_default();
+        let first = settings.listener.bind.first().map_or(0, |address| address.port());
+        let range = first..first + GatewayApiSettings::PORTS;
+        let pairs = items(&present["spec"]["ports"]).iter().filter_map(|it| port_number(&it["port"]).zip(port_number(&it["targetPort"])));
+        let mut state = ServiceState::default();
+        for (port, target) in pairs.filter(|(_, target)| range.contains(target) && self.owners.get(target) == Some(&key)) {
+            if !state.targets.values().any(|other| *other == target) {
+                state.targets.insert(port, target);
+            }
+        }
+        let mut wanted = Vec::new();
+        for port in &ports {
+            // Where the search begins differs between Gateways, so that two pods seldom choose one port at once.
+            let start = (stable_hash(&format!("{port} {name}")) % u64::from(GatewayApiSettings::PORTS)) as usize;
+            let free = || range.clone().cycle().skip(start).take(range.len()).find(|target| !self.taken.contains(target));
+            let Some(target) = state.targets.get(port).copied().or_else(free) else {
+                state.problem = Some(Problem::new("NoResources", "all ports that the pods have for Gateways are taken"));
+                continue;
+            };
+            self.taken.insert(target);
+            wanted.push(json!({ "name": format!("port-{port}"), "protocol": "TCP", "port": port, "targetPort": target }));
+        }
+        let asked: Vec<&str> = items(&spec["addresses"]).iter().filter_map(|it| it["value"].as_str()).filter(|it| !it.is_empty()).collect();
+        let can_ask = asked.is_empty() || asked.len() == 1 && &*settings.service_type == "LoadBalancer";
+        if !wanted.is_empty() && can_ask {
+            self.wishes.push((key.clone(), self.wish(gateway, &spec["infrastructure"], wanted, asked.first().copied()).to_string().into()));
+        }
+        state.addresses = addresses_of(&present)
+            .map(|(kind, value)| json!({ "type": if kind == "ip" { "IPAddress" } else { "Hostname" }, "value": value }))
+            .collect();
+        let has_asked = asked.iter().all(|asked| state.addresses.iter().any(|address| address["value"] == *asked));
+        state.problem = state.problem.take().or_else(|| match () {
+            () if !can_ask => Some(Problem::new("AddressNotUsable", "a Gateway can ask for one address, and only of a load balancer")),
+            () if ports.iter().any(|port| !state.targets.contains_key(port)) => {
+                Some(Problem::new("Pending", format!("{key} is being written")))
+            }
+            () if state.addresses.is_empty() => Some(Problem::new("AddressNotAssigned", format!("{key} has no address yet"))),
+            () if !has_asked => Some(Problem::new("AddressNotUsable", format!("{key} has got another address"))),
+            () => None,
+        });
+        state
+    }
+
+    fn wish(&self, gateway: &ObjectKey, infrastructure: &Value, ports: Vec<Value>, address: Option<&str>) -> Value {
+        let settings = self.settings;
+        let own = |value: &Value| members(value).map(|(key, value)| (key.clone(), value.clone())).collect::<Map<_, _>>();
+        let (mut labels, mut annotations) = (own(&infrastructure["labels"]), own(&json!(settings.service_annotations)));
+        annotations.extend(own(&infrastructure["annotations"]));
+        labels.insert(CLASS_LABEL.into(), json!(settings.class));
+        labels.insert("gateway.networking.k8s.io/gateway-name".into(), shortened(&gateway.name, 63).trim_end_matches(['-', '.']).into());
+        annotations.insert("shoal/gateway".into(), format!("{}/{}", gateway.namespace, gateway.name).into());
+        let written = json!({ "labels": labels.keys().collect::<Vec<_>>(), "annotations": annotations.keys().collect::<Vec<_>>() });
+        annotations.insert(WRITTEN.into(), written.to_string().into());
+        let policy = (&*settings.service_type != "ClusterIP").then_some(if settings.keeps_client_address { "Local" } else { "Cluster" });
+        json!({
+            "metadata": { "labels": labels, "annotations": annotations },
+            "spec": {
+                "type": settings.service_type,
+                "selector": settings.service_selector,
+                "ports": ports,
+                "externalTrafficPolicy": policy,
+                "loadBalancerIP": address,
+            },
+        })
+    }
+
+    /// `null` deletes the Service of a Gateway that is gone.
+    pub(super) fn into_wishes(self) -> impl Iterator<Item = (ObjectKey, Arc<str>)> {
+        self.wishes.into_iter().chain(self.unused.into_keys().map(|key| (key, "null".into())))
+    }
+}
+
+/// Where a Service is reached, each with `ip` or `hostname`.
+pub(in crate::objects) fn addresses_of(service: &Value) -> impl Iterator<Item = (&'static str, &str)> {
+    let spec = &service["spec"];
+    let of_balancer =
+        items(&service["addresses"]).iter().filter_map(|it| ["ip", "hostname"].into_iter().find_map(|key| Some((key, it[key].as_str()?))));
+    let inside = spec["clusterIP"].as_str().filter(|it| spec["type"] != "LoadBalancer" && *it != "None" && spec["externalIPs"].is_null());
+    of_balancer.chain(texts(&spec["externalIPs"]).chain(inside).map(|address| ("ip", address))).take(16)
+}
+
+/// The merge patch that makes a Service what is wished. `None` if it is that already.
+pub(in crate::objects) fn service_patch(wish: &Value, present: &Value) -> Option<Value> {
+    let mut patch = wish.clone();
+    let written: Value = serde_json::from_str(text(&present["annotations"][WRITTEN])).unwrap_or_default();
+    let mut is_same = true;
+    for kind in ["labels", "annotations"] {
+        is_same &= members(&wish["metadata"][kind]).all(|(key, value)| present[kind][key] == *value);
+        for key in texts(&written[kind]).filter(|key| wish["metadata"][kind][key].is_null()) {
+            patch["metadata"][kind][key] = Value::Null;
+        }
+    }
+    for (key, _) in members(&present["spec"]["selector"]).filter(|(key, _)| wish["spec"]["selector"][key].is_null()) {
+        patch["spec"]["selector"][key] = Value::Null;
+    }
+    let ports = |service: &Value| {
+        items(&service["spec"]["ports"]).iter().map(|it| [&it["port"], &it["targetPort"]].map(Value::clone)).collect::<Vec<_>>()
+    };
+    is_same &= ports(wish) == ports(present) && members(&wish["spec"]).all(|(key, value)| key == "ports" || present["spec"][key] == *value);
+    (!is_same).then_some(patch)
+}

@@ -1,0 +1,177 @@
+//! The part that one rule of an object becomes: its routes, and the services, limits and providers that they name.
+
+use super::{ObjectKey, ObjectKind, context::Context, fingerprint, merge::with_pods, object::PART_FILE, shortened, table::Table};
+use crate::{
+    AuthProvider, CarriedFiles, CertificateCheck, ConfigProblem, Document, DocumentContent, KubernetesServicePort, Limit, Route,
+    RouteRefusal, ServiceConfig, catch_panic,
+    check::{CheckedPart, RouteExtras, check_object_part},
+    documents::ObjectFiles,
+};
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
+
+/// The keys that say which requests a route takes.
+const MATCHING: [&str; 7] = ["id", "match", "listen", "headers", "query", "path_regex", "priority"];
+
+/// Below the routes of all rules, which have none or a positive one.
+pub(super) const LAST_PRIORITY: i32 = -2;
+
+#[derive(Clone, Default)]
+pub(super) struct PartDraft {
+    pub(super) services: BTreeMap<String, ServiceDraft>,
+    /// By their header, such as `[limit.x]`.
+    pub(super) definitions: BTreeMap<String, Table>,
+    pub(super) routes: Vec<RouteDraft>,
+    pub(super) files: ObjectFiles,
+    /// Whether it names something of the file or the documents.
+    pub(super) uses_shared: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct ServiceDraft {
+    pub(super) of: ObjectKey,
+    pub(super) table: Table,
+    pub(super) check: Option<CertificateCheck>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct RouteDraft {
+    pub(super) table: Table,
+    pub(super) extras: RouteExtras,
+}
+
+#[derive(Clone)]
+pub(super) struct BuiltPart {
+    fingerprint: u64,
+    pub(super) routes: Box<[Arc<Route>]>,
+    pub(super) services: Box<[BuiltService]>,
+    /// Few parts have any.
+    pub(super) rest: Option<Box<PartRest>>,
+    /// The Gateway that serves it, if it is one of Gateway API.
+    pub(super) gateway: Option<ObjectKey>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct PartRest {
+    pub(super) limits: Vec<Arc<Limit>>,
+    pub(super) providers: Vec<Arc<AuthProvider>>,
+    pub(super) files: Arc<ObjectFiles>,
+    /// Only for `shoal convert`.
+    pub(super) text: String,
+}
+
+#[derive(Clone)]
+pub(super) struct BuiltService {
+    pub(super) config: Arc<ServiceConfig>,
+    /// Of its keys. Parts that define a service of one name share it.
+    pub(super) fingerprint: u64,
+    pub(super) pods: Option<PodSource>,
+}
+
+/// Where the endpoints of a service come from.
+#[derive(Clone)]
+pub(super) struct PodSource {
+    pub(super) service: ObjectKey,
+    pub(super) port: u16,
+    pub(super) tls: bool,
+    /// That of the pods which the service has.
+    pub(super) stamp: (u64, u64),
+}
+
+impl RouteDraft {
+    /// The route that holds the place of this one.
+    pub(super) fn refusing(&self, refusal: RouteRefusal) -> Self {
+        let status = match refusal {
+            RouteRefusal::NoRoute => 404,
+            RouteRefusal::InvalidRule(_) => 500,
+            RouteRefusal::InvalidIngress(_) => 503,
+        };
+        let extras = RouteExtras { is_of_ingress: self.extras.is_of_ingress, refusal: Some(refusal), ..RouteExtras::default() };
+        Self { table: self.table.only(&MATCHING).with("auth", "none").with("respond.status", status), extras }
+    }
+}
+
+impl PartDraft {
+    pub(super) fn of_routes(routes: Vec<RouteDraft>) -> Self {
+        Self { routes, ..Self::default() }
+    }
+
+    /// `Err` says what is wrong and where, for a condition or an Event.
+    pub(super) fn build(&self, owner: &ObjectKey, cx: &Context<'_>) -> Result<BuiltPart, String> {
+        let uses_shared = self.uses_shared || self.routes.iter().any(|route| route.extras.takes_defaults);
+        let shared = if uses_shared { cx.shared()? } else { cx.inputs.any_shared };
+        let (mut text, mut origins, mut of_services) = (String::new(), Vec::new(), BTreeMap::new());
+        for (name, service) in &self.services {
+            let start = text.len();
+            service.table.write(&format!("[service.\"{name}\"]"), &mut text, &mut origins);
+            of_services.insert(name.as_str(), fingerprint(&(&text[start..], &service.check)));
+        }
+        self.definitions.iter().for_each(|(header, table)| table.write(header, &mut text, &mut origins));
+        self.routes.iter().for_each(|route| route.table.write("[[route]]", &mut text, &mut origins));
+        let extras: Vec<_> = self.routes.iter().map(|route| &route.extras).collect();
+        let own = fingerprint(&(&text, &extras, &of_services, uses_shared.then_some(cx.inputs.shared_stamp)));
+        let position = cx.earlier.borrow().iter().position(|earlier| earlier.fingerprint == own);
+        if let Some(position) = position {
+            return Ok(cx.earlier.borrow_mut().swap_remove(position));
+        }
+
+        let content = DocumentContent { main: PART_FILE.into(), files: [(PART_FILE.into(), text.as_bytes().into())].into() };
+        let (document, files) = (Document { name: owner.document().into(), content: Arc::new(content) }, Arc::new(self.files.clone()));
+        let sources = RefCell::new(BTreeMap::new());
+        let finish = |service: &mut ServiceConfig| {
+            let draft = &self.services[service.name.as_str()];
+            (service.place, service.tls.check) = (draft.of.place(), draft.check.clone());
+            if let Some(crate::PodEndpoints { port: KubernetesServicePort::Number(port), tls, .. }) =
+                std::mem::take(&mut service.pods).pop()
+            {
+                let mut source = PodSource { service: draft.of.clone(), port, tls, stamp: (0, 0) };
+                service.endpoints = with_pods(&mut source, cx.inputs.store, cx.inputs.host);
+                sources.borrow_mut().insert(service.name.clone(), source);
+            }
+        };
+        let check =
+            || check_object_part((&document, &files), &extras, &finish, (shared, &cx.inputs.settings.allowances), cx.inputs.host.source());
+        let checked = catch_panic(check).map_err(|why| format!("shoal has failed while reading this: {why}; report this as a bug"))?;
+        let CheckedPart { routes, services, limits, providers } = checked.map_err(|problems| explained(&problems, &document, &origins))?;
+        if !providers.is_empty() || services.iter().any(|service| service.tls != crate::EndpointTls::default()) {
+            let mut carried = CarriedFiles::default();
+            carried.of_objects = Arc::clone(&files);
+            cx.inputs.host.try_prepare(&services, &providers, &carried)?;
+        }
+        let mut sources = sources.into_inner();
+        let service = |config: Arc<ServiceConfig>| BuiltService {
+            fingerprint: of_services[config.name.as_str()],
+            pods: sources.remove(&config.name),
+            config,
+        };
+        let has_rest = !(limits.is_empty() && providers.is_empty() && files.is_empty()) || cx.inputs.keeps_texts;
+        let text = if cx.inputs.keeps_texts { text } else { String::new() };
+        Ok(BuiltPart {
+            fingerprint: own,
+            routes: routes.into_iter().flatten().collect(),
+            services: services.into_iter().map(service).collect(),
+            rest: has_rest.then(|| Box::new(PartRest { limits, providers, files, text })),
+            gateway: None,
+        })
+    }
+}
+
+/// Has routes hold their places and refuse their requests. Returns the part, and why those are missing whose match cannot be read either.
+pub(super) fn closed(routes: &[RouteDraft], why: &str, owner: &ObjectKey, cx: &Context<'_>) -> (Vec<BuiltPart>, Option<String>) {
+    let refusal = if owner.kind == ObjectKind::Ingress { RouteRefusal::InvalidIngress } else { RouteRefusal::InvalidRule };
+    let refusal = refusal(shortened(why, 500).into());
+    let (mut parts, mut dropped) = (Vec::new(), None);
+    for route in routes {
+        match PartDraft::of_routes(vec![route.refusing(refusal.clone())]).build(owner, cx) {
+            Ok(part) => parts.push(part),
+            Err(why) => dropped = Some(why),
+        }
+    }
+    (parts, dropped)
+}
+
+fn explained(problems: &[ConfigProblem], document: &Document, origins: &[Option<Arc<str>>]) -> String {
+    let Some(ConfigProblem { place, code, message, help, .. }) = problems.first() else { return String::new() };
+    let origin = origins.get(place.line as usize - 1).filter(|_| place.document() == Some(&document.name)).and_then(Option::as_ref);
+    let origin = origin.map(|origin| format!("{origin}: ")).unwrap_or_default();
+    format!("{origin}{code} {message}{}", help.as_ref().map(|help| format!("; {help}")).unwrap_or_default())
+}

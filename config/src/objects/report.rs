@@ -1,0 +1,178 @@
+//! `shoal convert` for objects: prints what a node would serve of them, and says beforehand which will not work.
+//!
+//! Classes do not count here. The Services, Secrets and Gateways that the objects name and the file lacks are assumed to be there.
+
+use super::{
+    Object, ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore, Translator, context::Dependency, items, members, text, text_or,
+    translator::is_mild,
+};
+use crate::{CertificateCheck, ConvertError, RouteRefusal, convert::toml_text::write_comment, loader::WithoutExternalValues};
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+    time::Instant,
+};
+
+/// The type of a Service that is only assumed.
+pub(super) const ASSUMED: &str = "Assumed";
+
+const OWN_FILE: &str = r#"
+listen.http  = { bind = "127.0.0.1:80", tls = "none" }
+listen.https = { bind = "127.0.0.1:443", tls = "ingress" }
+cluster = { name = "any", bind = "127.0.0.1:7946", authority = { env = "ANY" } }
+node.name = "any"
+kubernetes.gateway.service = { namespace = "shoal", selector = { app = "shoal" } }
+kubernetes.ingress = { listen = ["http", "https"], unverified_tls = true }
+"#;
+
+/// What a node would make of objects.
+pub struct ObjectReport {
+    /// The parts, and what is said of each object as comments.
+    pub text: String,
+    /// The same without the parts, a line each.
+    pub lines: Vec<String>,
+    /// Of the Ingresses and routes.
+    pub all: usize,
+    pub working: usize,
+}
+
+pub fn is_kubernetes(document: &Value) -> bool {
+    let is_served = |kind| matches!(kind, ObjectKind::Ingress | ObjectKind::HttpRoute | ObjectKind::GrpcRoute | ObjectKind::Gateway);
+    objects_of(std::slice::from_ref(document)).into_iter().any(|(kind, _)| is_served(kind))
+}
+
+/// The objects in documents of YAML, also within lists as `kubectl get` prints them. Other kinds are passed over.
+pub fn objects_of(documents: &[Value]) -> Vec<(ObjectKind, &Value)> {
+    let all = documents.iter().flat_map(|document| {
+        let listed_kind = text(&document["kind"]).strip_suffix("List");
+        let objects = if listed_kind.is_some() { items(&document["items"]) } else { std::slice::from_ref(document) };
+        objects.iter().map(move |object| (text_or(&object["kind"], listed_kind.unwrap_or_default()), object))
+    });
+    // Istio has a Gateway of its own.
+    let is_own = |kind: &ObjectKind, object: &Value| {
+        !kind.is_custom() || text_or(&object["apiVersion"], super::object::GATEWAY_GROUP).starts_with(super::object::GATEWAY_GROUP)
+    };
+    all.filter_map(|(kind, object)| Some((ObjectKind::named(kind).filter(|kind| is_own(kind, object))?, object))).collect()
+}
+
+impl ObjectStore {
+    /// Adds objects as they would be after `kubectl apply`. One that exists keeps its age. Their Secrets are only assumed.
+    pub fn put_draft(&mut self, kind: ObjectKind, object: &Value) {
+        let mut new = Object::read(kind, object);
+        if let Some((known, body)) = self.get(new.key()).zip(Arc::get_mut(&mut new.body)) {
+            (body.created, body.uid) = (known.body.created, known.body.uid.clone());
+        }
+        let (key, version): (_, Arc<str>) = (new.key().clone(), format!("draft-{}", self.clock()).into());
+        new.version = Arc::clone(&version);
+        self.put(new);
+        let files = members(&object["data"])
+            .filter(|_| kind == ObjectKind::ConfigMap)
+            .map(|(key, value)| (key.clone(), text(value).as_bytes().into()));
+        if kind.has_data() {
+            self.put_data(
+                &key,
+                ObjectData { version, files: files.collect(), is_assumed: kind == ObjectKind::Secret, ..ObjectData::default() },
+            );
+        }
+    }
+}
+
+pub fn convert_objects(documents: &[Value], host: &dyn ObjectHost, now: Instant) -> Result<ObjectReport, ConvertError> {
+    let base = crate::load_text(Path::new("shoal.toml"), OWN_FILE, &WithoutExternalValues(None));
+    let base = Arc::new(base.gateway.unwrap_or_else(|| panic!("the file is valid: {}", crate::ConfigProblem::summary(&base.problems))));
+    let mut store = store_of(documents)?;
+    let mut translator = Translator::default();
+    translator.keeps_texts = true;
+    // What is assumed lets a translation go on, and find more that is missing.
+    for _ in 0..4 {
+        translator.translate(&store, (&base, true), host, now);
+        let named = translator.dependencies().filter_map(|it| if let Dependency::Object(key) = it { Some(key) } else { None });
+        let missing: BTreeSet<ObjectKey> = named.filter(|key| store.get(key).is_none()).cloned().collect();
+        for ObjectKey { kind, namespace, name } in missing.iter().filter(|key| matches!(key.kind, ObjectKind::Service | ObjectKind::Secret))
+        {
+            store.put_draft(*kind, &json!({ "metadata": { "namespace": namespace, "name": name }, "spec": { "type": ASSUMED } }));
+        }
+    }
+    translator.translate(&store, (&base, true), host, now);
+    Ok(report(&translator))
+}
+
+fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
+    let mut store = ObjectStore::default();
+    let objects = objects_of(documents);
+    let keys: BTreeSet<ObjectKey> = objects.iter().map(|(kind, object)| ObjectKey::of(*kind, object)).collect();
+    for (kind, object) in objects.into_iter().filter(|(kind, _)| *kind != ObjectKind::GatewayClass) {
+        let (mut object, key) = (object.clone(), ObjectKey::of(kind, object));
+        let is_name = |name: &str| {
+            name.len() <= 253
+                && name.split('.').all(|label| label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-') && !label.is_empty())
+        };
+        let has_spec = matches!(kind, ObjectKind::Ingress | ObjectKind::Gateway | ObjectKind::HttpRoute | ObjectKind::GrpcRoute);
+        if has_spec && (!is_name(&key.name) || !is_name(&key.namespace) || !object["spec"].is_object()) {
+            return Err(ConvertError::syntax(
+                format!("{key} lacks a valid name or a `spec`"),
+                "`kubectl apply --dry-run=server` checks it",
+            ));
+        }
+        match kind {
+            ObjectKind::Ingress => object["spec"]["ingressClassName"] = "shoal".into(),
+            ObjectKind::Gateway => object["spec"]["gatewayClassName"] = "shoal".into(),
+            _ => {}
+        }
+        let parents = object.pointer_mut("/spec/parentRefs").and_then(Value::as_array_mut);
+        for parent in parents.into_iter().flatten().filter(|parent| text_or(&parent["kind"], "Gateway") == "Gateway" && parent.is_object())
+        {
+            let gateway = ObjectKey::new(ObjectKind::Gateway, text_or(&parent["namespace"], &key.namespace), text(&parent["name"]));
+            if !keys.contains(&gateway) {
+                *parent = json!({ "namespace": gateway.namespace, "name": gateway.name });
+                let listener =
+                    json!({ "name": "any", "port": 80, "protocol": "HTTP", "allowedRoutes": { "namespaces": { "from": "All" } } });
+                store.put_draft(
+                    ObjectKind::Gateway,
+                    &json!({ "metadata": parent, "spec": { "gatewayClassName": "shoal", "listeners": [listener] } }),
+                );
+            }
+        }
+        store.put_draft(kind, &object);
+    }
+    store.put_draft(ObjectKind::GatewayClass, &json!({ "metadata": { "name": "shoal" }, "spec": { "controllerName": "shoal/shoal" } }));
+    Ok(store)
+}
+
+fn report(translator: &Translator) -> ObjectReport {
+    let mut said = BTreeMap::<ObjectKey, Vec<_>>::new();
+    translator.problems().into_iter().for_each(|(key, problem)| said.entry(key).or_default().push(problem));
+    let mut report = ObjectReport { text: String::new(), lines: Vec::new(), all: 0, working: 0 };
+    write_comment(
+        &mut report.text,
+        "What shoal would make of these objects. It reads them from Kubernetes, so this is no file for a node.",
+    );
+    for object in &translator.objects {
+        let (key, parts) = (&object.body.key, object.outcome.iter().flat_map(|outcome| &outcome.parts));
+        let notes = said.remove(key).unwrap_or_default();
+        let is_closed = |route: &Arc<crate::Route>| {
+            route.object_rules().is_some_and(|it| it.refusal.as_ref().is_some_and(|it| *it != RouteRefusal::NoRoute))
+        };
+        let works =
+            notes.iter().all(is_mild) && (key.kind != ObjectKind::Ingress || !parts.clone().flat_map(|part| &part.routes).any(is_closed));
+        (report.all, report.working) = (report.all + 1, report.working + usize::from(works));
+        let mut lines = vec![format!("{key}: {}", if works { "works" } else { "does not work as it is" })];
+        lines.extend(notes.iter().map(|note| format!("  {}: {}", note.reason, note.message)));
+        if parts.clone().flat_map(|part| &part.services).any(|service| service.config.tls.check == Some(CertificateCheck::Unverified)) {
+            lines.push(
+                "  Needs: unverified_tls = true in [kubernetes.ingress], because the certificates of its pods are not verified".into(),
+            );
+        }
+        report.text.push('\n');
+        lines.iter().for_each(|line| write_comment(&mut report.text, line));
+        report.text.extend(parts.flat_map(|part| &part.rest).map(|rest| rest.text.replace("\n[", "\n\n[") + "\n"));
+        report.lines.extend(lines);
+    }
+    for (key, notes) in said {
+        report.lines.push(format!("{key}: does not work as it is"));
+        report.lines.extend(notes.iter().map(|note| format!("  {}: {}", note.reason, note.message)));
+    }
+    report
+}

@@ -1,0 +1,200 @@
+//! The objects that a node knows. Each change gets a stamp, by which a translation knows whether what it has read is still the same.
+
+use super::{
+    Object, ObjectData, ObjectKey, ObjectKind,
+    object::{Body, CLASS_LABEL},
+    text,
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
+
+#[derive(Clone, Default)]
+pub struct ObjectStore {
+    objects: HashMap<ObjectKey, (Object, u64)>,
+    /// By kind and namespace.
+    collections: BTreeMap<(ObjectKind, Arc<str>), Collection>,
+    /// The slices of each Service.
+    slices: HashMap<ObjectKey, Collection>,
+    /// The Services that have been made for Gateways.
+    gateway_services: (BTreeSet<ObjectKey>, u64),
+    kind_stamps: HashMap<ObjectKind, u64>,
+    data: HashMap<ObjectKey, Arc<ObjectData>>,
+    clock: u64,
+}
+
+#[derive(Clone, Default)]
+struct Collection {
+    names: BTreeSet<Arc<str>>,
+    stamp: u64,
+}
+
+/// What a node starts with while its API server is away.
+#[derive(Serialize, Deserialize)]
+struct SavedObjects {
+    format: u32,
+    objects: Vec<Object>,
+    data: Vec<(ObjectKey, Arc<ObjectData>)>,
+}
+
+const FORMAT: u32 = 1;
+
+impl ObjectStore {
+    /// Adds or replaces an object. A change of its status alone gets no stamp.
+    pub fn put(&mut self, mut object: Object) {
+        if let Some((known, _)) = self.objects.get_mut(object.key()).filter(|(known, _)| known.body == object.body) {
+            object.body = Arc::clone(&known.body);
+            *known = object;
+            return;
+        }
+        let key = object.key().clone();
+        // A Secret that was made anew has nothing of the old one.
+        let data = self.data.get(&key).cloned().filter(|_| self.get(&key).is_some_and(|known| known.body.uid == object.body.uid));
+        self.remove(&key);
+        self.data.extend(data.map(|data| (key.clone(), data)));
+        self.index(&object.body, true);
+        self.objects.insert(key, (object, self.clock));
+    }
+
+    pub fn remove(&mut self, key: &ObjectKey) {
+        self.data.remove(key);
+        if let Some((object, _)) = self.objects.remove(key) {
+            self.index(&object.body, false);
+        }
+    }
+
+    /// Takes over a complete list of a kind, in one namespace or, if that is empty, in all.
+    pub fn replace(&mut self, kind: ObjectKind, namespace: &str, listed: Vec<Object>) {
+        let present: HashSet<&ObjectKey> = listed.iter().map(Object::key).collect();
+        let gone: Vec<ObjectKey> = self.all(kind, namespace).map(|body| body.key.clone()).filter(|key| !present.contains(key)).collect();
+        gone.iter().for_each(|key| self.remove(key));
+        listed.into_iter().for_each(|object| self.put(object));
+    }
+
+    fn index(&mut self, body: &Body, is_present: bool) {
+        self.clock += 1;
+        let (key, clock) = (&body.key, self.clock);
+        let change = |collection: &mut Collection| {
+            collection.stamp = clock;
+            if is_present {
+                collection.names.insert(Arc::clone(&key.name))
+            } else {
+                collection.names.remove(&key.name)
+            };
+            collection.names.is_empty()
+        };
+        self.kind_stamps.insert(key.kind, clock);
+        let place = (key.kind, Arc::clone(&key.namespace));
+        if change(self.collections.entry(place.clone()).or_default()) {
+            self.collections.remove(&place);
+        }
+        if key.kind == ObjectKind::EndpointSlice {
+            let service = ObjectKey { kind: ObjectKind::Service, name: text(&body.value()["service"]).into(), ..key.clone() };
+            if change(self.slices.entry(service.clone()).or_default()) {
+                self.slices.remove(&service);
+            }
+        }
+        if key.kind == ObjectKind::Service && body.value()["labels"][CLASS_LABEL].is_string() {
+            let (services, stamp) = &mut self.gateway_services;
+            *stamp = clock;
+            if is_present {
+                services.insert(key.clone())
+            } else {
+                services.remove(key)
+            };
+        }
+    }
+
+    /// Takes over the keys of a Secret or ConfigMap that has been fetched.
+    pub fn put_data(&mut self, key: &ObjectKey, data: ObjectData) {
+        let Some((_, stamp)) = self.objects.get_mut(key) else { return };
+        self.clock += 1;
+        *stamp = self.clock;
+        let data = data.following(self.data.get(key).map(|earlier| &**earlier));
+        self.data.insert(key.clone(), Arc::new(data));
+    }
+
+    /// The version that is to be fetched, if a Secret or ConfigMap exists and its keys are not those of that version.
+    pub fn unfetched_version(&self, key: &ObjectKey) -> Option<&Arc<str>> {
+        let version = &self.get(key)?.version;
+        self.data.get(key).is_none_or(|data| data.version != *version).then_some(version)
+    }
+
+    pub(super) fn retain_data(&mut self, is_named: impl Fn(&ObjectKey) -> bool) {
+        self.data.retain(|key, _| is_named(key));
+    }
+
+    /// Changes with everything that a translation may depend on.
+    pub fn clock(&self) -> u64 {
+        self.clock
+    }
+
+    pub fn get(&self, key: &ObjectKey) -> Option<&Object> {
+        self.objects.get(key).map(|(object, _)| object)
+    }
+
+    pub(super) fn data(&self, key: &ObjectKey) -> Option<&ObjectData> {
+        self.data.get(key).map(|data| &**data)
+    }
+
+    /// Those of a namespace, or of all if it is empty.
+    pub(super) fn all(&self, kind: ObjectKind, namespace: &str) -> impl Iterator<Item = &Arc<Body>> {
+        let first: Arc<str> = namespace.into();
+        let is_wanted = move |(own_kind, own): &(ObjectKind, Arc<str>)| *own_kind == kind && (namespace.is_empty() || **own == *namespace);
+        let collections = self.collections.range((kind, first)..).take_while(move |(place, _)| is_wanted(place));
+        collections.flat_map(move |((_, namespace), collection)| self.bodies(kind, namespace, collection))
+    }
+
+    fn bodies<'s>(&'s self, kind: ObjectKind, namespace: &'s Arc<str>, collection: &'s Collection) -> impl Iterator<Item = &'s Arc<Body>> {
+        let key = move |name: &Arc<str>| ObjectKey { kind, namespace: Arc::clone(namespace), name: Arc::clone(name) };
+        collection.names.iter().filter_map(move |name| Some(&self.get(&key(name))?.body))
+    }
+
+    pub(super) fn slices_of<'s>(&'s self, service: &'s ObjectKey) -> impl Iterator<Item = &'s Arc<Body>> {
+        self.slices.get(service).into_iter().flat_map(|slices| self.bodies(ObjectKind::EndpointSlice, &service.namespace, slices))
+    }
+
+    pub(super) fn gateway_services(&self) -> impl Iterator<Item = &Arc<Body>> {
+        self.gateway_services.0.iter().filter_map(|key| Some(&self.get(key)?.body))
+    }
+
+    /// This and the next are 0 for what is not there.
+    pub(super) fn stamp(&self, key: &ObjectKey) -> u64 {
+        self.objects.get(key).map_or(0, |(_, stamp)| *stamp)
+    }
+
+    pub(super) fn collection_stamp(&self, kind: ObjectKind, namespace: &Arc<str>) -> u64 {
+        if namespace.is_empty() {
+            return self.kind_stamps.get(&kind).copied().unwrap_or_default();
+        }
+        self.collections.get(&(kind, Arc::clone(namespace))).map_or(0, |collection| collection.stamp)
+    }
+
+    pub(super) fn pods_stamp(&self, service: &ObjectKey) -> (u64, u64) {
+        (self.stamp(service), self.slices.get(service).map_or(0, |slices| slices.stamp))
+    }
+
+    pub(super) fn gateway_services_stamp(&self) -> u64 {
+        self.gateway_services.1
+    }
+
+    /// Returns what writes the copy. That takes long, and does not need the store any more. It has the Secrets that objects name.
+    pub fn copy(&self) -> impl FnOnce() -> Vec<u8> + Send + use<> {
+        let is_kept = |object: &&Object| !object.key().kind.has_data() || self.data.contains_key(object.key());
+        let without_status = |object: &Object| Object { status: Arc::default(), ..object.clone() };
+        let objects = self.objects.values().map(|(object, _)| object).filter(is_kept).map(without_status).collect();
+        let saved = SavedObjects { format: FORMAT, objects, data: self.data.clone().into_iter().collect() };
+        move || serde_json::to_vec(&saved).expect("texts and bytes are JSON")
+    }
+
+    /// `None` if the copy is damaged, or of a later release.
+    pub fn of_copy(copy: &[u8]) -> Option<Self> {
+        let saved = serde_json::from_slice::<SavedObjects>(copy).ok().filter(|saved| saved.format == FORMAT)?;
+        let mut store = Self::default();
+        saved.objects.into_iter().for_each(|object| store.put(object));
+        store.data = saved.data.into_iter().collect();
+        Some(store)
+    }
+}

@@ -1,0 +1,103 @@
+//! A table of a part. Values are written as TOML one to a line and never pasted, so that a tenant's text stays a value, and so that each
+//! line is known by where it comes from.
+
+use crate::convert::toml_text::{written, written_key};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+#[derive(Clone, Default, Debug)]
+pub(super) struct Table {
+    pub(super) entries: Vec<Entry>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) path: Vec<String>,
+    pub(super) value: Value,
+    /// Such as `ConfigMap shop/orders, line 3`.
+    pub(super) origin: Option<Arc<str>>,
+}
+
+/// The tables whose keys are replaced one by one. All others are replaced as a whole.
+const MERGED: [&str; 3] = ["request", "response", "deadlines"];
+
+impl Table {
+    /// `key` may have dots.
+    pub(super) fn set(&mut self, key: &str, value: impl Into<Value>) {
+        self.put(Entry { path: key.split('.').map(String::from).collect(), value: value.into(), origin: None });
+    }
+
+    pub(super) fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
+        self.set(key, value);
+        self
+    }
+
+    /// Sets a key whose name comes from an object.
+    pub(super) fn set_in(&mut self, table: &str, name: &str, value: impl Into<Value>) {
+        self.put(Entry { path: table.split('.').chain([name]).map(String::from).collect(), value: value.into(), origin: None });
+    }
+
+    /// Sets or adds a header with exactly this value.
+    pub(super) fn set_header(&mut self, table: &str, name: &str, text: &str) {
+        self.set_in(table, &name.to_ascii_lowercase(), if text.contains('{') { json!({ "text": text }) } else { text.into() });
+    }
+
+    /// Replaces what has the same key. Lists of what is removed or required grow, because both may protect.
+    pub(super) fn put(&mut self, mut entry: Entry) {
+        let grows = entry.path.last().is_some_and(|key| key == "remove") || entry.path == ["require"];
+        if let Some(earlier) = self.entries.iter().find(|earlier| grows && earlier.path == entry.path) {
+            let list = |value: &Value| value.as_array().cloned().unwrap_or_else(|| vec![value.clone()]);
+            entry.value = [list(&earlier.value), list(&entry.value)].concat().into();
+        }
+        self.entries.retain(|other| !other.path.starts_with(&entry.path) && !entry.path.starts_with(&other.path));
+        self.entries.push(entry);
+    }
+
+    /// Lets the keys of `other` take the place of its own.
+    pub(super) fn overlay(&mut self, other: &Self) {
+        self.entries.retain(|own| MERGED.contains(&own.path[0].as_str()) || own.path[0] == "require" || !other.has(&own.path[0]));
+        other.entries.iter().for_each(|entry| self.put(entry.clone()));
+    }
+
+    /// `key` may have dots.
+    pub(super) fn has(&self, key: &str) -> bool {
+        let length = key.split('.').count();
+        self.entries.iter().any(|entry| entry.path.iter().take(length).map(String::as_str).eq(key.split('.')))
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&Entry> {
+        self.entries.iter().find(|entry| entry.path == [key])
+    }
+
+    pub(super) fn only(&self, keys: &[&str]) -> Self {
+        Self { entries: self.entries.iter().filter(|entry| keys.contains(&entry.path[0].as_str())).cloned().collect() }
+    }
+
+    /// Moves these keys to a table of their own.
+    pub(super) fn take(&mut self, keys: &[&str]) -> Self {
+        Self { entries: self.entries.extract_if(.., |entry| keys.contains(&entry.path[0].as_str())).collect() }
+    }
+
+    /// Says where the keys come from that have no origin yet.
+    pub(super) fn mark_origin(&mut self, origin: &str) {
+        let origin: Arc<str> = origin.into();
+        for entry in &mut self.entries {
+            entry.origin.get_or_insert_with(|| Arc::clone(&origin));
+        }
+    }
+
+    /// Appends the table to `text`, and the origin of each line to `origins`.
+    pub(super) fn write(&self, header: &str, text: &mut String, origins: &mut Vec<Option<Arc<str>>>) {
+        text.push_str(header);
+        text.push('\n');
+        origins
+            .push(self.entries.iter().find_map(|entry| entry.origin.clone()).filter(|_| self.entries.iter().all(|it| it.origin.is_some())));
+        for Entry { path, value, origin } in &self.entries {
+            text.push_str(&path.iter().map(|key| written_key(key)).collect::<Vec<_>>().join("."));
+            text.push_str(" = ");
+            text.push_str(&written(value));
+            text.push('\n');
+            origins.push(origin.clone());
+        }
+    }
+}

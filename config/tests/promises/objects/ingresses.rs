@@ -1,0 +1,179 @@
+//! Ingresses are served as ingress-nginx serves them, or not at all.
+
+use super::{Host, Site, assert_has};
+use crate::Files;
+use serde_json::{Value, json};
+use shoal_config::objects::convert_objects;
+
+/// Each path is `host/path`, its type and its Service. An annotation without a slash is one of ingress-nginx.
+pub(super) fn ingress(name: &str, annotations: &[(&str, &str)], paths: &[(&str, &str, &str)]) -> Value {
+    let (namespace, name) = name.split_once('/').expect("a namespace");
+    let annotation = |(key, value): &(&str, &str)| {
+        (if key.contains('/') { key.to_string() } else { format!("nginx.ingress.kubernetes.io/{key}") }, json!(value))
+    };
+    let rule = |(target, kind, service): &(&str, &str, &str)| {
+        let (host, path) = target.split_at(target.find('/').expect("a path"));
+        let backend = json!({ "service": { "name": service, "port": { "number": 80 } } });
+        json!({ "host": (!host.is_empty()).then_some(host), "http": { "paths": [{ "path": path, "pathType": kind, "backend": backend }] } })
+    };
+    json!({
+        "kind": "Ingress",
+        "metadata": { "namespace": namespace, "name": name, "annotations": annotations.iter().map(annotation).collect::<Value>() },
+        "spec": { "rules": paths.iter().map(rule).collect::<Value>() },
+    })
+}
+
+fn with_open_shop() -> Site {
+    let mut site = Site::new();
+    site.put(ingress("shop/web", &[], &[("shop.test/", "Prefix", "web")]));
+    site
+}
+
+#[test]
+fn each_type_of_path_takes_the_requests_that_it_takes_in_nginx() {
+    let mut site = Site::new();
+    site.put(ingress("blog/any", &[], &[("/", "Prefix", "web")]));
+    let paths = [("/exact", "Exact"), ("/prefix", "Prefix"), ("/start", "ImplementationSpecific"), ("/folder/", "Prefix")];
+    for (number, (path, kind)) in paths.into_iter().enumerate() {
+        site.put(ingress(&format!("shop/i{number}"), &[], &[(&format!("shop.test{path}"), kind, "api")]));
+    }
+    site.put(ingress("shop/wild", &[], &[("*.wild.test/", "Prefix", "web")]));
+    site.check(&[
+        ("http://shop.test/exact", "shop/api"),
+        ("http://shop.test/exact/", "404"),
+        ("http://shop.test/prefix/a", "shop/api"),
+        ("http://shop.test/prefixed", "404"),
+        ("http://shop.test/started", "shop/api"),
+        ("http://shop.test/folder", "redirect"),
+        ("http://other.test/", "blog/web"),
+        ("http://a.wild.test/", "shop/web"),
+        ("http://a.b.wild.test/", "blog/web"),
+    ]);
+}
+
+#[test]
+fn one_expression_makes_every_path_of_its_host_one_that_ignores_case() {
+    let mut site = with_open_shop();
+    site.put(ingress("shop/admin", &[("whitelist-source-range", "10.0.0.0/8")], &[("shop.test/admin", "Exact", "api")]));
+    site.check(&[("http://shop.test/ADMINS", "shop/web")]);
+    site.put(ingress("blog/old", &[("rewrite-target", "/$2")], &[("shop.test/old(/|$)(.*)", "ImplementationSpecific", "web")]));
+    site.check(&[("http://shop.test/ADMINS", "shop/api"), ("http://shop.test/OLD/a", "blog/web"), ("http://shop.test/older", "shop/web")]);
+}
+
+#[test]
+fn what_may_restrict_access_and_is_not_understood_closes_its_ingress_and_no_other() {
+    for annotation in [
+        ("configuration-snippet", "if ($http_x_key != 'a') { return 403; }"),
+        ("configuration-snippet", "deny all;"),
+        ("configuration-snippet", "more_set_headers 'a: b'; }"),
+        ("auth-snippet", "proxy_set_header a b;"),
+        ("auth-type", "digest"),
+        ("auth-secret", "users"),
+        ("auth-url", "http://$http_x_server/check"),
+        ("enable-modsecurity", "true"),
+        ("ssl-passthrough", "true"),
+        ("whitelist-source-range", "10.0.0.0/8, office"),
+        ("whitelist-source-range", ","),
+        ("limit-rps", "many"),
+        ("backend-protocol", "HTTPS"),
+        ("ingress.kubernetes.io/whitelist-source-range", "10.0.0.0/8"),
+        ("shoal/settings", "missing"),
+    ] {
+        let mut site = with_open_shop();
+        site.put(ingress("shop/admin", &[annotation], &[("shop.test/admin", "Prefix", "api")]));
+        assert_eq!([site.answer("http://shop.test/admin/1"), site.answer("http://shop.test/")], ["503", "shop/web"], "{annotation:?}");
+        assert_has(&site.events("Ingress shop/admin"), "Closed: ");
+    }
+}
+
+#[test]
+fn a_snippet_for_the_whole_host_that_is_not_understood_closes_the_host() {
+    let mut site = with_open_shop();
+    site.put(ingress("shop/guard", &[("server-snippet", "location /internal { deny all; }")], &[("shop.test/a", "Prefix", "api")]));
+    site.check(&[("http://shop.test/internal", "503")]);
+    assert_has(&site.events("Ingress shop/web"), "Ingress shop/guard asks for a protection of the whole host");
+}
+
+#[test]
+fn an_expression_that_cannot_be_read_closes_its_literal_start() {
+    let mut site = with_open_shop();
+    site.put(ingress("shop/admin", &[("use-regex", "true")], &[("shop.test/admin/(?!public)", "ImplementationSpecific", "api")]));
+    site.check(&[("http://shop.test/admin/users", "503"), ("http://shop.test/", "shop/web")]);
+}
+
+#[test]
+fn another_annotation_that_is_not_known_is_only_warned_of() {
+    let mut site = Site::new();
+    site.put(ingress("shop/web", &[("proxy-cookie-path", "/ /a"), ("proxy-buffer-size", "16k")], &[("shop.test/", "Prefix", "web")]));
+    site.check(&[("http://shop.test/", "shop/web")]);
+    assert_eq!(site.events("Ingress shop/web"), "NoEffect: the annotation `nginx.ingress.kubernetes.io/proxy-cookie-path` has no effect\n");
+}
+
+#[test]
+fn annotations_are_values_and_reach_nothing_outside_their_ingress() {
+    let mut site = with_open_shop();
+    site.apply("{kind: Secret, metadata: {namespace: shop, name: users}, data: {auth: 'a:b'}}");
+    let breakout = "x\"\n[[route]]\nmatch = \"shop.test/pay\"\nrespond.body = \"${TOKEN}";
+    for (annotations, answer) in [
+        (&[("auth-type", "basic"), ("auth-secret", "shop/users")][..], "503"),
+        (&[("auth-url", "http://api.shop.svc.cluster.local/check")], "503"),
+        (&[("upstream-vhost", breakout)], "blog/web"),
+        (&[("enable-cors", "true"), ("cors-allow-origin", breakout)], "503"),
+    ] {
+        site.put(ingress("blog/web", annotations, &[("blog.test/", "Prefix", "web")]));
+        site.check(&[("http://blog.test/", answer), ("http://shop.test/pay", "shop/web")]);
+    }
+}
+
+#[test]
+fn a_challenge_of_cert_manager_needs_neither_tls_nor_the_certificate_nor_a_password() {
+    let mut site = Site::new();
+    site.apply("{kind: Secret, metadata: {namespace: shop, name: users}, data: {auth: 'a:b'}}");
+    let paths = [("shop.test/", "Prefix", "web"), ("shop.test/.well-known/acme-challenge/t", "Exact", "api")];
+    let mut shop = ingress("shop/web", &[("auth-type", "basic"), ("auth-secret", "users")], &paths);
+    shop["spec"]["tls"] = json!([{ "hosts": ["shop.test"], "secretName": "not-yet" }]);
+    site.put(shop);
+    site.check(&[("http://shop.test/", "redirect"), ("https://shop.test/", "shop/web")]);
+    site.check(&[("http://shop.test/.well-known/acme-challenge/t", "shop/api")]);
+    let providers = |site: &mut Site, target| site.route(target).expect("a route").providers.len();
+    assert_eq!([providers(&mut site, "https://shop.test/"), providers(&mut site, "http://shop.test/.well-known/acme-challenge/t")], [1, 0]);
+    assert_has(&site.events("Ingress shop/web"), "NoCertificate: there is no Secret shop/not-yet");
+}
+
+#[test]
+fn a_canary_has_the_protection_of_its_main_ingress_and_only_its_own_namespace_can_add_one() {
+    let mut site = Site::new();
+    site.put(ingress("shop/web", &[("limit-rps", "5")], &[("shop.test/", "Prefix", "web")]));
+    let canary = [("canary", "true"), ("canary-weight", "50")];
+    site.put(ingress("blog/next", &canary, &[("shop.test/", "Prefix", "api")]));
+    let services = |site: &mut Site| site.served().services.iter().filter_map(|service| service.place.object()).collect::<Vec<_>>();
+    assert_eq!(services(&mut site), ["Service shop/web"]);
+    site.put(ingress("shop/next", &canary, &[("shop.test/", "Prefix", "api")]));
+    assert_eq!(services(&mut site), ["Service shop/api", "Service shop/web"]);
+    assert_eq!(site.route("http://shop.test/").expect("a route").limits.len(), 1);
+}
+
+#[test]
+fn an_ingress_of_another_class_is_left_alone() {
+    let mut site = Site::new();
+    site.put(ingress(
+        "shop/web",
+        &[("kubernetes.io/ingress.class", "traefik"), ("ssl-passthrough", "true")],
+        &[("shop.test/", "Prefix", "web")],
+    ));
+    site.check(&[("http://shop.test/", "404")]);
+    assert_eq!((site.status("Ingress shop/web"), site.events("Ingress shop/web")), (Value::Null, String::new()));
+}
+
+#[test]
+fn convert_says_of_a_list_which_will_not_work() {
+    let items = [
+        ingress("shop/web", &[("proxy-body-size", "8m")], &[("shop.test/", "Prefix", "web")]),
+        ingress("shop/vault", &[("ssl-passthrough", "true")], &[("vault.test/", "Prefix", "vault")]),
+    ];
+    let report =
+        convert_objects(&[json!({ "kind": "List", "items": items })], &Host(Files::default()), Site::new().now).expect("it is read");
+    assert_eq!((report.all, report.working), (2, 1));
+    assert_has(&report.lines.join("\n"), "Ingress shop/vault: does not work as it is\n  Closed: `ssl-passthrough` is not supported");
+    assert_has(&report.text, "8MiB");
+}

@@ -1,0 +1,40 @@
+//! Has a node serve the objects of Kubernetes, at its start and whenever they change.
+
+use super::switch::ConfigurationSwitch;
+use crate::{live::start_error::StartError, objects::Objects, telemetry::log};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+const RETRY_WAIT: Duration = Duration::from_secs(2);
+
+/// Binds all listeners. None accepts before the routes are there that the node can know.
+pub(super) async fn serve_first(objects: &Arc<Objects>, switch: &ConfigurationSwitch) -> Result<(), StartError> {
+    objects.load_first().await;
+    objects.catch_up(switch.base()).await;
+    let served = switch.serve_objects(true).await?;
+    objects.finish(served).await;
+    Ok(())
+}
+
+pub(super) async fn follow(objects: Arc<Objects>, switch: Weak<ConfigurationSwitch>) {
+    let serve = async {
+        let mut failure = String::new();
+        while let Some(switch) = switch.upgrade() {
+            objects.catch_up(switch.base()).await;
+            let due = match switch.serve_objects(false).await {
+                Ok(served) => objects.finish(served).await,
+                Err(error) => {
+                    if std::mem::replace(&mut failure, error.to_string()) != failure {
+                        log::write_line(format_args!("kubernetes: changes of objects are not served: {error}"));
+                    }
+                    Some(switch.node.world.now() + RETRY_WAIT)
+                }
+            };
+            drop(switch);
+            objects.wait(due).await;
+        }
+    };
+    tokio::join!(serve, objects.write());
+}

@@ -1,0 +1,286 @@
+//! Follows the objects of Kubernetes, and writes their status. `config::objects` decides what they mean and what is written.
+//!
+//! Watches put what they see into an inbox. One task takes it from there, fetches the Secrets that objects name, has the node serve the
+//! result (`lifecycle/objects.rs`), and then begins the writes that are due.
+
+mod data;
+mod host;
+mod saved_copy;
+mod watch;
+mod writer;
+
+pub(crate) use host::NodeObjectHost;
+
+use crate::{
+    live::{start_error::StartError, status::NodeStatus},
+    membership::cluster_node::ClusterNode,
+    outbound::{
+        Outbound,
+        kubernetes::{ApiServer, KubernetesApi},
+    },
+    telemetry::{
+        Telemetry, log,
+        metrics::{KUBERNETES_FAULTY, KUBERNETES_OBJECTS, KUBERNETES_WATCH_FAILING},
+    },
+};
+use cluster::{World, offload};
+use config::{
+    GatewayConfig, OBJECT_PREFIX,
+    objects::{ObjectCounts, ObjectKey, ObjectKind, ObjectStore, Translator, WatchedObjects, WritePlan},
+};
+use data::Fetcher;
+use saved_copy::SavedCopy;
+use serde_json::Value;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::time::timeout;
+use watch::{Change, Inbox};
+use writer::Writer;
+
+/// How long a start waits for the first lists. The node is not ready without them, unless it has a copy.
+const FIRST_LISTS: Duration = Duration::from_secs(5);
+
+/// Settings may name further Secrets.
+const FETCH_ROUNDS_MAX: usize = 4;
+
+pub(crate) struct Objects {
+    world: Arc<dyn World>,
+    watched: WatchedObjects,
+    api: Arc<KubernetesApi>,
+    host: NodeObjectHost,
+    status: Arc<NodeStatus>,
+    telemetry: Arc<Telemetry>,
+    inbox: Arc<Inbox>,
+    state: Mutex<State>,
+    counts: Mutex<ObjectCounts>,
+    fetcher: Fetcher,
+    writer: Writer,
+    copy: SavedCopy,
+}
+
+#[derive(Default)]
+struct State {
+    store: ObjectStore,
+    translator: Translator,
+    /// Whether the store has all objects: from the lists, or from the copy.
+    is_complete: bool,
+    plan: WritePlan,
+    /// The store's clock and the configuration that the plan has its wishes from.
+    planned: Option<(u64, Arc<GatewayConfig>)>,
+}
+
+pub(crate) struct ObjectEnvironment {
+    pub(crate) outbound: Arc<Outbound>,
+    pub(crate) host: NodeObjectHost,
+    pub(crate) status: Arc<NodeStatus>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) cluster_node: Option<Arc<ClusterNode>>,
+}
+
+impl Objects {
+    /// `None` if the node serves no objects. Nothing runs yet.
+    pub(crate) fn new(first: &GatewayConfig, environment: ObjectEnvironment) -> Option<Arc<Self>> {
+        let ObjectEnvironment { outbound, host, status, telemetry, cluster_node } = environment;
+        let (watched, world) = (WatchedObjects::of(first)?, outbound.world.clone());
+        let api = Arc::new(KubernetesApi::new(world.clone(), ApiServer::from(&watched.api)));
+        let inbox = Arc::new(Inbox::new(watched.collections.len()));
+        status.set_awaits_objects(true);
+        Some(Arc::new(Self {
+            fetcher: Fetcher::new(api.clone()),
+            writer: Writer::new(api.clone(), inbox.clone(), cluster_node, telemetry.clone()),
+            copy: SavedCopy::new(world.clone(), first.node.state_dir.as_deref()),
+            state: Mutex::default(),
+            counts: Mutex::default(),
+            world,
+            watched,
+            api,
+            host,
+            status,
+            telemetry,
+            inbox,
+        }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(|poisoned| {
+            let mut state = poisoned.into_inner();
+            state.translator.forget();
+            self.state.clear_poison();
+            state
+        })
+    }
+
+    async fn offload<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+        let objects = self.clone();
+        offload(&*self.world, move || work(&objects)).await
+    }
+
+    /// The watches, which run for as long as the node does.
+    pub(crate) fn watches(&self) -> impl Iterator<Item = impl Future<Output = ()> + use<>> {
+        self.watched.collections.iter().enumerate().map(|(position, (kind, namespace))| {
+            let (world, api, inbox, events) = (self.world.clone(), self.api.clone(), self.inbox.clone(), self.telemetry.events.clone());
+            watch::Watch { world, api, inbox, events, position, kind: *kind, namespace: namespace.clone() }.run()
+        })
+    }
+
+    /// Waits a while for the first lists. Without them, it takes the objects that the node had before its start.
+    pub(crate) async fn load_first(self: &Arc<Self>) {
+        let lists = async {
+            while !self.inbox.are_all_listed() && !self.inbox.has_failing_watch() {
+                self.inbox.changed().await;
+            }
+        };
+        let _ = timeout(FIRST_LISTS, lists).await;
+        if self.inbox.are_all_listed() {
+            return;
+        }
+        if let Some(store) = self.offload(|it| it.copy.read()).await {
+            log::write_line(format_args!("kubernetes: the objects from before the start are served until the API server has listed them"));
+            *self.state() = State { store, is_complete: true, ..State::default() };
+        }
+    }
+
+    /// Takes over what the watches have seen, and fetches the Secrets and ConfigMaps that objects name.
+    pub(crate) async fn catch_up(self: &Arc<Self>, base: Arc<GatewayConfig>) {
+        let mut changes = self.inbox.take();
+        for _ in 0..FETCH_ROUNDS_MAX {
+            let base = base.clone();
+            let unfetched = self.offload(move |it| it.apply(changes, &base)).await;
+            changes = (self.fetcher.fetch(unfetched, &self.world).await, false);
+            if changes.0.is_empty() {
+                return;
+            }
+        }
+        self.offload(move |it| it.apply(changes, &base)).await;
+    }
+
+    /// Returns what has to be fetched, each with its version.
+    fn apply(&self, (changes, are_all_listed): (Vec<Change>, bool), base: &Arc<GatewayConfig>) -> Vec<(ObjectKey, Arc<str>)> {
+        let state = &mut *self.state();
+        for change in changes {
+            match change {
+                Change::Put(object) => state.store.put(object),
+                Change::Remove(key) => state.store.remove(&key),
+                Change::List(kind, namespace, objects) => state.store.replace(kind, &namespace, objects),
+                Change::Data(key, data) => state.store.put_data(&key, data),
+                Change::Written(write, result) => state.plan.finish(&write, result),
+            }
+        }
+        state.is_complete |= are_all_listed;
+        if !state.is_complete {
+            return Vec::new();
+        }
+        self.translate_in(state, base);
+        let unfetched = state.translator.unfetched(&mut state.store).into_iter();
+        unfetched.filter_map(|key| Some((state.store.unfetched_version(&key)?.clone(), key))).map(|(version, key)| (key, version)).collect()
+    }
+
+    /// Returns `base` with the parts of all objects. Blocks.
+    pub(crate) fn translate(&self, base: &Arc<GatewayConfig>) -> Arc<GatewayConfig> {
+        self.translate_in(&mut self.state(), base)
+    }
+
+    fn translate_in(&self, state: &mut State, base: &Arc<GatewayConfig>) -> Arc<GatewayConfig> {
+        if !state.is_complete {
+            return base.clone();
+        }
+        state.translator.translate(&state.store, (base, self.is_configured(base)), &self.host, self.world.now())
+    }
+
+    /// The first documents may have defaults that protect Ingresses.
+    fn is_configured(&self, base: &GatewayConfig) -> bool {
+        !self.status.awaits_configuration() || base.carried.documents().next().is_some()
+    }
+
+    /// What the node would serve with another base and with these objects applied. It changes nothing. Blocks.
+    pub(crate) fn draft(&self, base: &Arc<GatewayConfig>, applied: &[(ObjectKind, &Value)]) -> (Arc<GatewayConfig>, Translator) {
+        let (mut store, mut translator) = {
+            let state = self.state();
+            (state.store.clone(), state.translator.clone())
+        };
+        applied.iter().for_each(|(kind, object)| store.put_draft(*kind, object));
+        let base = (base, self.is_configured(base));
+        translator.translate(&store, base, &self.host, self.world.now());
+        // A draft must not have the node read a Secret.
+        for key in translator.unfetched(&mut store).iter().filter(|key| key.kind == ObjectKind::Secret) {
+            store.put_draft(key.kind, &serde_json::json!({ "metadata": { "namespace": key.namespace, "name": key.name } }));
+        }
+        (translator.translate(&store, base, &self.host, self.world.now()), translator)
+    }
+
+    /// What [`Self::notes`] of a draft are compared with. Blocks.
+    pub(crate) fn notes(&self) -> Vec<config::objects::ObjectNote> {
+        self.state().translator.notes()
+    }
+
+    /// Returns whether another translation may do without what the node has failed at. Blocks.
+    pub(crate) fn recover(&self, error: &StartError, is_first: bool) -> bool {
+        let is_of_object = |part: &str| part.starts_with(&format!("[listen.{OBJECT_PREFIX}"));
+        let translator = &mut self.state().translator;
+        match error {
+            StartError::Bind { part, address, .. } | StartError::AddressConflict { part, address, .. } if is_of_object(part) => {
+                log::write_line(format_args!("kubernetes: {error}; its Gateway gets another port"));
+                translator.avoid_port(address.port())
+            }
+            StartError::InDocument { document, .. } if is_first && document.starts_with("k8s/") => {
+                translator.forget();
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// To be called when `served` serves. Begins the writes that are due, and returns when the next work is.
+    pub(crate) async fn finish(self: &Arc<Self>, served: Arc<GatewayConfig>) -> Option<Instant> {
+        self.offload(move |it| it.plan(&served)).await
+    }
+
+    fn plan(&self, served: &Arc<GatewayConfig>) -> Option<Instant> {
+        let state = &mut *self.state();
+        if !state.is_complete {
+            return None;
+        }
+        self.status.set_awaits_objects(false);
+        if !state.planned.as_ref().is_some_and(|(clock, of)| *clock == state.store.clock() && Arc::ptr_eq(of, served)) {
+            state.planned = Some((state.store.clock(), served.clone()));
+            state.plan.set_wishes(state.translator.wishes(&state.store, &self.host));
+            *self.counts.lock().unwrap_or_else(PoisonError::into_inner) = state.translator.counts();
+        }
+        // What a node with a broken watch knows may be out of date.
+        if !self.inbox.are_all_listed() || self.inbox.has_failing_watch() {
+            return None;
+        }
+        let gateway = served.objects.as_ref().and_then(|objects| objects.settings.gateway.as_ref());
+        let controller = gateway.map(config::GatewayApiSettings::controller).unwrap_or_default();
+        let next_write = self.writer.plan(&mut state.plan, (&state.store, &controller), &*self.world);
+        [next_write, self.copy.save_if_due(&state.store), self.fetcher.next_attempt()].into_iter().flatten().min()
+    }
+
+    /// Sends the writes that have been planned, for as long as the node runs.
+    pub(crate) async fn write(&self) {
+        tokio::join!(self.writer.run(&*self.world), self.copy.run());
+    }
+
+    /// Returns when something has changed, or at `due`.
+    pub(crate) async fn wait(&self, due: Option<Instant>) {
+        let longest = due.map_or(Duration::from_secs(60), |due| due.saturating_duration_since(self.world.now()));
+        let _ = timeout(longest, self.inbox.changed()).await;
+    }
+
+    /// The configuration that objects stand beside has changed.
+    pub(crate) fn wake(&self) {
+        self.inbox.wake();
+    }
+
+    pub(crate) fn update_metrics(&self) {
+        let (metrics, counts) = (&self.telemetry.metrics, self.counts.lock().unwrap_or_else(PoisonError::into_inner));
+        metrics.gauge(&KUBERNETES_WATCH_FAILING, &[]).set(f64::from(u8::from(self.inbox.has_failing_watch())));
+        for kind in [ObjectKind::HttpRoute, ObjectKind::GrpcRoute, ObjectKind::Ingress].map(ObjectKind::name) {
+            let (all, faulty) = counts.get(kind).copied().unwrap_or_default();
+            metrics.gauge(&KUBERNETES_OBJECTS, &[kind]).set(all as f64);
+            metrics.gauge(&KUBERNETES_FAULTY, &[kind]).set(faulty as f64);
+        }
+    }
+}

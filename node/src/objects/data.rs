@@ -1,0 +1,88 @@
+//! Fetches the Secrets and ConfigMaps that objects name, and finds out whether they have certificates.
+
+use super::watch::Change;
+use crate::{
+    outbound::kubernetes::{ApiSession, KubernetesApi},
+    protocol::tls,
+    telemetry::log,
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use cluster::{World, offload};
+use config::objects::{ObjectData, ObjectKey, ObjectKind};
+use futures_util::future::join_all;
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+/// Requests at once.
+const LANES: usize = 4;
+const RETRY_WAIT: Duration = Duration::from_secs(2);
+
+pub(super) struct Fetcher {
+    api: Arc<KubernetesApi>,
+    /// When those that have failed are tried again.
+    failed: Mutex<HashMap<ObjectKey, Instant>>,
+}
+
+impl Fetcher {
+    pub(super) fn new(api: Arc<KubernetesApi>) -> Self {
+        Self { api, failed: Mutex::default() }
+    }
+
+    /// What cannot be fetched stays as it is known.
+    pub(super) async fn fetch(&self, mut wanted: Vec<(ObjectKey, Arc<str>)>, world: &Arc<dyn World>) -> Vec<Change> {
+        {
+            let (now, mut failed) = (world.now(), self.failed.lock().unwrap_or_else(PoisonError::into_inner));
+            failed.retain(|key, _| wanted.iter().any(|(other, _)| other == key));
+            wanted.retain(|(key, _)| failed.get(key).is_none_or(|due| *due <= now));
+        }
+        let lanes = wanted.chunks(wanted.len().div_ceil(LANES).max(1)).map(|lane| self.fetch_in_turn(lane, world));
+        join_all(lanes).await.into_iter().flatten().collect()
+    }
+
+    async fn fetch_in_turn(&self, wanted: &[(ObjectKey, Arc<str>)], world: &Arc<dyn World>) -> Vec<Change> {
+        let (mut session, mut fetched, mut is_away) = (ApiSession::new(self.api.clone()), Vec::new(), false);
+        for (key, version) in wanted {
+            // An API server that is away would otherwise take its timeout for each.
+            let answer = if is_away { None } else { Some(session.get(&key.path()).await) };
+            if let Some(Ok(object)) = answer {
+                let (kind, version) = (key.kind, version.clone());
+                fetched.push(Change::Data(key.clone(), offload(&**world, move || read(kind, &object, version)).await));
+                continue;
+            }
+            let earlier = self.failed.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), world.now() + RETRY_WAIT);
+            if let Some(Err(error)) = answer {
+                is_away = !error.is_not_found() && !error.is_forbidden();
+                if earlier.is_none() && !error.is_not_found() {
+                    log::write_line(format_args!("kubernetes: {key} cannot be read, and stays as it is known: {error}"));
+                }
+            }
+        }
+        fetched
+    }
+
+    pub(super) fn next_attempt(&self) -> Option<Instant> {
+        self.failed.lock().unwrap_or_else(PoisonError::into_inner).values().min().copied()
+    }
+}
+
+/// `version` is the one that the watch has shown. The object is at least as new.
+fn read(kind: ObjectKind, object: &Value, version: Arc<str>) -> ObjectData {
+    let mut files = BTreeMap::<String, Arc<[u8]>>::new();
+    for (field, is_encoded) in [("data", kind == ObjectKind::Secret), ("binaryData", true)] {
+        for (key, text) in object[field].as_object().into_iter().flatten().filter_map(|(key, text)| Some((key, text.as_str()?))) {
+            let content = if is_encoded { STANDARD.decode(text).ok() } else { Some(text.as_bytes().to_vec()) };
+            files.extend(content.map(|content| (key.clone(), content.into())));
+        }
+    }
+    let read = |path: &std::path::Path| {
+        let content = path.to_str().and_then(|key| files.get(key));
+        content.map(|content| content.to_vec()).ok_or_else(|| std::io::Error::other("there is no such key"))
+    };
+    let pair_problem = tls::check_key_pair("tls.crt".as_ref(), "tls.key".as_ref(), &read).err().map(|error| error.to_string());
+    let authorities_problem = tls::check_authorities("ca.crt".as_ref(), &read).err().map(|error| error.to_string());
+    ObjectData { version, files, pair_problem, authorities_problem, ..ObjectData::default() }
+}

@@ -1,0 +1,86 @@
+//! The copy of the objects in `state_dir`, with which a node starts while its API server is away. Only the node's user can read it,
+//! because it has the Secrets that objects name.
+
+use crate::telemetry::log;
+use cluster::{World, offload};
+use config::objects::ObjectStore;
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::sync::Notify;
+
+const FILE: &str = "kubernetes.json";
+
+/// The least time between two copies. A large one waits for longer, so that writing takes at most a twentieth of the time.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_FACTOR: u32 = 20;
+
+type Content = Box<dyn FnOnce() -> Vec<u8> + Send>;
+
+pub(super) struct SavedCopy {
+    world: Arc<dyn World>,
+    path: Option<PathBuf>,
+    progress: Mutex<Progress>,
+    has_next: Notify,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The store's clock at the last copy.
+    clock: Option<u64>,
+    not_before: Option<Instant>,
+    next: Option<Content>,
+    is_failing: bool,
+}
+
+impl SavedCopy {
+    pub(super) fn new(world: Arc<dyn World>, folder: Option<&Path>) -> Self {
+        Self { world, path: folder.map(|folder| folder.join(FILE)), progress: Mutex::default(), has_next: Notify::new() }
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Blocks.
+    pub(super) fn read(&self) -> Option<ObjectStore> {
+        let store = ObjectStore::of_copy(&self.world.disk().read(self.path.as_ref()?).ok()?);
+        if store.is_none() {
+            log::write_line(format_args!("kubernetes: {FILE} is damaged, or of a later release; the node waits for its API server"));
+        }
+        store
+    }
+
+    /// Returns when it has to be asked again.
+    pub(super) fn save_if_due(&self, store: &ObjectStore) -> Option<Instant> {
+        let (now, mut progress) = (self.world.now(), self.progress());
+        if self.path.is_none() || progress.clock == Some(store.clock()) {
+            return None;
+        }
+        if let Some(due) = progress.not_before.filter(|due| *due > now) {
+            return Some(due);
+        }
+        (progress.clock, progress.not_before) = (Some(store.clock()), Some(now + PAUSE_MIN));
+        progress.next = Some(Box::new(store.copy()));
+        self.has_next.notify_one();
+        None
+    }
+
+    pub(super) async fn run(&self) {
+        loop {
+            self.has_next.notified().await;
+            let Some((path, content)) = self.path.clone().zip(self.progress().next.take()) else { continue };
+            let (disk, begun) = (self.world.disk(), self.world.now());
+            let written = offload(&*self.world, move || disk.replace_secret(&path, &content())).await;
+            let mut progress = self.progress();
+            progress.not_before = progress.not_before.max(Some(begun + self.world.now().saturating_duration_since(begun) * PAUSE_FACTOR));
+            if let Some(error) = written.as_ref().err().filter(|_| !progress.is_failing) {
+                log::write_line(format_args!("kubernetes: {FILE} cannot be written, so a restart needs the API server: {error}"));
+            }
+            progress.is_failing = written.is_err();
+            progress.clock = progress.clock.filter(|_| written.is_ok());
+        }
+    }
+}

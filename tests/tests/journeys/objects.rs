@@ -1,0 +1,242 @@
+//! Gateways, routes and Ingresses in a real API server. Its definitions keep unknown fields and set no defaults. Pods are origins on loopback.
+
+use super::websocket::{echo, echoing};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde_json::{Value, json};
+use shoal_tests::{
+    Caller, Origin, ask,
+    certificates::{Authority, Files},
+    cluster::{Cluster, Node, Seat, all_see_all},
+    kubernetes::{KubernetesCluster, pod_network},
+    wait::{eventually, eventually_some, until},
+    websocket::hello,
+};
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+const GROUP: &str = "gateway.networking.k8s.io";
+const ROUTES: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/shop/httproutes";
+const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices";
+const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/shop/ingresses";
+const SECRETS: &str = "/api/v1/namespaces/shop/secrets";
+
+/// A cluster with the rights that the chart gives, and with the namespace `shop`. The nodes' file for it follows.
+async fn shop() -> Option<(KubernetesCluster, String)> {
+    let api = KubernetesCluster::start().await?;
+    for (kind, plural) in [("GatewayClass", "gatewayclasses"), ("Gateway", "gateways"), ("HTTPRoute", "httproutes")] {
+        let schema = json!({ "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true } });
+        let definition = json!({
+            "metadata": { "name": format!("{plural}.{GROUP}"), "annotations": { "api-approved.kubernetes.io": "unapproved, for a test" } },
+            "spec": {
+                "group": GROUP,
+                "names": { "kind": kind, "plural": plural },
+                "scope": if kind == "GatewayClass" { "Cluster" } else { "Namespaced" },
+                "versions": [{ "name": "v1", "served": true, "storage": true, "schema": schema, "subresources": { "status": {} } }],
+            },
+        });
+        api.send("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
+    }
+    for name in ["shop", "shoal"] {
+        api.send("POST", "/api/v1/namespaces", &json!({ "metadata": { "name": name } })).await;
+    }
+    let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/helm/shoal");
+    let values = "region=eu,image.repository=shoal,gatewayApi.enabled=true,ingressController.enabled=true";
+    api.run("kubectl", &["wait", "--for=condition=Established", "crd", "--all"], "").await?;
+    shoal_tests::peers::printed(
+        &api.run("helm", &["install", "shoal", chart, "--namespace=shoal", "--no-hooks", "--set", values], "").await?,
+    );
+    let text = format!(
+        "[listen.main]\nbind = \"127.0.0.1:0\"\n[listen.https]\nbind = \"127.0.0.1:0\"\ntls = \"ingress\"\n\
+         [kubernetes]\nserver = {:?}\ntoken = {:?}\nca = {:?}\ningress.listen = [\"main\", \"https\"]\n\
+         gateway.service = {{ namespace = \"shoal\", selector.app = \"shoal\", type = \"ClusterIP\" }}\n",
+        api.url(),
+        api.token_file("shoal", "shoal").await,
+        api.ca(),
+    );
+    Some((api, text))
+}
+
+/// Each pod has an address of its own, as the ports for Gateways are the same on all.
+fn pod(cluster: &Cluster, number: u8, text: &str, network: u16) -> Seat {
+    let [high, low] = network.to_be_bytes();
+    cluster.enrolled(&format!("pod{number}"), "eu").with(&format!("{text}gateway.bind = \"127.{high}.{low}.{number}:20000\"\n"))
+}
+
+fn listener(node: &Node, start: &str) -> Option<SocketAddr> {
+    node.running().addresses().iter().find(|(name, _)| name.as_str().starts_with(start)).map(|(_, address)| *address)
+}
+
+async fn add_service(api: &KubernetesCluster, name: &str, origins: &[&Origin]) {
+    let service = json!({ "metadata": { "name": name }, "spec": { "ports": [{ "port": 80 }] } });
+    api.send("POST", "/api/v1/namespaces/shop/services", &service).await;
+    api.send("POST", SLICES, &slice(name, origins)).await;
+}
+
+fn slice(service: &str, origins: &[&Origin]) -> Value {
+    let pod = |origin: &&Origin| json!({ "addresses": [origin.address.ip().to_string().replace("127.0.0", "10.1.0")] });
+    json!({
+        "metadata": { "name": service, "labels": { "kubernetes.io/service-name": service } },
+        "addressType": "IPv4",
+        "ports": [{ "port": origins[0].address.port() }],
+        "endpoints": origins.iter().map(pod).collect::<Value>(),
+    })
+}
+
+fn secret(files: &Files) -> Value {
+    let encoded = |path| STANDARD.encode(std::fs::read(path).expect("a file"));
+    json!({ "metadata": { "name": "tls" }, "data": { "tls.crt": encoded(&files.cert), "tls.key": encoded(&files.key) } })
+}
+
+fn route(name: &str, path: &str, service: &str) -> Value {
+    let rule = json!({ "matches": [{ "path": { "value": path } }], "backendRefs": [{ "name": service, "port": 80 }] });
+    json!({ "apiVersion": format!("{GROUP}/v1"), "kind": "HTTPRoute", "metadata": { "name": name }, "spec": { "parentRefs": [{ "name": "main" }], "rules": [rule] } })
+}
+
+/// Waits until every route has a status for its generation.
+async fn all_have_status(api: &KubernetesCluster) -> Value {
+    let is_current =
+        |route: &Value| route["status"]["parents"][0]["conditions"][0]["observedGeneration"] == route["metadata"]["generation"];
+    eventually_some("the status of all routes", async || {
+        let routes = api.send("GET", ROUTES, &Value::Null).await["items"].take();
+        routes.as_array().expect("a list").iter().all(is_current).then_some(routes)
+    })
+    .await
+}
+
+/// Calls on a kept connection, and on a new one after every twenty requests. Returns their number.
+async fn call_until(is_over: Arc<AtomicBool>, authority: Arc<Authority>, address: SocketAddr) -> usize {
+    let mut count = 0;
+    while !is_over.load(Relaxed) {
+        let mut caller = authority.call(address, "shop.test").await;
+        for _ in 0..20 {
+            let answer = caller.ask("GET /cart HTTP/1.1\r\nhost: shop.test\r\n\r\n").await;
+            assert_eq!(answer.status, 200, "{}", answer.text());
+            count += 1;
+        }
+    }
+    count
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_of_another() {
+    let changes: usize = std::env::var("SHOAL_CHANGES").map_or(100, |number| number.parse().expect("a number"));
+    let Some((api, text)) = shop().await else { return };
+    let (authority, cluster, origins, chat) = (Arc::new(Authority::new()), Cluster::new(), Origin::siblings::<3>().await, echoing().await);
+    add_service(&api, "web", &[&origins[0]]).await;
+    add_service(&api, "chat", &[&chat]).await;
+    api.send("POST", SECRETS, &secret(&authority.issue("shop", &["shop.test"]))).await;
+    let https = json!({ "name": "https", "port": 443, "protocol": "HTTPS", "tls": { "certificateRefs": [{ "name": "tls" }] } });
+    let gateway = json!({
+        "apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "metadata": { "name": "main" },
+        "spec": { "gatewayClassName": "shoal", "listeners": [https] },
+    });
+    api.send("POST", &format!("/apis/{GROUP}/v1/namespaces/shop/gateways"), &gateway).await;
+    api.send("POST", ROUTES, &route("web", "/", "web")).await;
+    api.send("POST", ROUTES, &route("chat", "/chat", "chat")).await;
+
+    let mut nodes = vec![pod(&cluster, 1, &text, api.address.port()).start_on(pod_network()).await];
+    for number in [2, 3] {
+        nodes.push(pod(&cluster, number, &text, api.address.port()).joins(&nodes[0]).start_on(pod_network()).await);
+    }
+    all_see_all(&nodes.iter().collect::<Vec<_>>()).await;
+    until("the Gateway's listener on all pods", || nodes.iter().all(|node| listener(node, "k8s.").is_some())).await;
+    let addresses: Vec<SocketAddr> = nodes.iter().filter_map(|node| listener(node, "k8s.")).collect();
+    assert!(addresses.iter().all(|address| address.port() == addresses[0].port()), "{addresses:?}");
+
+    let mut socket: Caller = authority.call(addresses[0], "shop.test").await;
+    socket.send(hello("/chat")).await;
+    assert_eq!(shoal_tests::caller::status(&socket.head().await), 101);
+    let is_over = Arc::new(AtomicBool::new(false));
+    let callers: Vec<_> = addresses.iter().map(|address| tokio::spawn(call_until(is_over.clone(), authority.clone(), *address))).collect();
+    for change in 0..changes {
+        let round = change / 5;
+        let (method, path, object) = match change % 5 {
+            0 => ("POST", ROUTES.into(), route(&format!("other{round}"), &format!("/other{round}"), "web")),
+            1 => ("PATCH", format!("{SLICES}/web"), slice("web", &[&origins[round % 3]])),
+            2 => ("PATCH", format!("{SECRETS}/tls"), secret(&authority.issue("shop", &["shop.test"]))),
+            3 if round % 2 == 0 => ("PATCH", format!("{ROUTES}/web"), route("web", if round % 4 == 0 { "/cart" } else { "/" }, "web")),
+            3 => ("PATCH", format!("{ROUTES}/chat"), route("chat", &format!("/chat{round}"), "chat")),
+            _ if round % 2 == 0 => ("DELETE", format!("{ROUTES}/other{round}"), Value::Null),
+            _ => ("PATCH", format!("{SLICES}/web"), slice("web", &[&origins[round % 3], &origins[(round + 1) % 3]])),
+        };
+        api.send(method, &path, &object).await;
+        echo(&mut socket, "still there").await;
+    }
+    all_have_status(&api).await;
+    is_over.store(true, Relaxed);
+    for caller in callers {
+        let count = caller.await.expect("no request has failed");
+        assert!(count > 0);
+        eprintln!("{count} requests at one pod during {changes} changes");
+    }
+    assert!(origins.iter().all(|origin| origin.count() > 0));
+
+    // Each pod is the first writer of some of twenty routes.
+    nodes.pop().expect("a node").kill().await;
+    for number in 0..20 {
+        api.send("POST", ROUTES, &route(&format!("late{number}"), &format!("/late{number}"), "web")).await;
+    }
+    all_have_status(&api).await;
+    echo(&mut socket, "still there").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_server() {
+    let Some((mut api, text)) = shop().await else { return };
+    let (authority, cluster, origin) = (Authority::new(), Cluster::new(), Origin::ok().await);
+    add_service(&api, "web", &[&origin]).await;
+    api.send("POST", SECRETS, &secret(&authority.issue("shop", &["shop.test"]))).await;
+    let ingress = |name: &str, path: &str, (annotation, value): (&str, &str)| {
+        let path = json!({ "path": path, "pathType": "ImplementationSpecific", "backend": { "service": { "name": "web", "port": { "number": 80 } } } });
+        json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+            "metadata": { "name": name, "namespace": "shop", "annotations": { format!("nginx.ingress.kubernetes.io/{annotation}"): value } },
+            "spec": {
+                "ingressClassName": "shoal",
+                "tls": [{ "hosts": ["shop.test"], "secretName": "tls" }],
+                "rules": [{ "host": "shop.test", "http": { "paths": [path] } }],
+            },
+        })
+    };
+    api.send("POST", INGRESSES, &ingress("web", "/web(/|$)(.*)", ("rewrite-target", "/$2"))).await;
+    api.send("POST", INGRESSES, &ingress("admin", "/web/admin/secrets", ("configuration-snippet", "deny all;"))).await;
+    let seat = pod(&cluster, 1, &text, api.address.port());
+    let get = async |node: &Node, path: &str| {
+        let mut caller = authority.call(listener(node, "https").expect("a listener"), "shop.test").await;
+        caller.ask(format!("GET {path} HTTP/1.1\r\nhost: shop.test\r\n\r\n")).await
+    };
+
+    let node = seat.start_on(pod_network()).await;
+    node.until_ready().await;
+    assert_eq!(ask(listener(&node, "main").expect("a listener"), "GET /web HTTP/1.1\r\nhost: shop.test\r\n\r\n").await.status, 308);
+    assert_eq!(get(&node, "/WEB/cart?id=1").await.status, 200);
+    assert_eq!(origin.request().target, "/cart?id=1");
+    get(&node, "/web/admin/secrets").await.refuses(503, "E5310");
+    eventually("an Event", async || {
+        api.send("GET", "/api/v1/namespaces/shop/events", &Value::Null).await.to_string().contains("does not know `deny`")
+    })
+    .await;
+    assert!(node.get("/v1/routes").await.text().contains("Ingress shop/web"));
+    let opened = json!({ "objects": [ingress("admin", "/web/admin/secrets", ("proxy-body-size", "1m"))], "impact": true });
+    assert_eq!(node.post("/v1/objects/diff", opened).await.json()["same"], false);
+    get(&node, "/web/admin/secrets").await.refuses(503, "E5310");
+
+    until("the copy of the objects", || seat.state_dir().join("kubernetes.json").exists()).await;
+    api.stop_api().await;
+    node.until_metric("shoal_kubernetes_watch_failing", |value| value == 1.0).await;
+    assert_eq!(get(&node, "/web").await.status, 200);
+    node.kill().await;
+    let node = seat.start_on(pod_network()).await;
+    node.until_ready().await;
+    assert_eq!(get(&node, "/web").await.status, 200);
+    get(&node, "/web/admin/secrets").await.refuses(503, "E5310");
+
+    api.start_api().await;
+    api.send("DELETE", &format!("{INGRESSES}/admin"), &Value::Null).await;
+    eventually("the deletion", async || get(&node, "/web/admin/secrets").await.status == 200).await;
+}

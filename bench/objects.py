@@ -29,17 +29,15 @@ ROUTES, NAMESPACES, PROBES, BURST = 5_000, 50, 50, 1_000
 TOKEN = "a-token-for-this-measurement-only"
 POD, POD_PORT = "10.1.0.1", 8080
 GATEWAY_API = "gateway.networking.k8s.io/v1"
-NODE = f"""
-[node]
-state_dir = "state"
-[listen.pod]
-bind = "{POD}:{POD_PORT}"
-[[route]]
-match = "/**"
-listen = ["pod"]
-respond.body = "ok"
-[telemetry]
-access_log = {{ to = "off" }}
+COMMON = 'telemetry.access_log.to = "off"\nadmin = { bind = "127.0.0.1:0", token.file = "token" }\n'
+OF_POD = f"""{COMMON}
+node.max_connections_per_address = 10_000
+listen.main = {{ bind = "{POD}:{POD_PORT}", tls = "none" }}
+route = [{{ match = "/**", respond.body = "ok" }}]
+"""
+OF_NODE = f"""{COMMON}
+node.state_dir = "state"
+listen.main.bind = "127.0.0.1:8080"
 [kubernetes]
 server = "https://127.0.0.1:6443"
 token = "token"
@@ -54,8 +52,9 @@ def connect() -> http.client.HTTPSConnection:
 
 
 def api(path: str, body: Any = None) -> Any:
-    if not hasattr(local, "connection"):
-        local.connection = connect()
+    # The API server closes a connection that was idle for long.
+    if time.monotonic() > getattr(local, "until", 0):
+        local.connection, local.until = connect(), time.monotonic() + 30
     headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
     local.connection.request("POST" if body else "GET", path, body and json.dumps(body), headers)
     answer = local.connection.getresponse()
@@ -66,7 +65,7 @@ def api(path: str, body: Any = None) -> Any:
 
 
 def until(what: str, condition: Callable[[], object], pause: float = 0.1) -> None:
-    end = time.monotonic() + 300
+    end = time.monotonic() + 120
     while not condition():
         if time.monotonic() > end:
             sys.exit(f"waited in vain for {what}")
@@ -102,13 +101,14 @@ def add_route(number: int) -> None:
 
 
 def follow_statuses(seen: set[str]) -> None:
-    connection = connect()
-    connection.timeout = None
-    connection.request("GET", f"/apis/{GATEWAY_API}/httproutes?watch=1", headers={"Authorization": f"Bearer {TOKEN}"})
-    with contextlib.suppress(OSError, ValueError, http.client.HTTPException):
-        for line in connection.getresponse():
-            if b'"controllerName"' in line:
-                seen.add(json.loads(line)["object"]["metadata"]["name"])
+    """The API server ends a watch that it cannot serve fast enough. The next one begins with all routes."""
+    for _ in range(100):
+        with contextlib.suppress(OSError, ValueError, http.client.HTTPException):
+            connection = connect()
+            connection.request("GET", f"/apis/{GATEWAY_API}/httproutes?watch=1", headers={"Authorization": f"Bearer {TOKEN}"})
+            for line in connection.getresponse():
+                if b'"controllerName"' in line:
+                    seen.add(json.loads(line)["object"]["metadata"]["name"])
 
 
 def answers(caller: http.client.HTTPConnection, number: int) -> bool:
@@ -117,9 +117,11 @@ def answers(caller: http.client.HTTPConnection, number: int) -> bool:
 
 
 def memory(pid: int) -> str:
+    """After five quiet seconds, because the allocator keeps freed memory for a moment."""
+    time.sleep(5)
     status = pathlib.Path(f"/proc/{pid}/status").read_text()
-    now, most = (int(re.findall(rf"{name}:\s+(\d+)", status)[0]) * 1024 / 1e6 for name in ("VmRSS", "VmHWM"))
-    return f"{now:.0f} MB, at most {most:.0f} MB"
+    now, own, most = (int(re.findall(rf"{name}:\s+(\d+)", status)[0]) * 1024 / 1e6 for name in ("VmRSS", "RssAnon", "VmHWM"))
+    return f"{now:.0f} MB resident, {own:.0f} MB of it not from files; the most until then was {most:.0f} MB"
 
 
 def measure(program: str) -> None:
@@ -173,7 +175,8 @@ def main() -> None:
     program, definitions = os.path.abspath(os.environ.get("SHOAL", "target/release/shoal")), os.path.abspath(sys.argv[1])
     with tempfile.TemporaryDirectory() as folder:
         os.chdir(folder)
-        pathlib.Path("shoal.toml").write_text(NODE)
+        pathlib.Path("shoal.toml").write_text(OF_NODE)
+        pathlib.Path("pod.toml").write_text(OF_POD)
         pathlib.Path("token").write_text(TOKEN)
         pathlib.Path("tokens.csv").write_text(f"{TOKEN},admin,admin,system:masters\n")
         certificate = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out ca.pem"
@@ -185,7 +188,7 @@ def main() -> None:
             "--service-account-key-file=ca.pem --service-account-signing-key-file=key.pem --service-account-issuer=https://kubernetes.test"
         )
         kubectl = f"kubectl --server=https://127.0.0.1:6443 --certificate-authority=ca.pem --token={TOKEN} --cache-dir=cache"
-        with running("etcd", "--unsafe-no-fsync"), running(*server.split()):
+        with running("etcd", "--unsafe-no-fsync"), running(*server.split()), running(program, "run", "-c", "pod.toml"):
             until("the API server", lambda: succeeds(f"{kubectl} get --raw /readyz"))
             until("the definitions", lambda: succeeds(f"{kubectl} apply --server-side -f {definitions}"))
             until("the definitions", lambda: succeeds(f"{kubectl} wait --for=condition=Established crd --all"))

@@ -229,6 +229,11 @@ impl Object {
         }
     }
 
+    /// A little more than it takes as JSON, so that the buffer for all need not grow.
+    pub(super) fn size_in_copy(&self) -> usize {
+        256 + self.key().namespace.len() + self.key().name.len() + self.body.json.len() * 4 / 3
+    }
+
     pub fn key(&self) -> &ObjectKey {
         &self.body.key
     }

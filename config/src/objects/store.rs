@@ -186,7 +186,11 @@ impl ObjectStore {
         let without_status = |object: &Object| Object { status: Arc::default(), ..object.clone() };
         let objects = self.objects.values().map(|(object, _)| object).filter(is_kept).map(without_status).collect();
         let saved = SavedObjects { format: FORMAT, objects, data: self.data.clone().into_iter().collect() };
-        move || serde_json::to_vec(&saved).expect("texts and bytes are JSON")
+        move || {
+            let mut copy = Vec::with_capacity(saved.objects.iter().map(Object::size_in_copy).sum());
+            serde_json::to_writer(&mut copy, &saved).expect("texts and bytes are JSON");
+            copy
+        }
     }
 
     /// `None` if the copy is damaged, or of a later release.

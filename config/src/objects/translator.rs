@@ -286,6 +286,11 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
         if let Some(outcome) = &mut outcome {
             outcome.parts.shrink_to_fit();
             outcome.attached.shrink_to_fit();
+            // Most routes have the same status as their neighbour, and so share its text.
+            let neighbour = objects.last().and_then(|it| it.outcome.as_ref()?.status.clone());
+            if neighbour == outcome.status {
+                outcome.status = neighbour;
+            }
         }
         has_changed |= was_served || outcome.is_some();
         let (seen, notes) = cx.finish();

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 impl AdminRequest<'_> {
     pub(super) fn diff_objects(self) -> AdminResult {
-        let invalid = |detail: String| AdminError::InvalidBody { detail: detail.into() };
+        let invalid = |detail: String| AdminError::InvalidBody { detail };
         Ok(json_response_of(&self.backend.diff_objects(&self.json()?).map_err(invalid)?).into())
     }
 }

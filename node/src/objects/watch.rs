@@ -3,7 +3,7 @@
 use crate::{
     outbound::{
         http_client::HttpClientError,
-        kubernetes::{ApiError, ApiSession, KubernetesApi, SILENCE_MAX, STABLE, WATCH_SECONDS, WatchEvent},
+        kubernetes::{ApiError, ApiSession, KubernetesApi, SILENCE_MAX, STABLE, WatchEvent},
     },
     telemetry::events::{Event, EventKind, EventLog},
 };
@@ -21,6 +21,9 @@ use tokio::{sync::Notify, time::sleep};
 /// Objects in one page of a list. A page is parsed as a whole, at many times its size.
 const PAGE: usize = 100;
 const PAGES_MAX: usize = 100_000;
+
+/// Less than [`SILENCE_MAX`], because a watch of Secrets may get no bookmarks.
+const WATCH_SECONDS: u64 = 75;
 
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(200);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ mod session;
 mod watch_stream;
 
 pub(crate) use pod_watches::PodWatches;
-pub(crate) use service_watch::{SILENCE_MAX, STABLE, WATCH_SECONDS};
+pub(crate) use service_watch::{SILENCE_MAX, STABLE};
 pub(crate) use session::ApiSession;
 pub(crate) use watch_stream::{WatchEvent, WatchStream};
 

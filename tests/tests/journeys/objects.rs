@@ -171,8 +171,7 @@ async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_
     is_over.store(true, Relaxed);
     for caller in callers {
         let count = caller.await.expect("no request has failed");
-        assert!(count > 0);
-        eprintln!("{count} requests at one pod during {changes} changes");
+        assert!(count > 0, "no request came during {changes} changes");
     }
     assert!(origins.iter().all(|origin| origin.count() > 0));
 

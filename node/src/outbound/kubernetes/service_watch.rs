@@ -21,7 +21,7 @@ use tokio::{sync::watch, time::sleep};
 const PAGE: usize = 20;
 
 /// After this time the API server ends a watch. Then everything is read again.
-pub(crate) const WATCH_SECONDS: u64 = 300;
+pub(super) const WATCH_SECONDS: u64 = 300;
 
 /// The same for a Service that does not exist, whose creation may change no slice.
 const MISSING_WATCH_SECONDS: u64 = 15;

@@ -211,7 +211,8 @@ impl Allowances {
 
     /// Checks a provider, a limit or a host that an object names and that is not of its namespace.
     pub(crate) fn check_shared(&self, document: &str, kind: SharedKind, name: &str) -> Result<(), NotAllowed> {
-        let (key, action, patterns): (_, _, fn(&Allowance) -> &Vec<Arc<str>>) = match kind {
+        type Patterns = fn(&Allowance) -> &Vec<Arc<str>>;
+        let (key, action, patterns): (_, _, Patterns) = match kind {
             SharedKind::Provider => ("providers", "use the provider", |it| &it.providers),
             SharedKind::Limit => ("limits", "use the limit", |it| &it.limits),
             SharedKind::Host => ("hosts", "reach", |it| &it.hosts),

@@ -29,6 +29,7 @@ mod key_vault;
 mod kubernetes;
 mod limit;
 mod locks;
+mod login;
 mod loops;
 mod matcher;
 mod node;

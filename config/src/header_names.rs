@@ -2,7 +2,7 @@
 //!
 //! Every name of a file goes through [`HeaderNameLog::parse`]; a test checks that no other code of this crate makes one from a text. A new
 //! key therefore needs no entry anywhere: its name counts for the table that has it, and for each route that refers to that table.
-//! The values that placeholders and expressions read of a request are remembered in the same way.
+//! The values that placeholders and expressions read of a request, and the claims that anything reads, are remembered in the same way.
 
 use crate::{SentValue, ValueTemplate, ValueTemplatePart, pattern::PatternError, problem::codes};
 use http::HeaderName;
@@ -16,16 +16,30 @@ pub struct NamedHeaders(Option<Arc<NameLists>>);
 struct NameLists {
     headers: Vec<HeaderName>,
     sent: Option<Arc<[SentValue]>>,
+    claims: Box<[ClaimRead]>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum ClaimRead {
+    Named(Arc<str>),
+    /// Whichever claim has them.
+    Roles,
+    All,
 }
 
 enum Named {
     Header(HeaderName),
     Sent(SentValue),
+    Claim(ClaimRead),
 }
 
 impl NamedHeaders {
     pub(crate) fn contains(&self, name: &HeaderName) -> bool {
         self.0.as_ref().is_some_and(|lists| lists.headers.contains(name))
+    }
+
+    pub(crate) fn claims(&self) -> &[ClaimRead] {
+        self.0.as_ref().map_or(&[], |lists| &lists.claims)
     }
 
     /// What placeholders read of a request, each once. `None` if they read nothing.
@@ -69,10 +83,16 @@ impl HeaderNameLog {
     /// Counts what the placeholders of a template read of a request.
     pub(crate) fn read_by(&mut self, template: &ValueTemplate) {
         for part in &template.0 {
-            if let ValueTemplatePart::Sent(sent) = part {
-                self.read_of_request(sent);
+            match part {
+                ValueTemplatePart::Sent(sent) => self.read_of_request(sent),
+                ValueTemplatePart::Claim(name) => self.read_claim(ClaimRead::Named(name.clone())),
+                _ => {}
             }
         }
+    }
+
+    pub(crate) fn read_claim(&mut self, claim: ClaimRead) {
+        self.named.push(Named::Claim(claim));
     }
 
     pub(crate) fn read_of_request(&mut self, sent: &SentValue) {
@@ -87,6 +107,7 @@ impl HeaderNameLog {
         let Some(lists) = &names.0 else { return };
         self.named.extend(lists.headers.iter().cloned().map(Named::Header));
         self.named.extend(lists.sent.iter().flat_map(|sent| sent.iter()).cloned().map(Named::Sent));
+        self.named.extend(lists.claims.iter().cloned().map(Named::Claim));
     }
 
     pub(crate) fn mark(&self) -> HeaderNameMark {
@@ -94,11 +115,12 @@ impl HeaderNameLog {
     }
 
     pub(crate) fn since(&self, mark: HeaderNameMark) -> NamedHeaders {
-        let (mut names, mut sent) = (Vec::new(), Vec::new());
+        let (mut names, mut sent, mut claims) = (Vec::new(), Vec::new(), std::collections::BTreeSet::new());
         for named in &self.named[mark.0..] {
             match named {
                 Named::Header(name) => names.push(name.clone()),
                 Named::Sent(value) => sent.push(value.clone()),
+                Named::Claim(claim) => claims.extend([claim.clone()]),
             }
         }
         sent.sort_unstable();
@@ -107,6 +129,7 @@ impl HeaderNameLog {
         names.dedup();
         let sent = (!sent.is_empty()).then(|| sent.into());
         // Most tables name none.
-        NamedHeaders((!names.is_empty() || sent.is_some()).then(|| Arc::new(NameLists { headers: names, sent })))
+        let has_any = !names.is_empty() || sent.is_some() || !claims.is_empty();
+        NamedHeaders(has_any.then(|| Arc::new(NameLists { headers: names, sent, claims: claims.into_iter().collect() })))
     }
 }

@@ -29,6 +29,7 @@ mod health;
 pub(crate) mod impact;
 mod limits;
 mod lists;
+mod logouts;
 pub(crate) mod members;
 mod mirrors;
 pub(crate) mod node_metrics;

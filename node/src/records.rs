@@ -9,6 +9,7 @@ pub(crate) mod acme;
 pub(crate) mod audit;
 pub(crate) mod backlogs;
 pub(crate) mod clients;
+mod logouts;
 pub(crate) mod passwords;
 mod record_writer;
 

@@ -35,6 +35,7 @@ mod importance;
 pub(crate) mod limits;
 pub(crate) mod links;
 mod listener_pages;
+mod login;
 mod mirror;
 pub(crate) mod open_streams;
 mod overload;
@@ -106,6 +107,9 @@ pub(crate) async fn admit<'a>(
     hooks: &mut impl AdmitHooks,
 ) -> Admission<'a> {
     let mut checked = head::check(parts, arrival, hooks)?;
+    if let Some(logins) = &arrival.snapshot.logins {
+        login::begin(logins, &mut checked, parts, arrival, hooks)?;
+    }
     if let Some(page) = ListenerPage::of(&checked, arrival.connection.listener, &arrival.snapshot.gateway.tokens) {
         return Err(EarlyAnswer::Page(page, Box::new(checked)));
     }
@@ -125,7 +129,7 @@ pub(crate) async fn admit<'a>(
     let places = places::take(live, &checked, &caller, parts, hooks)?;
     let mut taken = limits::take(live, &checked, &caller, parts, hooks)?;
     when(taken.is_undecided() && caller.is_refused(), || limits::take_remotely(&mut taken, &checked, None, parts, hooks)).await?;
-    let identity = caller.into_result()?;
+    let identity = caller.into_result().map_err(|why| login::refuse(why, live, &checked, parts, arrival))?;
     let action = action::resolve(live, chosen, &checked, identity.as_deref(), parts, arrival, hooks)?;
     when(taken.is_undecided(), || limits::take_remotely(&mut taken, &checked, identity.as_deref(), parts, hooks)).await?;
     Ok(AdmittedRequest { checked, live_route: live, identity, places, limit_result: taken, action })

@@ -3,11 +3,14 @@
 // Prints its address when it listens, and ends with its standard input. Each line there is a command, answered by one line:
 //   rotate    signs with a new key from now on; the answer is that key's id. Older keys stay in the key set, as long as their tokens live.
 //   fetches   how often the key set has been asked for.
+//   site ORIGIN BACKCHANNEL   adds the client `shop` for logins at this origin; see `login.js`.
+//   refreshes how often a refresh token has been sent.
 import { generateKeyPairSync } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createServer } from 'node:https';
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
+import { forLogins } from './login.js';
 
 // oidc-provider prints its notices there, and standard output is for the answers.
 console.info = console.error;
@@ -60,6 +63,16 @@ const keys = [];
 let issuer;
 let answer;
 let fetches = 0;
+let refreshes = 0;
+
+function site(origin, backchannel) {
+  const provider = new Provider(issuer, { ...configuration, ...forLogins(origin, backchannel), jwks: { keys } });
+  for (const event of ['grant.success', 'grant.error']) {
+    provider.on(event, (context) => (refreshes += Number(context.oidc.params?.grant_type === 'refresh_token')));
+  }
+  answer = provider.callback();
+  return origin;
+}
 
 // oidc-provider reads its keys once, so that new ones need a new provider.
 function rotate() {
@@ -75,6 +88,8 @@ const server = createServer({ cert: certificate, key }, (request, response) => {
   if (request.url === '/jwks') {
     fetches += 1;
   }
+  // Its pages would load a font from the internet.
+  response.setHeader('content-security-policy', "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'");
   return answer(request, response);
 });
 
@@ -82,8 +97,11 @@ server.listen(0, '127.0.0.1', () => {
   issuer = `https://127.0.0.1:${server.address().port}`;
   rotate();
   console.log(`127.0.0.1:${server.address().port}`);
-  const commands = { rotate, fetches: () => fetches };
+  const commands = { rotate, site, fetches: () => fetches, refreshes: () => refreshes };
   createInterface({ input: process.stdin })
-    .on('line', (line) => console.log(`${commands[line]()}`))
+    .on('line', (line) => {
+      const [command, ...words] = line.split(' ');
+      console.log(`${commands[command](...words)}`);
+    })
     .on('close', () => process.exit());
 });

@@ -30,6 +30,11 @@ pub async fn open_pages(arguments: &[&str]) -> Option<String> {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/pages.js"), arguments).await
 }
 
+/// Runs `tests/console/login.js`, and returns what it has seen.
+pub async fn sign_in(arguments: &[&str]) -> Option<String> {
+    run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/login.js"), arguments).await
+}
+
 /// Runs `tests/console/grpc_web.js`, and returns what came back.
 pub async fn call_from_page(arguments: &[&str]) -> Option<String> {
     run_page(concat!(env!("CARGO_MANIFEST_DIR"), "/console/grpc_web.js"), arguments).await

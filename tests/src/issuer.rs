@@ -68,6 +68,16 @@ impl<'a> Issuer<'a> {
         self.tell("fetches").await.parse().expect("it is a number")
     }
 
+    /// Adds the client `shop`, whose users sign in at this origin, and which is told of logouts at `backchannel`.
+    pub async fn add_site(&mut self, origin: &str, backchannel: SocketAddr) {
+        self.tell(&format!("site {origin} http://{backchannel}/login/backchannel")).await;
+    }
+
+    /// How often it has been sent a refresh token.
+    pub async fn refreshes(&mut self) -> usize {
+        self.tell("refreshes").await.parse().expect("it is a number")
+    }
+
     async fn tell(&mut self, command: &str) -> String {
         self.commands.write_all(format!("{command}\n").as_bytes()).await.expect("it runs");
         next(&mut self.answers).await

@@ -38,6 +38,7 @@ pub mod released;
 pub mod skipped;
 pub mod tokens;
 pub mod traced_shop;
+pub mod visitor;
 pub mod wait;
 pub mod websocket;
 

@@ -17,6 +17,7 @@ mod journeys {
     mod basic_authentication;
     mod bodies;
     mod bounds;
+    mod browser_logins;
     mod browsers;
     mod cache;
     mod ciphers;

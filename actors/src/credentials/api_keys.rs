@@ -353,6 +353,15 @@ impl ApiKeyRegistry {
         pepper.sealing_key()?.open_in_place(nonce, Aad::empty(), content).ok().map(|secret| secret.to_vec())
     }
 
+    pub(super) fn active_pepper(&self) -> Option<KeyId> {
+        self.peppers.load().first().map(|pepper| pepper.id)
+    }
+
+    /// A key that follows from a pepper. `purpose` has to begin with a word of its own.
+    pub(super) fn derive(&self, pepper: KeyId, purpose: &[u8]) -> Option<hmac::Tag> {
+        Some(hmac::sign(&self.peppers.load().iter().find(|known| known.id == pepper)?.key, purpose))
+    }
+
     /// A keyed hash of a text, by which it can be recognised without being stored. It is the same on all nodes of a cluster.
     pub fn keyed_hash(&self, text: &[u8]) -> Option<u128> {
         let pepper = self.peppers.load().first().cloned()?;

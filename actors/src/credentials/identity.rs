@@ -45,6 +45,8 @@ pub struct Identity {
     pub claims: Claims,
     /// The client certificate that a provider has accepted.
     pub certificate: Option<Arc<CertificateTexts>>,
+    /// For a session: hashes of the reads that `claims` can answer.
+    pub(super) known_claims: Option<Box<[u32]>>,
     /// The credential's own plan, which takes precedence over the client's.
     plan: Option<Arc<str>>,
 }
@@ -134,6 +136,7 @@ impl Identity {
             roles: Vec::new(),
             claims: Claims::default(),
             certificate: None,
+            known_claims: None,
             plan,
         };
         let lines = identity.header_fields().map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
@@ -149,6 +152,10 @@ impl Identity {
 
     pub fn with_claims(self, roles: Vec<Arc<str>>, claims: Claims) -> Self {
         Self { roles, claims, ..self }
+    }
+
+    pub(super) fn knowing_only(self, known: Vec<u32>) -> Self {
+        Self { known_claims: Some(known.into()), ..self }
     }
 
     pub fn with_certificate(self, certificate: Option<Arc<CertificateTexts>>) -> Self {

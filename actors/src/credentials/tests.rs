@@ -51,6 +51,7 @@ fn verifier(node: ApiKeyFixture) -> (TokenVerifier, Arc<ApiKeyRegistry>) {
         algorithms: vec![TokenAlgorithm::Rs256],
         leeway: Duration::ZERO,
         is_exp_optional: false,
+        is_of_login: false,
         forward: false,
         claims: ClaimNames::default(),
         ca: None,

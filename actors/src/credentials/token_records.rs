@@ -74,6 +74,10 @@ impl IssuedTokens {
         }
     }
 
+    pub(super) fn revoked_at(&self, id: RecordId) -> Option<u64> {
+        self.revoked().get(&id).copied()
+    }
+
     pub(crate) fn version(&self) -> u64 {
         self.version.load(SeqCst)
     }
@@ -94,6 +98,7 @@ impl IssuedTokens {
     }
 }
 
-pub(crate) fn seconds(wall: SystemTime) -> u64 {
+/// Since 1970.
+pub fn seconds(wall: SystemTime) -> u64 {
     wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

@@ -129,14 +129,16 @@ impl TokenVerifier {
             let is_active = self.records.is_none() || verified.identity.client.is_active();
             return if is_active { Ok(verified.identity.clone()) } else { Err(TokenRefusal::Revoked) };
         }
-        let parsed = CompactToken::parse(token)?;
+        let parsed = if self.policy.is_of_login { CompactToken::parse_of_any_length(token) } else { CompactToken::parse(token) }?;
         let signed = self.find_signer(keys.as_deref(), &parsed);
         let (keys, key) = signed.map_err(|refusal| meant_for_another(&self.policy, &parsed.claims).unwrap_or(refusal))?;
         let lifetime = check_claims(&self.policy, key, &parsed.claims)?;
         lifetime.check(now, leeway)?;
         let client = self.records.as_ref().map(|records| records.owner_of_token(&parsed.claims)).transpose()?;
         let identity = Arc::new(identity_of(parsed.claims, &self.policy.claims, client));
-        keys.verified.insert(token, lifetime, identity.clone(), now);
+        if !self.policy.is_of_login {
+            keys.verified.insert(token, lifetime, identity.clone(), now);
+        }
         Ok(identity)
     }
 
@@ -165,7 +167,7 @@ impl TokenVerifier {
 }
 
 /// Reads the usual claims where the configuration names no others. `known` is the client if it has a record.
-fn identity_of(claims: Claims, names: &ClaimNames, known: Option<Arc<Client>>) -> Identity {
+pub(super) fn identity_of(claims: Claims, names: &ClaimNames, known: Option<Arc<Client>>) -> Identity {
     let first = |named: &Option<Arc<str>>, usual: &[&str]| {
         let found = match named {
             Some(name) => claims.text(name),

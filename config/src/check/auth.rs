@@ -95,17 +95,27 @@ pub(super) fn access_rules(table: &RouteTable, providers: &[Arc<AuthProvider>], 
             r.problems.warning(codes::NO_EFFECT, at, "there is no [auth.NAME], so every caller passes, whatever is asked for here");
         problem.help("add the provider that verifies these callers");
     }
-    let has_tokens = providers.iter().any(|provider| matches!(provider.method, AuthMethod::Token(_)));
+    let is_googles = |provider: &&Arc<AuthProvider>| provider.login().is_some_and(|login| &*login.issuer == "https://accounts.google.com");
+    if let Some(provider) = providers.iter().find(is_googles).filter(|_| table.claims.0.is_empty() && !table.meta.is_written("require"))
+        && rule(table) != AuthRule::Optional
+    {
+        let at = table.r#match.as_ref().map_or(table.meta.at, |written| written.at);
+        let problem = r.problems.warning(codes::NO_EFFECT, at, format!("`{}` lets everybody with a Google account in here", provider.name));
+        problem.help("write claims = { hd = \"your.domain\" }, or claims = { email_verified = \"true\" } if that is meant");
+    }
+    let has_tokens = providers.iter().any(|provider| provider.method.has_claims());
     let has_services = providers.iter().any(|provider| matches!(provider.method, AuthMethod::External(_)));
     if !has_tokens && !providers.is_empty() {
         if !table.roles.0.values.is_empty() && !has_services {
             let message = "`roles` are in tokens and in the answers of external services, and this route accepts neither";
             let problem = r.problems.error(codes::CONTRADICTION, table.roles.at, message);
-            problem.help("name a provider of type `jwt`, `entra` or `external` in `auth`");
+            problem.help("name a provider of type `jwt`, `entra`, `oidc` or `external` in `auth`");
         }
         if !table.claims.0.is_empty() {
             let message = "`claims` are in tokens, and no provider of this route accepts tokens";
-            r.problems.error(codes::CONTRADICTION, table.claims.at, message).help("name a provider of type `jwt` or `entra` in `auth`");
+            r.problems
+                .error(codes::CONTRADICTION, table.claims.at, message)
+                .help("name a provider of type `jwt`, `entra` or `oidc` in `auth`");
         }
     }
     AccessRules {

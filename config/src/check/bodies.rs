@@ -7,6 +7,7 @@ use crate::{
         ConfigReader, RouteTable,
         bodies::{JsonTable, TemplateTable, WrittenJson},
     },
+    header_names::ClaimRead,
     pattern::parse_json_path,
     problem::codes,
     source_text::{Span, Spanned},
@@ -24,6 +25,9 @@ pub(super) fn steps(
 ) -> Vec<BodyStep> {
     let edits = json.as_ref().and_then(|table| edits(table, path, r)).map(|edits| BodyStep::Json(Arc::new(edits)));
     let template = body.as_ref().and_then(|table| template(table, is_for_response, path, r));
+    if template.iter().flat_map(|template| template.variables()).any(|name| name == "claim") {
+        r.header_names.read_claim(ClaimRead::All);
+    }
     edits.into_iter().chain(template.map(|template| BodyStep::Template(Arc::new(template)))).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use super::header_edits::value_template;
 use crate::{
-    AuthMethod, AuthProvider, CacheConfig, CachePolicy, CacheSharing, HeaderEditValue, LimitMode, PathPattern, RegionTier, RequestRewrite,
+    AuthProvider, CacheConfig, CachePolicy, CacheSharing, HeaderEditValue, LimitMode, PathPattern, RegionTier, RequestRewrite,
     ValueTemplate, ValueTemplatePart,
     file::{
         ConfigReader, RouteTable,
@@ -123,7 +123,7 @@ fn check_sharing(
     r: &mut ConfigReader<'_>,
 ) {
     let names_callers = !matches!(per, CacheSharing::Anonymous | CacheSharing::All);
-    let has_tokens = providers.iter().any(|provider| matches!(provider.method, AuthMethod::Token(_)));
+    let has_tokens = providers.iter().any(|provider| provider.method.has_claims());
     if names_callers && providers.is_empty() {
         let message = format!("per = \"{per}\" needs to know the caller, and this route has no authentication");
         r.problems.error(codes::CONTRADICTION, at, message).help("add `auth`, or take `per` away");

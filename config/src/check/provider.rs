@@ -1,9 +1,9 @@
 //! Checks `[auth.NAME]`.
 
-use super::{auth::NONE, header_edits::editable, place, webhook};
+use super::{auth::NONE, header_edits::editable, login, place, webhook};
 use crate::{
     AuthMethod, AuthProvider, CertificateNameKind, CertificatePolicy, ClaimNames, EntraPolicy, ExternalAuthPolicy, ExternalAuthProtocol,
-    ProviderName, TokenAlgorithm, TokenIssuer, TokenKeySource, TokenPolicy,
+    LOGIN_COOKIE_PREFIX, ProviderName, TokenAlgorithm, TokenIssuer, TokenKeySource, TokenPolicy,
     file::{
         ConfigReader,
         auth::ProviderTable,
@@ -51,6 +51,13 @@ pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut C
             }
             Some(AuthMethod::ApiKey)
         }
+        ProviderKind::Oidc => {
+            if !r.has_state_dir && !r.has_cluster {
+                let problem = r.problems.warning(codes::NO_STATE_DIR, at, "all sessions end when the node stops");
+                problem.help("add `state_dir = \"/var/lib/shoal\"` to [node]");
+            }
+            login::policy(&table, r).map(|policy| AuthMethod::Login(Arc::new(policy)))
+        }
         ProviderKind::Jwt => token_policy(&table, jwt_issuer, r).map(|policy| AuthMethod::Token(Arc::new(policy))),
         ProviderKind::Entra => token_policy(&table, entra_issuer, r).map(|policy| AuthMethod::Token(Arc::new(policy))),
         ProviderKind::Basic => required(table.file.as_ref(), "file", "a file in the format of `htpasswd`", &table, r)
@@ -68,13 +75,19 @@ pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut C
     let default = match &method {
         AuthMethod::ApiKey => HeaderName::from_static("x-api-key"),
         AuthMethod::Webhook(policy) => policy.sender.header(),
-        AuthMethod::Token(_) | AuthMethod::Basic { .. } | AuthMethod::External(_) | AuthMethod::Certificate(_) => AUTHORIZATION,
+        AuthMethod::Token(_) | AuthMethod::Basic { .. } | AuthMethod::External(_) | AuthMethod::Certificate(_) | AuthMethod::Login(_) => {
+            AUTHORIZATION
+        }
     };
     Some(AuthProvider {
         name: ProviderName::new(name.clone()),
         header: header.unwrap_or_else(|| r.header_names.implied(default)),
         query: table.query.map(|name| name.value),
-        cookie: table.cookie.map(|name| name.value),
+        cookie: if kind == ProviderKind::Oidc {
+            Some(format!("{LOGIN_COOKIE_PREFIX}{name}").into())
+        } else {
+            table.cookie.map(|name| name.value)
+        },
         plan: table.plan.map(|plan| plan.value),
         mode: table.mode.value,
         stale_ok: table.stale_ok.value.0,
@@ -136,6 +149,10 @@ fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut ConfigReader<'_
         }
         ProviderKind::Entra => ("entra", [TOKEN, &["tenants", "cloud"]]),
         ProviderKind::Webhook => ("webhook", [&["sender", "secret", "secret_encoding", "tolerance", "header"], &[]]),
+        ProviderKind::Oidc => {
+            let of_tokens = &["stale_ok", "leeway", "forward", "client_claim", "roles_claim", "plan_claim", "ca"];
+            ("oidc", [&["issuer", "client_id", "client_secret", "scopes", "parameters", "session", "path", "userinfo"], of_tokens])
+        }
         ProviderKind::Basic => ("basic", [&["file"], &[]]),
         ProviderKind::External => {
             ("external", [&["url", "protocol", "timeout", "request_headers", "endpoint_headers", "login", "token", "ca"], &[]])
@@ -179,6 +196,13 @@ fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut ConfigReader<'_
         ("tolerance", with_default("tolerance", table.tolerance.at)),
         ("client_name", with_default("client_name", table.client_name.at)),
         ("names", at(&table.names)),
+        ("client_id", at(&table.client_id)),
+        ("client_secret", at(&table.client_secret)),
+        ("scopes", with_default("scopes", table.scopes.at)),
+        ("parameters", with_default("parameters", table.parameters.at)),
+        ("session", with_default("session", table.session.at)),
+        ("path", with_default("path", table.path.at)),
+        ("userinfo", at(&table.userinfo)),
         ("ca", at(&table.ca)),
     ];
     let known = || COMMON.iter().chain(groups.into_iter().flatten()).copied();
@@ -199,7 +223,6 @@ fn token_policy(
     let found = issuer(table, r);
     let audiences = audiences(table, r);
     let (issuer, keys) = found?;
-    let text = |value: &Option<Spanned<Arc<str>>>| value.as_ref().map(|value| value.value.clone());
     Some(TokenPolicy {
         algorithms: algorithms(table, &keys, r)?,
         keys,
@@ -207,16 +230,22 @@ fn token_policy(
         audiences: audiences?,
         leeway: table.leeway.0,
         is_exp_optional: !table.require_exp.value,
+        is_of_login: false,
         forward: table.forward.value,
-        claims: ClaimNames {
-            client: text(&table.client_claim),
-            scopes: text(&table.scopes_claim),
-            roles: text(&table.roles_claim),
-            plan: text(&table.plan_claim),
-            audience: text(&table.audience_claim),
-        },
+        claims: claim_names(table),
         ca: path(table.ca.as_ref()),
     })
+}
+
+pub(super) fn claim_names(table: &ProviderTable) -> ClaimNames {
+    let text = |value: &Option<Spanned<Arc<str>>>| value.as_ref().map(|value| value.value.clone());
+    ClaimNames {
+        client: text(&table.client_claim),
+        scopes: text(&table.scopes_claim),
+        roles: text(&table.roles_claim),
+        plan: text(&table.plan_claim),
+        audience: text(&table.audience_claim),
+    }
 }
 
 fn jwt_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(TokenIssuer, TokenKeySource)> {
@@ -423,7 +452,7 @@ fn key_set(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Toke
 }
 
 /// An address of an issuer.
-fn url(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
+pub(super) fn url(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     let (url, is_exposed) = address(written, r)?;
     r.permit_url(&url, written.at)?;
     if is_exposed {
@@ -495,6 +524,6 @@ fn header_list(written: &SpannedList<Arc<str>>, r: &mut ConfigReader<'_>) -> Opt
     names.into_iter().collect()
 }
 
-fn path(file: Option<&Spanned<PublicFile>>) -> Option<PathBuf> {
+pub(super) fn path(file: Option<&Spanned<PublicFile>>) -> Option<PathBuf> {
     file.map(|file| file.value.0.clone())
 }

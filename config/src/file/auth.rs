@@ -5,7 +5,7 @@ use super::{
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     reference::{InputFile, PublicFile},
     section::section,
-    value::{OneOrMany, ProviderKind, SecretEncoding, SpannedList},
+    value::{OneOrMany, ProviderKind, SecretEncoding, SpannedList, SpannedMap},
     value_schema::ValueSchema,
 };
 use crate::{
@@ -20,7 +20,7 @@ section! {
     ProviderTable {
         /// `api_key`: a key from `shoal keys create` or `shoal keys import`. `jwt`: a signed token. `entra`: a token of Microsoft Entra ID.
         /// `basic`: name and password. `external`: a service is asked about each request. `webhook`: a signature of the body.
-        /// `mtls`: the client certificate that the listener has verified.
+        /// `mtls`: the client certificate that the listener has verified. `oidc`: a [login for browsers](login.md).
         r#type: ProviderKind = required,
         /// Request header with the credential; `authorization` expects `Bearer ` before it. Default: `x-api-key` for `api_key`, the
         /// sender's for `webhook`, otherwise `authorization`. Endpoints receive `x-shoal-client`, `x-shoal-key` and `x-shoal-scopes`, and
@@ -37,10 +37,11 @@ section! {
         /// `shadow` lets requests without a valid credential pass and only counts them.
         mode: LimitMode = "enforce",
         /// For `api_key`: how long a node that has lost contact with a whole region still accepts keys, which may have been revoked there.
-        /// After that, callers get 503.
+        /// For `oidc`: how long after the end of its token a session does without a refresh. After that, callers get 503.
         stale_ok: DurationOrForever = "forever",
         /// For `jwt`: the issuer, as tokens name it in `iss`. Unless `jwks`, `public_key` or `secret` is set, its OpenID configuration says
-        /// where its keys are. `"cluster"` accepts the tokens that this cluster issues, see `[tokens]`.
+        /// where its keys are. `"cluster"` accepts the tokens that this cluster issues, see `[tokens]`. For `oidc`: the issuer at which
+        /// users sign in.
         issuer: SharedStr,
         /// For `jwt` and `entra`: address or file of the issuer's key set.
         jwks: SharedStr,
@@ -56,18 +57,19 @@ section! {
         audiences: OneOrMany<SharedStr>,
         /// For `jwt`: accepted algorithms. Default: `HS256` with a `secret`, otherwise `RS256`, `PS256`, `ES256` and `EdDSA`.
         algorithms: OneOrMany<TokenAlgorithm>,
-        /// For `jwt` and `entra`: how far the clocks of issuer and node may differ.
+        /// For `jwt`, `entra` and `oidc`: how far the clocks of issuer and node may differ.
         leeway: DurationOrZero = "60s",
         /// For `jwt`: whether a token without `exp` is refused. One that is accepted without it is valid until the issuer's key changes.
         require_exp: bool = true,
         /// For `api_key`, `jwt` and `entra`: whether endpoints receive the key or token of a caller that this provider accepts, always in
-        /// `header`.
+        /// `header`. For `oidc`: whether they receive the access token, in `authorization`.
         forward: bool = false,
         /// For `entra`: ids of the accepted tenants; `["*"]` accepts all organisations.
         tenants: OneOrMany<SharedStr>,
         /// For `entra`: the cloud of the tenants.
         cloud: EntraCloud = "global",
-        /// For `jwt` and `entra`: claim that names the client. Default: `client_id`, `azp` or `appid`, and `sub` without them.
+        /// For `jwt` and `entra`: claim that names the client. Default: `client_id`, `azp` or `appid`, and `sub` without them. For `oidc`
+        /// the default is `sub`, so that each user is a client.
         client_claim: SharedStr,
         /// Claim with the scopes. Default: `scope` or `scp`. A dot leads to a member: `resource_access.shop.roles`.
         scopes_claim: SharedStr,
@@ -106,6 +108,20 @@ section! {
         client_name: CertificateNameKind = "cn",
         /// For `mtls`: the names of that kind that are accepted; `*` stands for any characters. Default: all.
         names: OneOrMany<SharedStr>,
+        /// For `oidc`: the id that the issuer has given to this application.
+        client_id: SharedStr,
+        /// For `oidc`: its secret. A public client has none.
+        client_secret: Secret,
+        /// For `oidc`: the scopes that are asked for, beside `openid`.
+        scopes: OneOrMany<SharedStr> = ["profile", "email"],
+        /// For `oidc`: further parameters for the issuer's login page, such as `{ prompt = "consent" }`.
+        parameters: SpannedMap<SharedStr> = {},
+        /// For `oidc`: how long after the login a session ends, at most `24h`.
+        session: Duration = "8h",
+        /// For `oidc`: below it are the pages `start`, `callback`, `logout`, `done` and `backchannel`, on each host of the provider's routes.
+        path: SharedStr = "/login",
+        /// For `oidc`: whether claims are also fetched from the issuer's endpoint for user info. Default: yes, except for Entra ID.
+        userinfo: bool,
         /// CA certificates of the issuer or service, in place of the system's.
         ca: PublicFile,
     }

@@ -8,7 +8,7 @@ use super::{
     value::{OneOrMany, SpannedMap},
     value_schema::{TextSchema, ValueSchema},
 };
-use crate::{CacheSharing, RegionTier, pattern::is_claim_name, problem::codes};
+use crate::{CacheSharing, RegionTier, header_names::ClaimRead, pattern::is_claim_name, problem::codes};
 use std::time::Duration;
 use toml::de::DeValue;
 
@@ -88,7 +88,10 @@ impl ConfigValue for CacheSharing {
             ("caller", _) => Some(Self::Caller),
             ("client", _) => Some(Self::Client),
             ("all", _) => Some(Self::All),
-            (_, Some(name)) if is_claim_name(name) => Some(Self::Claim(name.into())),
+            (_, Some(name)) if is_claim_name(name) => {
+                r.header_names.read_claim(ClaimRead::Named(name.into()));
+                Some(Self::Claim(name.into()))
+            }
             _ => {
                 let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is no group of callers"));
                 problem.help("write \"caller\", \"client\", \"all\" or \"claim:NAME\"");

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     Expression, Input, SentValue,
     expression::Wanted,
+    header_names::ClaimRead,
     is_identity_header,
     problem::codes,
     source_text::{Span, Spanned},
@@ -49,6 +50,11 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
         let (written, errors) =
             (Spanned { value: Self { expression: Arc::new(expression), text: text.into() }, at: node.at }, r.problems.errors());
         for read in written.expression.reads() {
+            match &read.input {
+                Input::Claim(name) => r.header_names.read_claim(ClaimRead::Named(name.clone())),
+                Input::Roles => r.header_names.read_claim(ClaimRead::Roles),
+                _ => {}
+            }
             let Input::Sent(sent) = &read.input else { continue };
             r.header_names.read_of_request(sent);
             let (SentValue::Header(name), at) = (sent, written.place_of(read, r)) else { continue };

@@ -100,6 +100,7 @@ pub(crate) enum ProviderKind {
     External,
     Webhook,
     Mtls,
+    Oidc,
 }
 words!(ProviderKind {
     ApiKey = "api_key",
@@ -108,7 +109,8 @@ words!(ProviderKind {
     Basic = "basic",
     External = "external",
     Webhook = "webhook",
-    Mtls = "mtls"
+    Mtls = "mtls",
+    Oidc = "oidc"
 });
 words!(CertificateNameKind { CommonName = "cn", Dns = "dns", Uri = "uri", Email = "email" });
 words!(ProxyProtocolVersion { V1 = "v1", V2 = "v2" });

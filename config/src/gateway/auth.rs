@@ -1,6 +1,8 @@
 //! Ways to authenticate callers, and what a route asks of their identity.
 
-use crate::{ClientAuth, LimitMode, ListenerConfig, ProviderName, SVIX_SIGNATURE, Secret, SourceLocation, WebhookPolicy, WebhookSender};
+use crate::{
+    ClientAuth, LimitMode, ListenerConfig, LoginPolicy, ProviderName, SVIX_SIGNATURE, Secret, SourceLocation, WebhookPolicy, WebhookSender,
+};
 use http::HeaderName;
 use serde::Serialize;
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -15,7 +17,7 @@ pub struct AuthProvider {
     /// Query parameter that may contain the API key or token instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub query: Option<Arc<str>>,
-    /// Cookie that may contain it instead.
+    /// Cookie that may contain it instead, or that has the session of a login.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cookie: Option<Arc<str>>,
     /// Plan of callers whose credential and client have none.
@@ -44,7 +46,7 @@ impl AuthProvider {
 
     /// Whether endpoints receive the token of a caller that this provider accepts.
     pub fn forwards_token(&self) -> bool {
-        matches!(&self.method, AuthMethod::Token(policy) if policy.forward)
+        matches!(&self.method, AuthMethod::Token(policy) if policy.forward) || self.login().is_some_and(|login| login.tokens.forward)
     }
 
     /// The same for a token or an API key.
@@ -93,6 +95,9 @@ pub enum AuthMethod {
     /// Client certificates that the listener has verified.
     #[serde(rename = "mtls")]
     Certificate(Arc<CertificatePolicy>),
+    /// Sessions of browsers that have signed in at an issuer.
+    #[serde(rename = "oidc")]
+    Login(Arc<LoginPolicy>),
 }
 
 /// Which client certificates are accepted, and who their client is.
@@ -130,6 +135,10 @@ impl AuthMethod {
     pub fn is_api_key(&self) -> bool {
         matches!(self, Self::ApiKey)
     }
+
+    pub fn has_claims(&self) -> bool {
+        matches!(self, Self::Token(_) | Self::Login(_))
+    }
 }
 
 /// Which tokens are accepted.
@@ -147,6 +156,9 @@ pub struct TokenPolicy {
     /// Left out unless it is set, so that nodes of earlier versions compute the same revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_exp_optional: bool,
+    /// Such tokens come from the issuer itself, and only once. They may be longer, and are not remembered.
+    #[serde(skip)]
+    pub is_of_login: bool,
     /// Whether endpoints receive the token.
     pub forward: bool,
     /// Claims with the client, scopes, roles, plan and audience. `None` for the usual ones.

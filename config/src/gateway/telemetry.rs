@@ -132,6 +132,7 @@ log_fields! {
     ConditionError = "condition_error",
     Processors = "processors",
     ProcessorError = "processor_error",
+    Login = "login",
     Ban = "ban",
     Mirrors = "mirrors",
     Cost = "cost",

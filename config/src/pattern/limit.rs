@@ -1,7 +1,11 @@
 //! Parses inline limits of routes, and keys.
 
 use super::{PatternError, path, value_template::is_claim_name};
-use crate::{KeyPart, Rate, header_names::HeaderNameLog, problem::codes};
+use crate::{
+    KeyPart, Rate,
+    header_names::{ClaimRead, HeaderNameLog},
+    problem::codes,
+};
 use std::ops::Range;
 
 /// A limit written in a route.
@@ -84,7 +88,10 @@ pub(crate) fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Re
             }
         },
         Some((_, "")) => wrong(format!("`{text}` lacks a name after the colon")),
-        Some(("claim", name)) if is_claim_name(name) => Ok(KeyPart::Claim(name.into())),
+        Some(("claim", name)) if is_claim_name(name) => {
+            header_names.read_claim(ClaimRead::Named(name.into()));
+            Ok(KeyPart::Claim(name.into()))
+        }
         Some(("header", name)) => match header_names.parse(name) {
             Ok(name) => Ok(KeyPart::Header(name)),
             Err(error) => Err(error.shifted("header:".len())),

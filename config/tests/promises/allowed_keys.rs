@@ -86,7 +86,7 @@ const PLAIN_KEYS: &str = "
     defaults.claims.*.is.any defaults.cors.methods defaults.deny defaults.errors.*.body defaults.errors.*.content_type
     defaults.response.cookies.except defaults.roles defaults.roles.any defaults.scopes defaults.scopes.any route.[].cors.methods
     route.[].errors.*.body route.[].errors.*.content_type route.[].files.fallback route.[].files.index route.[].response.cookies.except
-    service.*.base_path
+    service.*.base_path auth.*.client_id auth.*.parameters.* auth.*.path auth.*.scopes
     api.*.versions.*.request.add.*.expr api.*.versions.*.request.query.set.*.expr api.*.versions.*.request.set.*.expr
     api.*.versions.*.response.add.*.expr api.*.versions.*.response.set.*.expr ban.*.count ban.*.except defaults.process
     defaults.request.add.*.expr defaults.request.set.*.expr defaults.require defaults.response.add.*.expr defaults.response.set.*.expr

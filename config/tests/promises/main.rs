@@ -17,6 +17,7 @@ mod health;
 mod held;
 mod includes;
 mod kubernetes;
+mod logins;
 mod manual;
 mod mistakes;
 mod objects;

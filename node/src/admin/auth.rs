@@ -1,7 +1,7 @@
 //! The providers that authenticate callers, and the keys of issuers.
 
 use crate::live::{
-    auth::{Issuer, LiveAuthMethod},
+    auth::Issuer,
     snapshot::{LiveProvider, Snapshot},
 };
 use config::{AuthMethod, LimitMode, TokenIssuer};
@@ -25,11 +25,12 @@ pub(super) fn providers_json(snapshot: &Snapshot, now: Instant, wall: SystemTime
                 AuthMethod::External(_) => "external",
                 AuthMethod::Webhook(_) => "webhook",
                 AuthMethod::Certificate(_) => "mtls",
+                AuthMethod::Login(_) => "oidc",
             },
             "mode": if provider.mode == LimitMode::Shadow { "shadow" } else { "enforce" },
             "place": provider.place,
         });
-        if let LiveAuthMethod::Token(issuer) = &live.method {
+        if let Some(issuer) = live.method.issuer() {
             described["issuer"] = issuer_json(issuer, now, wall);
         }
         described

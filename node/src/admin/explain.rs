@@ -338,7 +338,10 @@ impl ExcludedEndpoint {
 pub(crate) fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
     let Some(decision) = decision else { return ExplainVerdict::AwaitsIdentity };
     match decision {
-        Err(EarlyAnswer::Page(..)) => ExplainVerdict::Health,
+        Err(EarlyAnswer::Login(visit)) if visit.refusal.is_some() => {
+            ExplainVerdict::Redirect { status: 302, location: visit.issuer().into() }
+        }
+        Err(EarlyAnswer::Page(..) | EarlyAnswer::Login(_)) => ExplainVerdict::Health,
         Err(EarlyAnswer::Preflight { .. }) => ExplainVerdict::Respond { status: 204 },
         Err(EarlyAnswer::RedirectToHttps { status, location }) => ExplainVerdict::Redirect { status, location: header_text(&location) },
         Ok(admitted) => match admitted.action {

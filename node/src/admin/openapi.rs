@@ -259,6 +259,7 @@ fn schemas() -> Value {
     let duration = json!({ "type": "string", "description": "At most 30d. Default: 1h.", "example": "10m" });
     schemas["Ban"] = object(&[], json!({ "address": address, "client": text(), "for": duration, "reason": text() }));
     schemas["BanSubject"] = object(&[], json!({ "address": address, "client": text() }));
+    schemas["Logout"] = object(&["user"], json!({ "user": { "type": "string" }, "provider": text() }));
     schemas["QueueMove"] = object(&["to"], json!({ "to": { "type": "string" } }));
     schemas["AbsentNode"] = object(&["node"], json!({ "node": { "type": "string" } }));
     schemas["Objects"] =

@@ -243,6 +243,11 @@ static PAGES: &[AdminPage] = &[
         ..NODE
     },
     AdminPage {
+        path: "/v1/auth/logout",
+        operations: &[post("endSessions", "Ends all sessions that a user has in browsers, on all nodes.", |request, _| request.end_sessions()).body("Logout")],
+        ..CLIENTS
+    },
+    AdminPage {
         path: "/v1/traffic",
         operations: &[get("showTraffic", "Responses and their durations by route, since the node started.", |request, _| request.traffic())],
         ..NODE

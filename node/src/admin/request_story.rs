@@ -12,6 +12,7 @@ pub(crate) fn lines(record: &Value) -> Vec<(&'static str, String)> {
     let mut lines = vec![("when", format!("{}, at {} in region {}", text(&record["ts"]), text(&record["node"]), text(&record["region"])))];
     lines.push(("caller", caller(record)));
     lines.push(("route", route(record)));
+    lines.extend(record["login"].is_string().then(|| ("login", text(&record["login"]))));
     lines.extend(ban(record).map(|line| ("ban", line)));
     lines.extend(condition(record).map(|line| ("rule", line)));
     if let Some(limit) = limit(record) {

@@ -1,12 +1,27 @@
 //! `shoal auth`: the providers that authenticate callers.
 
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, actors::format_duration, admin_client::AdminClient, table::aligned};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Verb {
     /// Show the providers with the keys of their issuers: their age, why the last fetch failed, and why a key is not used.
     Status(StatusArgs),
+    /// End all sessions that a user has in browsers, on all nodes.
+    Logout(LogoutArgs),
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct LogoutArgs {
+    /// The user's `sub`, `oid`, `email` or `preferred_username`, or the client as `shoal requests` shows it.
+    user: String,
+    /// Only the sessions of this provider.
+    #[arg(long)]
+    provider: Option<String>,
+    #[command(flatten)]
+    admin: AdminClient,
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
 }
 
 #[derive(clap::Args, Debug)]
@@ -18,7 +33,26 @@ pub(super) struct StatusArgs {
 }
 
 pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let Verb::Status(args) = verb;
+    match verb {
+        Verb::Status(args) => status(args, context, terminal),
+        Verb::Logout(args) => logout(args, context, terminal),
+    }
+}
+
+fn logout(args: &LogoutArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let done = args.admin.post("/v1/auth/logout", &json!({ "user": args.user, "provider": args.provider }), context)?;
+    let providers: Vec<_> = done["providers"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    match args.output {
+        OutputFormat::Json => writeln!(terminal.out, "{done:#}")?,
+        OutputFormat::Text => {
+            writeln!(terminal.out, "any session that {} has at {} has ended", args.user, providers.join(", "))?;
+            writeln!(terminal.err, "the user can sign in again, unless the account is disabled at the issuer")?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn status(args: &StatusArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let answer = args.admin.get("/v1/auth", context)?;
     let providers = answer.as_array().ok_or_else(|| args.admin.version_mismatch("it answered no list of providers"))?;
     match args.output {

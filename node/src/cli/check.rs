@@ -5,10 +5,12 @@
 
 use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
 use crate::{StartProblem, check_files, request::limits::key_text::key_part_name};
-use ::config::{ConfigProblem, GatewayConfig, Limit, LimitBackend, LimitMode, LimitScope, format_duration};
+use ::config::{
+    AuthProvider, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode, LimitScope, Route, format_duration,
+};
 use serde_json::{Value, json};
 use std::{
-    collections::HashSet,
+    collections::{BTreeSet, HashSet},
     io::{self, Write},
     path::PathBuf,
     sync::Arc,
@@ -117,6 +119,7 @@ fn json(
         "listeners": shape.map(|shape| shape.listeners.iter().map(|(name, _)| name).collect::<Vec<_>>()),
         "services": shape.map(|shape| shape.services),
         "routes": shape.map(|shape| shape.routes),
+        "logins": shape.map(|shape| shape.logins.iter().map(|(name, at)| json!({ "name": name, "redirect_uri": format!("{at}/callback") })).collect::<Vec<_>>()),
         "limits": shape.map(|shape| shape.limits.iter().map(|(name, worst)| json!({ "name": name, "worst_case": worst })).collect::<Vec<_>>()),
     })
 }
@@ -130,6 +133,8 @@ struct ConfigSummary {
     routes: usize,
     has_documents: bool,
     limits: Vec<(String, String)>,
+    /// Each provider with the addresses of its pages, without the name of a page.
+    logins: Vec<(String, String)>,
 }
 
 impl ConfigSummary {
@@ -145,6 +150,7 @@ impl ConfigSummary {
             routes: gateway.routes.len(),
             has_documents: gateway.config.source == ::config::ConfigOrigin::Cluster,
             limits: limits(gateway).map(|limit| (limit.name.to_string(), worst_case(limit) + &overshoot(limit, &costs))).collect(),
+            logins: gateway.providers.iter().flat_map(|provider| login_addresses(provider, gateway)).collect(),
         }
     }
 
@@ -158,8 +164,32 @@ impl ConfigSummary {
         named(&mut out, "listener", &self.listeners)?;
         writeln!(out, "  {}, {}", count(self.services, "service"), count(self.endpoints, "endpoint"))?;
         writeln!(out, "  {}", count(self.routes, "route"))?;
-        named(&mut out, "limit", &self.limits)
+        named(&mut out, "limit", &self.limits)?;
+        for (name, address) in &self.logins {
+            writeln!(out, "  login {name}: register at its issuer")?;
+            for (purpose, page) in [("redirect URI", "callback"), ("after a logout", "done"), ("back-channel logout", "backchannel")] {
+                writeln!(out, "    {purpose:<19}  {address}/{page}")?;
+            }
+        }
+        Ok(())
     }
+}
+
+/// For each host of a provider's routes. The scheme and the port are those that browsers use, which only a listener on loopback tells.
+fn login_addresses(provider: &AuthProvider, gateway: &GatewayConfig) -> BTreeSet<(String, String)> {
+    let Some(login) = provider.login() else { return BTreeSet::new() };
+    let address = |route: &Arc<Route>| {
+        let named = &route.matcher.listeners;
+        let mut listeners = gateway.listeners.iter().filter(|listener| named.is_empty() || named.contains(&listener.name));
+        let local = listeners.next().filter(|_| listeners.next().is_none()).filter(|only| only.bind.iter().all(|it| it.ip().is_loopback()));
+        let origin = match (&route.matcher.host, local.and_then(|only| Some((only.bind.first()?, only.tls.is_some())))) {
+            (HostPattern::Any, Some((address, is_tls))) => format!("http{}://{address}", if is_tls { "s" } else { "" }),
+            (HostPattern::Any, None) => "https://HOST".into(),
+            (host, _) => format!("https://{host}"),
+        };
+        (provider.name.to_string(), format!("{origin}{}", login.path))
+    };
+    gateway.routes_of_provider(provider).map(address).collect()
 }
 
 /// Every limit once: first the named ones, then those that are defined on a route.

@@ -139,7 +139,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             redis_queues: outbound.redis_queues.clone(),
             redis_responses: outbound.redis_responses.clone(),
             cluster_node: cluster_node.clone(),
-            pages: ListenerPages::new(token_service, limit_usage.clone(), usage.clone(), refresh_metrics),
+            pages: ListenerPages::new(token_service, outbound.clone(), limit_usage.clone(), usage.clone(), refresh_metrics),
         };
         Node {
             world,

@@ -8,6 +8,7 @@ mod external;
 mod issuer;
 mod issuer_document;
 mod issuer_keys;
+mod login;
 mod password_file;
 mod saved_keys;
 
@@ -15,6 +16,7 @@ pub(crate) use client_certificate::{certificate_of_pem, read_certificate};
 pub(crate) use external::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers, refusal};
 pub(crate) use issuer::Issuer;
 pub(crate) use issuer_keys::{FetchedKeys, FetchingMember, IssuerKeysTask, serve_to_peer};
+pub(crate) use login::{GrantError, LiveLogin, RefreshOrder, RefreshingMember};
 pub(crate) use password_file::{LoginAttempt, PasswordFile, PasswordRefusal};
 
 use crate::{
@@ -23,7 +25,7 @@ use crate::{
     world::address_guard::ConnectingPart,
 };
 use actors::credentials::webhook::WebhookVerifier;
-use config::{AuthMethod, AuthProvider, CertificatePolicy, EndpointProtocol, EndpointTls};
+use config::{AuthMethod, AuthProvider, CertificatePolicy, EndpointProtocol, EndpointTls, TokenPolicy};
 use issuer::IssuerSetup;
 use std::{
     fmt, io,
@@ -40,6 +42,7 @@ pub(crate) enum LiveAuthMethod {
     External(Arc<ExternalAuth>),
     Webhook(Arc<WebhookVerifier>),
     Certificate(Arc<CertificatePolicy>),
+    Login(Arc<LiveLogin>),
 }
 
 /// Why a provider cannot be used.
@@ -51,6 +54,14 @@ pub(crate) enum AuthSetupError {
 }
 
 impl LiveAuthMethod {
+    pub(crate) fn issuer(&self) -> Option<&Arc<Issuer>> {
+        match self {
+            Self::Token(issuer) => Some(issuer),
+            Self::Login(login) => Some(&login.issuer),
+            _ => None,
+        }
+    }
+
     /// Reads the files of a provider. Keys and verified credentials of the previous revision stay in use if nothing about them has changed.
     pub(crate) fn prepare(
         provider: &AuthProvider,
@@ -61,16 +72,26 @@ impl LiveAuthMethod {
         wall: SystemTime,
     ) -> Result<Self, AuthSetupError> {
         let unchanged = previous.filter(|previous| previous.provider.method == provider.method).map(|previous| &previous.method);
+        let issuer = |policy: &Arc<TokenPolicy>| {
+            // Its keys are good whatever else has changed about the provider.
+            let before = previous.and_then(|previous| previous.method.issuer());
+            let tls = || load_tls(policy.ca.clone(), EndpointProtocol::Auto, shared, read, wall);
+            let setup = IssuerSetup { before, records: shared.keys, state_dir, read, now: shared.now, wall };
+            Issuer::prepare(&provider.name, policy, &setup, tls)
+        };
         Ok(match &provider.method {
             AuthMethod::ApiKey => Self::ApiKey,
             AuthMethod::Certificate(policy) => Self::Certificate(policy.clone()),
-            AuthMethod::Token(policy) => {
-                // Its keys are good whatever else has changed about the provider.
-                let before = if let Some(Self::Token(issuer)) = previous.map(|previous| &previous.method) { Some(issuer) } else { None };
-                let tls = || load_tls(policy.ca.clone(), EndpointProtocol::Auto, shared, read, wall);
-                let setup = IssuerSetup { before, records: shared.keys, state_dir, read, now: shared.now, wall };
-                Self::Token(Issuer::prepare(&provider.name, policy, &setup, tls)?)
-            }
+            AuthMethod::Token(policy) => Self::Token(issuer(policy)?),
+            AuthMethod::Login(policy) => match unchanged {
+                Some(Self::Login(login)) => Self::Login(login.clone()),
+                _ => Self::Login(Arc::new(LiveLogin::new(
+                    policy.clone(),
+                    issuer(&policy.tokens)?,
+                    shared.keys.clone(),
+                    shared.metrics.clone(),
+                ))),
+            },
             AuthMethod::Basic { file } => {
                 let before = if let Some(Self::Basic(passwords)) = unchanged { Some(passwords) } else { None };
                 let content = read(file).map_err(|error| AuthSetupError::Unreadable { file: file.clone(), error })?;

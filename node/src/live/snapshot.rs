@@ -12,6 +12,7 @@ mod live_bodies;
 mod live_cache;
 mod live_envoy;
 mod live_files;
+mod live_logins;
 mod live_mirror;
 mod live_processor;
 mod live_provider;
@@ -25,6 +26,7 @@ pub(crate) use live_bodies::{BodyResult, LiveBodies};
 pub(crate) use live_cache::LiveCache;
 pub(crate) use live_envoy::{EnvoyLimit, EnvoyLimits};
 pub(crate) use live_files::LiveFiles;
+pub(crate) use live_logins::{LiveLogins, UsedLogin};
 pub(crate) use live_mirror::{LiveMirror, LiveMirrors};
 pub(crate) use live_processor::LiveProcessor;
 pub(crate) use live_provider::LiveProvider;
@@ -67,6 +69,7 @@ pub(crate) struct Snapshot {
     services_by_name: ServicesByName,
     pub(crate) queues: Vec<Arc<LiveQueue>>,
     processors: Vec<Arc<LiveProcessor>>,
+    pub(crate) logins: Option<LiveLogins>,
     pub(crate) envoy: EnvoyLimits,
     pub(crate) files: Arc<LiveFiles>,
     pub(crate) closed: ClosedRoutes,
@@ -210,6 +213,7 @@ impl Snapshot {
         let uses_bodies = routes.iter().flat_map(LiveRoute::with_inner).any(|live| live.bodies.is_some());
         let files = Arc::new(LiveFiles::prepare(&gateway, shared.previous.map(|it| &*it.files), || shared.world.disk()));
         Ok(Self {
+            logins: LiveLogins::prepare(&gateway, route_providers(&providers)),
             envoy: EnvoyLimits::prepare(&gateway, shared.limiter),
             files,
             purge_scopes: PurgeScopes::prepare(&gateway, shared.previous.map(|it| &it.purge_scopes)),

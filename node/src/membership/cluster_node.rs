@@ -47,6 +47,7 @@ mod quota_fetch;
 mod record_sync;
 mod repeated_ask;
 mod seeds;
+mod session_refreshes;
 mod usage_peers;
 mod view_changes;
 

@@ -11,6 +11,8 @@ mod token_response;
 
 pub(crate) use token_fetcher::{TokenFetcher, TokenTask};
 pub(crate) use token_keeper::{TOKEN_WAIT, TokenKeeper};
+pub(crate) use token_request::{basic_authorization, encoded, form, post_form, secret_value};
+pub(crate) use token_response::lifetime as token_lifetime;
 
 use crate::protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls};
 use config::UpstreamCredentials;
@@ -20,7 +22,6 @@ use std::{
     sync::Arc,
     time::{Instant, SystemTime},
 };
-use token_request::{basic_authorization, secret_value};
 
 /// The credentials of one service in one revision of the configuration.
 pub(crate) enum ServiceCredentials {

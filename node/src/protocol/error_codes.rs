@@ -1,13 +1,13 @@
 //! The codes of the errors that a request may end with, and what they mean.
 
 /// Every code that a request may end with. Each is a counter that starts at 0, so that its first occurrence shows as an increase.
-pub(crate) const REJECTION_CODES: [&str; 84] = [
-    "E4000", "E4001", "E4002", "E4003", "E4004", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015", "E4030", "E4031", "E4032", "E4033",
-    "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042", "E4043", "E4044", "E4045", "E4050", "E4051", "E4052",
-    "E4053", "E4080", "E4081", "E4100", "E4120", "E4130", "E4140", "E4150", "E4151", "E4160", "E4210", "E4220", "E4290", "E4291", "E4292",
-    "E4293", "E4294", "E4310", "E4990", "E5001", "E5002", "E5010", "E5020", "E5021", "E5022", "E5023", "E5024", "E5025", "E5030", "E5031",
-    "E5032", "E5033", "E5034", "E5035", "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080", "E5300", "E5301",
-    "E5302", "E5303", "E5304", "E5305", "E5306", "E5307", "E5308", "E5309", "E5310",
+pub(crate) const REJECTION_CODES: [&str; 88] = [
+    "E4000", "E4001", "E4002", "E4003", "E4004", "E4010", "E4011", "E4012", "E4013", "E4014", "E4015", "E4016", "E4017", "E4030", "E4031",
+    "E4032", "E4033", "E4034", "E4035", "E4036", "E4037", "E4038", "E4039", "E4040", "E4041", "E4042", "E4043", "E4044", "E4045", "E4050",
+    "E4051", "E4052", "E4053", "E4080", "E4081", "E4100", "E4120", "E4130", "E4140", "E4150", "E4151", "E4160", "E4210", "E4220", "E4290",
+    "E4291", "E4292", "E4293", "E4294", "E4310", "E4990", "E5001", "E5002", "E5010", "E5020", "E5021", "E5022", "E5023", "E5024", "E5025",
+    "E5030", "E5031", "E5032", "E5033", "E5034", "E5035", "E5036", "E5037", "E5038", "E5039", "E5040", "E5041", "E5042", "E5043", "E5080",
+    "E5300", "E5301", "E5302", "E5303", "E5304", "E5305", "E5306", "E5307", "E5308", "E5309", "E5310", "E5311", "E5312",
 ];
 
 pub(crate) fn meaning(code: &str) -> Option<&'static str> {
@@ -72,6 +72,12 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
         "The time that a webhook was signed with is further from the node's clock than the provider's `tolerance`. The request was \
          recorded and sent again, or a clock is wrong. The detail says by how much.",
     ),
+    (
+        "E4016",
+        "A page of a login was called with something that does not fit: a forged `state`, an address to return to on another host, or a \
+         logout token that is not valid. Or the browser does not keep the cookies. `shoal requests ID` has the reason.",
+    ),
+    ("E4017", "The issuer has refused the user, or the user has cancelled the login. `shoal requests ID` has the issuer's answer."),
     (
         "E4030",
         "The route has `allow` or `deny`, which exclude the caller's address. `deny` takes precedence. If the node is behind a load \
@@ -230,11 +236,6 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
         "The rule of an HTTPRoute or GRPCRoute that takes this request cannot be served: it names a backend or a ConfigMap that is missing, \
          wrong or not permitted, or has a filter that shoal does not have. `kubectl describe` shows the reason in the route's conditions.",
     ),
-    (
-        "E5310",
-        "The Ingress that takes this request cannot be served: it restricts access in a way that shoal does not know, or names a Service, \
-         a Secret or a ConfigMap that is missing or wrong. `kubectl describe ingress` shows the reason as an Event.",
-    ),
     ("E5010", "CONNECT is not supported, because a gateway opens no tunnels to arbitrary addresses."),
     (
         "E5020",
@@ -375,5 +376,20 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
         "E5309",
         "A processor of the route could not be reached, has not answered within its `timeout`, or has asked for a change that it may not \
          make. No endpoint has got the request. `shoal requests ID` says which; `failure = \"pass\"` lets requests go on without it.",
+    ),
+    (
+        "E5310",
+        "The Ingress that takes this request cannot be served: it restricts access in a way that shoal does not know, or names a Service, \
+         a Secret or a ConfigMap that is missing or wrong. `kubectl describe ingress` shows the reason as an Event.",
+    ),
+    (
+        "E5311",
+        "A login cannot be begun or completed: the issuer is away or refuses the application, its tokens are not accepted, or the session is \
+         too large for cookies. `shoal requests ID` has the reason.",
+    ),
+    (
+        "E5312",
+        "A logout could not be recorded, so a copy of the session's cookie would still be accepted. `shoal requests ID` has the reason, such \
+         as a full disk. `shoal auth logout USER` at another node ends the user's sessions.",
     ),
 ];

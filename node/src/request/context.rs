@@ -121,6 +121,12 @@ impl RequestContext {
         &self.report.request_id
     }
 
+    /// Tells operators why a login has failed, or a session was not refreshed. Part of the text may be the issuer's or the caller's.
+    pub(super) fn note_login(&mut self, why: String) {
+        self.report.rules.get_or_insert_default().login =
+            Some(why.chars().map(|it| if it.is_control() { ' ' } else { it }).take(500).collect());
+    }
+
     pub(crate) fn trace(&self) -> &Trace {
         &self.report.trace
     }

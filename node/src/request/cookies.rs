@@ -6,29 +6,37 @@ use std::{borrow::Cow, sync::Arc};
 
 /// The values of all cookies of that name, in the order in which they were sent.
 pub(super) fn cookies<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
-    pairs(headers).filter_map(move |pair| value_of(pair, name))
+    pairs(headers).filter_map(split).filter(move |(own, _)| *own == name.as_bytes()).map(|(_, value)| value)
 }
 
-/// Removes the cookies of these names. The others stay, in one header.
+/// Removes the cookies of these names.
 pub(super) fn remove_cookies(headers: &mut HeaderMap, names: &[Arc<str>]) {
-    let is_removed = |pair: &[u8]| names.iter().any(|name| value_of(pair, name).is_some());
-    if !pairs(headers).any(is_removed) {
-        return;
+    take_cookies(headers, |own| names.iter().any(|name| name.as_bytes() == own));
+}
+
+/// Removes cookies, and returns their names and values. The others stay, in one header.
+pub(super) fn take_cookies(headers: &mut HeaderMap, is_taken: impl Fn(&[u8]) -> bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let taken = pairs(headers).filter_map(split).filter(|(name, _)| is_taken(name));
+    let taken: Vec<_> = taken.map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
+    if taken.is_empty() {
+        return taken;
     }
+    let is_removed = |pair: &[u8]| split(pair).is_some_and(|(name, _)| is_taken(name));
     let others = pairs(headers).filter(|pair| !pair.is_empty() && !is_removed(pair)).collect::<Vec<_>>().join(&b"; "[..]);
     match HeaderValue::from_bytes(&others) {
         Ok(others) if !others.is_empty() => headers.insert(header::COOKIE, others),
         _ => headers.remove(header::COOKIE),
     };
+    taken
 }
 
 fn pairs(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
 }
 
-fn value_of<'p>(pair: &'p [u8], name: &str) -> Option<&'p [u8]> {
+fn split(pair: &[u8]) -> Option<(&[u8], &[u8])> {
     let equals = pair.iter().position(|byte| *byte == b'=')?;
-    (pair[..equals].trim_ascii_end() == name.as_bytes()).then(|| pair[equals + 1..].trim_ascii())
+    Some((pair[..equals].trim_ascii_end(), pair[equals + 1..].trim_ascii()))
 }
 
 /// Decodes a cookie's value as many endpoints do: without quotes and unescaped. Otherwise one session could be written in many ways, each

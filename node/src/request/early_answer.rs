@@ -9,6 +9,7 @@ use crate::{
         finish::own_answer,
         head::CheckedRequest,
         listener_pages::{self, ListenerPage},
+        login::{self, LoginVisit},
         pressure, redirect,
         rejection::Rejection,
         response_body::ResponseBody,
@@ -21,6 +22,8 @@ pub(crate) enum EarlyAnswer<'a> {
     Rejected(Rejection),
     /// The listener answers the request itself.
     Page(ListenerPage, Box<CheckedRequest<'a>>),
+    /// A page of a login, or a navigation that is sent to one.
+    Login(Box<LoginVisit>),
     /// A CORS preflight for this method.
     Preflight {
         cors: &'a CorsPolicy,
@@ -44,6 +47,7 @@ impl EarlyAnswer<'_> {
     pub(super) fn reads_body(&self) -> bool {
         match self {
             Self::Page(page, _) => page.needs_body(),
+            Self::Login(visit) => visit.needs_body(),
             Self::Rejected(_) | Self::Preflight { .. } | Self::RedirectToHttps { .. } => false,
         }
     }
@@ -68,6 +72,7 @@ pub(super) async fn respond(
             checked.write_origin(&mut parts.headers);
             listener_pages::serve_page(page, &checked, parts, body, context).await
         }
+        EarlyAnswer::Login(visit) => Box::pin(login::respond(visit, body, context)).await,
         EarlyAnswer::Preflight { cors, method } => Ok(own_answer(cors::preflight_response(cors, &parts.headers, &method), context)),
         EarlyAnswer::RedirectToHttps { status, location } => Ok(own_answer(redirect::response(status, location), context)),
     }

@@ -9,7 +9,7 @@ use crate::{
         request_target::{self, NormalPath, TargetError},
     },
     request::{
-        conditions::Evaluated, connection::ConnectionInfo, hooks::AdmitHooks, limits::KeyInputs, rejection::Rejection,
+        conditions::Evaluated, connection::ConnectionInfo, hooks::AdmitHooks, limits::KeyInputs, login::LoginCookies, rejection::Rejection,
         sent_values::SentValues,
     },
 };
@@ -42,6 +42,7 @@ pub(crate) struct CheckedRequest<'a> {
     /// `None` unless placeholders or expressions of the route read the request.
     pub(super) sent: Option<Box<SentValues>>,
     pub(super) evaluated: Option<Box<Evaluated>>,
+    pub(super) login_cookies: Option<Box<LoginCookies>>,
     /// Known once there is a response, on a route with a cache.
     pub(super) cache_result: Option<CacheResult>,
 }
@@ -140,6 +141,7 @@ pub(super) fn check<'a>(
         is_origin_written: false,
         sent: None,
         evaluated: None,
+        login_cookies: None,
         cache_result: None,
     };
     if checked.origin.is_from_trusted_proxy() || snapshot.routes_by_added_header {

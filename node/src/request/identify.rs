@@ -10,13 +10,14 @@ mod refusal;
 mod signed_body;
 mod tally;
 
-pub(super) use credentials::remove_credentials;
+pub(super) use credentials::{is_of_trusted_page, remove_credentials};
 pub(super) use recorded::answers_of_all_providers;
 
 use super::{
     AdmitHooks, CheckedRequest, RequestContext, bans, bodies,
     cache::ServiceHeaders,
     limits,
+    login::{self, ShownSession},
     rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
 };
 use crate::{
@@ -39,7 +40,7 @@ use actors::credentials::{
 use config::{AccessRules, AuthRule, CertificatePolicy};
 use credentials::{ShownRequest, apply_edits, query_without_credentials};
 use http::{header, request::Parts};
-use refusal::{IdentityRefusal, password_refusal, signature_refusal, token_refusal};
+use refusal::{IdentityRefusal, password_refusal, session_refusal, signature_refusal, token_refusal};
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -110,11 +111,15 @@ enum WaitReason {
     IssuerKeys(TokenRefusal),
     PasswordHash(LoginAttempt),
     Body(SignedHead),
+    /// The session is due for a refresh, or for a new seal.
+    Session(Box<ShownSession>),
     ExternalService,
 }
 
 enum Attempt {
     Decided(Result<Arc<Identity>, IdentityRefusal>),
+    /// With the access token for the endpoint.
+    SignedIn(Arc<Identity>, Option<HeaderEdit>),
     Waits(WaitReason),
 }
 
@@ -210,17 +215,18 @@ impl PendingIdentity {
     /// Asks all providers that can decide at once, and notes the others unless their answers are not needed.
     fn ask_from_memory(&mut self, inquiry: &Inquiry<'_>, hooks: &mut impl AdmitHooks) {
         for (place, provider) in inquiry.providers.iter().enumerate() {
-            match try_provider(provider, &inquiry.request, hooks) {
-                Attempt::Decided(answer) => {
-                    if !self.count(inquiry, place, answer, hooks) {
-                        self.waiting.clear();
-                        return;
-                    }
-                }
+            let (answer, token) = match try_provider(provider, inquiry, hooks) {
+                Attempt::Decided(answer) => (answer, None),
+                Attempt::SignedIn(identity, token) => (Ok(identity), token),
                 Attempt::Waits(reason) => {
                     hooks.provider_waits(provider, if let WaitReason::IssuerKeys(why) = &reason { Some(why) } else { None });
                     self.waiting.push((place, reason));
+                    continue;
                 }
+            };
+            if !self.count(inquiry, place, answer, token, hooks) {
+                self.waiting.clear();
+                return;
             }
         }
     }
@@ -232,6 +238,7 @@ impl PendingIdentity {
         inquiry: &Inquiry<'_>,
         place: usize,
         answer: Result<Arc<Identity>, IdentityRefusal>,
+        access_token: Option<HeaderEdit>,
         hooks: &mut impl AdmitHooks,
     ) -> bool {
         let provider = &inquiry.providers[place];
@@ -245,6 +252,7 @@ impl PendingIdentity {
         match &answer {
             Ok(identity) => {
                 hooks.provider_accepted(provider, identity);
+                self.moved_tokens.extend(access_token);
                 self.moved_tokens.extend(inquiry.route.and_then(|live| inquiry.request.moved_token(provider, live)));
                 self.moved_tokens.extend(signed_body::standard_id(&provider.provider, inquiry.request.parts));
             }
@@ -269,7 +277,17 @@ impl PendingIdentity {
         let inquiry = Inquiry::of_route(live, parts, request.checked);
         for (place, reason) in std::mem::take(&mut self.waiting) {
             let provider = &live.providers[place];
+            let mut access_token = None;
             let answer = match (reason, &provider.method) {
+                (WaitReason::Session(shown), LiveAuthMethod::Login(own)) => {
+                    match Box::pin(login::renew(*shown, (provider, own), (&live.route, request.checked), context)).await {
+                        Ok((identity, token)) => {
+                            access_token = token;
+                            Ok(identity)
+                        }
+                        Err(why) => Err(why.map_or(IdentityRefusal::Stale, |why| session_refusal(provider, why))),
+                    }
+                }
                 (WaitReason::IssuerKeys(refusal), LiveAuthMethod::Token(issuer)) => match inquiry.request.token(provider) {
                     Ok(token) => {
                         let now = context.world().now();
@@ -291,7 +309,7 @@ impl PendingIdentity {
                 }
                 _ => unreachable!("a provider waits for what its own method needs"),
             };
-            if !self.count(&inquiry, place, answer, context) {
+            if !self.count(&inquiry, place, answer, access_token, context) {
                 break;
             }
             if self.tally.checks_each() {
@@ -312,13 +330,22 @@ impl PendingIdentity {
     }
 }
 
-fn try_provider(provider: &LiveProvider, request: &ShownRequest<'_>, hooks: &mut impl AdmitHooks) -> Attempt {
+fn try_provider(provider: &LiveProvider, inquiry: &Inquiry<'_>, hooks: &mut impl AdmitHooks) -> Attempt {
+    let (request, route) = (&inquiry.request, inquiry.route.map(|live| &*live.route));
     if let Some(answer) = hooks.recorded_answer(provider) {
-        return recorded::replay(answer, hooks);
+        return recorded::replay(answer, provider, route, hooks);
     }
     Attempt::Decided(match &provider.method {
         LiveAuthMethod::ApiKey => identify_by_key(provider, request, hooks),
         LiveAuthMethod::Certificate(policy) => identify_by_certificate(policy, hooks),
+        LiveAuthMethod::Login(login) => match request.session((provider, login), route, hooks.wall_time()) {
+            Ok(shown) if shown.is_current() => {
+                let (identity, token) = shown.signed_in(login);
+                return Attempt::SignedIn(identity, token);
+            }
+            Ok(shown) => return Attempt::Waits(WaitReason::Session(Box::new(shown))),
+            Err(why) => Err(why),
+        },
         LiveAuthMethod::External(_) => return Attempt::Waits(WaitReason::ExternalService),
         LiveAuthMethod::Token(issuer) => match request.token(provider) {
             Ok(token) => match issuer.verify(&token, hooks.wall_time()) {

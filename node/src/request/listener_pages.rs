@@ -15,8 +15,12 @@ use crate::{
         status::NodeStatus,
     },
     membership::limit_usage::{KeyUsageReport, LimitUsage},
+    outbound::Outbound,
     protocol::{caller_address::Scheme, field_values::seconds_rounded_up, incoming_body::IncomingBody, request_target},
-    records::acme::{PendingChallenge, name_id},
+    records::{
+        ReplicatedRecords,
+        acme::{PendingChallenge, name_id},
+    },
     request::{
         caller_body::read_whole,
         environment::RequestEnvironment,
@@ -70,6 +74,8 @@ pub(crate) enum HealthProbe {
 /// What the pages need beside what every request has.
 pub(crate) struct ListenerPages {
     token_service: Arc<TokenService>,
+    /// For the issuers of logins.
+    pub(super) outbound: Arc<Outbound>,
     limit_usage: Arc<LimitUsage>,
     usage: Arc<Usage>,
     limit_status_cache: LimitStatusCache,
@@ -80,17 +86,23 @@ pub(crate) struct ListenerPages {
 impl ListenerPages {
     pub(crate) fn new(
         token_service: TokenService,
+        outbound: Arc<Outbound>,
         limit_usage: Arc<LimitUsage>,
         usage: Arc<Usage>,
         refresh_metrics: impl Fn() + Send + Sync + 'static,
     ) -> Self {
         Self {
             token_service: Arc::new(token_service),
+            outbound,
             limit_usage,
             usage,
             limit_status_cache: LimitStatusCache::default(),
             refresh_metrics: Box::new(refresh_metrics),
         }
+    }
+
+    pub(super) fn records(&self) -> &ReplicatedRecords {
+        &self.token_service.records
     }
 }
 
@@ -193,7 +205,7 @@ fn is_challenge(request: &CheckedRequest<'_>, names: &[Arc<str>]) -> bool {
 /// `None` unless the token is that of the latest order for this host, whichever node has placed it.
 fn challenge_answer(environment: &RequestEnvironment, request: &CheckedRequest<'_>, context: &RequestContext) -> Option<String> {
     let id = name_id(&context.snapshot.gateway.acme.as_ref()?.directory, request.head.host());
-    let pending: PendingChallenge = environment.pages.token_service.records.acme_group(id)?;
+    let pending: PendingChallenge = environment.pages.records().acme_group(id)?;
     (request.path.text.strip_prefix(ACME_CHALLENGE_PATH)? == pending.token).then_some(pending.answer)
 }
 

@@ -3,9 +3,12 @@
 mod body_fault;
 mod call_error;
 mod file_refusal;
+mod login_refusal;
 mod queue_refusal;
 
 pub(crate) use file_refusal::FileRefusal;
+pub(crate) use login_refusal::LoginRefusal;
+pub(super) use login_refusal::{notice_page, signed_out};
 
 use crate::{
     bodies::fault::BodyFault,
@@ -22,7 +25,7 @@ use crate::{
 };
 use actors::{
     credentials::{
-        api_keys::KeyRefusal, certificate::CertificateRefusal, identity::AccessDenial, token_verifier::TokenRefusal,
+        api_keys::KeyRefusal, certificate::CertificateRefusal, identity::AccessDenial, session::SessionFault, token_verifier::TokenRefusal,
         webhook::SignatureRefusal,
     },
     service::BreakerRefusal,
@@ -56,6 +59,7 @@ pub(crate) enum Rejection {
     NetworkDenied,
     /// The caller has sent no valid credential.
     Unidentified(AuthenticationRejection),
+    Login(LoginRefusal),
     /// The credential is valid and does not allow this request.
     Forbidden(AccessDenial),
     /// The same for a token, with the value of `WWW-Authenticate` (RFC 6750, section 3.1).
@@ -172,6 +176,8 @@ pub(crate) enum CredentialRefusal {
     Password(PasswordRefusal),
     Signature(SignatureRefusal),
     Certificate(CertificateRefusal),
+    /// With the `index` of the provider at which a browser could sign in.
+    Session(u32, SessionFault),
     /// It is in a cookie that a page of another origin has had the browser send.
     ForeignOrigin,
 }
@@ -186,6 +192,7 @@ impl CredentialRefusal {
             Self::Password(_) => "wrong_password",
             Self::Signature(why) => why.as_str(),
             Self::Certificate(why) => why.as_str(),
+            Self::Session(_, why) => why.as_str(),
             Self::ForeignOrigin => "foreign_origin",
         }
     }
@@ -196,6 +203,7 @@ impl CredentialRefusal {
             Self::Token(why) => Some(why.to_string()),
             Self::Certificate(why) => Some(why.to_string()),
             Self::Signature(why) => Some(why.caller_text()),
+            Self::Session(_, why) => Some(why.text().into()),
             Self::ForeignOrigin => {
                 Some("the cookie does not count: `Origin` is not the host's own, nor named in `cors.origins`".to_string())
             }
@@ -209,6 +217,7 @@ impl CredentialRefusal {
             Self::Key(why) => *why != KeyRefusal::Unknown,
             Self::Token(why) => matches!(why, TokenRefusal::Expired { .. }),
             Self::Certificate(why) => *why == CertificateRefusal::Expired,
+            Self::Session(_, why) => !matches!(why, SessionFault::Missing | SessionFault::Damaged),
             Self::Password(_) | Self::Signature(_) | Self::ForeignOrigin => false,
         }
     }
@@ -224,6 +233,8 @@ impl CredentialRefusal {
             Self::Certificate(why) => why.caller_text(),
             Self::Password(PasswordRefusal::Malformed) => "the credentials are not a name and a password in the scheme Basic",
             Self::Password(_) => "the name or the password is wrong",
+            Self::Session(_, SessionFault::Missing) => "sign in, or send credentials, as WWW-Authenticate says",
+            Self::Session(..) => "the session is not valid any more; load the page again to sign in",
             Self::ForeignOrigin => "a cookie does not count for this request from a page of another origin",
         })
     }
@@ -255,7 +266,8 @@ impl Rejection {
             Self::VersionEnded => shape(StatusCode::GONE, "E4100", "the version has ended", 12),
             Self::NetworkDenied => shape(StatusCode::FORBIDDEN, "E4030", "address not allowed", 7),
             Self::Unidentified(AuthenticationRejection { why, .. }) => match why {
-                None | Some(CredentialRefusal::Signature(SignatureRefusal::Missing(_))) => {
+                None
+                | Some(CredentialRefusal::Signature(SignatureRefusal::Missing(_)) | CredentialRefusal::Session(_, SessionFault::Missing)) => {
                     shape(StatusCode::UNAUTHORIZED, "E4010", "no credentials", 16)
                 }
                 Some(CredentialRefusal::Signature(SignatureRefusal::TooOld(_) | SignatureRefusal::TooNew(_))) => {
@@ -323,6 +335,7 @@ impl Rejection {
             Self::NoOperation(_) => shape(StatusCode::METHOD_NOT_ALLOWED, "E4052", "path has other methods", 12),
             Self::Body(fault) => body_fault::kind(fault),
             Self::File(why) => why.kind(),
+            Self::Login(why) => why.kind(),
             Self::Queue(why) => queue_refusal::kind(*why),
             Self::ResponseBody => shape(StatusCode::BAD_GATEWAY, "E5024", "response cannot be changed", 13),
             Self::NoMethods => shape(StatusCode::SERVICE_UNAVAILABLE, "E5038", "methods of the service not known yet", 14),
@@ -406,6 +419,7 @@ impl Rejection {
             Self::NoOperation(allowed) if allowed.is_empty() => "the API at this address has no operation with this path",
             Self::Body(fault) => return fault.to_string().into(),
             Self::File(why) => why.detail(),
+            Self::Login(why) => why.detail(),
             Self::Queue(why) => queue_refusal::detail(*why),
             Self::ResponseBody | Self::ResponseUnprocessed => {
                 "the service at this address has handled the request, and its response cannot be passed on"
@@ -451,7 +465,11 @@ impl Rejection {
         if let (Self::External(refused) | Self::Processor(refused), false) = (&self, grpc) {
             return Response::clone(refused).map(ResponseBody::whole);
         }
-        let response = if grpc { self.grpc(context) } else { self.problem(&self.shape(), context) };
+        let response = match self {
+            _ if grpc => self.grpc(context),
+            Self::Login(why) => why.page(context),
+            _ => self.problem(&self.shape(), context),
+        };
         self.with_advice(response, context)
     }
 

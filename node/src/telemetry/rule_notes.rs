@@ -11,6 +11,8 @@ pub struct RuleNotes {
     processors: Vec<(Arc<str>, ProcessorResult)>,
     /// Of the first processor that has failed.
     pub processor_error: Option<String>,
+    /// Why a login has failed, or a session does not count or was not refreshed.
+    pub login: Option<String>,
     /// The rule that has banned the caller, also in shadow mode.
     pub ban: Option<String>,
     /// The mirrors that have drawn the request, each with `copied` or the reason why not.
@@ -42,7 +44,10 @@ impl RuleNotes {
     }
 
     pub(crate) fn has_error(&self) -> bool {
-        self.condition_error.is_some() || self.ban.is_some() || self.processors.iter().any(|(_, result)| *result != ProcessorResult::Passed)
+        self.condition_error.is_some()
+            || self.ban.is_some()
+            || self.login.is_some()
+            || self.processors.iter().any(|(_, result)| *result != ProcessorResult::Passed)
     }
 
     pub(crate) fn add_processor(&mut self, name: &Arc<str>, result: ProcessorResult, error: Option<String>) {
@@ -69,6 +74,7 @@ impl RuleNotes {
             ("condition_error", self.condition_error.clone()),
             ("processors", self.processors()),
             ("processor_error", self.processor_error.clone()),
+            ("login", self.login.clone()),
             ("ban", self.ban.clone()),
             ("mirrors", self.mirrors()),
         ];

@@ -27,6 +27,10 @@ impl<'t> CompactToken<'t> {
         if token.len() > TOKEN_MAX {
             return Err(TokenRefusal::Malformed("it is longer than 16 KiB"));
         }
+        Self::parse_of_any_length(token)
+    }
+
+    pub(crate) fn parse_of_any_length(token: &'t [u8]) -> Result<Self, TokenRefusal> {
         let text = str::from_utf8(token).map_err(|_| TokenRefusal::Malformed("it is no text"))?;
         let (signed, signature) = text.rsplit_once('.').ok_or(NOT_COMPACT)?;
         let (header, payload) = signed.split_once('.').ok_or(NOT_COMPACT)?;

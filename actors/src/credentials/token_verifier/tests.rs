@@ -24,6 +24,7 @@ fn verifier() -> TokenVerifier {
         algorithms: vec![TokenAlgorithm::Hs256],
         leeway: Duration::from_secs(60),
         is_exp_optional: false,
+        is_of_login: false,
         forward: false,
         claims: ClaimNames::default(),
         ca: None,

@@ -56,6 +56,10 @@ fn has_new_file(served: &LiveProvider, draft: &GatewayConfig, shared: &SharedSta
     match &served.method {
         LiveAuthMethod::Token(before) => !matches!(prepare(), Ok(LiveAuthMethod::Token(after)) if Arc::ptr_eq(before, &after)),
         LiveAuthMethod::Basic(before) => !matches!(prepare(), Ok(LiveAuthMethod::Basic(after)) if Arc::ptr_eq(before, &after)),
-        LiveAuthMethod::ApiKey | LiveAuthMethod::Certificate(_) | LiveAuthMethod::External(_) | LiveAuthMethod::Webhook(_) => false,
+        LiveAuthMethod::ApiKey
+        | LiveAuthMethod::Certificate(_)
+        | LiveAuthMethod::External(_)
+        | LiveAuthMethod::Webhook(_)
+        | LiveAuthMethod::Login(_) => false,
     }
 }

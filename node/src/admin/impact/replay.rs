@@ -175,6 +175,7 @@ impl Outcome {
             Err(EarlyAnswer::RedirectToHttps { status, location }) => Self::Answer { status, location: Some(location) },
             Err(EarlyAnswer::Preflight { .. }) => Self::Answer { status: 204, location: None },
             Err(EarlyAnswer::Page(..)) => Self::ListenerPage,
+            Err(EarlyAnswer::Login(visit)) => visit.refusal.map_or(Self::ListenerPage, Self::Refused),
             Err(EarlyAnswer::Rejected(rejection)) => Self::Refused(rejection),
         }
     }
@@ -345,7 +346,7 @@ fn hides(request: &SampledRequest, parameter: &ApiParameter) -> bool {
 
 /// Whether the request had anything where a provider looks.
 fn may_find_credential(provider: &AuthProvider, request: &SampledRequest) -> bool {
-    matches!(provider.method, AuthMethod::External(_) | AuthMethod::Certificate(_))
+    matches!(provider.method, AuthMethod::External(_) | AuthMethod::Certificate(_) | AuthMethod::Login(_))
         || provider.headers().any(|name| request.headers.contains(name))
         || provider.query.as_ref().is_some_and(|name| query_values(request.query(), name).next().is_some())
         || (provider.cookie.is_some() && request.headers.contains(&header::COOKIE))

@@ -9,24 +9,59 @@ pub(super) fn configuration_url(issuer: &str) -> String {
     format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))
 }
 
+/// What a login needs of an issuer's configuration.
+pub(crate) struct LoginEndpoints {
+    pub(crate) authorization: String,
+    pub(crate) token: String,
+    pub(crate) userinfo: Option<String>,
+    pub(crate) end_session: Option<String>,
+    /// Whether the client's secret may be in `Authorization`, as it may by default.
+    pub(crate) takes_basic: bool,
+    /// Whether its answers have `iss`.
+    pub(crate) names_issuer: bool,
+}
+
+impl LoginEndpoints {
+    pub(super) fn read(issuer: &str, document: &[u8]) -> Result<Self, String> {
+        let document = configuration_of(issuer, document)?;
+        let optional = |name: &str| match document[name].as_str() {
+            Some(url) if !is_as_safe(url, issuer) => Err(format!("its OpenID configuration has a `{name}` without https")),
+            url => Ok(url.map(String::from)),
+        };
+        let required = |name: &str| optional(name)?.ok_or_else(|| format!("its OpenID configuration has no `{name}`"));
+        let methods = document["token_endpoint_auth_methods_supported"].as_array();
+        Ok(Self {
+            authorization: required("authorization_endpoint")?,
+            token: required("token_endpoint")?,
+            userinfo: optional("userinfo_endpoint")?,
+            end_session: optional("end_session_endpoint")?,
+            takes_basic: methods.is_none_or(|methods| methods.contains(&"client_secret_basic".into())),
+            names_issuer: document["authorization_response_iss_parameter_supported"] == true,
+        })
+    }
+}
+
 /// Returns the address of the issuer's key set.
 pub(super) fn key_set_url(issuer: &str, document: &[u8]) -> Result<String, String> {
+    let document = configuration_of(issuer, document)?;
+    let url = document["jwks_uri"].as_str().ok_or("its OpenID configuration names no key set (`jwks_uri`)")?;
+    if is_as_safe(url, issuer) { Ok(url.to_string()) } else { Err("its OpenID configuration names a key set without https".to_string()) }
+}
+
+/// A document that came over TLS must not send the node to an address without it.
+fn is_as_safe(url: &str, issuer: &str) -> bool {
+    url.starts_with("https://") || issuer.starts_with("http://") && url.starts_with("http://")
+}
+
+fn configuration_of(issuer: &str, document: &[u8]) -> Result<Value, String> {
     let document: Value = serde_json::from_slice(document).map_err(|_| "its OpenID configuration is not JSON".to_string())?;
-    let text = |name: &str| document.get(name).and_then(Value::as_str);
-    match text("issuer") {
-        Some(named) if named == issuer => {}
+    match document["issuer"].as_str() {
+        Some(named) if named == issuer => Ok(document),
         Some(named) => {
             let named: String = named.chars().take(200).collect();
-            return Err(format!("it calls itself `{}`, and so do its tokens; write that into `issuer`", named.escape_debug()));
+            Err(format!("it calls itself `{}`, and so do its tokens; write that into `issuer`", named.escape_debug()))
         }
-        None => return Err("its OpenID configuration names no issuer".to_string()),
-    }
-    let url = text("jwks_uri").ok_or("its OpenID configuration names no key set (`jwks_uri`)")?;
-    // Otherwise a document that came over TLS could send the node to an address without it.
-    if url.starts_with("https://") || issuer.starts_with("http://") && url.starts_with("http://") {
-        Ok(url.to_string())
-    } else {
-        Err("its OpenID configuration names a key set without https".to_string())
+        None => Err("its OpenID configuration names no issuer".to_string()),
     }
 }
 

@@ -3,7 +3,6 @@
 //! In a cluster, one member asks an issuer, and the others get the keys from it. A node that cannot reach that member asks the issuer itself.
 
 use super::{
-    LiveAuthMethod,
     issuer::{Issuer, RemoteKeys},
     issuer_document,
     saved_keys::SavedKeys,
@@ -12,7 +11,7 @@ use crate::{
     live::current_snapshot::CurrentSnapshot,
     outbound::{
         Outbound,
-        http_client::{BodyLimit, FetchOptions, fetch},
+        http_client::{BodyLimit, FetchOptions, HttpResponse, fetch},
     },
     telemetry::log,
     world::address_guard::ConnectingPart,
@@ -25,7 +24,8 @@ use bytes::Bytes;
 use cluster::{BoxFuture, World, offload};
 use config::{EndpointProtocol, TokenKeySource};
 use futures_util::future::join_all;
-use http::{Request, StatusCode, header};
+use http::{HeaderValue, Request, StatusCode, header};
+use http_body_util::Full;
 use serde_json::{Value, json};
 use std::{
     future::pending,
@@ -95,11 +95,8 @@ impl BackgroundTask for IssuerKeysTask {
 
 fn remote_issuers(current: &CurrentSnapshot) -> impl Iterator<Item = Arc<Issuer>> {
     let snapshot = current.load_full();
-    let issuer = |at: usize| match &snapshot.providers[at].method {
-        LiveAuthMethod::Token(issuer) if issuer.remote().is_some() => Some(issuer.clone()),
-        _ => None,
-    };
-    (0..snapshot.providers.len()).filter_map(issuer).collect::<Vec<_>>().into_iter()
+    let issuers = snapshot.providers.iter().filter_map(|live| live.method.issuer());
+    issuers.filter(|issuer| issuer.remote().is_some()).cloned().collect::<Vec<_>>().into_iter()
 }
 
 async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys) {
@@ -191,7 +188,7 @@ async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys,
             match known {
                 Some(url) => url,
                 None => {
-                    let (document, _) = get(&task.outbound, issuer, remote, &issuer_document::configuration_url(address)).await?;
+                    let document = configuration(&task.outbound, issuer, address).await?;
                     let url = issuer_document::key_set_url(address, &document)?;
                     remote.lock().key_set_url = Some(url.clone());
                     url
@@ -200,23 +197,37 @@ async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys,
         }
         _ => source.to_string(),
     };
-    let (source, lifetime) = get(&task.outbound, issuer, remote, &url).await?;
+    let (source, lifetime) = get(&task.outbound, issuer, &url).await?;
     Ok(FetchedKeys { source, lifetime, by: None })
 }
 
-/// Returns a document and how long it may be kept.
-async fn get(outbound: &Outbound, issuer: &Issuer, remote: &RemoteKeys, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
-    let request = Request::get(url).header(header::ACCEPT, "application/json").header(header::USER_AGENT, "shoal");
-    let request = request.body(http_body_util::Full::<Bytes>::default()).map_err(|error| format!("`{url}` is no address: {error}"))?;
+pub(super) async fn configuration(outbound: &Outbound, issuer: &Issuer, address: &str) -> Result<Vec<u8>, String> {
+    Ok(get(outbound, issuer, &issuer_document::configuration_url(address)).await?.0)
+}
+
+pub(super) async fn send(
+    outbound: &Outbound,
+    issuer: &Issuer,
+    mut request: Request<Full<Bytes>>,
+    within: Duration,
+) -> Result<HttpResponse, String> {
+    request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
     let options = FetchOptions {
         protocol: EndpointProtocol::Auto,
-        tls: Some(&remote.tls),
+        tls: issuer.remote().map(|remote| &remote.tls),
         proxy: &outbound.proxy,
         name_servers: &outbound.upstreams.name_servers.for_part(ConnectingPart::Provider(issuer.name().clone())),
-        within: TIMEOUT,
+        within,
         body: BodyLimit::Whole(DOCUMENT_MAX),
     };
-    let response = fetch(&*outbound.world, request, options).await.map_err(|error| format!("{url}: {error}"))?;
+    let url = request.uri().clone();
+    fetch(&*outbound.world, request, options).await.map_err(|error| format!("{url}: {error}"))
+}
+
+/// Returns a document and how long it may be kept.
+async fn get(outbound: &Outbound, issuer: &Issuer, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
+    let request = Request::get(url).header(header::ACCEPT, "application/json").body(Full::default());
+    let response = send(outbound, issuer, request.map_err(|error| format!("`{url}` is no address: {error}"))?, TIMEOUT).await?;
     if response.status != StatusCode::OK {
         let note = if response.status.is_redirection() { "; redirects are not followed" } else { "" };
         return Err(format!("{url} answers {}{note}", response.status.as_u16()));

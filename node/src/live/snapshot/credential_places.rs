@@ -34,7 +34,7 @@ impl CredentialPlaces {
                 .collect(),
             credential_cookies: providers
                 .iter()
-                .filter(|it| enforces(it) && (named(it) || !it.provider.forwards_token()))
+                .filter(|it| enforces(it) && it.provider.login().is_none() && (named(it) || !it.provider.forwards_token()))
                 .filter_map(|it| it.provider.cookie.clone())
                 .collect(),
             service_headers: route

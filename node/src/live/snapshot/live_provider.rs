@@ -50,6 +50,10 @@ impl LiveProvider {
                 HeaderValue::from_static("Basic realm=\"shoal\", charset=\"UTF-8\"")
             }
             _ if matches!(provider.method, AuthMethod::Certificate(_)) => HeaderValue::from_static("Certificate realm=\"shoal\""),
+            _ if provider.login().is_some() => {
+                let path = provider.login().map_or("", |login| &login.path);
+                HeaderValue::try_from(format!("Login realm=\"shoal\", start=\"{path}/start\"")).expect("the path was checked")
+            }
             name if provider.is_webhook() => {
                 HeaderValue::try_from(format!("Webhook realm=\"shoal\", header=\"{name}\"")).expect("a name is a value")
             }

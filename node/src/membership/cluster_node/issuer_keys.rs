@@ -49,7 +49,7 @@ pub(super) async fn page(snapshot: &CurrentSnapshot, world: &dyn World, query: &
 
 impl ClusterNode {
     /// The living member that does something for all. Members that see each other choose the same one.
-    fn chosen_member(&self, task: &str) -> Option<Arc<str>> {
+    pub(super) fn chosen_member(&self, task: &str) -> Option<Arc<str>> {
         let view = self.gossip.view();
         let members: Vec<&Arc<str>> = view.members.iter().filter(|(_, member)| member.is_alive()).map(|(name, _)| name).collect();
         let slot = placement::hash_slot(placement::member_id(task));

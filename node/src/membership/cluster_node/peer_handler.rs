@@ -1,6 +1,8 @@
 //! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
 
-use super::{ClusterNode, document_pages, issuer_keys, purge_messages, queue_orders, quota_fetch, record_sync, usage_peers};
+use super::{
+    ClusterNode, document_pages, issuer_keys, purge_messages, queue_orders, quota_fetch, record_sync, session_refreshes, usage_peers,
+};
 use crate::{
     membership::{
         enrolment::{CertificateRequest, EnrolRefusal, EnrolmentProof},
@@ -213,6 +215,9 @@ impl ClusterNode {
         }
         if ask.path == issuer_keys::PAGE_PATH {
             return reply_with(issuer_keys::page(&environment.snapshot, &*self.world, &ask.query).await);
+        }
+        if ask.path == session_refreshes::PAGE_PATH {
+            return reply_with(session_refreshes::page(environment, &ask.query).await);
         }
         if ask.path == purge_messages::PAGE_PATH {
             return reply_with(Some(self.purge_page(&ask.query).await));

@@ -137,28 +137,28 @@ fn federated_token(identity: &WorkloadIdentity, assertion: &Secret) -> http::Res
     post_form(&url, &fields)
 }
 
-fn post_form(url: &str, fields: &[(&str, &str)]) -> http::Result<Request<Full<Bytes>>> {
+pub(crate) fn post_form(url: &str, fields: &[(&str, &str)]) -> http::Result<Request<Full<Bytes>>> {
     let request = Request::post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
     request.header(header::ACCEPT, "application/json").body(Full::from(form(fields)))
 }
 
-fn form(fields: &[(&str, &str)]) -> String {
+pub(crate) fn form(fields: &[(&str, &str)]) -> String {
     fields.iter().map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect::<Vec<_>>().join("&")
 }
 
-fn encoded(text: &str) -> String {
+pub(crate) fn encoded(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     push_encoded(&mut encoded, text);
     encoded
 }
 
 /// The value of `Authorization` for a user and a password (RFC 7617).
-pub(super) fn basic_authorization(user: &str, password: &str) -> HeaderValue {
+pub(crate) fn basic_authorization(user: &str, password: &str) -> HeaderValue {
     secret_value(&format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))).expect("base64 is a header value")
 }
 
 /// A header value that is neither printed nor kept in the tables of HTTP/2.
-pub(super) fn secret_value(text: &str) -> Option<HeaderValue> {
+pub(crate) fn secret_value(text: &str) -> Option<HeaderValue> {
     let mut value = HeaderValue::from_str(text).ok()?;
     value.set_sensitive(true);
     Some(value)

@@ -70,7 +70,7 @@ fn is_bearer(kind: &str) -> bool {
 
 /// The earlier end counts: a service that answers from its cache may repeat the `expires_in` of the time of issue. App Service names only
 /// the date, and a date of 0 stands for none.
-fn lifetime(members: &Value, wall: SystemTime) -> Duration {
+pub(crate) fn lifetime(members: &Value, wall: SystemTime) -> Duration {
     let date = seconds(&members["expires_on"]).filter(|at| !at.is_zero());
     let until_date = date.map(|at| at.saturating_sub(wall.duration_since(UNIX_EPOCH).unwrap_or_default()));
     seconds(&members["expires_in"]).into_iter().chain(until_date).min().unwrap_or(LIFETIME_DEFAULT)

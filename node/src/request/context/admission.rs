@@ -30,6 +30,7 @@ use actors::{
         api_keys::{ApiKey, RefusedApiKey},
         certificate::ShownCertificate,
         identity::Identity,
+        session::SessionFault,
     },
     limiter::{Decision, LimitCheck},
     overload::Verdict,
@@ -120,8 +121,13 @@ impl AdmitHooks for RequestContext {
         self.environment().region_silence()
     }
 
-    fn provider_tried(&mut self, provider: &LiveProvider, result: &'static str, _why: Option<&CredentialRefusal>) {
+    fn provider_tried(&mut self, provider: &LiveProvider, result: &'static str, why: Option<&CredentialRefusal>) {
         provider.metrics.count_result(result);
+        if let Some(CredentialRefusal::Session(_, why)) = why
+            && *why != SessionFault::Missing
+        {
+            self.report.rules.get_or_insert_default().login.get_or_insert_with(|| why.text().into());
+        }
     }
 
     fn provider_accepted(&mut self, provider: &LiveProvider, identity: &Arc<Identity>) {

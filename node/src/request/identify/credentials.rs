@@ -3,10 +3,10 @@
 //! A provider looks into its header, then into its query parameter, then into its cookie. Only the provider that accepts a caller decides
 //! whether that credential is passed on. What was shown to the others is not verified, so an endpoint must not get it.
 
-use super::refusal::{IdentityRefusal, UNKNOWN_KEY, password_refusal, token_refusal};
+use super::refusal::{IdentityRefusal, UNKNOWN_KEY, password_refusal, session_refusal, token_refusal};
 use crate::{
     live::{
-        auth::{HeaderEdit, LiveAuthMethod, LoginAttempt, PasswordRefusal, edit_headers},
+        auth::{HeaderEdit, LiveAuthMethod, LiveLogin, LoginAttempt, PasswordRefusal, edit_headers},
         snapshot::{LiveProvider, LiveRoute},
     },
     protocol::{caller_address::Scheme, head_checks, request_target},
@@ -14,15 +14,16 @@ use crate::{
         CheckedRequest, CredentialRefusal,
         cookies::{cookies, decoded_cookie, remove_cookies},
         limits::only_value,
+        login::{self, ShownSession},
     },
 };
 use actors::credentials::{
     api_keys::{self, ApiKeyRegistry, strip_bearer},
     token_verifier::TokenRefusal,
 };
-use config::{AuthMethod, AuthProvider, AuthRule, CorsOrigin, CorsPolicy, LimitMode};
+use config::{AuthMethod, AuthProvider, AuthRule, CorsOrigin, CorsPolicy, LimitMode, Route};
 use http::{HeaderMap, HeaderValue, header, request::Parts};
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, sync::Arc, time::SystemTime};
 
 /// A request, as far as credentials are read from it.
 #[derive(Clone, Copy)]
@@ -58,6 +59,16 @@ impl<'a> ShownRequest<'a> {
             Some(token) => Ok(Cow::Owned(token.to_vec())),
             None => Ok(value),
         }
+    }
+
+    pub(super) fn session(
+        &self,
+        (provider, login): (&LiveProvider, &LiveLogin),
+        route: Option<&Route>,
+        wall: SystemTime,
+    ) -> Result<ShownSession, IdentityRefusal> {
+        let shown = login::from_cookie((provider, login), route, self.checked, wall).map_err(|why| session_refusal(provider, why))?;
+        if self.cookies_count() { Ok(shown) } else { Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin)) }
     }
 
     /// The name and password in `Authorization` with the scheme `Basic`.
@@ -100,19 +111,14 @@ impl<'a> ShownRequest<'a> {
     /// from using a WebSocket.
     fn cookies_count(&self) -> bool {
         let Self { parts, checked, cors } = *self;
-        if parts.method.is_safe() && checked.head.upgrade.is_none() {
-            return true;
-        }
-        let host = checked.origin.host.as_ref().or(checked.head.authority.as_ref()).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        let names = |origin: &str| cors.is_some_and(|cors| !cors.origins.contains(&CorsOrigin::Any) && cors.allows(origin));
-        let is_trusted = |origin: &str| is_own_origin(origin, checked.origin.scheme, host) || names(origin);
-        parts.headers.get_all(header::ORIGIN).iter().all(|origin| origin.to_str().is_ok_and(is_trusted))
+        parts.method.is_safe() && checked.head.upgrade.is_none() || is_of_trusted_page(parts, checked, cors)
     }
 
     /// The token or key of a provider that has accepted it and passes it on, if it would not reach the endpoint by staying where it is.
     pub(super) fn moved_token(&self, provider: &LiveProvider, live: &LiveRoute) -> Option<HeaderEdit> {
         let AuthProvider { header, query, cookie, .. } = &*provider.provider;
         if !provider.provider.forwards_credential()
+            || provider.provider.login().is_some()
             || (query.is_none() && cookie.is_none() && !live.places.service_headers.contains(header))
         {
             return None;
@@ -126,11 +132,23 @@ impl<'a> ShownRequest<'a> {
     }
 }
 
+/// Whether `Origin` is absent, the host's own, or named in `cors`.
+pub(in crate::request) fn is_of_trusted_page(parts: &Parts, checked: &CheckedRequest<'_>, cors: Option<&CorsPolicy>) -> bool {
+    let host = checked.origin.host.as_ref().or(checked.head.authority.as_ref()).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let names = |origin: &str| cors.is_some_and(|cors| !cors.origins.contains(&CorsOrigin::Any) && cors.allows(origin));
+    let is_trusted = |origin: &str| is_own_origin(origin, checked.origin.scheme, host) || names(origin);
+    parts.headers.get_all(header::ORIGIN).iter().all(|origin| origin.to_str().is_ok_and(is_trusted))
+}
+
 fn several(provider: &LiveProvider) -> IdentityRefusal {
     match provider.method {
         LiveAuthMethod::Basic(_) => password_refusal(PasswordRefusal::Malformed),
         LiveAuthMethod::Token(_) => token_refusal(TokenRefusal::Malformed("there are several")),
-        LiveAuthMethod::ApiKey | LiveAuthMethod::External(_) | LiveAuthMethod::Webhook(_) | LiveAuthMethod::Certificate(_) => UNKNOWN_KEY,
+        LiveAuthMethod::ApiKey
+        | LiveAuthMethod::External(_)
+        | LiveAuthMethod::Webhook(_)
+        | LiveAuthMethod::Certificate(_)
+        | LiveAuthMethod::Login(_) => UNKNOWN_KEY,
     }
 }
 
@@ -204,6 +222,7 @@ fn is_for(provider: &AuthProvider, authorization: &[u8]) -> bool {
         AuthMethod::Basic { .. } => is_basic(authorization),
         AuthMethod::External(_) | AuthMethod::Certificate(_) => false,
         AuthMethod::Webhook(_) => true,
+        AuthMethod::Login(_) => provider.forwards_token(),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
     request::{AdmitHooks, CheckedRequest, CredentialRefusal, RequestContext},
     telemetry::request_sample::ProviderAnswer,
 };
-use config::{AuthProvider, CorsPolicy};
+use config::{AuthProvider, CorsPolicy, Route};
 use http::request::Parts;
 use std::sync::Arc;
 
@@ -52,6 +52,7 @@ fn ask(provider: &LiveProvider, request: &ShownRequest<'_>, context: &RequestCon
             Some(checked) => ProviderAnswer::Accepted(checked.map_err(password_refusal)?),
         },
         LiveAuthMethod::Certificate(policy) => ProviderAnswer::Accepted(identify_by_certificate(policy, context)?),
+        LiveAuthMethod::Login(login) => ProviderAnswer::Accepted(request.session((provider, login), None, wall)?.signed_in(login).0),
         LiveAuthMethod::External(_) => ProviderAnswer::Unknown,
         LiveAuthMethod::Webhook(verifier) => {
             signed_body::read_head(verifier, request.parts, request.checked, wall).map(|_| ProviderAnswer::Unknown)?
@@ -61,7 +62,7 @@ fn ask(provider: &LiveProvider, request: &ShownRequest<'_>, context: &RequestCon
 
 fn recorded_refusal(why: IdentityRefusal) -> ProviderAnswer {
     match why {
-        IdentityRefusal::NoCredential => ProviderAnswer::NoCredential,
+        IdentityRefusal::NoCredential | IdentityRefusal::Unproven(CredentialRefusal::Session(..)) => ProviderAnswer::NoCredential,
         IdentityRefusal::Unproven(CredentialRefusal::Key(why)) => ProviderAnswer::KeyRefused(why),
         IdentityRefusal::Unproven(CredentialRefusal::Token(why)) => ProviderAnswer::TokenRefused(why),
         IdentityRefusal::Unproven(CredentialRefusal::Password(_)) => ProviderAnswer::PasswordRefused,
@@ -76,9 +77,12 @@ fn recorded_refusal(why: IdentityRefusal) -> ProviderAnswer {
 }
 
 /// An unknown answer leaves the provider waiting, so that the hooks learn whether the outcome depends on it.
-pub(super) fn replay(answer: ProviderAnswer, hooks: &mut impl AdmitHooks) -> Attempt {
+pub(super) fn replay(answer: ProviderAnswer, provider: &LiveProvider, route: Option<&Route>, hooks: &mut impl AdmitHooks) -> Attempt {
     let unproven = |why| Err(IdentityRefusal::Unproven(why));
+    let needed = || provider.provider.login().zip(route).into_iter().flat_map(|(login, route)| login.claims_for(route));
     Attempt::Decided(match answer {
+        // The session would be refreshed, and get claims that it lacks now.
+        ProviderAnswer::Accepted(identity) if !identity.knows_claims(needed()) => return Attempt::Waits(WaitReason::ExternalService),
         ProviderAnswer::Accepted(identity) => Ok(identity),
         ProviderAnswer::Forbidden(identity, why) => {
             hooks.caller_identified(&identity, false);

@@ -7,7 +7,9 @@ use crate::{
     },
     request::rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
 };
-use actors::credentials::{api_keys::KeyRefusal, identity::AccessDenial, token_verifier::TokenRefusal, webhook::SignatureRefusal};
+use actors::credentials::{
+    api_keys::KeyRefusal, identity::AccessDenial, session::SessionFault, token_verifier::TokenRefusal, webhook::SignatureRefusal,
+};
 use config::{AccessRules, AuthMethod, TokenIssuer};
 use http::HeaderValue;
 use std::{sync::Arc, time::Duration};
@@ -45,6 +47,10 @@ pub(super) fn password_refusal(refusal: PasswordRefusal) -> IdentityRefusal {
     }
 }
 
+pub(super) fn session_refusal(provider: &LiveProvider, why: SessionFault) -> IdentityRefusal {
+    IdentityRefusal::Unproven(CredentialRefusal::Session(provider.index, why))
+}
+
 pub(super) fn signature_refusal(refusal: SignatureRefusal) -> IdentityRefusal {
     match refusal {
         SignatureRefusal::Missing(_) => IdentityRefusal::NoCredential,
@@ -69,9 +75,9 @@ impl IdentityRefusal {
         }
     }
 
-    /// Whether the caller has shown nothing that counts.
+    /// Whether the caller has shown nothing that counts. A browser cannot help sending the cookie of a session that has ended.
     pub(super) fn is_absent(&self) -> bool {
-        matches!(self, Self::NoCredential | Self::Unproven(CredentialRefusal::ForeignOrigin))
+        matches!(self, Self::NoCredential | Self::Unproven(CredentialRefusal::ForeignOrigin | CredentialRefusal::Session(..)))
     }
 
     /// How likely it is that the caller has meant the provider that refuses it in this way. The caller is told the refusal that ranks highest.
@@ -79,8 +85,8 @@ impl IdentityRefusal {
         let knows_issuer = matches!(&provider.provider.method, AuthMethod::Token(policy) if policy.issuer != TokenIssuer::Any);
         match self {
             Self::NoCredential => 0,
-            // Both are sent without being asked for.
-            Self::Unproven(CredentialRefusal::ForeignOrigin | CredentialRefusal::Certificate(_)) => 1,
+            // These are sent without being asked for.
+            Self::Unproven(CredentialRefusal::ForeignOrigin | CredentialRefusal::Certificate(_) | CredentialRefusal::Session(..)) => 1,
             Self::Unproven(CredentialRefusal::Token(TokenRefusal::Malformed(_))) => 2,
             Self::External(_) | Self::ExternalUnavailable => 3,
             Self::Unproven(CredentialRefusal::Key(KeyRefusal::Unknown)) => 4,

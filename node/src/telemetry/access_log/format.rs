@@ -196,6 +196,7 @@ fn request_field<'a>(field: LogField, line: &'a AccessLogLine<'a>, policy: &'a A
         LogField::Mirrors => text(line.rules?.mirrors()?),
         LogField::Processors => text(line.rules?.processors()?),
         LogField::ProcessorError => text(line.rules?.processor_error.as_deref()?),
+        LogField::Login => text(line.rules?.login.as_deref()?),
         LogField::Ban => text(line.rules?.ban.as_deref()?),
         LogField::Cost => number(line.cost?.0),
         LogField::CostBasis => text(line.cost?.1),

@@ -166,6 +166,8 @@ families! {
 
     /// Results of authentication: `granted`; `nothing_shown` without a key; `unknown`, `revoked`, `expired` or `disabled` for the state of the key; `forbidden` if the key does not allow the request; `foreign_origin` for a cookie from a page of another origin; `throttled` after too many wrong passwords; `malformed`, `too_old`, `too_new` or `wrong_signature` for a webhook; `stale` if this node has been cut off for too long to know.
     AUTH_DECISIONS: Counter, Count, "shoal_auth_decisions_total" { provider: Named(Provider), result: Fixed };
+    /// Logins of browsers that have `begun`, `completed` or `failed`; requests to the issuer by which a session was `refreshed`, or that ended in `refresh_refused` or `refresh_failed`; logouts, as `ended`.
+    LOGINS: Counter, Count, "shoal_logins_total" { provider: Named(Provider), event: Fixed };
     /// Requests at `/auth`, where clients get tokens: `issued`, `revoked`, `introspected`, `throttled` after too many wrong secrets, or the error of OAuth 2.0.
     TOKEN_REQUESTS: Counter, Count, "shoal_token_requests_total" { result: Fixed };
     /// API keys that this node knows, including recently revoked ones.

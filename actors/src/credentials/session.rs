@@ -1,0 +1,216 @@
+//! The session of a browser that has signed in: what its cookie holds, and when it has to be renewed or has ended.
+//!
+//! No node stores a session. It is sealed with a key that follows from the cluster's pepper, and a logout is the record of a revocation.
+//! All times are seconds since 1970.
+
+mod kept_claims;
+mod pending_login;
+mod seal;
+#[cfg(test)]
+mod tests;
+
+pub use pending_login::{Browser, CallbackStep, PendingLogin};
+pub use seal::SessionSeal;
+
+use super::{claims::Claims, identity::Identity, token_records::IssuedTokens, token_verifier::identity_of};
+use cluster::replica::{RecordId, RecordKind};
+use config::{ClaimUse, LoginPolicy};
+use kept_claims::KeptClaims;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use std::time::Duration;
+
+/// A token is refreshed when a fifth of its life is left, but no earlier than this before its end.
+const EARLY_MAX: u64 = 60;
+
+/// The claims by which an operator can name a user, beside that of the client.
+const USER_CLAIMS: [&str; 4] = ["sub", "oid", "email", "preferred_username"];
+
+/// What an issuer has given for a code or a refresh token. It has secrets, so it cannot be printed.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Grant {
+    /// `None` if a refresh has brought none.
+    pub claims: Option<Map<String, Value>>,
+    pub access_token: String,
+    pub refresh_token: Option<String>,
+    pub issued: u64,
+    pub lifetime: u64,
+}
+
+/// The names of the fields are part of the cookie, which later releases have to open.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Session {
+    pub id: u64,
+    /// Hashes of the user's names and of the issuer's own session. A revocation of one ends all sessions that have it.
+    marks: Vec<u64>,
+    pub began: u64,
+    /// Counts the refreshes.
+    pub round: u32,
+    renews: u64,
+    expires: u64,
+    pub refresh: Option<String>,
+    /// Only if endpoints get it.
+    pub access: Option<String>,
+    kept: KeptClaims,
+}
+
+/// What a revocation is about.
+#[derive(Clone, Copy)]
+pub enum SessionMark<'a> {
+    /// One session, by its id.
+    Own(u64),
+    /// The `sid` of the issuer.
+    OfIssuer(&'a str),
+    User(&'a str),
+}
+
+/// Why a request has no session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SessionFault {
+    Missing,
+    Damaged,
+    Expired,
+    /// It lacks what the configuration has come to read, and cannot be refreshed.
+    Outdated,
+    SignedOut,
+    RefreshRefused,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Standing {
+    Good,
+    /// It should be refreshed, and can be used if the issuer is away.
+    Due,
+    /// It cannot be used without a refresh.
+    NeedsRefresh,
+    Over(SessionFault),
+}
+
+impl SessionMark<'_> {
+    fn number(self) -> u64 {
+        let text = match self {
+            Self::Own(id) => return id,
+            Self::OfIssuer(sid) => format!("sid {sid}"),
+            Self::User(name) => format!("user {}", name.to_lowercase()),
+        };
+        u128::from_be_bytes(RecordId::of(RecordKind::REVOKED_TOKEN, text.as_bytes()).0) as u64
+    }
+
+    /// The id of its revocation. It has the provider, so that one issuer cannot end the sessions of another.
+    pub fn record(self, provider: &str) -> RecordId {
+        record_of(self.number(), provider)
+    }
+}
+
+fn record_of(mark: u64, provider: &str) -> RecordId {
+    RecordId::of(RecordKind::REVOKED_TOKEN, &[b"login ", &mark.to_be_bytes()[..], provider.as_bytes()].concat())
+}
+
+impl Session {
+    /// `wanted` is what any route reads.
+    pub fn begin(id: u64, grant: Grant, (provider, policy): (&str, &LoginPolicy), wanted: &[ClaimUse<'_>], revoked: &IssuedTokens) -> Self {
+        let claims = Claims::new(grant.claims.clone().unwrap_or_default());
+        let names = USER_CLAIMS.into_iter().chain(policy.tokens.claims.client.as_deref()).filter_map(|name| claims.text(name));
+        let of_issuer = claims.text("sid").map(|sid| SessionMark::OfIssuer(&sid).number());
+        let mut marks: Vec<u64> = names.map(|name| SessionMark::User(&name).number()).chain(of_issuer).collect();
+        marks.sort_unstable();
+        marks.dedup();
+        // A revocation by a clock that is ahead must not end the login that follows it.
+        let after = marks.iter().filter_map(|mark| revoked.revoked_at(record_of(*mark, provider))).max().map_or(0, |at| at + 1);
+        let began = grant.issued.max(after);
+        let mut session =
+            Self { id, marks, began, round: 0, renews: 0, expires: 0, refresh: None, access: None, kept: KeptClaims::default() };
+        session.take(grant, policy, wanted);
+        session
+    }
+
+    /// Takes over what a refresh has brought.
+    pub fn take(&mut self, grant: Grant, policy: &LoginPolicy, wanted: &[ClaimUse<'_>]) {
+        self.round += 1;
+        self.expires = grant.issued.saturating_add(grant.lifetime);
+        self.renews = self.expires - (grant.lifetime / 5).min(EARLY_MAX);
+        self.refresh = grant.refresh_token.or(self.refresh.take());
+        self.access = policy.tokens.forward.then_some(grant.access_token);
+        if let Some(claims) = grant.claims {
+            self.kept = KeptClaims::of(claims, wanted);
+        }
+    }
+
+    pub fn subject(&self) -> &str {
+        self.kept.claims.get("sub").and_then(Value::as_str).unwrap_or_default()
+    }
+
+    pub fn ends(&self, policy: &LoginPolicy) -> u64 {
+        self.began.saturating_add(policy.session.as_secs())
+    }
+
+    pub fn is_revoked(&self, provider: &str, revoked: &IssuedTokens) -> bool {
+        let at = |mark: &u64| revoked.revoked_at(record_of(*mark, provider));
+        at(&self.id).is_some() || self.marks.iter().filter_map(at).any(|at| at >= self.began)
+    }
+
+    /// `needed` is what the route reads. `stale_ok` is how long after the end of its token a session does without a refresh.
+    pub fn standing<'a>(
+        &self,
+        (policy, stale_ok): (&LoginPolicy, Option<Duration>),
+        needed: impl Iterator<Item = ClaimUse<'a>>,
+        now: u64,
+    ) -> Standing {
+        let forwards = policy.tokens.forward;
+        let is_outdated = !kept_claims::covers(&self.kept.known, needed) || forwards && self.access.is_none();
+        let is_stale = stale_ok.is_some_and(|stale_ok| now >= self.expires.saturating_add(stale_ok.as_secs()));
+        match self.refresh {
+            _ if now >= self.ends(policy) => Standing::Over(SessionFault::Expired),
+            None if is_outdated => Standing::Over(SessionFault::Outdated),
+            None if is_stale || forwards && now >= self.expires => Standing::Over(SessionFault::Expired),
+            None => Standing::Good,
+            Some(_) if is_outdated || is_stale => Standing::NeedsRefresh,
+            Some(_) if now >= self.renews => Standing::Due,
+            Some(_) => Standing::Good,
+        }
+    }
+
+    pub fn into_identity(self, policy: &LoginPolicy) -> Identity {
+        let KeptClaims { mut claims, known } = self.kept;
+        claims.insert("iss".into(), (*policy.issuer).into());
+        identity_of(Claims::new(claims), &policy.tokens.claims, None).knowing_only(known)
+    }
+
+    /// The name of what takes the most room, for an operator who has to make it fit.
+    pub fn largest_part(&self) -> String {
+        let tokens = [("the access token, by `forward`", &self.access), ("the refresh token", &self.refresh)];
+        let tokens = tokens.map(|(name, token)| (token.as_ref().map_or(0, String::len), name.to_string()));
+        let claims = self.kept.claims.iter().map(|(name, value)| (value.to_string().len(), format!("the claim `{name}`")));
+        claims.chain(tokens).max().unwrap_or_default().1
+    }
+}
+
+impl Identity {
+    /// Whether a claim that it lacks is one that the issuer has not given. A session holds only those that were read when it was made.
+    pub fn knows_claims<'a>(&self, needed: impl Iterator<Item = ClaimUse<'a>>) -> bool {
+        self.known_claims.as_ref().is_none_or(|known| kept_claims::covers(known, needed))
+    }
+}
+
+impl SessionFault {
+    /// The result in metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Missing => "nothing_shown",
+            Self::Damaged => "malformed",
+            Self::Expired | Self::Outdated => "expired",
+            Self::SignedOut | Self::RefreshRefused => "revoked",
+        }
+    }
+
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Missing => "the browser has not signed in",
+            Self::Damaged => "the session's cookie is damaged, of another host, or sealed with a key that is gone",
+            Self::Expired => "the session has expired",
+            Self::Outdated => "the session lacks a claim or a token that is needed now, and cannot be refreshed",
+            Self::SignedOut => "the session was ended by a logout",
+            Self::RefreshRefused => "the issuer has refused to refresh the session",
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! A login that is under way, and what becomes of its callback.
+//!
+//! A browser has one small cookie for all its tabs. All else travels sealed in `state`, so that tabs neither overwrite each other nor pile
+//! up cookies.
+
+use aws_lc_rs::{constant_time, digest};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A callback that comes later begins the login again.
+const PENDING_MAX: u64 = 60 * 60;
+
+/// So many logins, each within `LOOP_PAUSE` of the one before, are a loop. Browsers give up after twenty redirects.
+const LOOP_LOGINS: u32 = 3;
+const LOOP_PAUSE: u64 = 10;
+
+/// Issuers bound the length of `state`.
+const RETURN_MAX: usize = 1_024;
+
+/// What the cookie for logins under way says.
+#[derive(Clone)]
+pub struct Browser {
+    id: String,
+    /// Logins in quick succession, and when the last was completed.
+    logins: u32,
+    last: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct PendingLogin {
+    /// Path and query.
+    pub to: String,
+    /// The secret of PKCE, from which the nonce follows.
+    pub verifier: String,
+    browser: String,
+    began: u64,
+    /// The session that the browser had, and that was not enough.
+    replaces: Option<u64>,
+    pub is_second: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CallbackStep {
+    /// Another tab has signed in, or the callback is a repeated one. An issuer would take a second use of its code for theft.
+    Return,
+    Exchange,
+    /// For this reason. Only a first attempt begins again.
+    BeginAgain(&'static str),
+}
+
+impl Browser {
+    pub fn new(secret: &str) -> Self {
+        Self { id: secret.chars().take(22).collect(), logins: 0, last: 0 }
+    }
+
+    pub fn parse(cookie: &[u8]) -> Option<Self> {
+        let mut parts = str::from_utf8(cookie).ok()?.split('.');
+        let id = parts.next().filter(|id| id.len() == 22 && id.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it)))?;
+        Some(Self { id: id.into(), logins: parts.next()?.parse().ok()?, last: parts.next()?.parse().ok()? })
+    }
+
+    pub fn is_in_loop(&self, now: u64) -> bool {
+        self.logins >= LOOP_LOGINS && now.abs_diff(self.last) <= LOOP_PAUSE
+    }
+
+    pub fn after_login(&self, now: u64) -> Self {
+        let before = if now.abs_diff(self.last) <= LOOP_PAUSE { self.logins } else { 0 };
+        Self { id: self.id.clone(), logins: before.saturating_add(1), last: now }
+    }
+
+    pub fn without_logins(&self) -> Self {
+        Self::new(&self.id)
+    }
+}
+
+impl fmt::Display for Browser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.id, self.logins, self.last)
+    }
+}
+
+impl PendingLogin {
+    /// An address that is too long loses its query, and then its path.
+    pub fn new(to: &str, verifier: String, (browser, replaces): (&Browser, Option<u64>), is_second: bool, now: u64) -> Self {
+        let to = [to, to.split('?').next().unwrap_or_default()].into_iter().find(|to| to.len() <= RETURN_MAX).unwrap_or("/");
+        Self { to: to.into(), verifier, browser: browser.id.clone(), began: now, replaces, is_second }
+    }
+
+    /// RFC 7636, section 4.2.
+    pub fn challenge(&self) -> String {
+        BASE64URL.encode(digest::digest(&digest::SHA256, self.verifier.as_bytes()))
+    }
+
+    pub fn nonce(&self) -> String {
+        BASE64URL.encode(&digest::digest(&digest::SHA256, format!("nonce {}", self.verifier).as_bytes()).as_ref()[..16])
+    }
+
+    /// `session` is the id of the one that the browser has now, if it has not ended.
+    pub fn at_callback(&self, browser: Option<&Browser>, session: Option<u64>, now: u64) -> CallbackStep {
+        let is_same = |browser: &Browser| constant_time::verify_slices_are_equal(browser.id.as_bytes(), self.browser.as_bytes()).is_ok();
+        if session.is_some() && session != self.replaces {
+            CallbackStep::Return
+        } else if !browser.is_some_and(is_same) {
+            CallbackStep::BeginAgain("the browser has not sent back the cookie of its login; it may block cookies")
+        } else if now.saturating_sub(self.began) > PENDING_MAX {
+            CallbackStep::BeginAgain("the login was begun more than an hour ago")
+        } else {
+            CallbackStep::Exchange
+        }
+    }
+}

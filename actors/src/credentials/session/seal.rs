@@ -1,0 +1,49 @@
+//! Seals what a browser carries, so that only nodes of the cluster can read or make it.
+
+use crate::credentials::api_keys::ApiKeyRegistry;
+use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
+use cluster::keyring::KeyId;
+use config::LoginPolicy;
+use serde::{Serialize, de::DeserializeOwned};
+
+/// What is sealed for one purpose, provider and host does not open for another.
+pub struct SessionSeal<'a> {
+    keys: &'a ApiKeyRegistry,
+    binding: String,
+}
+
+impl<'a> SessionSeal<'a> {
+    pub fn new(keys: &'a ApiKeyRegistry, purpose: &str, (provider, policy): (&str, &LoginPolicy), host: &str) -> Self {
+        Self { keys, binding: format!("login {purpose} {provider} {host} {:?} {:?}", policy.issuer, policy.client_id) }
+    }
+
+    /// The same content and number give the same text, so that the parts of a cookie fit together whichever response has set each. AES-GCM-SIV
+    /// allows a number to come again. `None` while the node has no pepper.
+    pub fn close(&self, number: u64, content: &impl Serialize) -> Option<String> {
+        let pepper = self.keys.active_pepper()?;
+        let head: [u8; NONCE_LEN] = [&pepper.to_bytes()[..], &number.to_be_bytes()].concat().try_into().ok()?;
+        let mut sealed = serde_json::to_vec(content).ok()?;
+        self.key(pepper)?.seal_in_place_append_tag(Nonce::assume_unique_for_key(head), Aad::empty(), &mut sealed).ok()?;
+        Some(BASE64URL.encode([&head[..], &sealed].concat()))
+    }
+
+    /// Also returns whether it is sealed with the pepper that is in use.
+    pub fn open<T: DeserializeOwned>(&self, text: &[u8]) -> Option<(T, bool)> {
+        let mut bytes = BASE64URL.decode(text).ok()?;
+        let (head, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
+        let pepper = KeyId::from_bytes(*head.first_chunk()?);
+        let content = self.key(pepper)?.open_in_place(Nonce::assume_unique_for_key(*head), Aad::empty(), sealed).ok()?;
+        Some((serde_json::from_slice(content).ok()?, self.keys.active_pepper() == Some(pepper)))
+    }
+
+    /// 43 characters that nobody outside the cluster can foresee, even if they know `chance`.
+    pub fn secret(&self, chance: [u64; 2]) -> Option<String> {
+        let bits = self.keys.derive(self.keys.active_pepper()?, format!("login secret {chance:?}").as_bytes())?;
+        Some(BASE64URL.encode(bits))
+    }
+
+    fn key(&self, pepper: KeyId) -> Option<LessSafeKey> {
+        UnboundKey::new(&AES_256_GCM_SIV, self.keys.derive(pepper, self.binding.as_bytes())?.as_ref()).ok().map(LessSafeKey::new)
+    }
+}

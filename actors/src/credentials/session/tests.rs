@@ -1,0 +1,121 @@
+use super::*;
+use crate::credentials::api_keys::ApiKeyRegistry;
+use cluster::keyring::{KeyPurpose, Keyring, SecretKey};
+use config::{ClaimNames, TokenIssuer, TokenKeySource, TokenPolicy};
+use serde_json::json;
+use std::{iter, sync::Arc};
+
+const NOW: u64 = 1_000_000;
+
+fn policy(forward: bool) -> LoginPolicy {
+    let tokens = TokenPolicy {
+        keys: TokenKeySource::Discovery("https://id.test".into()),
+        issuer: TokenIssuer::Any,
+        audiences: Vec::new(),
+        algorithms: Vec::new(),
+        leeway: Duration::ZERO,
+        is_exp_optional: true,
+        is_of_login: true,
+        forward,
+        claims: ClaimNames { client: Some("sub".into()), ..ClaimNames::default() },
+        ca: None,
+    };
+    LoginPolicy {
+        issuer: "https://id.test".into(),
+        client_id: "shop".into(),
+        client_secret: None,
+        scopes: Vec::new(),
+        parameters: Default::default(),
+        session: Duration::from_secs(3_600),
+        path: "/login".into(),
+        asks_userinfo: true,
+        tokens: Arc::new(tokens),
+    }
+}
+
+fn session(policy: &LoginPolicy, can_refresh: bool, wanted: &[ClaimUse<'_>]) -> Session {
+    let groups: Vec<_> = (0..300).map(|number| format!("group-{number}")).collect();
+    let claims = json!({ "sub": "ann", "email": "ann@shop.test", "blocked": true, "groups": groups, "realm": { "roles": ["a"] } });
+    let refresh_token = can_refresh.then(|| "refresh".into());
+    let grant = Grant { claims: claims.as_object().cloned(), access_token: "access".into(), refresh_token, issued: NOW, lifetime: 100 };
+    Session::begin(7, grant, ("staff", policy), wanted, &IssuedTokens::default())
+}
+
+fn group(value: &str) -> ClaimUse<'_> {
+    ClaimUse { name: "groups", value: Some(value) }
+}
+
+#[test]
+fn a_session_holds_only_what_is_read_and_knows_what_it_has_left_out() {
+    let policy = policy(false);
+    let session = session(&policy, true, &[group("group-7"), group("others"), ClaimUse::whole("realm.roles"), ClaimUse::whole("absent")]);
+    assert_eq!(json!(session.kept.claims), json!({ "sub": "ann", "groups": ["group-7"], "realm": { "roles": ["a"] } }));
+    assert_eq!(session.access, None);
+    let standing = |needed| session.standing((&policy, None), iter::once(needed), NOW);
+    for known in [group("group-7"), group("others"), ClaimUse::whole("absent"), ClaimUse { name: "realm.roles", value: Some("b") }] {
+        assert_eq!(standing(known), Standing::Good, "{known:?}");
+    }
+    for unknown in [group("group-8"), ClaimUse::whole("groups"), ClaimUse::whole("blocked"), ClaimUse::ALL] {
+        assert_eq!(standing(unknown), Standing::NeedsRefresh, "{unknown:?}");
+    }
+}
+
+#[test]
+fn a_session_is_due_before_its_token_ends_and_over_when_its_time_is() {
+    use Standing::{Due, Good, NeedsRefresh};
+    let (over, minute) = (Standing::Over(SessionFault::Expired), Some(Duration::from_secs(60)));
+    for (forward, can_refresh, stale_ok, expected) in [
+        (false, true, None, [Good, Due, Due, Due, over]),
+        (false, true, minute, [Good, Due, Due, NeedsRefresh, over]),
+        (false, false, None, [Good, Good, Good, Good, over]),
+        (false, false, minute, [Good, Good, Good, over, over]),
+        (true, false, None, [Good, Good, over, over, over]),
+    ] {
+        let policy = policy(forward);
+        let session = session(&policy, can_refresh, &[]);
+        assert_eq!([79, 80, 100, 160, 3_600].map(|age| session.standing((&policy, stale_ok), iter::empty(), NOW + age)), expected);
+    }
+}
+
+#[test]
+fn a_seal_opens_only_for_its_host_and_purpose_and_outlasts_the_change_to_another_pepper() {
+    let (keys, policy) = (ApiKeyRegistry::default(), policy(false));
+    let mut keyring = Keyring::new([1, 2, 3].map(|bits| SecretKey::new([bits; 32])));
+    keys.set_peppers(&keyring);
+    let seal = |purpose, provider, host| SessionSeal::new(&keys, purpose, (provider, &policy), host);
+    let own = seal("session", "staff", "shop.test");
+    let sealed = own.close(1, &"content").expect("there is a pepper");
+    let open = |seal: &SessionSeal<'_>, text: &str| seal.open::<String>(text.as_bytes()).map(|(_, is_current)| is_current);
+    assert_eq!(open(&own, &sealed), Some(true));
+    for other in [seal("state", "staff", "shop.test"), seal("session", "guests", "shop.test"), seal("session", "staff", "blog.test")] {
+        assert_eq!(open(&other, &sealed), None);
+    }
+    assert!((0..sealed.len()).all(|length| open(&own, &sealed[..length]).is_none()));
+
+    let (old, new) = (keyring.active_key_id(KeyPurpose::Pepper), keyring.add(KeyPurpose::Pepper, SecretKey::new([4; 32])));
+    keyring.activate(KeyPurpose::Pepper, new.expect("there is room")).expect("it is held");
+    keys.set_peppers(&keyring);
+    assert_eq!(open(&own, &sealed), Some(false));
+    keyring.remove(KeyPurpose::Pepper, old).expect("it is not in use");
+    keys.set_peppers(&keyring);
+    assert_eq!(open(&own, &sealed), None);
+}
+
+#[test]
+fn a_code_is_exchanged_only_for_the_browser_that_has_begun_and_only_once() {
+    let (own, other) = (Browser::new(&"a".repeat(43)), Browser::new(&"b".repeat(43)));
+    let pending = PendingLogin::new("/cart", "secret".into(), (&own, Some(1)), false, NOW);
+    assert_eq!(pending.at_callback(Some(&own), None, NOW), CallbackStep::Exchange);
+    assert_eq!(pending.at_callback(Some(&own), Some(1), NOW), CallbackStep::Exchange);
+    assert_eq!(pending.at_callback(Some(&own), Some(2), NOW), CallbackStep::Return);
+    for (browser, age) in [(Some(&other), 0), (None, 0), (Some(&own), 3_601)] {
+        assert!(matches!(pending.at_callback(browser, None, NOW + age), CallbackStep::BeginAgain(_)));
+    }
+}
+
+#[test]
+fn three_logins_in_quick_succession_are_a_loop() {
+    let after = |pause: u64| (0..3).fold(Browser::new(&"a".repeat(43)), |browser, login| browser.after_login(NOW + login * pause));
+    let quick = Browser::parse(after(1).to_string().as_bytes()).expect("its own cookie");
+    assert!(quick.is_in_loop(NOW + 3) && !quick.is_in_loop(NOW + 60) && !after(11).is_in_loop(NOW + 22));
+}

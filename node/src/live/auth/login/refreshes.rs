@@ -1,0 +1,157 @@
+//! Spends each refresh token once, however many requests and nodes bring it.
+//!
+//! One member asks the issuer for all, and keeps the result for the requests that still have the old cookie. A refresh is a task of its
+//! own: if it ended with its request, the new token would be lost.
+
+use super::{GrantError, LiveLogin};
+use crate::outbound::Outbound;
+use actors::credentials::session::Grant;
+use aws_lc_rs::digest;
+use bytes::Bytes;
+use cluster::BoxFuture;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::sync::watch;
+
+/// How long a result is kept. The response with the new cookie may never have arrived.
+const RESULT_KEPT: Duration = Duration::from_secs(10 * 60);
+/// How long a session does not ask an issuer that was away.
+const FAILURE_KEPT: Duration = Duration::from_secs(10);
+
+/// Beyond this, the oldest results go.
+const BYTES_MAX: usize = 32 << 20;
+const ENTRY_BYTES: usize = 512;
+
+/// It has a secret, so it cannot be printed.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RefreshOrder {
+    pub(crate) provider: String,
+    /// Nodes may have other issuers under one name.
+    pub(crate) issuer: String,
+    pub(crate) session: u64,
+    /// Tells the refreshes apart where the token stays the same.
+    pub(crate) round: u32,
+    pub(crate) subject: String,
+    pub(crate) token: String,
+}
+
+/// The member that refreshes a session for all.
+pub(crate) trait RefreshingMember: Send + Sync {
+    /// Its result as JSON. `None` if that is this node, or if it does not have the provider.
+    fn refresh<'a>(&'a self, order: &'a RefreshOrder) -> BoxFuture<'a, Option<Result<Bytes, String>>>;
+}
+
+/// A refresh that is under way or over.
+#[derive(Clone)]
+pub(crate) struct Refresh {
+    pub(crate) began: Instant,
+    /// As JSON, which takes less memory and is what peers are sent.
+    result: watch::Receiver<Option<Bytes>>,
+}
+
+#[derive(Default)]
+pub(super) struct Refreshes(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    /// The oldest first.
+    entries: BTreeMap<u64, Entry>,
+    numbers: HashMap<Vec<u8>, u64>,
+    next: u64,
+    bytes: usize,
+}
+
+struct Entry {
+    key: Vec<u8>,
+    refresh: Refresh,
+    until: Instant,
+    bytes: usize,
+}
+
+impl Refresh {
+    pub(crate) async fn json(mut self) -> Option<Bytes> {
+        self.result.wait_for(Option::is_some).await.ok()?.clone()
+    }
+
+    pub(crate) async fn result(self) -> Result<Grant, GrantError> {
+        let result = self.json().await.and_then(|json| serde_json::from_slice(&json).ok());
+        result.unwrap_or_else(|| Err(GrantError::Failed("the refresh has ended without a result".into())))
+    }
+}
+
+impl Refreshes {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Table {
+    fn remove(&mut self, number: u64) {
+        if let Some(entry) = self.entries.remove(&number) {
+            self.numbers.remove(&entry.key);
+            self.bytes -= entry.bytes;
+        }
+    }
+
+    fn trim(&mut self, now: Instant) {
+        while let Some((number, _)) = self.entries.first_key_value().filter(|(_, it)| it.until <= now || self.bytes > BYTES_MAX) {
+            self.remove(*number);
+        }
+    }
+}
+
+impl LiveLogin {
+    /// Begins the refresh, unless this node has done so. Without `member`, it asks the issuer itself.
+    pub(crate) fn refresh(
+        self: &Arc<Self>,
+        order: RefreshOrder,
+        outbound: &Arc<Outbound>,
+        member: Option<Arc<dyn RefreshingMember>>,
+    ) -> Refresh {
+        let key =
+            digest::digest(&digest::SHA256, format!("{} {} {}", order.session, order.round, order.token).as_bytes()).as_ref().to_vec();
+        let (now, mut table) = (outbound.world.now(), self.refreshes.table());
+        if let Some(number) = table.numbers.get(&key).copied() {
+            if table.entries[&number].until > now {
+                return table.entries[&number].refresh.clone();
+            }
+            table.remove(number);
+        }
+        table.trim(now);
+        let ((sender, result), number) = (watch::channel(None), table.next);
+        let refresh = Refresh { began: now, result };
+        table.next += 1;
+        table.bytes += ENTRY_BYTES;
+        table.numbers.insert(key.clone(), number);
+        table.entries.insert(number, Entry { key, refresh: refresh.clone(), until: now + RESULT_KEPT, bytes: ENTRY_BYTES });
+        drop(table);
+        let (login, outbound) = (self.clone(), outbound.clone());
+        tokio::spawn(async move {
+            let of_member = match &member {
+                Some(member) => member.refresh(&order).await,
+                None => None,
+            };
+            let result = match of_member {
+                None => login.refresh_at_issuer(&order, &outbound).await,
+                // The member may have spent the token, so this node must not.
+                Some(Err(why)) => Err(GrantError::Failed(why)),
+                Some(Ok(json)) => {
+                    serde_json::from_slice(&json).unwrap_or_else(|_| Err("a member's answer cannot be read".to_string().into()))
+                }
+            };
+            let json = Bytes::from(serde_json::to_vec(&result).expect("texts and numbers are JSON"));
+            let (now, table) = (outbound.world.now(), &mut *login.refreshes.table());
+            if let Some(entry) = table.entries.get_mut(&number) {
+                entry.until = now + if matches!(result, Err(GrantError::Failed(_))) { FAILURE_KEPT } else { RESULT_KEPT };
+                entry.bytes += json.len();
+                table.bytes += json.len();
+            }
+            sender.send_replace(Some(json));
+        });
+        refresh
+    }
+}

@@ -1,0 +1,42 @@
+//! Has one member refresh a session for all. An issuer that sees a refresh token twice ends the session.
+
+use super::{ClusterNode, MemberEnvironment};
+use crate::live::auth::{RefreshOrder, RefreshingMember};
+use bytes::Bytes;
+use cluster::{
+    BoxFuture,
+    gossip::Membership as _,
+    peers::{AskReply, AskRequest},
+};
+use std::time::Duration;
+
+/// Path of a page that is served to peers only.
+pub(super) const PAGE_PATH: &str = "/refresh-session";
+
+/// The member may have to ask the issuer three times.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// `None` if this node does not have the provider.
+pub(super) async fn page(environment: &MemberEnvironment, query: &str) -> Option<Bytes> {
+    let order: RefreshOrder = serde_json::from_str(query).ok()?;
+    let login = environment.snapshot.load().logins.as_ref()?.named(&order.provider)?.login.clone();
+    if *login.policy.issuer != order.issuer {
+        return None;
+    }
+    login.refresh(order, &environment.outbound, None).json().await
+}
+
+impl RefreshingMember for ClusterNode {
+    fn refresh<'a>(&'a self, order: &'a RefreshOrder) -> BoxFuture<'a, Option<Result<Bytes, String>>> {
+        Box::pin(async move {
+            let owner = self.chosen_member(&format!("session {}", order.session)).filter(|member| *member != self.gossip.view().me)?;
+            let query = serde_json::to_string(order).ok()?;
+            let ask = AskRequest { to: owner.to_string(), path: PAGE_PATH.into(), query, hops_left: super::peer_handler::HOPS };
+            match tokio::time::timeout(REPLY_TIMEOUT, self.forward_ask(None, ask)).await {
+                Ok(Ok(AskReply { status: 200, body, .. })) => Some(Ok(body)),
+                Ok(Ok(AskReply { status: 404, .. })) => None,
+                _ => Some(Err(format!("the member {owner}, which refreshes this session, does not answer"))),
+            }
+        })
+    }
+}

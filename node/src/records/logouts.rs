@@ -1,0 +1,34 @@
+//! Ends sessions of browsers on all nodes, by the same kind of record that revokes a token.
+
+use super::{RecordWriteError, ReplicatedRecords};
+use actors::credentials::session::SessionMark;
+use bytes::Bytes;
+use cluster::replica::{Record, RecordEdit, RecordKind, RecordRefusal};
+use std::sync::Arc;
+
+impl ReplicatedRecords {
+    /// Ends the sessions of a provider that have this mark. Returns the records that peers have to get. Blocks.
+    ///
+    /// Any user can sign in and out all day. When that has filled the room for revocations, all sessions of `user` end, which takes one record.
+    pub(crate) fn end_sessions(
+        &self,
+        provider: &str,
+        mark: SessionMark<'_>,
+        user: Option<&str>,
+        author: &Arc<str>,
+    ) -> Result<Vec<Record>, RecordWriteError> {
+        let mark = match user {
+            _ if self.keys.issued.can_revoke(self.wall()) => mark,
+            Some(user) => SessionMark::User(user),
+            None => return Err(RecordWriteError::Refused(RecordRefusal::Full)),
+        };
+        let groups = vec![(1, Bytes::from_static(b"{}"))];
+        self.write(vec![RecordEdit {
+            id: mark.record(provider),
+            kind: RecordKind::REVOKED_TOKEN,
+            author: author.clone(),
+            groups,
+            end: false,
+        }])
+    }
+}

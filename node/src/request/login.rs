@@ -1,0 +1,177 @@
+//! The login of browsers. Before a request is routed, its cookies for logins are taken out of its head, so that nothing else can read them or
+//! pass them on. A navigation that a route refuses for want of a session is sent to the issuer.
+//!
+//! `session` identifies a caller by its cookie, `pages` answers the pages of a login, and `cookies` reads and writes what browsers carry.
+
+mod cookies;
+mod logout;
+mod pages;
+mod session;
+
+pub(super) use cookies::LoginCookies;
+pub(super) use pages::respond;
+pub(super) use session::{ShownSession, from_cookie, renew};
+
+use super::{
+    AdmitHooks, Arrival, CheckedRequest, CredentialRefusal, EarlyAnswer, Rejection, bans, identify::is_of_trusted_page,
+    rejection::AuthenticationRejection,
+};
+use crate::{
+    live::snapshot::{LiveLogins, LiveRoute, UsedLogin},
+    protocol::caller_address::Scheme,
+};
+use config::RoutingRequest;
+use http::{Method, header, request::Parts};
+use std::sync::Arc;
+
+/// The pages below the `path` of a provider.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LoginPage {
+    Start,
+    Callback,
+    Logout,
+    /// Where the issuer sends the browser after its own logout.
+    Done,
+    /// OpenID Connect Back-Channel Logout.
+    Backchannel,
+}
+
+/// A request that a login answers.
+pub(crate) struct LoginVisit {
+    page: LoginPage,
+    /// At least one. Several providers may have one path.
+    logins: Vec<Arc<UsedLogin>>,
+    site: Site,
+    cookies: Box<LoginCookies>,
+    /// With `refusal` the path and query of the request, otherwise only its query.
+    target: String,
+    /// What a script would have been answered, if the request is for a route.
+    pub(crate) refusal: Option<Rejection>,
+    /// Whether the callback of the first login would reach it.
+    has_callback: bool,
+    is_navigation: bool,
+    /// Whether the user or a page of this host has asked for it, and no other site.
+    is_intended: bool,
+}
+
+/// The host as the browser has named it, whatever the route makes of it.
+struct Site {
+    is_https: bool,
+    /// With its port.
+    authority: String,
+}
+
+impl Site {
+    fn of(checked: &CheckedRequest<'_>) -> Self {
+        let is_https = checked.origin.scheme == Scheme::Https;
+        let named =
+            checked.origin.host.as_ref().or(checked.head.authority.as_ref()).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        Self { is_https, authority: named.strip_suffix(if is_https { ":443" } else { ":80" }).unwrap_or(named).to_ascii_lowercase() }
+    }
+
+    /// Without the port, which cookies do not know.
+    fn host(&self) -> &str {
+        self.authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(&self.authority, |(host, _)| host)
+    }
+
+    /// `path` begins with a slash, so the address is always on this host.
+    fn address(&self, path: &str) -> String {
+        format!("{}://{}{path}", if self.is_https { "https" } else { "http" }, self.authority)
+    }
+}
+
+impl LoginVisit {
+    fn new(page: LoginPage, logins: Vec<Arc<UsedLogin>>, checked: &CheckedRequest<'_>, parts: &Parts) -> Box<Self> {
+        let said = |name: &str| parts.headers.get(name).map(|value| value.as_bytes());
+        let is_intended = match parts.method {
+            Method::POST => is_of_trusted_page(parts, checked, None),
+            Method::GET => matches!(said("sec-fetch-site"), Some(b"same-origin" | b"none")) && said("sec-purpose").is_none(),
+            _ => false,
+        };
+        Box::new(Self {
+            page,
+            logins,
+            site: Site::of(checked),
+            cookies: checked.login_cookies.clone().unwrap_or_default(),
+            target: checked.query.to_string(),
+            refusal: None,
+            has_callback: true,
+            is_navigation: is_navigation(parts),
+            is_intended,
+        })
+    }
+
+    pub(crate) fn issuer(&self) -> &str {
+        &self.logins[0].login.policy.issuer
+    }
+
+    pub(super) fn needs_body(&self) -> bool {
+        self.page == LoginPage::Backchannel
+    }
+}
+
+/// Takes the cookies out of the head, and ends the request early if it is for a page of a login.
+#[cold]
+pub(super) fn begin<'a>(
+    logins: &LiveLogins,
+    checked: &mut CheckedRequest<'a>,
+    parts: &mut Parts,
+    arrival: &Arrival<'a, '_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), EarlyAnswer<'a>> {
+    checked.login_cookies = LoginCookies::take(&mut parts.headers);
+    let (folder, page) = match checked.path.text.rsplit_once('/') {
+        Some((folder, "start")) => (folder, LoginPage::Start),
+        Some((folder, "callback")) => (folder, LoginPage::Callback),
+        Some((folder, "logout")) => (folder, LoginPage::Logout),
+        Some((folder, "done")) => (folder, LoginPage::Done),
+        Some((folder, "backchannel")) => (folder, LoginPage::Backchannel),
+        _ => return Ok(()),
+    };
+    let is_meant = |used: &&Arc<UsedLogin>| *used.login.policy.path == *folder && serves(used, &checked.path.text, checked, parts, arrival);
+    let found: Vec<_> = logins.all().filter(is_meant).cloned().collect();
+    if found.is_empty() {
+        return Ok(());
+    }
+    bans::check(checked, None, hooks)?;
+    Err(EarlyAnswer::Login(LoginVisit::new(page, found, checked, parts)))
+}
+
+/// The answer to a caller that a route refuses.
+#[cold]
+pub(super) fn refuse<'a>(
+    why: Rejection,
+    live: &LiveRoute,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+    arrival: &Arrival<'_, '_>,
+) -> EarlyAnswer<'a> {
+    let Rejection::Unidentified(AuthenticationRejection { why: Some(CredentialRefusal::Session(index, _)), .. }) = &why else {
+        return why.into();
+    };
+    let name = live.providers.iter().find(|provider| provider.index == *index).map(|live| live.provider.name.as_str());
+    let used = name.and_then(|name| arrival.snapshot.logins.as_ref()?.named(name));
+    let Some(used) = used.filter(|_| parts.method == Method::GET && is_navigation(parts)) else { return why.into() };
+    let mut visit = LoginVisit::new(LoginPage::Start, vec![used.clone()], checked, parts);
+    visit.target = format!("{}{}{}", checked.path.text, if checked.query.is_empty() { "" } else { "?" }, checked.query);
+    visit.has_callback = serves(used, &format!("{}/callback", used.login.policy.path), checked, parts, arrival);
+    visit.refusal = Some(why);
+    EarlyAnswer::Login(visit)
+}
+
+fn serves(used: &UsedLogin, path: &str, checked: &CheckedRequest<'_>, parts: &Parts, arrival: &Arrival<'_, '_>) -> bool {
+    let table = arrival.snapshot.routing_table();
+    used.serves(
+        &RoutingRequest { path, ..checked.routing_request(table, arrival.connection.listener, &parts.method, &parts.headers) },
+        table,
+    )
+}
+
+/// Browsers send `Sec-Fetch-Mode` only to hosts with TLS and to loopback.
+fn is_navigation(parts: &Parts) -> bool {
+    let accepts_pages = || parts.headers.get_all(header::ACCEPT).iter().any(|it| it.to_str().is_ok_and(|it| it.contains("text/html")));
+    match parts.headers.get("sec-fetch-mode") {
+        Some(mode) => mode == "navigate",
+        None => accepts_pages() && !parts.headers.contains_key("x-requested-with"),
+    }
+}

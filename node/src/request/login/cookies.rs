@@ -1,0 +1,113 @@
+//! The cookies of logins: `NAME` has the session, `NAME+1` and so on its further parts, and `NAME+start` is for logins under way.
+//!
+//! With TLS their names begin with `__Host-`, so that no other host of the domain can set them.
+
+use super::Site;
+use crate::{
+    live::auth::{HeaderEdit, LiveLogin},
+    request::{RequestContext, cookies::take_cookies},
+};
+use actors::credentials::session::{Browser, Session, SessionFault};
+use config::{LOGIN_COOKIE_PREFIX, SESSION_MAX};
+use http::{HeaderMap, HeaderValue, header};
+
+const HOST_PREFIX: &str = "__Host-";
+
+/// Browsers drop a cookie whose name and value have more than 4,096 bytes.
+const PART_SIZE: usize = 3_900;
+const PARTS_MAX: usize = 5;
+
+/// Names and values. They are secrets, so they cannot be printed.
+#[derive(Clone, Default)]
+pub(crate) struct LoginCookies(Vec<(Vec<u8>, Vec<u8>)>);
+
+/// The cookies of one provider on one host.
+pub(super) struct CookieJar<'a> {
+    pub(super) login: &'a LiveLogin,
+    pub(super) site: &'a Site,
+    pub(super) sent: &'a LoginCookies,
+}
+
+impl LoginCookies {
+    pub(super) fn take(headers: &mut HeaderMap) -> Option<Box<Self>> {
+        let is_own = |name: &[u8]| name.strip_prefix(HOST_PREFIX.as_bytes()).unwrap_or(name).starts_with(LOGIN_COOKIE_PREFIX.as_bytes());
+        Some(take_cookies(headers, is_own)).filter(|taken| !taken.is_empty()).map(|taken| Box::new(Self(taken)))
+    }
+}
+
+impl CookieJar<'_> {
+    fn name(&self, part: &str) -> String {
+        let plus = if part.is_empty() { "" } else { "+" };
+        format!("{}{LOGIN_COOKIE_PREFIX}{}{plus}{part}", if self.site.is_https { HOST_PREFIX } else { "" }, self.login.name())
+    }
+
+    fn get(&self, part: &str) -> Option<&[u8]> {
+        let name = self.name(part);
+        self.sent.0.iter().find(|(own, value)| *own == name.as_bytes() && !value.is_empty()).map(|(_, value)| &**value)
+    }
+
+    pub(super) fn browser(&self) -> Option<Browser> {
+        Browser::parse(self.get("start")?)
+    }
+
+    /// The session, whatever its age, and whether its seal is current. The first part begins with the number of parts.
+    pub(super) fn session(&self) -> Result<(Session, bool), SessionFault> {
+        let [count @ b'1'..=b'9', b'.', first @ ..] = self.get("").ok_or(SessionFault::Missing)? else { return Err(SessionFault::Damaged) };
+        let mut sealed = first.to_vec();
+        for number in 1..count - b'0' {
+            sealed.extend(self.get(&number.to_string()).ok_or(SessionFault::Damaged)?);
+        }
+        let opened: (Session, _) = self.login.seal("session", self.site.host()).open(&sealed).ok_or(SessionFault::Damaged)?;
+        if opened.0.is_revoked(self.login.name(), &self.login.keys.issued) { Err(SessionFault::SignedOut) } else { Ok(opened) }
+    }
+
+    pub(super) fn set_browser(&self, browser: &Browser, context: &mut RequestContext) {
+        self.set("start", &browser.to_string(), SESSION_MAX.as_secs(), context);
+    }
+
+    /// `Err` says why it cannot be set, for operators.
+    pub(super) fn set_session(&self, session: &Session, now: u64, context: &mut RequestContext) -> Result<(), String> {
+        let sealed = self.login.seal("session", self.site.host()).close(session.id, session).ok_or(super::pages::NO_KEYRING)?;
+        // The rest of a head needs room, too. Otherwise every request of this browser would get 431.
+        let max = (PARTS_MAX * PART_SIZE).min(context.connection.settings.listener.bounds.head_size.0 as usize / 8 * 5);
+        if sealed.len() > max {
+            let (size, largest) = (sealed.len(), session.largest_part());
+            return Err(format!("the session has {size} bytes, and cookies can take {max}; its largest part is {largest}"));
+        }
+        let (count, lifetime) = (sealed.len().div_ceil(PART_SIZE), session.ends(&self.login.policy).saturating_sub(now));
+        for number in 0..count {
+            let part = &sealed[number * PART_SIZE..sealed.len().min((number + 1) * PART_SIZE)];
+            match number {
+                0 => self.set("", &format!("{count}.{part}"), lifetime, context),
+                _ => self.set(&number.to_string(), part, lifetime, context),
+            }
+        }
+        self.remove_parts(count, context);
+        Ok(())
+    }
+
+    pub(super) fn remove_session(&self, context: &mut RequestContext) {
+        self.set("", "", 0, context);
+        self.remove_parts(1, context);
+    }
+
+    fn remove_parts(&self, first: usize, context: &mut RequestContext) {
+        for part in (first..PARTS_MAX).map(|number| number.to_string()).filter(|part| self.get(part).is_some()) {
+            self.set(&part, "", 0, context);
+        }
+    }
+
+    /// It is added after the node's own cache, and no cache in front of the node may store the response.
+    fn set(&self, part: &str, value: &str, lifetime: u64, context: &mut RequestContext) {
+        let secure = if self.site.is_https { "; Secure" } else { "" };
+        let cookie = format!("{}={value}; Path=/; Max-Age={lifetime}; HttpOnly; SameSite=Lax{secure}", self.name(part));
+        let Ok(mut cookie) = HeaderValue::try_from(cookie) else { return };
+        cookie.set_sensitive(true);
+        context.service_edits.extend([
+            HeaderEdit::Add(header::SET_COOKIE, cookie),
+            HeaderEdit::Set(header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+            HeaderEdit::Remove(crate::cache::directives::CDN_CACHE_CONTROL),
+            HeaderEdit::Remove(crate::cache::directives::SURROGATE_CONTROL),
+        ]);
+    }
+}

@@ -1,0 +1,126 @@
+//! Ends sessions on all nodes: because the user signs out, or because the issuer says so.
+
+use super::{
+    LoginVisit,
+    pages::{Failure, PageResult, invalid, redirect_to},
+};
+use crate::{
+    live::auth::LiveLogin,
+    protocol::{incoming_body::IncomingBody, request_target::query_values},
+    records::{RecordWriteError, ReplicatedRecords},
+    request::{
+        RequestContext, ResponseBody,
+        caller_body::read_whole,
+        rejection::{LoginRefusal, notice_page, signed_out},
+    },
+};
+use actors::credentials::{claims::Claims, session::SessionMark, token_verifier::TokenRefusal, unix_seconds};
+use bytes::Bytes;
+use cluster::{offload, replica::Record};
+use http::{Method, Response};
+use serde_json::Value;
+
+const EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
+const BODY_MAX: usize = 16 << 10;
+
+/// An older logout token is not accepted, in seconds. Sent again, it would end the user's later sessions.
+const TOKEN_AGE_MAX: u64 = 10 * 60;
+
+const CONFIRMATION: &str = "<form method=\"post\"><button>Sign out</button></form>";
+
+pub(super) async fn by_user(visit: &LoginVisit, context: &mut RequestContext) -> PageResult {
+    if !visit.is_intended {
+        return match *context.method() {
+            Method::GET | Method::HEAD => Ok(notice_page("Do you want to sign out?", CONFIRMATION, context)),
+            _ => Err(invalid("a logout is a POST from a page of this host, or a link on one")),
+        };
+    }
+    let (mut at_issuer, mut result) = (None, Ok(()));
+    for used in &visit.logins {
+        let jar = visit.jar(used);
+        jar.remove_session(context);
+        if let Some(browser) = jar.browser() {
+            jar.set_browser(&browser.without_logins(), context);
+        }
+        if let Ok((session, _)) = jar.session() {
+            at_issuer.get_or_insert(used);
+            let end = move |records: &ReplicatedRecords, provider: &str| {
+                records.end_sessions(provider, SessionMark::Own(session.id), Some(session.subject()), &session.subject().into())
+            };
+            result = result.and(write(&used.login, end, context).await);
+        }
+    }
+    result?;
+    if !visit.is_navigation {
+        return Ok(signed_out());
+    }
+    // Otherwise the issuer's own session would sign the user in again at the next page.
+    let used = at_issuer.unwrap_or(&visit.logins[0]);
+    let (done, endpoints) = (visit.page_address(used, "done"), used.login.endpoints(&context.connection.environment.pages.outbound).await);
+    match endpoints.ok().and_then(|endpoints| endpoints.end_session.clone()) {
+        Some(url) => redirect_to(303, &url, &[("client_id", &used.login.policy.client_id), ("post_logout_redirect_uri", &done)]),
+        None => redirect_to(303, &done, &[]),
+    }
+}
+
+/// OpenID Connect Back-Channel Logout 1.0.
+pub(super) async fn by_issuer(visit: &LoginVisit, body: IncomingBody, context: &mut RequestContext) -> PageResult {
+    let form = read_whole(body, BODY_MAX, context.connection.settings.listener.bounds.body_idle).await.ok().flatten();
+    context.has_unread_body = form.is_none();
+    let token = form.filter(|_| context.method() == Method::POST);
+    let token = token.and_then(|form| query_values(str::from_utf8(&form).ok()?.trim_end(), "logout_token").next());
+    let token = token.ok_or_else(|| invalid("the issuer sends a POST with a form that has `logout_token`"))?;
+    let (outbound, mut result) = (context.connection.environment.pages.outbound.clone(), None);
+    for used in &visit.logins {
+        let identity = match used.login.verify(&token, &outbound).await {
+            Ok(identity) => identity,
+            Err(why) => {
+                let refusal = if why == TokenRefusal::NoKeys { LoginRefusal::NotSignedOut } else { LoginRefusal::Invalid };
+                result.get_or_insert(Err(Failure(refusal, format!("the logout token is not accepted: {why}"))));
+                continue;
+            }
+        };
+        check_logout_token(&identity.claims, unix_seconds(context.wall_time()))
+            .map_err(|why| invalid(format!("the logout token {why}")))?;
+        let end = move |records: &ReplicatedRecords, provider: &str| {
+            let (session, user) = (identity.claims.text("sid"), identity.claims.text("sub"));
+            let mark = session.as_deref().map_or(SessionMark::User(user.as_deref().unwrap_or_default()), SessionMark::OfIssuer);
+            records.end_sessions(provider, mark, user.as_deref(), &provider.into())
+        };
+        write(&used.login, end, context).await?;
+        result = Some(Ok(Response::new(ResponseBody::whole(Bytes::new()))));
+    }
+    result.expect("a visit has a login")
+}
+
+/// Section 2.6. An ID token must not pass for one.
+fn check_logout_token(claims: &Claims, now: u64) -> Result<(), &'static str> {
+    let members = claims.members();
+    if !members.get("events").is_some_and(|events| events[EVENT].is_object()) || members.contains_key("nonce") {
+        Err("lacks the event of a logout, or has a `nonce`")
+    } else if claims.text("sid").or(claims.text("sub")).is_none() {
+        Err("has neither `sid` nor `sub`")
+    } else if members.get("iat").and_then(Value::as_f64).is_none_or(|issued| now.abs_diff(issued as u64) > TOKEN_AGE_MAX) {
+        Err("was not issued within ten minutes of now")
+    } else {
+        Ok(())
+    }
+}
+
+async fn write(
+    login: &LiveLogin,
+    end: impl FnOnce(&ReplicatedRecords, &str) -> Result<Vec<Record>, RecordWriteError> + Send + 'static,
+    context: &RequestContext,
+) -> Result<(), Failure> {
+    let (environment, provider) = (context.connection.environment.clone(), login.name().to_string());
+    let written = offload(&**context.world(), move || {
+        let changed = end(environment.pages.records(), &provider)?;
+        if let Some(cluster) = &environment.cluster_node {
+            cluster.send_records(&changed);
+        }
+        Ok(())
+    });
+    written.await.map_err(|why: RecordWriteError| Failure(LoginRefusal::NotSignedOut, format!("the logout cannot be recorded: {why}")))?;
+    login.count("ended");
+    Ok(())
+}

@@ -1,0 +1,213 @@
+//! Sends a browser to the issuer, and takes it back with a session (OpenID Connect Core, section 3.1).
+
+use super::{LoginPage, LoginVisit, cookies::CookieJar, logout};
+use crate::{
+    live::{auth::GrantError, snapshot::UsedLogin},
+    outbound::upstream_credentials::form,
+    protocol::{incoming_body::IncomingBody, request_target::query_values},
+    request::{
+        Rejection, RequestContext, ResponseBody, finish, pressure, redirect,
+        rejection::{LoginRefusal, notice_page},
+    },
+    telemetry::metrics::Unrouted,
+};
+use actors::credentials::{
+    session::{Browser, CallbackStep, PendingLogin, Session},
+    unix_seconds,
+};
+use config::Importance;
+use http::{HeaderValue, Method, Response, header};
+
+pub(super) const NO_KEYRING: &str = "the node has not got the keyring of its cluster yet";
+
+/// What the person is shown, and the reason for operators.
+pub(super) struct Failure(pub(super) LoginRefusal, pub(super) String);
+
+pub(super) type PageResult = Result<Response<ResponseBody>, Failure>;
+
+pub(super) fn invalid(why: impl Into<String>) -> Failure {
+    Failure(LoginRefusal::Invalid, why.into())
+}
+
+pub(super) fn unavailable(why: impl Into<String>) -> Failure {
+    Failure(LoginRefusal::Unavailable, why.into())
+}
+
+pub(in crate::request) async fn respond(
+    visit: Box<LoginVisit>,
+    body: IncomingBody,
+    context: &mut RequestContext,
+) -> Result<Response<ResponseBody>, Rejection> {
+    context.report.unrouted = Unrouted::OwnPage;
+    context.has_unread_body |= visit.needs_body();
+    // A logout is needed under overload, too.
+    if matches!(visit.page, LoginPage::Start | LoginPage::Callback) {
+        pressure::admit(context, || Importance::Normal)?;
+    }
+    let result = match visit.page {
+        LoginPage::Backchannel => logout::by_issuer(&visit, body, context).await,
+        LoginPage::Logout => logout::by_user(&visit, context).await,
+        _ if context.method() != Method::GET => Err(invalid("this page is called by GET")),
+        LoginPage::Start => start(&visit, context).await,
+        LoginPage::Callback => callback(&visit, context).await,
+        LoginPage::Done => Ok(notice_page("You are signed out", "<p><a href=\"/\">Go to the start page</a></p>", context)),
+    };
+    let mut response = result.map_err(|Failure(refusal, why)| {
+        visit.logins[0].login.count("failed");
+        context.note_login(why);
+        Rejection::Login(refusal)
+    })?;
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(finish::own_answer(response, context))
+}
+
+impl LoginVisit {
+    pub(super) fn jar<'a>(&'a self, used: &'a UsedLogin) -> CookieJar<'a> {
+        CookieJar { login: &used.login, site: &self.site, sent: &self.cookies }
+    }
+
+    /// `None` also for one that is there twice.
+    fn parameter(&self, name: &str) -> Option<String> {
+        let mut values = query_values(&self.target, name);
+        values.next().filter(|_| values.next().is_none()).and_then(|value| String::from_utf8(value).ok())
+    }
+
+    pub(super) fn page_address(&self, used: &UsedLogin, page: &str) -> String {
+        self.site.address(&format!("{}/{page}", used.login.policy.path))
+    }
+
+    /// The id of the browser's session, if that has not ended.
+    fn session_id(&self, used: &UsedLogin, now: u64) -> Option<u64> {
+        self.jar(used).session().ok().filter(|(session, _)| now < session.ends(&used.login.policy)).map(|(session, _)| session.id)
+    }
+}
+
+pub(super) fn redirect_to(status: u16, address: &str, parameters: &[(&str, &str)]) -> PageResult {
+    let separator = match (parameters, address.contains('?')) {
+        ([], _) => "",
+        (_, true) => "&",
+        (_, false) => "?",
+    };
+    let location = HeaderValue::try_from(format!("{address}{separator}{}", form(parameters)));
+    Ok(redirect::response(status, location.map_err(|_| invalid("the address to go to cannot be written into a header"))?))
+}
+
+async fn start(visit: &LoginVisit, context: &mut RequestContext) -> PageResult {
+    if visit.refusal.is_some() {
+        return begin(visit, &visit.logins[0], &visit.target, false, context).await;
+    }
+    let named = visit.parameter("provider");
+    let used = visit.logins.iter().find(|used| named.as_ref().is_none_or(|name| name == used.login.name()));
+    let used = used.ok_or_else(|| invalid("`provider` names no login of this host and path"))?;
+    let to = visit.parameter("to").unwrap_or_else(|| "/".into());
+    let path = to.strip_prefix(&visit.site.address("")).unwrap_or(&to);
+    if !path.starts_with('/') || path[1..].starts_with(['/', '\\']) || path.contains(char::is_control) {
+        return Err(invalid("`to` is no path on this host"));
+    }
+    begin(visit, used, path, false, context).await
+}
+
+async fn begin(visit: &LoginVisit, used: &UsedLogin, to: &str, is_second: bool, context: &mut RequestContext) -> PageResult {
+    let (login, jar, now) = (&used.login, visit.jar(used), unix_seconds(context.wall_time()));
+    let (policy, outbound) = (&login.policy, context.connection.environment.pages.outbound.clone());
+    if !visit.has_callback {
+        return Err(unavailable(format!(
+            "a route of another document has {}/callback; give the provider a `path` of its own",
+            policy.path
+        )));
+    }
+    if let Some(browser) = jar.browser().filter(|browser| browser.is_in_loop(now)) {
+        jar.set_browser(&browser.without_logins(), context);
+        let why = jar.session().err().map_or("the session is not enough for the page", |fault| fault.text());
+        return Err(invalid(format!("the browser has just signed in three times, and still: {why}")));
+    }
+    let endpoints = login.endpoints(&outbound).await.map_err(unavailable)?;
+    let (seal, random) = (login.seal("state", visit.site.host()), || outbound.world.random_u64());
+    let secret = || seal.secret([random(), random()]).ok_or_else(|| unavailable(NO_KEYRING));
+    let browser = match jar.browser() {
+        Some(browser) => browser,
+        None => {
+            let browser = Browser::new(&secret()?);
+            jar.set_browser(&browser, context);
+            browser
+        }
+    };
+    let pending = PendingLogin::new(to, secret()?, (&browser, visit.session_id(used, now)), is_second, now);
+    let state = seal.close(random(), &pending).ok_or_else(|| unavailable(NO_KEYRING))?;
+    let (callback, scope, nonce, challenge) =
+        (visit.page_address(used, "callback"), policy.scopes.join(" "), pending.nonce(), pending.challenge());
+    let mut parameters = vec![
+        ("response_type", "code"),
+        ("client_id", &policy.client_id),
+        ("redirect_uri", &callback),
+        ("scope", &scope),
+        ("state", &state),
+        ("nonce", &nonce),
+        ("code_challenge", &challenge),
+        ("code_challenge_method", "S256"),
+    ];
+    parameters.extend(policy.parameters.iter().map(|(name, value)| (&**name, &**value)));
+    login.count("begun");
+    redirect_to(302, &endpoints.authorization, &parameters)
+}
+
+async fn callback(visit: &LoginVisit, context: &mut RequestContext) -> PageResult {
+    let state = visit.parameter("state").unwrap_or_default();
+    let open = |used: &UsedLogin| used.login.seal("state", visit.site.host()).open::<PendingLogin>(state.as_bytes());
+    let found = visit.logins.iter().find_map(|used| Some((used, open(used)?.0)));
+    let (used, pending) = found.ok_or_else(|| invalid("`state` is missing, damaged, or was not made by this cluster for this host"))?;
+    let now = unix_seconds(context.wall_time());
+    let why = match pending.at_callback(visit.jar(used).browser().as_ref(), visit.session_id(used, now), now) {
+        CallbackStep::Return => None,
+        CallbackStep::BeginAgain(why) => Some(why.to_string()),
+        CallbackStep::Exchange => complete(visit, used, &pending, context).await?,
+    };
+    match why {
+        None => redirect_to(302, &visit.site.address(&pending.to), &[]),
+        Some(why) if pending.is_second => Err(invalid(why)),
+        Some(why) => {
+            context.note_login(format!("the login begins again: {why}"));
+            begin(visit, used, &pending.to, true, context).await
+        }
+    }
+}
+
+/// Sets the session's cookie, or returns why the login has to begin again.
+async fn complete(
+    visit: &LoginVisit,
+    used: &UsedLogin,
+    pending: &PendingLogin,
+    context: &mut RequestContext,
+) -> Result<Option<String>, Failure> {
+    let (login, jar, outbound) = (&used.login, visit.jar(used), context.connection.environment.pages.outbound.clone());
+    if let Some(error) = visit.parameter("error") {
+        let description = visit.parameter("error_description").unwrap_or_default();
+        let why = format!("the issuer answers `{error}`: {description}");
+        return match error.as_str() {
+            // Keycloak says so when its login page was open for too long.
+            "temporarily_unavailable" if description == "authentication_expired" => Ok(Some(why)),
+            "access_denied" => Err(Failure(LoginRefusal::Denied, why)),
+            _ => Err(unavailable(why)),
+        };
+    }
+    // RFC 9207: the answer of one issuer must not be taken to another.
+    let names_issuer = login.endpoints(&outbound).await.map_err(unavailable)?.names_issuer;
+    if visit.parameter("iss").map_or(names_issuer, |issuer| issuer != *login.policy.issuer) {
+        return Err(invalid("the answer does not name the provider's issuer in `iss`"));
+    }
+    let code = visit.parameter("code").ok_or_else(|| invalid("the answer has no `code`"))?;
+    let grant = match login.exchange(&code, pending, &visit.page_address(used, "callback"), &outbound).await {
+        Ok(grant) => grant,
+        Err(GrantError::Refused(why)) => return Ok(Some(why)),
+        Err(GrantError::Failed(why)) => return Err(unavailable(why)),
+    };
+    let (id, now) = (outbound.world.random_u64(), grant.issued);
+    let session = Session::begin(id, grant, (login.name(), &login.policy), &used.wanted_claims(), &login.keys.issued);
+    jar.set_session(&session, now, context).map_err(unavailable)?;
+    if let Some(browser) = jar.browser() {
+        jar.set_browser(&browser.after_login(now), context);
+    }
+    context.report.identity = Some(session.into_identity(&login.policy).into());
+    login.count("completed");
+    Ok(None)
+}

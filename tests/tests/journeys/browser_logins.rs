@@ -1,0 +1,267 @@
+//! The login for browsers, with a real issuer.
+
+use serde_json::json;
+use shoal_tests::{
+    Answer, Gateway, Origin, browser,
+    certificates::Authority,
+    cluster::{Cluster, Node, all_see_all, together},
+    issuer::Issuer,
+    regions::RegionLink,
+    visitor::{SITE, Visitor},
+    wait::eventually,
+};
+use std::net::{IpAddr, Ipv4Addr};
+
+const SESSION: &str = "shoal-login-staff";
+
+fn provider(name: &str, issuer: &Issuer<'_>, authority: &Authority, keys: &str) -> String {
+    let (url, ca, secret) = (issuer.url(), authority.file(), authority.folder().join("secret"));
+    std::fs::write(&secret, "secret: of the shop+").expect("a file");
+    format!("[auth.{name}]\ntype = 'oidc'\nissuer = '{url}'\nca = {ca:?}\nclient_id = 'shop'\nclient_secret.file = {secret:?}\n{keys}\n")
+}
+
+fn route(pattern: &str, keys: &str) -> String {
+    format!("[[route]]\nmatch = '{pattern}'\n{keys}\n")
+}
+
+/// Answers with the user's name.
+fn greeting(pattern: &str, keys: &str) -> String {
+    route(pattern, &format!("service = 'shop'\nrequest.set.x-name = '{{client}}'\n{keys}"))
+}
+
+/// Answers with `x-name`, and lets any cache store that.
+async fn shop() -> (Origin, String) {
+    let origin = Origin::start(|exchange| {
+        Box::pin(async move {
+            let name = exchange.request.fields.get("x-name").unwrap_or("nobody").to_string();
+            let caching = if exchange.request.target.contains("/cached") { "public, max-age=600" } else { "no-store" };
+            exchange.answer("200 OK", &format!("content-type: text/plain\r\ncache-control: {caching}\r\n"), name).await
+        })
+    })
+    .await;
+    let text = format!("[listen.main]\nbind = '127.0.0.1:0'\n[service.shop]\nendpoints = ['{}']\n", origin.url());
+    (origin, text)
+}
+
+/// The code on the page of a failed login, and the reason that the node tells for the request's id there.
+async fn failure(page: &Answer, node: &Node) -> (u16, String) {
+    let id = page.fields.get("x-request-id").expect("an id");
+    assert!(page.fields.get("content-type").is_some_and(|it| it.starts_with("text/html")) && page.text().contains(id), "{}", page.text());
+    let told = node.until_page(&format!("/v1/requests?id={id}"), |page| page["items"][0].is_object()).await;
+    (page.status, told["items"][0]["login"].as_str().expect("a reason").to_string())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chromium_signs_in_and_out_across_three_nodes() {
+    let (authority, cluster, (_origin, shop)) = (Authority::new(), Cluster::new(), shop().await);
+    let Some(mut issuer) = Issuer::start(&authority).await else { return };
+    let text = [
+        shop,
+        provider("staff", &issuer, &authority, "forward = true"),
+        provider("wide", &issuer, &authority, ""),
+        greeting("/**", "auth = 'staff'\nroles = 'staff'"),
+        greeting("/group", "auth = 'staff'\nclaims.groups = '5f0e9c52-7d1b-4a38-9c46-000000000299'"),
+        greeting("/all-groups", "auth = 'wide'\nrequire = 'size(claim.groups) == 300'"),
+    ];
+    let (_seats, nodes) = together(cluster.three().map(|seat| seat.trusting("127.0.0.1/32").with(&text.concat()))).await;
+    let mut front = format!("[listen.main]\nbind = '127.0.0.1:0'\ntls = {}\n", authority.issue("front", &["localhost"]).toml());
+    for node in &nodes {
+        front += &format!(
+            "[service.{0}]\nendpoints = ['http://{1}']\n{2}",
+            node.name,
+            node.main(),
+            route(&format!("/{}/**", node.name), &format!("service = '{}'", node.name))
+        );
+    }
+    let all: Vec<_> = nodes.iter().map(|node| format!("http://{}", node.main())).collect();
+    front += &format!("[service.all]\nendpoints = {all:?}\nbalance = 'round_robin'\n");
+    let front = Gateway::start(&[front, route("/login/callback", "service = 'b'"), route("/**", "service = 'all'")].concat()).await;
+    let site = format!("https://localhost:{}", front.main().port());
+    issuer.add_site(&site, nodes[2].main()).await;
+
+    let Some(seen) = browser::sign_in(&[&site]).await else { return };
+    let expected = [
+        "/a/cart?id=1: ann",
+        "__Host-shoal-login-staff secure=true httpOnly=true Lax",
+        "tabs that have waited at the issuer and are at their pages: 10",
+        "tabs that have signed in at once and are at their pages: 10",
+        "/group: many, in 1 cookies",
+        "/all-groups: many, in 5 cookies",
+        "at the token's end: 200, afterwards: 200",
+        "a copy of the cookie: 200,200,200",
+        "after the logout: 401,401,401",
+        "You are signed out",
+    ];
+    assert_eq!(seen.lines().collect::<Vec<_>>(), expected);
+    assert_eq!(issuer.refreshes().await, 1);
+    let completed = async |node: &Node| node.metric("shoal_logins_total{provider=\"staff\",event=\"completed\"}").await;
+    assert!(completed(&nodes[0]).await == 0.0 && completed(&nodes[1]).await > 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
+    let (authority, (origin, shop)) = (Authority::new(), shop().await);
+    let Some(mut issuer) = Issuer::start(&authority).await else { return };
+    let copies = format!("request.set = {{ x-name = '{{cookie.{SESSION}}}', x-all = '{{header.cookie}}' }}");
+    let mut text = [
+        shop,
+        provider("staff", &issuer, &authority, "forward = true"),
+        "[auth.keys]\ntype = 'api_key'\n".into(),
+        greeting("/**", "auth = ['keys', 'staff']\nroles = 'staff'"),
+        greeting("/cached", "auth = 'staff'\ncache.per = 'caller'"),
+        greeting("/limited", "auth = 'staff'\nlimit = '1/h per client'"),
+        greeting("/optional", "auth.optional = 'staff'"),
+        route("/open", &format!("auth = 'none'\nservice = 'shop'\n{copies}")),
+    ]
+    .concat();
+    let gateway = Gateway::start(&text).await;
+    issuer.add_site(SITE, gateway.main()).await;
+    let [mut ann, mut bob, mut guest] = ["ann", "bob", "guest"].map(|name| Visitor::new(name, gateway.main(), &authority));
+    ann.get("/cart").await.refuses(401, "E4010");
+    ann.send("GET", "/cart", &["accept: text/html", "sec-fetch-mode: cors"], "").await.refuses(401, "E4010");
+    ann.send("GET", "/cart", &["accept: text/html", "x-api-key: wrong"], "").await.refuses(401, "E4011");
+    assert_eq!(ann.open("/optional").await.text(), "nobody");
+
+    ann.cookies.insert("theme".into(), "dark".into());
+    assert_eq!(ann.open("/cart?id=1&next=%2F").await.text(), "ann");
+    let last = || origin.requests().pop().expect("a request");
+    assert_eq!((&*last().target, last().fields.get("cookie")), ("/cart?id=1&next=%2F", Some("theme=dark")));
+    assert!(last().fields.get("authorization").is_some_and(|token| token.starts_with("Bearer ")));
+    assert_eq!(ann.get("/open").await.text(), "nobody");
+    assert!(!last().raw_head.contains("shoal-login") && !last().fields.has("authorization"), "{}", last().raw_head);
+    guest.open("/cart").await.refuses(403, "E4035");
+
+    assert_eq!(ann.send("POST", "/cart", &[&format!("origin: {SITE}")], "").await.status, 200);
+    ann.send("POST", "/cart", &["origin: http://blog.shop.test:8080"], "").await.refuses(401, "E4011");
+    ann.get("http://blog.test/cart").await.refuses(401, "E4011");
+    assert_eq!([ann.get("/limited").await.status, ann.get("/limited").await.status, bob.open("/limited").await.status], [200, 429, 200]);
+
+    // A route comes to read a claim that sessions lack, so they are refreshed there and only there.
+    text = text.replace("cache.per = 'caller'", "cache.per = 'caller'\nrequire = \"!has(claim.name) || claim.name != 'BOB'\"");
+    gateway.reload(&text).await.expect("it is valid");
+    assert_eq!((ann.get("/cart").await.status, issuer.refreshes().await), (200, 0));
+    bob.get("/cached").await.refuses(403, "E4038");
+    let (first, second) = (ann.get("/cached").await, ann.get("/cached").await);
+    assert_eq!((first.fields.has("set-cookie"), first.fields.get("cache-control")), (true, Some("no-store")));
+    assert!(!second.fields.has("set-cookie") && second.fields.get("cache-status").is_some_and(|it| it.contains("hit")));
+    assert_eq!((guest.get("/cached").await.text(), issuer.refreshes().await), ("guest".into(), 3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_that_goes_wrong_ends_at_a_page_and_never_in_a_loop() {
+    let (authority, cluster, (_origin, shop)) = (Authority::new(), Cluster::new(), shop().await);
+    let Some(mut issuer) = Issuer::start(&authority).await else { return };
+    let text = [shop, provider("staff", &issuer, &authority, ""), greeting("shop.test/**", "require = 'size(claim.groups) > 0'")].concat();
+    let node = cluster.enrolled("a", "eu").with(&text).start().await;
+    issuer.add_site(SITE, node.main()).await;
+    let visitor = |name| Visitor::new(name, node.main(), &authority);
+    let callback = async |visitor: &mut Visitor<'_>| {
+        visitor.open_until("/cart", "/login/callback?").await.fields.get("location").expect("a redirect").to_string()
+    };
+    let fails = async |page: Answer, status: u16, reason: &str| {
+        let (found, told) = failure(&page, &node).await;
+        assert!(found == status && told.contains(reason), "{found} {told}");
+    };
+
+    let mut ann = visitor("ann");
+    let own = callback(&mut ann).await;
+    fails(ann.open(&own.replace("state=", "state=x")).await, 400, "`state`").await;
+    fails(ann.open(&own.replace("iss=https", "iss=http")).await, 400, "`iss`").await;
+    fails(ann.open(&own.replace("code=", "error=access_denied&x=")).await, 403, "access_denied").await;
+    // Somebody who is made to open the callback of another signs in as themselves.
+    assert_eq!(visitor("bob").open(&own).await.text(), "bob");
+    assert_eq!([ann.open(&own).await.text(), ann.open(&own).await.text()], ["ann", "ann"]);
+    ann.cookies.remove(SESSION);
+    assert_eq!(ann.open(&own).await.text(), "ann", "a code that is spent begins the login again");
+
+    for to in ["//evil.test/", "https://evil.test/", "/%5Cevil.test", "http://shop.test:8080.evil.test/", "/%0D%0Aa:b"] {
+        fails(ann.open(&format!("/login/start?to={to}")).await, 400, "`to`").await;
+    }
+    ann.get("http://blog.test/login/start").await.refuses(404, "E4040");
+
+    let mut eve = visitor("eve");
+    for damaged in ["1.AAAA", "3.AAAA", "x", &format!("1.{}", "A".repeat(3_900))] {
+        eve.cookies = [(SESSION.into(), damaged.into())].into();
+        eve.get("/cart").await.refuses(401, "E4011");
+        assert_eq!(eve.open("/cart").await.text(), "eve");
+    }
+    fails(visitor("most").open("/cart").await, 503, "its largest part is the claim `groups`").await;
+    let mut without = visitor("cy");
+    without.keeps = |_| false;
+    fails(without.open("/cart").await, 400, "may block cookies").await;
+    without.keeps = |name| name != SESSION;
+    fails(without.open("/cart").await, 400, "three times").await;
+
+    let mut late = visitor("di");
+    let own = callback(&mut late).await;
+    issuer.end().await;
+    fails(late.open(&own).await, 503, "/token").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_issuer_and_an_operator_end_sessions_on_all_nodes_and_another_site_does_not() {
+    let (authority, cluster, (_origin, shop)) = (Authority::new(), Cluster::new(), shop().await);
+    let Some(mut issuer) = Issuer::start(&authority).await else { return };
+    let text = [shop, provider("staff", &issuer, &authority, ""), greeting("/**", "")].concat();
+    let (_seats, [a, b]) = together(["a", "b"].map(|name| cluster.enrolled(name, "eu").with(&text))).await;
+    let for_another = format!("logout_token={}", issuer.token("https://api.test").await);
+    issuer.add_site(SITE, b.main()).await;
+    let [mut ann, mut at_home, mut bob] = ["ann", "ann", "bob"].map(|name| Visitor::new(name, a.main(), &authority));
+    for visitor in [&mut ann, &mut at_home, &mut bob] {
+        assert_eq!(visitor.open("/").await.status, 200);
+    }
+    assert!(ann.send("GET", "/login/logout", &["sec-fetch-site: cross-site"], "").await.text().contains("<form"));
+    assert_eq!(ann.send("POST", "/login/logout", &["origin: http://evil.test"], "").await.status, 400);
+    assert_eq!(ann.send("POST", "/login/backchannel", &[], &for_another).await.status, 400);
+    assert_eq!(ann.get("/").await.status, 200);
+
+    let form = ann.open(&format!("{}/session/end", issuer.url())).await.text();
+    let secret = form.split("name=\"xsrf\" value=\"").nth(1).and_then(|rest| rest.split('"').next()).expect("a form");
+    ann.send("POST", &format!("{}/session/end/confirm", issuer.url()), &[], &format!("xsrf={secret}&logout=yes")).await;
+    eventually("the logout at the issuer", async || ann.get("/").await.status == 401).await;
+    assert_eq!(at_home.get("/").await.status, 200);
+
+    assert_eq!(b.post("/v1/auth/logout", json!({ "user": "Ann@shop.test" })).await.status, 200);
+    eventually("the operator's logout", async || at_home.get("/").await.status == 401).await;
+    assert_eq!([at_home.open("/").await.text(), bob.get("/").await.text()], ["ann", "bob"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_is_over() {
+    const EU: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    const US: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+    let (authority, cluster, link) = (Authority::new(), Cluster::new(), RegionLink::new());
+    let Some(mut issuer) = Issuer::start(&authority).await else { return };
+    let providers = [provider("staff", &issuer, &authority, ""), provider("strict", &issuer, &authority, "stale_ok = '1s'")].concat();
+    let routes =
+        [("/**", "staff"), ("/strict", "strict")].map(|(path, name)| route(path, &format!("auth = '{name}'\nrespond.body = 'ok'")));
+    let text = providers + &routes.concat();
+    let a = cluster.enrolled("a", "eu").with(&text).start_on(link.world(US)).await;
+    // Without the issuer, too, while the link is cut.
+    let c = cluster.enrolled("c", "us").with(&text).joins(&a).with_keys(&format!("bind = '{US}:0'")).start_on(link.world(EU)).await;
+    all_see_all(&[&a, &c]).await;
+    issuer.add_site(SITE, a.main()).await;
+    let mut ann = Visitor::new("brief", a.main(), &authority);
+    assert_eq!([ann.open("/").await.status, ann.open("/strict").await.status], [200, 200]);
+
+    link.cut();
+    ann.node = c.main();
+    eventually("the end of stale_ok", async || ann.get("/strict").await.status == 503).await;
+    assert_eq!((ann.get("/").await.status, issuer.refreshes().await), (200, 0));
+    ann.node = a.main();
+    eventually("a refresh on the issuer's side of the cut", async || {
+        let answer = ann.get("/").await;
+        assert_eq!(answer.status, 200);
+        answer.fields.has("set-cookie")
+    })
+    .await;
+    ann.node = c.main();
+    assert_eq!((ann.get("/").await.status, issuer.refreshes().await), (200, 1));
+
+    let mut copy = ann.clone();
+    assert_eq!(ann.send("POST", "/login/logout", &[], "").await.status, 204);
+    copy.node = a.main();
+    assert_eq!(copy.get("/").await.status, 200);
+    link.heal();
+    eventually("the logout after the cut", async || copy.get("/").await.status == 401).await;
+}

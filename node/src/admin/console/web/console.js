@@ -4,8 +4,8 @@ import { address, currentAddress, go } from "./console/address.js";
 import { ask, closeDialog } from "./console/dialog.js";
 import { byId, make, show } from "./console/dom.js";
 import { duration, few } from "./console/format.js";
-import { button, link, note, notice } from "./console/parts.js";
-import { drawWith, forgetAll, pausedAt, read, redraw, reread, silentFor, togglePause } from "./console/reading.js";
+import { button, link, note, notice, without } from "./console/parts.js";
+import { drawWith, forgetAll, missingMembers, pausedAt, read, redraw, reread, silentFor, togglePause } from "./console/reading.js";
 import { may, session, setSession } from "./console/session.js";
 import { enter, signInView, signOut } from "./console/sign_in.js";
 import { actorView } from "./console/views/actor.js";
@@ -142,11 +142,14 @@ function draw() {
   const { operator, node } = session();
   // Drafts outlast a session that has run out, but not a change of the operator.
   if (operator && drawn.operator && operator !== drawn.operator) forgetPrivate();
+  /** @type {Page} */
   const page = operator ? currentPage() : signInView();
   const path = operator ? address(currentAddress().segments) : "sign-in";
   show(byId("header"), operator ? header(session()) : make("p", { class: "brand" }, "shoal"));
   const heading = make("div", { class: "heading" }, make("h1", { tabindex: "-1" }, page.title), make("div", { class: "buttons" }, page.actions));
-  show(byId("main"), make("div", { role: "status", key: "warnings" }, operator && warnings()), make("div", { key: path }, heading, make("div", { class: "page" }, page.body)));
+  // It is not among the warnings, because its reasons change every second and a screen reader would repeat them.
+  const missing = make("div", { id: "missing" }, !page.namesMissing && without(missingMembers()));
+  show(byId("main"), make("div", { role: "status", key: "warnings" }, operator && warnings()), make("div", { key: path }, heading, missing, make("div", { class: "page" }, page.body)));
   document.title = [document.querySelector("h1")?.textContent, node, "shoal"].filter(Boolean).join(" · ");
   const isNew = path !== drawn.path && drawn.path !== "";
   drawn = { path, operator: operator || drawn.operator };

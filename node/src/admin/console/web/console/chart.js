@@ -98,7 +98,7 @@ export function chart({ title, from, to, times, series, step, bound, marks = [],
   const rows = times.map((time, at) => [String(time), clock(stamp(time)), ...series.map(({ values }) => (typeof values[at] === "number" ? format(values[at]) : "–"))]);
   return make("figure", { key: title },
     make("figcaption", { class: "row" }, make("b", null, title), series.map(({ name, tone }) => make("span", { class: `sample ${tone}` }, name)),
-      bound ? make("span", { class: "sample limit" }, "limit") : null, incompleteFrom !== undefined && toned("warn", "shaded: a node's part is missing")),
+      bound ? make("span", { class: "sample limit" }, "limit") : null, incompleteFrom !== undefined && make("span", { class: "sample shaded" }, "incomplete")),
     plot,
     groups.length > 0 && make("ul", { class: "marks" }, groups.map(({ letter, marks: inside }) => {
       const { at, text } = /** @type {Mark} */ (inside.at(-1));

@@ -166,7 +166,7 @@ export function pager({ items, next, count }, { cursor }) {
 export function without(silent) {
   const byName = [...new Map(silent?.map(({ name, why }) => [name, why ?? "it has not answered"]))];
   const named = byName.slice(0, 5).map(([name, why]) => `${name} (${why})`).join(", ");
-  return byName.length > 0 && make("p", { class: "warn", key: "without" }, `No answer from ${named}${byName.length > 5 ? ` and ${byName.length - 5} more` : ""}.`);
+  return byName.length > 0 && notice("warn", `No answer from ${named}${byName.length > 5 ? ` and ${byName.length - 5} more` : ""}, so what is shown is incomplete.`);
 }
 
 /**

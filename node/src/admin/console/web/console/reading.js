@@ -4,7 +4,7 @@
 import { asApiError, fetchOk } from "./api.js";
 import { stamp } from "./format.js";
 
-/** @import { Answer } from "./types.js" */
+/** @import { Answer, Silent } from "./types.js" */
 
 /**
  * `isUrgent` asks at once, also in a pause. `at` and `bytes` are of the last answer.
@@ -93,6 +93,12 @@ export function redraw() {
 export function reread() {
   for (const entry of entries.values()) entry.isUrgent = true;
   redraw();
+}
+
+/** The members whose part is missing in any answer that the view has read so far. */
+export function missingMembers() {
+  const all = [...entries.values()].flatMap(({ isRead, value }) => (isRead && /** @type {{ silent?: Silent[] } | undefined} */ (value)?.silent) || []);
+  return [...new Map(all.map((member) => [member.name, member])).values()];
 }
 
 export const forgetAll = () => entries.clear();

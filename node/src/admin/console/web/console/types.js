@@ -4,7 +4,7 @@
  * @typedef {Node | string | number | false | null | undefined | readonly unknown[]} Child
  * @typedef {Record<string, string>} Fields
  * @typedef {Record<string, string | number | boolean | null | undefined>} Query
- * @typedef {{ title: string, actions?: Child, body: Child }} Page
+ * @typedef {{ title: string, actions?: Child, body: Child, namesMissing?: boolean }} Page `namesMissing` if its body says which members do not answer
  * @typedef {(segments: string[], query: Fields) => Page} View
  * @typedef {"good" | "warn" | "bad" | "note"} Tone
  */

@@ -4,7 +4,7 @@ import { send } from "../api.js";
 import { ask } from "../dialog.js";
 import { make } from "../dom.js";
 import { bytes, few, many, percent, shoal, sum, whole } from "../format.js";
-import { button, checkbox, choice, field, link, loaded, note, notice, section, table, wide, without } from "../parts.js";
+import { button, checkbox, choice, field, link, loaded, note, notice, section, table, wide } from "../parts.js";
 import { read } from "../reading.js";
 import { may } from "../session.js";
 
@@ -49,7 +49,7 @@ function purgeNamed({ by, name = "" }) {
 const asked = ({ requests }) => sum(Object.values(requests));
 
 /** @param {Cache} cache */
-function routeTable({ routes, silent }) {
+function routeTable({ routes }) {
   const busiest = routes.toSorted((a, b) => asked(b) - asked(a)).slice(0, ROWS_MAX);
   const heads = ["~route", "#requests", "#from the cache", "#misses", "#responses", "#size", "~not stored", ...(may("operator") ? ["change"] : [])];
   return [
@@ -59,15 +59,11 @@ function routeTable({ routes, silent }) {
       button("Purge", () => purge({ routes: [it.route] }, `the ${many(it.responses, "response")} of the route ${it.route}`, shoal`cache purge --route ${it.route}`), { "aria-label": `Purge ${it.route}` }),
     ]), "No route has a cache."),
     routes.length > ROWS_MAX && note(`The busiest ${ROWS_MAX} of ${whole(routes.length)}.`),
-    without(silent),
   ];
 }
 
 /** @param {Cache} cache */
-const nodeTable = ({ nodes, silent }) => table("Cache by node", ["node", "#used", "#of"], [
-  ...nodes.map(({ name, used, memory }) => /** @type {[string, ...string[]]} */ ([name, name, bytes(used), bytes(memory)])),
-  ...silent.map(({ name }) => /** @type {[string, ...string[]]} */ ([name, name, "no answer", "–"])),
-]);
+const nodeTable = ({ nodes }) => table("Cache by node", ["node", "#used", "#of"], nodes.map(({ name, used, memory }) => [name, name, bytes(used), bytes(memory)]));
 
 /** @type {View} */
 export function cacheView() {

@@ -4,10 +4,11 @@ import { api, go, withQuery } from "../address.js";
 import { asApiError, fetchOk } from "../api.js";
 import { chart } from "../chart.js";
 import { make } from "../dom.js";
-import { bytes, sentence, shoal, whole } from "../format.js";
-import { button, choice, link, loaded, note, notice, table, wide, without } from "../parts.js";
+import { bytes, shoal, whole } from "../format.js";
+import { button, choice, link, loaded, note, notice, table, wide } from "../parts.js";
 import { read, redraw } from "../reading.js";
 import { may, nodeTime } from "../session.js";
+import { missingNotes } from "./history.js";
 import { routeLink } from "./requests.js";
 
 /** @import { Answer, Child, Query, Usage, UsageRow } from "../types.js" */
@@ -77,8 +78,7 @@ const usageTable = ({ items, silent, missing }, head, name) => [
   table(`Usage by ${head}`, [`~${head}`, "#requests", "#refused", "#errors", "#sent", "#cost"], items.map((row) =>
     [JSON.stringify([row.client, row.route, row.others]), name(row), whole(row.requests), whole(row.refused), whole(row.errors), bytes(row.bytes_out), whole(row.cost)]), "Nothing was counted."),
   items.length === TOP && note(`The ${TOP} with the most requests. The CSV has all.`),
-  without(silent),
-  missing.slice(0, 3).map(({ text }) => note(sentence(text))),
+  missingNotes(missing, silent),
 ];
 
 export function busiestClients() {

@@ -3,7 +3,7 @@
 import { address, api, go } from "../address.js";
 import { make } from "../dom.js";
 import { sentence, whole } from "../format.js";
-import { button, clock, field, link, listed, loaded, note, notice, pager, table, toned, wide, withCode, without } from "../parts.js";
+import { button, clock, field, link, listed, loaded, note, notice, pager, table, toned, wide, withCode } from "../parts.js";
 import { read } from "../reading.js";
 import { may, mayChange, session } from "../session.js";
 import { editedNames } from "./draft.js";
@@ -31,11 +31,10 @@ export const conflictTable = (conflicts) =>
     [revision, link(["configuration", name, revision]), link(["configuration", name]), by, withCode(why)]), "Every change that was acknowledged is served, or was replaced by a later one.");
 
 /** @param {Conflicts} conflicts */
-const followers = ({ members, older, silent }) => [
+const followers = ({ members, older }) => [
   table("What each node serves", ["node", "from", "configuration", "~state"], members.map(({ name, source, revision, hold, trials }) =>
     [name, name, source, revision, hold ? toned("bad", withCode(`holds: ${hold}`)) : trials.length ? toned("warn", `tries ${trials.join(", ")}`) : toned("good", "serves it")])),
   older.length > 0 && make("p", { class: "warn" }, sentence(`a release without documents runs on ${older.join(", ")}`)),
-  without(silent),
 ];
 
 function newDocument() {

@@ -2,7 +2,7 @@
 
 import { api } from "../address.js";
 import { decimal, duration, few, sum, whole } from "../format.js";
-import { loaded, notice, table, toned, withCode, without } from "../parts.js";
+import { loaded, notice, table, toned, withCode } from "../parts.js";
 import { read } from "../reading.js";
 import { isFailing } from "./live.js";
 
@@ -49,7 +49,7 @@ export function whyFailing({ why = "", connect_error, last_probe_error, last_err
 export function endpointTable(service) {
   /** @type {Answer<ByMember<{ service: Upstream | null }>>} */
   const answer = read(api(["cluster", "upstreams", service]), 2000);
-  return loaded(answer, ({ members, silent }) => {
+  return loaded(answer, ({ members }) => {
     const upstreams = Object.entries(members).flatMap(([member, page]) => (page.service ? [{ member, ...page.service }] : []));
     const reports = upstreams.flatMap(({ member, endpoints }) => endpoints.map((endpoint) => ({ member, ...endpoint })));
     reports.sort((a, b) => Number(isFailing(b)) - Number(isFailing(a)) || a.endpoint.localeCompare(b.endpoint));
@@ -64,7 +64,6 @@ export function endpointTable(service) {
         return [key, first.endpoint, state, whole(sum(same.map((it) => it.active_requests))), whole(sum(same.map((it) => it.connections))), few(same.map(({ member }) => member))];
       }), toned("bad", "It has no endpoint.")),
       rows.length > ROWS_MAX && toned("note", `The first ${ROWS_MAX} of ${whole(rows.length)}; those that fail come first.`),
-      without(silent),
     ];
   });
 }

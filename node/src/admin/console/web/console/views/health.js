@@ -11,15 +11,19 @@ import { downServices, failingEndpoints, limitRates, overloadedServices, routeRa
 /**
  * @param {Member[]} members
  * @param {Member[]} silent
+ * @param {string[]} missing
  * @returns {Line[]}
  */
-function memberLines(members, silent) {
+function memberLines(members, silent, missing) {
   const own = members.find(({ self }) => self)?.region;
   return [...Map.groupBy(members, ({ region }) => region)].flatMap(([region, inside]) => {
     const lost = inside.filter((member) => silent.includes(member));
     const isRegion = lost.length === inside.length && region !== own;
     const is = lost.every(({ seen }) => seen === "alive") ? `${lost.length === 1 || isRegion ? "is" : "are"} silent` : "cannot be heard: cut off, or down";
-    return lost.length ? [["bad", `${isRegion ? `Region ${region}` : few(lost.map(({ name }) => name), 12)} ${is}.`]] : [];
+    const names = lost.map(({ name }) => name);
+    const lacking = names.filter((name) => missing.includes(name));
+    const lack = lacking.length ? ` The figures below lack ${few(lacking)}.` : "";
+    return lost.length ? [["bad", `${isRegion ? `Region ${region}` : few(names, 12)} ${is}.${lack}`]] : [];
   });
 }
 
@@ -54,14 +58,14 @@ function serviceLines(overviews) {
 
 /**
  * Nothing is said to be well before all of it is known.
- * @param {{ members?: Member[], silent: Member[], overviews?: Overviews, events?: ClusterEvent[], queues?: Queue[] }} known
+ * @param {{ members?: Member[], silent: Member[], missing: string[], overviews?: Overviews, events?: ClusterEvent[], queues?: Queue[] }} known
  */
-export function healthLines({ members, silent, overviews, events, queues = [] }) {
+export function healthLines({ members, silent, missing, overviews, events, queues = [] }) {
   const overloads = overviews ? overloadedServices(overviews) : [];
-  const lines = [...memberLines(members ?? [], silent), ...(overviews ? serviceLines(overviews) : [])];
+  const lines = [...memberLines(members ?? [], silent, missing), ...(overviews ? serviceLines(overviews) : [])];
   lines.push(...overloadLines("bad", overloads.filter(({ overloaded }) => overloaded), "Overloaded"));
-  const unasked = overviews?.silent.map(({ name }) => name).filter((name) => !silent.some((member) => member.name === name)) ?? [];
-  if (unasked.length) lines.push(["warn", `Nothing is known of the requests and endpoints of ${few(unasked)}.`]);
+  const unasked = missing.filter((name) => !silent.some((member) => member.name === name));
+  if (unasked.length) lines.push(["warn", `No answer from ${few(unasked)}, so the figures below are incomplete.`]);
   const reload = events?.find(({ kind, what }) => kind === "config" && ["reloaded", "not_reloaded"].includes(what));
   if (reload?.what === "not_reloaded") lines.push(["warn", `${reload.nodes.join(", ")} has refused the last configuration and serves the one before.`]);
   const different = (members ?? []).filter((member) => member.configuration_differs && member.seen === "alive").map(({ name }) => name);

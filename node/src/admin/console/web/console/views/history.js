@@ -4,11 +4,11 @@ import { api } from "../address.js";
 import { chart } from "../chart.js";
 import { make } from "../dom.js";
 import { few, sentence, stamp, whole } from "../format.js";
-import { loaded, note, without } from "../parts.js";
+import { loaded, note } from "../parts.js";
 import { read, redraw } from "../reading.js";
 import { nodeTime } from "../session.js";
 
-/** @import { Answer, Child, ClusterEvent, List, Usage, UsageRow } from "../types.js" */
+/** @import { Answer, Child, ClusterEvent, List, Silent, Usage, UsageRow } from "../types.js" */
 
 /**
  * After the first answer only the last minutes are asked for, from `since` on. `incomplete` lacks some member's part.
@@ -64,6 +64,14 @@ function follow(route) {
 }
 
 /**
+ * Why counts are missing, apart from a member that does not answer: the top of the page names that.
+ * @param {Usage["missing"]} missing
+ * @param {Silent[]} silent
+ */
+export const missingNotes = (missing, silent = []) =>
+  missing.filter(({ kind, node }) => kind !== "unfinished" || !silent.some(({ name }) => name === node)).slice(-3).map(({ text }) => note(sentence(text)));
+
+/**
  * @param {string} route empty for all
  * @returns {Child}
  */
@@ -93,8 +101,7 @@ export function historyCharts(route) {
           { name: "p50", tone: "accent", values: latencies("p50") },
           { name: "p99", tone: "warn", values: latencies("p99") },
         ] })),
-      without(silent),
-      missing.slice(-3).map(({ text }) => note(sentence(text))),
+      missingNotes(missing, silent),
     ];
   });
 }

@@ -3,7 +3,7 @@
 import { api } from "../address.js";
 import { chart } from "../chart.js";
 import { setting, shoal, whole } from "../format.js";
-import { facts, loaded, note, section, table, wide, without } from "../parts.js";
+import { facts, loaded, note, section, table, wide } from "../parts.js";
 import { read } from "../reading.js";
 import { nodeTime, session } from "../session.js";
 import { isCounting, limitRates, readOverview } from "./live.js";
@@ -19,7 +19,7 @@ export const allowance = ({ concurrent, quota, rate }) => (concurrent ? `${concu
 /** @param {string} name */
 function curve(name) {
   const answer = readOverview(SHOWN_MS);
-  return loaded(answer, ({ silent }) => {
+  return loaded(answer, () => {
     const samples = answer.recent.map(({ value }) => (isCounting(value) ? undefined : limitRates(value).find((limit) => limit.name === name)));
     const times = answer.recent.map(({ at }) => nodeTime(at));
     const to = times.at(-1) ?? nodeTime();
@@ -29,7 +29,6 @@ function curve(name) {
         { name: "refused", tone: "warn", values: samples.map((rates) => (rates ? rates.refused + rates.shadow_refused : null)) },
       ] }),
       note("The curve has gaps where the limit is not among the busiest."),
-      without(silent),
     ];
   });
 }

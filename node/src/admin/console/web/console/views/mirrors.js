@@ -2,10 +2,10 @@
 
 import { api } from "../address.js";
 import { duration, shoal, whole } from "../format.js";
-import { facts, link, loaded, note, notice, table, wide, without } from "../parts.js";
+import { facts, link, loaded, note, notice, table, wide } from "../parts.js";
 import { read } from "../reading.js";
 
-/** @import { Answer, Silent } from "../types.js" */
+/** @import { Answer, List } from "../types.js" */
 
 /** @typedef {{ operation: string, path: string, difference: string, requests: number, last_s: number, clients: Record<string, number>, checked: number, is_noise: boolean }} Difference */
 /** @typedef {{ service: string, share: string, compare: boolean, since_s: number, copies: Record<string, number>, differences: Difference[], left_out: number }} Mirror */
@@ -37,7 +37,7 @@ function mirrorParts({ service, share, compare, since_s, copies, differences, le
 
 /** @param {string} route */
 export function mirrorSection(route) {
-  /** @type {Answer<{ items: Mirror[], silent: Silent[] }>} */
+  /** @type {Answer<List<Mirror>>} */
   const answer = read(api(["cluster", "mirrors"], { route }), 5_000);
-  return wide("Mirrors", shoal`mirror ${route}`, loaded(answer, ({ items, silent }) => [items.map(mirrorParts), without(silent)]));
+  return wide("Mirrors", shoal`mirror ${route}`, loaded(answer, ({ items }) => items.map(mirrorParts)));
 }

@@ -2,8 +2,8 @@
 
 import { make } from "../dom.js";
 import { decimal, few, many, percent, whole } from "../format.js";
-import { clock, link, loaded, note, notice, section, table, toned, wide, withCode, without } from "../parts.js";
-import { read, silentFor } from "../reading.js";
+import { clock, link, loaded, note, notice, section, table, toned, wide, withCode } from "../parts.js";
+import { missingMembers, read, silentFor } from "../reading.js";
 import { session } from "../session.js";
 import { demoSection } from "./demo.js";
 import { endpointState, whyFailing } from "./endpoints.js";
@@ -35,7 +35,6 @@ function traffic(overviews) {
       return [route ?? "", routeLink(route), decimal(all), toned(errors > 0 && "bad", percent(errors, all)), toned(refused > 0 && "warn", percent(refused, all)), quantile(0.5), quantile(0.99)];
     }), "No requests in the last seconds."),
     (routes.length > ROWS_MAX || lacksRoutes(overviews)) && note("Only the busiest routes are shown."),
-    without(overviews.silent),
   ];
 }
 
@@ -51,7 +50,6 @@ function limits(overviews) {
       return [name, link(["limits", name]), allows, state, decimal(granted), decimal(refused + shadow_refused)];
     }), "No route has a limit."),
     count > shown.length && note(`The busiest ${shown.length} of ${whole(count)}.`),
-    without(overviews.silent),
   ];
 }
 
@@ -71,12 +69,11 @@ function endpoints(overviews) {
       count === 0 ? "No service has an endpoint." : `None of ${many(count, "endpoint")} is known to fail.`),
     untried > 0 && note(`${session().node} has not tried ${whole(untried)} of them yet, by a request or a probe.`),
     services.some((of) => of.troubled_count > of.troubled.length) && note("More services are in trouble than are shown."),
-    without(overviews.silent),
   ];
 }
 
 /** @param {List<Failures> & { has_forgotten: boolean }} failures */
-function problems({ items, more, silent, has_forgotten }) {
+function problems({ items, more, has_forgotten }) {
   return [
     table("Requests with problems", ["#count", "answer", "~route", "~latest request", "latest (UTC)", "earliest", "nodes"], items.slice(0, ROWS_MAX).map(({ count, since, nodes, newest }) => {
       const { kind, status, error_code: reason, route } = newest;
@@ -85,16 +82,14 @@ function problems({ items, more, silent, has_forgotten }) {
     }), "No request that is remembered has failed, or was refused, slow or retried."),
     (more || items.length > ROWS_MAX) && note(`The newest ${ROWS_MAX} kinds.`),
     has_forgotten && note("The counts are of the requests that the nodes still remember; older ones had to make room."),
-    without(silent),
   ];
 }
 
 /** @param {List<ClusterEvent>} events */
-const happened = ({ items, more, silent }) => [
+const happened = ({ items, more }) => [
   table("What happened in the cluster", ["time (UTC)", "~what happened", "kind", "seen by"], items.slice(0, ROWS_MAX).map(({ ids, ts, text, refused, kind, nodes }) =>
     [ids[0] ?? "", clock(ts), [text, refused !== null && `: ${whole(refused)} refused`], kind, few(nodes)]), "Nothing is remembered."),
   (more || items.length > ROWS_MAX) && note(`The newest ${ROWS_MAX}.`),
-  without(silent),
 ];
 
 /** @type {View} */
@@ -105,10 +100,7 @@ export function overviewView() {
   /** @type {Views | undefined} */
   const views = in_cluster ? /** @type {Answer<Views>} */ (read("v1/views", 1500)).value : undefined;
   const known = members.value?.items;
-  const lines = healthLines({ members: known, silent: silentMembers(known ?? [], views), overviews: overview.value, events: events.value?.items, queues: readQueues(5000).value?.items });
-  const current = lines.filter(([tone]) => tone !== "good" || !silentFor());
-  const body = [
-    make("div", { id: "summary", class: "wide", role: "status" }, current.map(([tone, text]) => notice(tone, withCode(text)))),
+  const sections = [
     demo && demoSection(demo),
     wide("The last hour", "shoal usage --by minute", historyCharts("")),
     section("Regions", "shoal members --views", in_cluster ? loaded(members, ({ items }) => regions(items, views)) : note("This node is in no cluster.")),
@@ -118,5 +110,10 @@ export function overviewView() {
     wide("Requests with problems", "shoal requests", loaded(read("v1/cluster/failures", 5000), problems)),
     wide("What happened", "shoal events", loaded(events, happened)),
   ];
-  return { title: "Overview", body };
+  const queues = readQueues(5000).value?.items;
+  const missing = missingMembers().map(({ name }) => name);
+  const lines = healthLines({ members: known, silent: silentMembers(known ?? [], views), missing, overviews: overview.value, events: events.value?.items, queues });
+  const current = lines.filter(([tone]) => tone !== "good" || !silentFor());
+  const summary = make("div", { id: "summary", class: "wide", role: "status" }, current.map(([tone, text]) => notice(tone, withCode(text))));
+  return { title: "Overview", body: [summary, sections], namesMissing: true };
 }

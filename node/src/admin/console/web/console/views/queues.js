@@ -44,7 +44,6 @@ export function queuesView() {
       name, link(["queues", name]), [...new Set(reports.map(({ state }) => state))].map((state) => [stateText(state), " "]), total(reports, "waiting", silent.length > 0),
       whole(sum(reports.map(({ in_flight }) => in_flight))), oldest(reports), toned(reports.some(({ dead }) => dead) && "bad", total(reports, "dead", silent.length > 0)),
     ]), "There is no queue."),
-    without(silent),
   ]));
   return { title: "Queues", body };
 }
@@ -53,7 +52,7 @@ export function queuesView() {
  * @param {QueueReply} reply
  * @returns {Child}
  */
-const troubles = ({ nodes, silent }) => [nodes.map(({ name, error }) => error && notice("bad", `${name}: ${error}`)), without(silent)];
+const troubles = ({ nodes }) => nodes.map(({ name, error }) => error && notice("bad", `${name}: ${error}`));
 
 /**
  * @param {string} queue
@@ -74,7 +73,7 @@ function order(queue, action, hits, letters = {}) {
       const reply = await send("POST", api(["queues", queue, action]), letters);
       const done = reply.nodes.filter(({ error }) => !error);
       const what = letters.id || letters.all ? `: ${many(sum(done.map(({ count = 0 }) => count)), "message")}` : "";
-      return [done.length > 0 && notice(done.length === reply.nodes.length && !reply.silent.length ? "good" : "warn", `Done on ${many(done.length, "node")}${what}.`), troubles(reply)];
+      return [done.length > 0 && notice(done.length === reply.nodes.length && !reply.silent.length ? "good" : "warn", `Done on ${many(done.length, "node")}${what}.`), troubles(reply), without(reply.silent)];
     },
   });
 }
@@ -124,11 +123,10 @@ export function queueView([name = ""]) {
       reports.some(({ state }) => state === "paused") && button("Resume delivery", () => order(name, "resume", `All nodes deliver again. ${waiting}`), { key: "resume" }),
     ],
     body: [
-      wide("On each node", "shoal queues", loaded(answer, ({ silent }) => [
+      wide("On each node", "shoal queues", loaded(answer, () => [
         table("The queue by node", ["node", "state", "#waiting", "#in flight", "#oldest", "#dead letters", "#lost", "~last error"], reports.map((it) =>
           [`${it.node} ${it.is_in_broker}`, it.node, stateText(it.state), total([it], "waiting"), whole(it.in_flight), oldest([it]), total([it], "dead"), it.books ? whole(it.books.lost) : "–", it.last_error ?? "–"]), "No node that answers has it."),
         reports.some(({ is_in_broker }) => is_in_broker) && note("It is in a broker, so each node shows the counts of all."),
-        without(silent),
       ])),
       wide("Dead letters", shoal`queues dead ${name}`, loaded(dead, (reply) => deadLetters(name, reply))),
     ],

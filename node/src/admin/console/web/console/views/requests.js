@@ -2,7 +2,7 @@
 
 import { api } from "../address.js";
 import { decimal, shoal } from "../format.js";
-import { choice, clock, facts, field, filter, link, loaded, note, table, toned, wide, without } from "../parts.js";
+import { choice, clock, facts, field, filter, link, loaded, note, table, toned, wide } from "../parts.js";
 import { read } from "../reading.js";
 
 /** @import { Answer, List, RequestRecord, View } from "../types.js" */
@@ -45,7 +45,7 @@ export function requestsView(_, { kind = "", route, client, status, reason }) {
   const body = wide("Recent requests of all nodes", `shoal requests${options.join("")}`,
     filter(choice("Kind", "kind", KINDS, kind), field("Route", "route", { value: route }), field("Client", "client", { value: client }),
       field("Status", "status", { value: status, placeholder: "502 or 5xx", size: 9 }), field("Code", "reason", { value: reason, placeholder: "E4290", size: 9 })),
-    loaded(answer, ({ items, more, silent }) => [requestTable(items), more && note(`The newest ${ROWS_MAX}.`), without(silent)]));
+    loaded(answer, ({ items, more }) => [requestTable(items), more && note(`The newest ${ROWS_MAX}.`)]));
   return { title: "Requests", body };
 }
 
@@ -57,10 +57,9 @@ export function requestView([id = ""]) {
     ...lines,
     ["see also", [route && link(["routes", route], `route ${route}`), " ", client && link(["clients", client], `client ${client}`)].filter((part) => part && (route || client))],
   ]);
-  const body = wide("What became of it", shoal`requests ${id}`, loaded(readRequest(id), ({ items, silent }) => [
+  const body = wide("What became of it", shoal`requests ${id}`, loaded(readRequest(id), ({ items }) => [
     items.map(story),
     !items.length && note("No node that answers remembers it. Nodes keep requests with problems and a small share of the others, until they need the room."),
-    without(silent),
   ]));
   return { title: `Request ${id}`, body };
 }

@@ -2,7 +2,7 @@
 
 import { api } from "../address.js";
 import { decimal, setting, shoal, sum } from "../format.js";
-import { clock, facts, field, filter, link, listed, loaded, pager, section, table, toned, wide, without } from "../parts.js";
+import { clock, facts, field, filter, link, listed, loaded, pager, section, table, toned, wide } from "../parts.js";
 import { read } from "../reading.js";
 import { endpointTable } from "./endpoints.js";
 import { historyCharts } from "./history.js";
@@ -66,7 +66,6 @@ export function routeTable(routes) {
     table("Routes", ["~route", "~matches", "~goes to", "~who may call", "~limits", "#a second", "written in"], routes.map((route) =>
       [route.id, link(["routes", route.id]), matches(route), [action(route), route.cache && ", cached"], callers(route), limitLinks(route), rate(route.id), placeLink(route.place)]),
     "There is no such route."),
-    routes.length > 0 && without(overviews?.silent),
   ];
 }
 

@@ -2,7 +2,7 @@
 
 import { address, api } from "../address.js";
 import { whole } from "../format.js";
-import { link, listed, loaded, note, wide, without } from "../parts.js";
+import { link, listed, loaded, note, wide } from "../parts.js";
 import { read } from "../reading.js";
 import { may } from "../session.js";
 import { keyTable } from "./client_keys.js";
@@ -36,10 +36,10 @@ export function searchText(typed) {
  * @param {string} [search] the parameter for the list of all
  */
 function found(title, commandText, answer, target, draw, search) {
-  const { items = [], next, count = 0, silent = [] } = answer.value ?? {};
+  const { items = [], next, count = 0 } = answer.value ?? {};
   const all = next && note(link([title.toLowerCase()], `All ${whole(count)}`, { search }));
-  const isShown = items.length > 0 || silent.length > 0 || answer.error;
-  return { targets: answer.value && items.map(target), shown: isShown && wide(title, commandText, loaded(answer, () => [draw(items), all, without(silent)])) };
+  const isShown = items.length > 0 || answer.error;
+  return { targets: answer.value && items.map(target), shown: isShown && wide(title, commandText, loaded(answer, () => [draw(items), all])) };
 }
 
 /**

@@ -50,6 +50,7 @@ static FILES: &[(&str, &str)] = files![
     "console/views/routes.js",
     "console/views/search.js",
     "console/views/services.js",
+    "console/views/spans.js",
 ];
 
 /// The media type and the text.

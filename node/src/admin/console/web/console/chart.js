@@ -23,8 +23,11 @@ import { clock, table, toned } from "./parts.js";
  */
 
 const [SECOND, MINUTE, HOUR, DAY] = [1000, 60_000, 3_600_000, 86_400_000];
-const TICK_STEPS = [15 * SECOND, MINUTE, 5 * MINUTE, 15 * MINUTE, 30 * MINUTE, HOUR, 2 * HOUR, 6 * HOUR, DAY, 2 * DAY, 7 * DAY, 28 * DAY, 91 * DAY];
+const TICK_STEPS = [5 * SECOND, 15 * SECOND, 30 * SECOND, MINUTE, 2 * MINUTE, 5 * MINUTE, 15 * MINUTE, 30 * MINUTE, HOUR, 2 * HOUR, 6 * HOUR, DAY, 2 * DAY, 7 * DAY, 28 * DAY, 91 * DAY];
 const TICKS_MAX = 5;
+
+/** The labels of a phone's axis would touch each other if five of them had seconds. */
+const TICKS_WITH_SECONDS_MAX = 4;
 
 /** Events that are closer than this share of the width have one letter, which stands at the latest of them. */
 const MARK_DISTANCE = 1 / 16;
@@ -44,7 +47,7 @@ function axisTop(highest) {
  * @returns {[number, string][]}
  */
 function timeTicks(from, to) {
-  const step = TICK_STEPS.find((candidate) => (to - from) / candidate <= TICKS_MAX) ?? 365 * DAY;
+  const step = TICK_STEPS.find((candidate) => (to - from) / candidate <= (candidate < MINUTE ? TICKS_WITH_SECONDS_MAX : TICKS_MAX)) ?? 365 * DAY;
   const [start, end] = step >= DAY ? [5, 10] : [11, step >= MINUTE ? 16 : 19];
   const times = Array.from({ length: TICKS_MAX + 1 }, (_, at) => (Math.ceil(from / step) + at) * step);
   return times.filter((time) => time <= to).map((time) => [time, stamp(time).slice(start, end)]);
@@ -70,7 +73,7 @@ function markGroups(marks, from, to) {
 export function chart({ title, from, to, times, series, step, bound, marks = [], incompleteFrom, format = decimal }) {
   const top = axisTop(Math.max(bound ?? 0, ...series.flatMap(({ values }) => values.map((value) => value ?? 0))));
   /** @param {number} time */
-  const x = (time) => Number(Math.min(100, Math.max(0, ((time - from) * 100) / (to - from))).toFixed(2));
+  const x = (time) => Number(Math.min(100, Math.max(0, ((time - from) * 100) / Math.max(1, to - from))).toFixed(2));
   /** @param {number} value */
   const y = (value) => Number((100 - (value * 100) / top).toFixed(2));
   /** @param {Series} one */

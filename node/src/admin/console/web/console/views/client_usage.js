@@ -1,31 +1,35 @@
 // What clients have used, as curves, tables and CSV.
 
-import { api, go, withQuery } from "../address.js";
+import { api } from "../address.js";
 import { asApiError, fetchOk } from "../api.js";
 import { chart } from "../chart.js";
 import { make } from "../dom.js";
-import { bytes, shoal, whole } from "../format.js";
-import { button, choice, link, loaded, note, notice, table, wide } from "../parts.js";
+import { bytes, shoal, stamp, whole } from "../format.js";
+import { button, link, loaded, note, notice, table, wide } from "../parts.js";
 import { read, redraw } from "../reading.js";
 import { may, nodeTime } from "../session.js";
-import { missingNotes } from "./history.js";
+import { incompleteSince, missingNotes } from "./history.js";
 import { routeLink } from "./requests.js";
+import { STEPS, chooseSpan, readFirstCount } from "./spans.js";
 
 /** @import { Answer, Child, Query, Usage, UsageRow } from "../types.js" */
+/** @import { Span } from "./spans.js" */
 
-const HOUR = 3_600_000;
 const TOP = 20;
 
 /** Pages of 10,000 rows in one file. */
 const PAGES_MAX = 100;
 
-/** @type {Record<string, { text: string, by: string, time: Record<string, string> }>} */
-const SPANS = {
-  day: { text: "the last 24 hours", by: "hour", time: { since: "1d" } },
-  this: { text: "this month", by: "day", time: { month: "this" } },
-  last: { text: "last month", by: "day", time: { month: "last" } },
-  quarter: { text: "the last 90 days", by: "day", time: { since: "90d" } },
-};
+/** @returns {(Span & { time: Record<string, string> })[]} */
+function spans() {
+  const month = Date.parse(stamp(nodeTime()).slice(0, 7));
+  return [
+    { name: "day", text: "the last 24 hours", by: "hour", time: { since: "1d" }, needs: Infinity, ms: STEPS.day },
+    { name: "this", text: "this month", by: "day", time: { month: "this" }, needs: nodeTime() - STEPS.day },
+    { name: "last", text: "last month", by: "day", time: { month: "last" }, needs: month },
+    { name: "quarter", text: "the last 90 days", by: "day", time: { since: "90d" }, needs: Math.min(month, nodeTime() - STEPS.day), ms: 90 * STEPS.day },
+  ];
+}
 
 /** What has become of the last download, and at which page. */
 let download = { address: "", isBusy: false, error: "" };
@@ -92,15 +96,18 @@ export function busiestClients() {
 
 /**
  * @param {Usage} usage
- * @param {string} by
+ * @param {Span["by"]} by
+ * @param {number} start of the counts
  */
-function usageChart({ since, until, items }, by) {
-  const [from, to, step] = [Date.parse(since), Date.parse(until), by === "hour" ? HOUR : 24 * HOUR];
+function usageChart({ since, until, items, missing, silent }, by, start) {
+  const [from, to, step] = [Math.max(start, Date.parse(since)), Math.min(nodeTime(), Date.parse(until)), STEPS[by]];
+  if (from >= to) return null;
   const rows = new Map(items.map((row) => [Date.parse(row.time ?? ""), row]));
-  const times = Array.from({ length: Math.ceil((Math.min(to, nodeTime()) - from) / step) }, (_, at) => from + at * step);
+  const firstStep = from - (from % step);
+  const times = Array.from({ length: Math.ceil((to - firstStep) / step) }, (_, at) => firstStep + at * step);
   /** @param {"requests" | "refused" | "errors"} column */
   const values = (column) => times.map((time) => rows.get(time)?.[column] ?? 0);
-  return chart({ title: `Requests by ${by}`, from, to, times, step, format: whole, series: [
+  return chart({ title: `Requests by ${by}`, from, to, times, step, incompleteFrom: incompleteSince(missing, silent), format: whole, series: [
     { name: "all", tone: "accent", values: values("requests") },
     { name: "refused", tone: "warn", values: values("refused") },
     { name: "errors", tone: "bad", values: values("errors") },
@@ -109,17 +116,18 @@ function usageChart({ since, until, items }, by) {
 
 /**
  * @param {string} client
- * @param {string} span a key of `SPANS`
+ * @param {string | undefined} wanted the name of a span
  */
-export function clientUsage(client, span = "day") {
-  const { by, time } = (Object.hasOwn(SPANS, span) && SPANS[span]) || { by: "hour", time: { since: "1d" } };
+export function clientUsage(client, wanted) {
+  const first = readFirstCount();
+  const start = first.value;
+  if (start === undefined) return wide("Usage", "", loaded(first, () => null));
+  const { span: { by, time }, field } = chooseSpan(spans(), wanted, "day", start);
   /** @type {Answer<Usage>[]} */
   const [overTime = { recent: [] }, byRoute = { recent: [] }] = [{ by }, { by: "route", top: TOP }].map((part) => read(api(["usage"], { client, ...time, ...part }), by === "hour" ? 10_000 : 60_000));
   const all = { client, by: `route,${by}`, ...time };
   return wide("Usage", csvCommand(all),
-    make("div", { class: "row" },
-      choice("Time, in UTC", "span", Object.entries(SPANS).map(([name, { text }]) => [name, text]), span, { oninput: (chosen) => go(withQuery({ span: chosen })) }),
-      csvButton(all, `usage-${client}`)),
-    loaded(overTime, (usage) => usageChart(usage, by)),
+    make("div", { class: "row" }, field, csvButton(all, `usage-${client}`)),
+    loaded(overTime, (usage) => usageChart(usage, by, start)),
     loaded(byRoute, (usage) => usageTable(usage, "route", ({ route }) => (may("viewer") ? routeLink(route) : (route ?? "(no route)")))));
 }

@@ -39,7 +39,7 @@ function flood(demo, samples) {
   const to = nodeTime(samples.at(-1)?.at);
   const regions = Object.keys(demo.admitted).map((region) => make("span", null, `${region} `, make("b", null, decimal(rate(samples, ({ admitted }) => admitted[region])))));
   return [
-    chart({ title: "Admitted a second", from: to - SHOWN_MS, to, times: samples.map(({ at }) => nodeTime(at)), bound: LIMIT, series: [{ name: "all nodes", tone: "accent", values }] }),
+    chart({ title: "Admitted a second", from: nodeTime(samples[0]?.at), to, times: samples.map(({ at }) => nodeTime(at)), bound: LIMIT, series: [{ name: "all nodes", tone: "accent", values }] }),
     make("p", { class: "row" }, make("span", null, make("b", null, decimal(values.at(-1) ?? 0)), " requests a second admitted by all nodes"), regions),
   ];
 }

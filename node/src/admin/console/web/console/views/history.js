@@ -1,24 +1,38 @@
-// The curves of all requests or of one route, by minute, from an hour before the page was opened.
+// The curves of all requests or of one route, over the time that the address names.
 
 import { api } from "../address.js";
 import { chart } from "../chart.js";
 import { make } from "../dom.js";
-import { few, sentence, stamp, whole } from "../format.js";
-import { loaded, note } from "../parts.js";
+import { few, sentence, shoal, stamp, whole } from "../format.js";
+import { loaded, note, wide } from "../parts.js";
 import { read, redraw } from "../reading.js";
 import { nodeTime } from "../session.js";
+import { STEPS, chooseSpan, readFirstCount } from "./spans.js";
 
-/** @import { Answer, Child, ClusterEvent, List, Silent, Usage, UsageRow } from "../types.js" */
+/** @import { Answer, ClusterEvent, List, Silent, Usage, UsageRow } from "../types.js" */
+/** @import { Span } from "./spans.js" */
 
 /**
- * After the first answer only the last minutes are asked for, from `since` on. `incomplete` lacks some member's part.
- * @typedef {{ route: string, opened: number, since: number, rows: Map<number, UsageRow>, last?: Usage, lastAt: number, incomplete?: Usage,
+ * After the first answer only the last steps are asked for, from `since` on. `incomplete` lacks some member's part.
+ * @typedef {{ route: string, span: Required<Span>, since: number, rows: Map<number, UsageRow>, last?: Usage, lastAt: number, incomplete?: Usage,
  *   missing: Usage["missing"], drawnAt: number }} History
  */
 
-const MINUTE = 60_000;
-const HOUR = 60 * MINUTE;
-const SPAN_MAX = 6 * HOUR;
+const { minute: MINUTE, hour: HOUR, day: DAY } = STEPS;
+
+/**
+ * The names are also values for `shoal usage --since`.
+ * @type {Omit<Required<Span>, "needs">[]}
+ */
+const SPANS = [
+  { name: "5m", text: "the last 5 minutes", ms: 5 * MINUTE, by: "minute" },
+  { name: "15m", text: "the last 15 minutes", ms: 15 * MINUTE, by: "minute" },
+  { name: "1h", text: "the last hour", ms: HOUR, by: "minute" },
+  { name: "6h", text: "the last 6 hours", ms: 6 * HOUR, by: "minute" },
+  { name: "1d", text: "the last 24 hours", ms: DAY, by: "hour" },
+  { name: "7d", text: "the last 7 days", ms: 7 * DAY, by: "hour" },
+  { name: "30d", text: "the last 30 days", ms: 30 * DAY, by: "day" },
+];
 
 /** Responses that take longer are not told apart. */
 const LATENCY_MAX_MS = 10_000;
@@ -29,8 +43,12 @@ let kept;
 /** @returns {Answer<List<ClusterEvent>>} */
 export const readEvents = () => read("v1/cluster/events?limit=60", 3000);
 
-/** @param {number} time */
-const minuteOf = (time) => time - (time % MINUTE);
+/**
+ * The beginning of the step that has this time.
+ * @param {Span} span
+ * @param {number} time
+ */
+const stepOf = ({ by }, time) => time - (time % STEPS[by]);
 
 /**
  * @param {History} history
@@ -40,25 +58,28 @@ function add(history, usage) {
   const since = Date.parse(usage.since);
   [history.last, history.lastAt] = [usage, nodeTime()];
   for (const row of usage.items) history.rows.set(Date.parse(row.time ?? ""), row);
-  for (const minute of history.rows.keys()) if (minute < history.lastAt - SPAN_MAX) history.rows.delete(minute);
+  for (const time of history.rows.keys()) if (time < history.lastAt - history.span.ms) history.rows.delete(time);
   const earlier = history.missing.filter(({ time, text }) => Date.parse(time) < since && !usage.missing.some((now) => now.text === text));
   history.missing = [...earlier, ...usage.missing];
-  // The minutes that lacked a member are read again once all answer.
+  // The steps that lacked a member are read again once all answer.
   const again = usage.silent?.length ? undefined : history.incomplete;
   history.incomplete = usage.silent?.length ? (history.incomplete ?? usage) : undefined;
-  history.since = again ? Date.parse(again.since) : minuteOf(history.lastAt) - MINUTE;
+  history.since = again ? Date.parse(again.since) : stepOf(history.span, history.lastAt - MINUTE);
   if (history.since !== since) redraw();
 }
 
-/** @param {string} route empty for all */
-function follow(route) {
+/**
+ * @param {string} route empty for all
+ * @param {Required<Span>} span
+ */
+function follow(route, span) {
   const now = nodeTime();
-  if (kept?.route !== route || now - kept.drawnAt > HOUR) {
-    kept = { route, opened: now, since: minuteOf(now - HOUR), rows: new Map(), lastAt: now, missing: [], drawnAt: now };
+  if (kept?.route !== route || kept.span.name !== span.name || now - kept.drawnAt > HOUR) {
+    kept = { route, span, since: stepOf(span, now - span.ms) + STEPS[span.by], rows: new Map(), lastAt: now, missing: [], drawnAt: now };
   }
   kept.drawnAt = now;
   /** @type {Answer<Usage>} */
-  const answer = read(api(["usage"], { by: "minute", route, since: stamp(kept.since) }), 10_000);
+  const answer = read(api(["usage"], { by: span.by, route, since: stamp(kept.since) }), span.by === "minute" ? 10_000 : 60_000);
   if (answer.value && answer.value !== kept.last) add(kept, answer.value);
   return { history: kept, answer: { ...answer, value: answer.error?.status ? undefined : kept.last } };
 }
@@ -72,24 +93,36 @@ export const missingNotes = (missing, silent = []) =>
   missing.filter(({ kind, node }) => kind !== "unfinished" || !silent.some(({ name }) => name === node)).slice(-3).map(({ text }) => note(sentence(text)));
 
 /**
- * @param {string} route empty for all
- * @returns {Child}
+ * From when on the part of a member that does not answer is missing.
+ * @param {Usage["missing"]} missing
+ * @param {Silent[]} silent
  */
-export function historyCharts(route) {
-  const { history, answer } = follow(route);
+export function incompleteSince(missing, silent = []) {
+  const cutOff = missing.filter(({ node }) => silent.some(({ name }) => name === node)).map(({ time }) => Date.parse(time));
+  return silent.length ? Math.min(...(cutOff.length ? cutOff : [0])) : undefined;
+}
+
+/**
+ * @param {string} route empty for all
+ * @param {Required<Span>} span
+ * @param {number} start of the counts
+ */
+function charts(route, span, start) {
+  const { history, answer } = follow(route, span);
   const marks = readEvents().value?.items.map(({ ts_ms, nodes, text }) => ({ at: ts_ms, text: `${few(nodes)}: ${text}` }));
   return loaded(answer, ({ silent }) => {
     const { rows, lastAt, missing } = history;
-    const from = minuteOf(Math.max(history.opened - HOUR, lastAt - SPAN_MAX));
-    // The first seconds of a minute are too few for a rate.
-    const times = Array.from({ length: Math.ceil((lastAt - 5000 - from) / MINUTE) }, (_, at) => from + at * MINUTE);
+    if (start === Infinity) return [note("No request has been counted yet."), missingNotes(missing, silent)];
+    const step = STEPS[span.by];
+    const from = Math.max(start, stepOf(span, lastAt - span.ms) + step);
+    const firstStep = stepOf(span, from);
+    // The first seconds of a step are too few for a rate.
+    const times = Array.from({ length: Math.ceil((lastAt - 5000 - firstStep) / step) }, (_, at) => firstStep + at * step);
     /** @param {"requests" | "refused" | "errors"} column */
-    const rates = (column) => times.map((time) => ((rows.get(time)?.[column] ?? 0) * 1000) / Math.min(MINUTE, lastAt - time));
+    const rates = (column) => times.map((time) => ((rows.get(time)?.[column] ?? 0) * 1000) / Math.max(1000, Math.min(time + step, lastAt) - Math.max(time, from)));
     /** @param {"p50" | "p99"} share */
     const latencies = (share) => times.map((time) => rows.get(time)?.latency_ms).map((latency) => (latency ? (latency[share] ?? LATENCY_MAX_MS) : null));
-    const cutOff = missing.filter(({ node }) => silent?.some(({ name }) => name === node)).map(({ time }) => Date.parse(time));
-    const incompleteFrom = silent?.length ? Math.min(...(cutOff.length ? cutOff : [from])) : undefined;
-    const common = { from, to: minuteOf(Math.max(lastAt, nodeTime())) + MINUTE, times, step: MINUTE, incompleteFrom };
+    const common = { from, to: Math.max(lastAt, nodeTime()), times, step, incompleteFrom: incompleteSince(missing, silent) };
     return [
       make("div", { class: "charts" },
         chart({ ...common, marks, title: "Requests a second", series: [
@@ -104,4 +137,16 @@ export function historyCharts(route) {
       missingNotes(missing, silent),
     ];
   });
+}
+
+/**
+ * @param {string} route empty for all
+ * @param {string | undefined} wanted the name of a span
+ */
+export function historySection(route, wanted) {
+  const first = readFirstCount();
+  const spans = SPANS.map((span, at) => ({ ...span, needs: nodeTime() - (SPANS[at - 1]?.ms ?? 0) }));
+  const { span, field } = chooseSpan(spans, wanted, "1h", first.value ?? Infinity);
+  const commandText = route ? shoal`usage --by ${span.by} --since ${span.name} --route ${route}` : shoal`usage --by ${span.by} --since ${span.name}`;
+  return wide("Requests and latency", commandText, loaded(first, (start) => [make("div", { class: "span" }, field), charts(route, span, start)]));
 }

@@ -24,7 +24,7 @@ function curve(name) {
     const times = answer.recent.map(({ at }) => nodeTime(at));
     const to = times.at(-1) ?? nodeTime();
     return [
-      chart({ title: "Requests a second, all keys and nodes", from: Math.min(to - 60_000, ...times), to, times, series: [
+      chart({ title: "Requests a second, all keys and nodes", from: times[0] ?? to, to, times, series: [
         { name: "admitted", tone: "accent", values: samples.map((rates) => rates?.granted ?? null) },
         { name: "refused", tone: "warn", values: samples.map((rates) => (rates ? rates.refused + rates.shadow_refused : null)) },
       ] }),

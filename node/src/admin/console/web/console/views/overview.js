@@ -1,4 +1,4 @@
-// The first page: what is wrong, the last hour, the regions, and the busiest routes and limits.
+// The first page: what is wrong, the curves, the regions, and the busiest routes and limits.
 
 import { make } from "../dom.js";
 import { decimal, few, many, percent, whole } from "../format.js";
@@ -8,7 +8,7 @@ import { session } from "../session.js";
 import { demoSection } from "./demo.js";
 import { endpointState, whyFailing } from "./endpoints.js";
 import { healthLines } from "./health.js";
-import { historyCharts, readEvents } from "./history.js";
+import { historySection, readEvents } from "./history.js";
 import { failingEndpoints, isCounting, lacksRoutes, limitRates, overloadedServices, readOverview, routeRates } from "./live.js";
 import { readQueues } from "./queues.js";
 import { readMembers, regions, silentMembers } from "./regions.js";
@@ -93,7 +93,7 @@ const happened = ({ items, more }) => [
 ];
 
 /** @type {View} */
-export function overviewView() {
+export function overviewView(_, { span }) {
   const { demo, in_cluster } = session();
   const [overview, events] = [readOverview(), readEvents()];
   const members = in_cluster ? readMembers() : { value: { items: [] }, recent: [] };
@@ -102,7 +102,7 @@ export function overviewView() {
   const known = members.value?.items;
   const sections = [
     demo && demoSection(demo),
-    wide("The last hour", "shoal usage --by minute", historyCharts("")),
+    historySection("", span),
     section("Regions", "shoal members --views", in_cluster ? loaded(members, ({ items }) => regions(items, views)) : note("This node is in no cluster.")),
     section("Traffic", "shoal traffic", loaded(overview, traffic)),
     section("Limits", "shoal limits", loaded(overview, limits)),

@@ -5,7 +5,7 @@ import { decimal, setting, shoal, sum } from "../format.js";
 import { clock, facts, field, filter, link, listed, loaded, pager, section, table, toned, wide } from "../parts.js";
 import { read } from "../reading.js";
 import { endpointTable } from "./endpoints.js";
-import { historyCharts } from "./history.js";
+import { historySection } from "./history.js";
 import { allowance } from "./limit.js";
 import { isCounting, lacksRoutes, readOverview, routeRates } from "./live.js";
 import { mirrorSection } from "./mirrors.js";
@@ -109,7 +109,7 @@ function example({ methods, host, path, versions }) {
 }
 
 /** @type {View} */
-export function routeView([id = ""]) {
+export function routeView([id = ""], { span }) {
   /** @type {Answer<Route>} */
   const named = read(api(["routes", id]));
   const parent = /^(.+?)[@:]/.exec(id)?.[1];
@@ -124,7 +124,7 @@ export function routeView([id = ""]) {
       section("What it does", placeCommand(route?.place), loaded(answer, routeFacts)),
       route?.mirror && mirrorSection(route.id),
       [...(services ?? [])].slice(0, 8).map((name) => section(`Endpoints of ${name}`, shoal`upstreams ${name}`, endpointTable(name))),
-      route && wide("The last hour", shoal`usage --by minute --route ${id}`, historyCharts(id)),
+      route && historySection(id, span),
     ],
   };
 }

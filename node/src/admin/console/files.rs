@@ -41,6 +41,7 @@ static FILES: &[(&str, &str)] = files![
     "console/views/live.js",
     "console/views/mirrors.js",
     "console/views/overview.js",
+    "console/views/path_search.js",
     "console/views/place.js",
     "console/views/queues.js",
     "console/views/regions.js",

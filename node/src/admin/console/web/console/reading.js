@@ -8,7 +8,8 @@ import { stamp } from "./format.js";
 
 /**
  * `isUrgent` asks at once, also in a pause. `at` and `bytes` are of the last answer.
- * @typedef {Answer<unknown> & { every: number, keep: number, at: number, bytes: number, isUrgent: boolean, isAsked: boolean, isRead: boolean }} Entry
+ * @typedef {Answer<unknown> & { every: number, keep: number, at: number, bytes: number, isUrgent: boolean, isAsked: boolean, isRead: boolean,
+ *   request?: RequestInit }} Entry
  */
 
 const TIMEOUT_MS = 15_000;
@@ -40,6 +41,19 @@ export function read(path, every = Infinity, keep = 0) {
 }
 
 /**
+ * The answer of a page that takes its question by POST, and changes nothing.
+ * @template T
+ * @param {string} path
+ * @param {unknown} question
+ * @returns {Answer<T>}
+ */
+export function readPosted(path, question) {
+  const body = JSON.stringify(question);
+  // The fragment tells questions apart, and is not sent.
+  return Object.assign(read(`${path}#${body}`), { request: { method: "POST", headers: { "content-type": "application/json" }, body } });
+}
+
+/**
  * @param {string} path
  * @param {Entry} entry
  */
@@ -47,7 +61,7 @@ async function ask(path, entry) {
   const { isUrgent } = entry;
   Object.assign(entry, { isAsked: true, isUrgent: false });
   try {
-    const text = await (await fetchOk(path, { signal: AbortSignal.timeout(TIMEOUT_MS) })).text();
+    const text = await (await fetchOk(path, { ...entry.request, signal: AbortSignal.timeout(TIMEOUT_MS) })).text();
     const [value, at] = [JSON.parse(text), Date.now()];
     [lastAnswer, hasFailed] = [at, false];
     const recent = entry.keep ? [...entry.recent.filter((earlier) => earlier.at > at - entry.keep), { at, value }] : [];

@@ -1,4 +1,4 @@
-// One search for requests, routes, services, queues, clients and keys.
+// One search for requests, routes by name or by a path that they take, services, queues, clients and keys.
 
 import { address, api } from "../address.js";
 import { whole } from "../format.js";
@@ -7,6 +7,7 @@ import { read } from "../reading.js";
 import { may } from "../session.js";
 import { keyTable } from "./client_keys.js";
 import { clientTable, readClients } from "./clients.js";
+import { routesOfRequest } from "./path_search.js";
 import { readQueues } from "./queues.js";
 import { readRequest, requestTable } from "./requests.js";
 import { readRoutes, routeTable } from "./routes.js";
@@ -76,11 +77,16 @@ export function searchView([search = ""]) {
     found("Clients", "shoal clients list", readClients(query), ({ name }) => ["clients", name], clientTable, search),
     found("Keys", "shoal keys show ID", readKey(search), ({ id }) => ["keys", id], keyTable),
   ];
-  const isDone = kinds.every(({ targets }) => targets);
-  const targets = kinds.flatMap((kind) => kind.targets ?? []);
-  if (isDone && targets.length === 1 && targets[0]) location.replace(address(targets[0]));
+  const request = may("viewer") ? routesOfRequest(search) : null;
+  const isDone = kinds.every(({ targets }) => targets) && (!request || request.ids);
+  const byText = kinds.flatMap((kind) => kind.targets ?? []).map((target) => address(target));
+  /** @param {string[]} ids */
+  const pages = (ids = []) => ids.map((id) => address(["routes", id]));
+  // A route that only nearly matches is not opened, because its page would not say why.
+  const [target] = [...byText, ...pages(request?.takers)];
+  if (isDone && target && new Set([...byText, ...pages(request?.ids)]).size === 1) location.replace(target);
   const nothing = "No remembered request, route, service, queue, client or key has this. Ids of requests and keys have to be whole.";
-  const body = [kinds.map(({ shown }) => shown), !targets.length && wide("Results", "", isDone ? note(nothing) : loaded({ recent: [] }, () => null))];
-  const url = search.startsWith("/") ? `http://localhost${search}` : /^https?:\/\//.test(search) && search;
-  return { title: `Search for ${search}`, actions: may("viewer") && url && link(["try"], "Try it as a request", { url }, { class: "button main" }), body };
+  const body = [request?.shown, kinds.map(({ shown }) => shown), !request && !target && wide("Results", "", isDone ? note(nothing) : loaded({ recent: [] }, () => null))];
+  const actions = request && link(["try"], "Try it as a request", { method: request.method, url: request.url }, { class: "button main" });
+  return { title: `Search for ${search}`, actions, body };
 }

@@ -1,0 +1,69 @@
+// Finds the routes that would take a request, from its path or URL. The node's router decides that, through `explain`.
+
+import { api } from "../address.js";
+import { shoal } from "../format.js";
+import { link, loaded, note, table, toned, wide, withCode } from "../parts.js";
+import { read, readPosted } from "../reading.js";
+
+/** @import { Answer, List, Route, Tone } from "../types.js" */
+
+/** @typedef {{ id: string, match: string }} Matched */
+/** @typedef {{ route: Matched | null, others: (Matched & { how: string, reason: string })[], others_left_out: number }} Routing */
+
+const HOSTS_MAX = 8;
+
+/**
+ * Reads `/orders/42`, `shop.example.com/orders/42` or a whole URL, each with or without a method before it.
+ * The usual scheme is https, because a plain listener often has nothing but a redirect.
+ * @param {string} text
+ */
+function parse(text) {
+  const [, method = "GET", target = ""] = /^(?:([a-z]+) +)?(\S*\/\S*)$/i.exec(text) ?? [];
+  const hasHost = !target.startsWith("/");
+  const url = /^https?:\/\//i.test(target) ? target : `https://${hasHost ? "" : "localhost"}${target}`;
+  const isTarget = /^(\/|https?:\/\/|localhost|[^/]+[.:][^/]+\/)/i.test(target) && URL.canParse(url);
+  return isTarget ? { method: method.toUpperCase(), url: new URL(url), hasHost } : null;
+}
+
+/**
+ * The hosts of routes that may have this path. A route for all hosts would hide these routes from `explain`.
+ * @param {string} path
+ */
+function readHosts(path) {
+  /** @type {Answer<List<Route>>[]} */
+  const answers = [`/${path.split("/")[1]}`, "**"].map((search) => read(api(["routes"], { search })));
+  const hosts = answers.flatMap(({ value }) => value?.items.flatMap(({ host }) => host.replace("*", "a") || []) ?? []);
+  return answers.every(({ value, error }) => value || error) ? [...new Set(hosts)] : undefined;
+}
+
+/**
+ * `null` if the text is no request. `ids` are all routes that are shown, or `undefined` while that is not known, and `takers` those that would take it.
+ * @param {string} text
+ */
+export function routesOfRequest(text) {
+  const request = parse(text);
+  if (!request) return null;
+  const { method, url, hasHost } = request;
+  const hosts = hasHost ? [] : readHosts(url.pathname);
+  const urls = [...(hosts ?? []).slice(0, HOSTS_MAX), url.host].map((host) => `${url.protocol}//${host}${url.pathname}${url.search}`);
+  /** @type {Answer<Routing>[]} */
+  const answers = urls.map((tried) => readPosted("v1/explain", { method, url: tried }));
+  // The answer for `localhost` comes first, so that a route for all hosts is not listed under one of them.
+  const results = answers.map(({ value }, at) => ({ ...value, tried: urls[at] })).reverse();
+  /** @type {(Matched & { tone: Tone, result: string, tried?: string })[]} */
+  const all = [
+    ...results.flatMap(({ route, tried }) => (route ? [{ ...route, tried, tone: /** @type {Tone} */ ("good"), result: "takes it" }] : [])),
+    ...results.flatMap(({ others = [], tried }) =>
+      others.map((other) => ({ ...other, tried, tone: /** @type {Tone} */ ("note"), result: `${other.how === "over" ? "matches, but" : "does not match:"} ${other.reason}` }))),
+  ];
+  const rows = all.filter(({ id }, at) => all.findIndex((row) => row.id === id) === at);
+  const isDone = hosts && answers.every(({ value }) => value);
+  const isCut = (hosts?.length ?? 0) > HOSTS_MAX || results.some(({ others_left_out }) => others_left_out);
+  const shown = wide(`Routes for ${method} ${hasHost ? url.host : ""}${url.pathname}`, shoal`explain ${method} ${url.href}`,
+    loaded({ value: isDone || undefined, error: answers.find(({ error }) => error)?.error, recent: [] }, () => [
+      table("Routes for the request", ["~route", "~matches", "~result", "details"], rows.map(({ id, match, tone, result, tried }) =>
+        [id, link(["routes", id]), match, toned(tone, withCode(result)), link(["try"], "Try it", { method, url: tried }, { "aria-label": `Try it: ${id}` })]), "No route would take it."),
+      isCut && note("There may be more. A whole URL, with its host, finds the route that takes it."),
+    ]));
+  return { shown, url: url.href, method, ids: isDone ? rows.map(({ id }) => id) : undefined, takers: rows.filter(({ tone }) => tone === "good").map(({ id }) => id) };
+}

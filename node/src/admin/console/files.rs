@@ -48,9 +48,11 @@ static FILES: &[(&str, &str)] = files![
     "console/views/report.js",
     "console/views/requests.js",
     "console/views/revision.js",
+    "console/views/route.js",
     "console/views/routes.js",
     "console/views/search.js",
     "console/views/services.js",
+    "console/views/settings.js",
     "console/views/spans.js",
 ];
 

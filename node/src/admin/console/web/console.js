@@ -24,7 +24,8 @@ import { overviewView } from "./console/views/overview.js";
 import { queueView, queuesView } from "./console/views/queues.js";
 import { requestView, requestsView } from "./console/views/requests.js";
 import { revisionView } from "./console/views/revision.js";
-import { routeView, routesView } from "./console/views/routes.js";
+import { routeView } from "./console/views/route.js";
+import { routesView } from "./console/views/routes.js";
 import { searchText, searchView } from "./console/views/search.js";
 import { serviceView, servicesView } from "./console/views/services.js";
 
@@ -98,7 +99,7 @@ function header({ node, region, version, operator }) {
     make("p", { id: "view" }, `${node} in ${region}, version ${version}, as ${operator}`),
     CLIENTS.some(may) &&
       make("form", { role: "search", onsubmit: search },
-        make("input", { id: "search", name: "text", type: "search", "aria-label": "Search", placeholder: "Request, route, client or key  /", autocomplete: "off", spellcheck: "false" }),
+        make("input", { id: "search", name: "text", type: "search", "aria-label": "Search", placeholder: "Path, request, client or key  /", autocomplete: "off", spellcheck: "false" }),
         make("button", { type: "submit" }, "Search")),
     make("div", { class: "buttons" }, button("Pause", togglePause, { "aria-pressed": String(Boolean(pausedAt())) }), button("Sign out", leave)),
     make("nav", { "aria-label": "Pages" }, entries.map(({ name, label }) => link([name], label, {}, { "aria-current": name === here && "page" }))),

@@ -64,16 +64,17 @@
  */
 
 /**
+ * @typedef {string[] | { any: string[] }} Needed
  * @typedef {{ id: string, match: string, matches?: string[], headers: Record<string, unknown>, query: Record<string, unknown>, path_regex: string | null,
- *   priority: number | null, listen: string[], auth: string[], auth_rule?: unknown, scopes: string[], roles?: string[], claims?: unknown, allow: string[], deny: string[],
- *   limits: Limit[], methods: string[], host: string, path: string,
+ *   priority: number | null, listen: string[], auth: string[], auth_rule?: unknown, scopes: Needed, roles?: Needed, claims?: unknown, allow: string[], deny: string[],
+ *   require?: string[], deadlines: unknown, retry: unknown, limits: Limit[], methods: string[], host: string, path: string,
  *   cache?: { ttl: string | null, per: string, tags: string[] } | null, service?: string, split?: { service: string, weight: number }[],
  *   versions?: { id: string, name: string, service?: string, deprecated: string | null, sunset: string | null }[], enqueue?: { queue: string },
  *   redirect?: { status: number }, respond?: { status: number }, files?: unknown, mirror?: unknown[], place: Place }} Route
  * @typedef {{ name: string, place: Place, endpoints: number, failing: number, untried: number }} ServiceRow
  * @typedef {{ name: string, place: Place, balance: unknown, protocol: string, health: unknown, deadlines: Record<string, string> }} Service
  * @typedef {{ name: string, place: Place, key: unknown[], plan: string | null, mode: string, scope: string, rate: string,
- *   quota: string | null, concurrent?: number }} Limit
+ *   quota: string | null, concurrent?: number, when?: string }} Limit
  */
 
 /**

@@ -14,7 +14,14 @@ import { placeCommand, placeLink } from "./place.js";
 const SHOWN_MS = 300_000;
 
 /** @param {Limit} limit */
-export const allowance = ({ concurrent, quota, rate }) => (concurrent ? `${concurrent} at once` : (quota ?? rate));
+const allowance = ({ concurrent, quota, rate }) => (concurrent ? `${concurrent} at once` : (quota ?? rate));
+
+/** @param {Limit} limit */
+export function limitTerms(limit) {
+  const { key, plan, when, mode } = limit;
+  const each = key.length ? `for each ${key.map(setting).join(" and ")}` : "for all callers together";
+  return [`${allowance(limit)} ${each}`, plan && `on the plan ${plan}`, when && `if ${when}`, mode === "shadow" && "in shadow mode"].filter(Boolean).join(", ");
+}
 
 /** @param {string} name */
 function curve(name) {

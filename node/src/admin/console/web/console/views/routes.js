@@ -1,15 +1,12 @@
-// The list of routes, and one route.
+// The list of routes.
 
 import { api } from "../address.js";
-import { decimal, setting, shoal, sum } from "../format.js";
-import { clock, facts, field, filter, link, listed, loaded, pager, section, table, toned, wide } from "../parts.js";
+import { decimal, many, setting, sum } from "../format.js";
+import { field, filter, link, listed, loaded, note, pager, table, toned, wide } from "../parts.js";
 import { read } from "../reading.js";
-import { endpointTable } from "./endpoints.js";
-import { historySection } from "./history.js";
-import { allowance } from "./limit.js";
 import { isCounting, lacksRoutes, readOverview, routeRates } from "./live.js";
-import { mirrorSection } from "./mirrors.js";
-import { placeCommand, placeLink } from "./place.js";
+import { routesOfRequest } from "./path_search.js";
+import { placeLink } from "./place.js";
 
 /** @import { Answer, Child, List, Query, Route, View } from "../types.js" */
 
@@ -31,13 +28,20 @@ function action({ service, split, versions, enqueue, redirect, respond }) {
   return redirect ? `redirect ${redirect.status}` : respond ? `fixed answer ${respond.status}` : "files";
 }
 
+/**
+ * @param {string} name
+ * @param {Route["roles"]} values
+ */
+const required = (name, values = []) => (Array.isArray(values) ? values.length > 0 && `${name} ${values.join(", ")}` : `${name} ${values.any.join(" or ")}`);
+
 /** @param {Route} route */
-function callers({ auth, scopes, roles = [], claims, allow, deny }) {
+function callers({ auth, auth_rule, scopes, roles, claims, require: conditions, allow, deny }) {
   const parts = [
-    auth.length > 0 && `credentials of ${auth.join(", ")}`,
-    scopes.length > 0 && `scopes ${scopes.join(", ")}`,
-    roles.length > 0 && `roles ${roles.join(", ")}`,
+    auth.length > 0 && `${auth_rule === "optional" ? "optional " : ""}credentials of ${auth.join(auth_rule === "all" ? " and " : ", ")}`,
+    required("scopes", scopes),
+    required("roles", roles),
     claims && `claims ${setting(claims)}`,
+    conditions && many(conditions.length, "condition"),
     allow.length > 0 && `from ${allow.join(", ")}`,
     deny.length > 0 && `not from ${deny.join(", ")}`,
   ];
@@ -48,7 +52,7 @@ function callers({ auth, scopes, roles = [], claims, allow, deny }) {
 const limitLinks = ({ limits }) => listed(limits.map(({ name }) => link(["limits", name])));
 
 /** @param {Route} route */
-const matches = ({ match, matches: all }) => (all ?? [match]).join(", ");
+export const matches = ({ match, matches: all }) => (all ?? [match]).join(", ");
 
 /** @param {Route[]} routes */
 export function routeTable(routes) {
@@ -72,59 +76,11 @@ export function routeTable(routes) {
 /** @type {View} */
 export function routesView(_, query) {
   const { search, service, cursor } = query;
-  const body = wide(service ? `Routes to ${service}` : "All routes", "shoal config show",
-    filter(field("Part of an id or a path", "search", { type: "search", value: search })),
-    loaded(readRoutes({ search, service, cursor }), (list) => [routeTable(list.items), pager(list, query)]));
+  const request = search && !service ? routesOfRequest(search) : null;
+  const list = wide(service ? `Routes to ${service}` : "All routes", "shoal config show",
+    filter(field("Part of an id or a match, or a request's path", "search", { type: "search", value: search })),
+    loaded(readRoutes({ search, service, cursor }), (found) =>
+      [request && !found.items.length ? note("No id or match has this text.") : routeTable(found.items), pager(found, query)]));
+  const body = [list, request?.shown];
   return { title: "Routes", actions: link(["try"], "Try a request", {}, { class: "button main" }), body };
-}
-
-/** @param {Record<string, unknown>} conditions */
-const conditionText = (conditions) => Object.entries(conditions).map(([name, wanted]) => `${name}: ${setting(wanted)}`).join(", ");
-
-/** @param {Route} route */
-const routeFacts = (route) => facts([
-  ["matches", matches(route)],
-  ["with headers", conditionText(route.headers)],
-  ["with parameters", conditionText(route.query)],
-  ["path pattern", route.path_regex],
-  ["priority", route.priority],
-  ["listeners", route.listen.join(", ")],
-  ["who may call", callers(route)],
-  ["credentials needed", route.auth_rule ? setting(route.auth_rule) : null],
-  ["limits", route.limits.length ? listed(route.limits.map((limit) => [link(["limits", limit.name]), ` (${allowance(limit)})`])) : "none"],
-  ["cache", route.cache ? [link(["cache"], route.cache.ttl ?? "as the response says"), `, per ${setting(route.cache.per)}`, route.cache.tags.length > 0 && `, tags ${route.cache.tags.join(", ")}`] : "none"],
-  ["goes to", action(route)],
-  ...(route.versions ?? []).flatMap(({ name, deprecated, sunset }) =>
-    /** @type {[string, Child][]} */ ([[`${name} deprecated`, deprecated && clock(deprecated)], [`${name} sunset`, sunset && clock(sunset)]])),
-  ["written in", placeLink(route.place)],
-]);
-
-/**
- * A request that the route may match.
- * @param {Route} route
- */
-function example({ methods, host, path, versions }) {
-  const filled = path.replace("{version}", versions?.at(-1)?.name ?? "1").replace(/\{[^}]*\}|\*+/g, "1");
-  return { method: methods[0] ?? "GET", url: `http://${host.replace("*", "a") || "localhost"}${filled}` };
-}
-
-/** @type {View} */
-export function routeView([id = ""], { span }) {
-  /** @type {Answer<Route>} */
-  const named = read(api(["routes", id]));
-  const parent = /^(.+?)[@:]/.exec(id)?.[1];
-  /** @type {Answer<Route>} */
-  const answer = named.error?.status === 404 && parent ? read(api(["routes", parent])) : named;
-  const route = answer.value;
-  const services = route && new Set([route, ...(route.split ?? []), ...(route.versions ?? [])].flatMap(({ service }) => service ?? []));
-  return {
-    title: `Route ${id}`,
-    actions: route && [link(["try"], "Try a request", example(route), { class: "button main" }), link(["requests"], "Its requests", { route: id }, { class: "button" })],
-    body: [
-      section("What it does", placeCommand(route?.place), loaded(answer, routeFacts)),
-      route?.mirror && mirrorSection(route.id),
-      [...(services ?? [])].slice(0, 8).map((name) => section(`Endpoints of ${name}`, shoal`upstreams ${name}`, endpointTable(name))),
-      route && historySection(id, span),
-    ],
-  };
 }

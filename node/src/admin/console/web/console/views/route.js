@@ -1,0 +1,112 @@
+// One route: all that it does, its endpoints and its curves.
+
+import { api } from "../address.js";
+import { make } from "../dom.js";
+import { shoal } from "../format.js";
+import { facts, link, listed, loaded, section, wide } from "../parts.js";
+import { read } from "../reading.js";
+import { endpointTable } from "./endpoints.js";
+import { historySection } from "./history.js";
+import { limitTerms } from "./limit.js";
+import { mirrorSection } from "./mirrors.js";
+import { placeCommand, placeLink } from "./place.js";
+import { matches } from "./routes.js";
+import { otherFacts, settingLines } from "./settings.js";
+
+/** @import { Answer, Child, Route, View } from "../types.js" */
+
+/**
+ * The keys of a route's description with their labels. A key that is not here is shown under "Other settings".
+ * @type {Record<string, Record<string, string>>}
+ */
+const GROUPS = {
+  "Match": { match: "matches", headers: "with headers", query: "with parameters", path_regex: "path pattern", path_case: "letter case", priority: "priority", listen: "listeners" },
+  "Who may call": {
+    auth: "authentication", auth_rule: "credentials needed", scopes: "scopes", roles: "roles", claims: "claims", require: "conditions", allow: "only from", deny: "not from", cors: "CORS",
+  },
+  "Limits and checks": { limits: "limits", cost: "cost", importance: "importance", max_body: "largest body", validate: "body schema", openapi: "OpenAPI", process: "processors" },
+  "Where requests go": {
+    closed: "closed", service: "service", split: "split", sticky: "sticky by", api: "API", version_from: "version from", version_default: "default version", versions: "versions",
+    enqueue: "queue", files: "files", redirect: "redirect", respond: "fixed answer", mirror: "mirrors", deadlines: "timeouts", retry: "retries",
+  },
+  "Rewrites and cache": { request: "request", response: "response", errors: "error pages", compress: "compression", cache: "cache", purge: "purges" },
+};
+
+/** These repeat `match` and `place`. */
+const IMPLIED = ["id", "matches", "methods", "host", "path", "object"];
+
+/** @type {Record<string, string>} */
+const PROVIDER_TYPES = {
+  api_key: "API key", jwt: "JWT", entra: "token of Entra ID", basic: "name and password", external: "external service", webhook: "signed webhook",
+  mtls: "client certificate", oidc: "login by OpenID Connect",
+};
+
+/** @param {string} name */
+function provider(name) {
+  /** @type {Answer<{ provider: string, type: string, mode: string, issuer?: { name: string } }[]>} */
+  const answer = read("v1/auth");
+  return make("div", null, loaded(answer, (all) => {
+    const { type = "", mode, issuer } = all.find((it) => it.provider === name) ?? {};
+    return [`${name}: `, listed([PROVIDER_TYPES[type] ?? type, issuer && `issuer ${issuer.name}`, mode === "shadow" && "in shadow mode"].filter(Boolean))];
+  }));
+}
+
+/**
+ * The keys that need more than their value, or that say something also if they are not set.
+ * @param {Route} route
+ * @returns {Record<string, Child>}
+ */
+function ownTexts(route) {
+  const { auth, limits, service, split, versions, cache } = route;
+  const inherited = (service || split) && "those of the service";
+  return {
+    match: matches(route),
+    auth: auth.length ? auth.map(provider) : "none",
+    limits: limits.length ? limits.map((limit) => make("div", null, link(["limits", limit.name]), `: ${limitTerms(limit)}`)) : "none",
+    service: service && link(["services", service]),
+    // With versions, these two only repeat those of the first version.
+    ...(versions && { service: null, split: null }),
+    ...(!route.deadlines && { deadlines: inherited }),
+    ...(!route.retry && { retry: inherited }),
+    cache: cache ? [settingLines(cache), link(["cache"], "Hits and purges")] : "none",
+  };
+}
+
+/** @param {Route & Record<string, unknown>} route */
+function routeFacts(route) {
+  const own = ownTexts(route);
+  const groups = Object.entries(GROUPS).map(([title, labels]) =>
+    make("div", null, make("h3", null, title), facts(Object.entries(labels).map(([key, label]) => [label, key in own ? own[key] : settingLines(route[key])]))));
+  const others = otherFacts(route, [...IMPLIED, ...Object.values(GROUPS).flatMap(Object.keys)]);
+  return [facts([["written in", placeLink(route.place)]]), make("div", { class: "groups" }, groups, make("div", null, make("h3", null, "Other settings"), others))];
+}
+
+/**
+ * A request that the route may match.
+ * @param {Route} route
+ */
+function example({ methods, host, path, versions }) {
+  const filled = path.replace("{version}", versions?.at(-1)?.name ?? "1").replace(/\{[^}]*\}|\*+/g, "1");
+  return { method: methods[0] ?? "GET", url: `http://${host.replace("*", "a") || "localhost"}${filled}` };
+}
+
+/** @type {View} */
+export function routeView([id = ""], { span }) {
+  /** @type {Answer<Route>} */
+  const named = read(api(["routes", id]));
+  const parent = /^(.+?)[@:]/.exec(id)?.[1];
+  /** @type {Answer<Route>} */
+  const answer = named.error?.status === 404 && parent ? read(api(["routes", parent])) : named;
+  const route = answer.value;
+  const services = route && new Set([route, ...(route.split ?? []), ...(route.versions ?? [])].flatMap(({ service }) => service ?? []));
+  return {
+    title: `Route ${id}`,
+    actions: route && [link(["try"], "Try a request", example(route), { class: "button main" }), link(["requests"], "Its requests", { route: id }, { class: "button" })],
+    body: [
+      wide("What it does", placeCommand(route?.place), loaded(answer, routeFacts)),
+      route?.mirror && mirrorSection(route.id),
+      [...(services ?? [])].slice(0, 8).map((name) => section(`Endpoints of ${name}`, shoal`upstreams ${name}`, endpointTable(name))),
+      route && historySection(id, span),
+    ],
+  };
+}

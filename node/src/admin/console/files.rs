@@ -24,6 +24,7 @@ static FILES: &[(&str, &str)] = files![
     "console/views/audit.js",
     "console/views/bans.js",
     "console/views/cache.js",
+    "console/views/certificates.js",
     "console/views/client.js",
     "console/views/client_keys.js",
     "console/views/client_usage.js",

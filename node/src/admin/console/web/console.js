@@ -13,13 +13,14 @@ import { actorsView } from "./console/views/actors.js";
 import { auditView } from "./console/views/audit.js";
 import { bansView } from "./console/views/bans.js";
 import { cacheView } from "./console/views/cache.js";
+import { certificatesView } from "./console/views/certificates.js";
 import { clientView, keyView } from "./console/views/client.js";
 import { clientsView } from "./console/views/clients.js";
 import { documentView } from "./console/views/document.js";
 import { documentsView } from "./console/views/documents.js";
 import { editedNames, forgetDrafts } from "./console/views/draft.js";
 import { explainView, forgetExplanation } from "./console/views/explain.js";
-import { limitView } from "./console/views/limit.js";
+import { limitView, limitsView } from "./console/views/limit.js";
 import { overviewView } from "./console/views/overview.js";
 import { queueView, queuesView } from "./console/views/queues.js";
 import { requestView, requestsView } from "./console/views/requests.js";
@@ -45,7 +46,9 @@ const PARTS = [
   { name: "requests", label: "Requests", roles: VIEWER, views: [requestsView, requestView] },
   { name: "routes", label: "Routes", roles: VIEWER, views: [routesView, routeView] },
   { name: "services", label: "Services", roles: VIEWER, views: [servicesView, serviceView] },
+  { name: "limits", label: "Limits", roles: VIEWER, views: [limitsView, limitView] },
   { name: "clients", label: "Clients", roles: CLIENTS, views: [clientsView, clientView] },
+  { name: "certificates", label: "Certificates", roles: VIEWER, views: [certificatesView] },
   { name: "configuration", label: "Configuration", roles: VIEWER, views: [documentsView, documentView, revisionView] },
   { name: "actors", label: "Actors", roles: VIEWER, views: [actorsView, actorsView, actorView] },
   { name: "cache", label: "Cache", roles: VIEWER, views: [cacheView] },
@@ -53,7 +56,6 @@ const PARTS = [
   { name: "bans", label: "Bans", roles: VIEWER, views: [bansView] },
   { name: "audit", label: "Audit log", roles: ["admin"], views: [auditView] },
   { name: "try", roles: VIEWER, views: [explainView] },
-  { name: "limits", roles: VIEWER, views: [null, limitView] },
   { name: "keys", roles: CLIENTS, views: [null, keyView] },
   { name: "search", roles: CLIENTS, views: [null, searchView] },
 ];

@@ -9,6 +9,7 @@ import { demoSection } from "./demo.js";
 import { endpointState, whyFailing } from "./endpoints.js";
 import { healthLines } from "./health.js";
 import { historySection, readEvents } from "./history.js";
+import { limitState } from "./limit.js";
 import { failingEndpoints, isCounting, lacksRoutes, limitRates, overloadedServices, readOverview, routeRates } from "./live.js";
 import { readQueues } from "./queues.js";
 import { readMembers, regions, silentMembers } from "./regions.js";
@@ -45,10 +46,8 @@ function limits(overviews) {
   const count = Math.max(...Object.values(overviews.members).map((overview) => overview.limits.count));
   const shown = all.length > ROWS_MAX ? all.toSorted((a, b) => b.refused - a.refused || b.granted - a.granted).slice(0, ROWS_MAX) : all;
   return [
-    table("Limits, all nodes together", ["~limit", "allows", "state", "#admitted/s", "#refused/s"], shown.map(({ name, allows, granted, refused, shadow_refused }) => {
-      const state = refused ? toned("warn", "refuses") : shadow_refused ? toned("warn", "would refuse") : toned("good", "quiet");
-      return [name, link(["limits", name]), allows, state, decimal(granted), decimal(refused + shadow_refused)];
-    }), "No route has a limit."),
+    table("Limits, all nodes together", ["~limit", "allows", "state", "#admitted/s", "#refused/s"], shown.map((it) =>
+      [it.name, link(["limits", it.name]), it.allows, limitState(it), decimal(it.granted), decimal(it.refused + it.shadow_refused)]), "No route has a limit."),
     count > shown.length && note(`The busiest ${shown.length} of ${whole(count)}.`),
   ];
 }

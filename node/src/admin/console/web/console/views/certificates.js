@@ -1,0 +1,63 @@
+// The certificates that this node shows to callers, operators and other nodes, and renewing one by ACME.
+
+import { api } from "../address.js";
+import { send } from "../api.js";
+import { ask } from "../dialog.js";
+import { make } from "../dom.js";
+import { duration, few, many, shoal } from "../format.js";
+import { button, clock, loaded, note, notice, table, toned, wide, withCode } from "../parts.js";
+import { read } from "../reading.js";
+import { may, session } from "../session.js";
+
+/** @import { Answer, List, View } from "../types.js" */
+
+/**
+ * @typedef {{ source: string, names: string[], used_by: string[], not_after: string | null, left_s: number | null, file?: string,
+ *   acme?: { ordering: string | null, next_attempt: string, failures: number, last_error: string | null } }} Certificate
+ */
+
+/** The node's events warn from the same time on. */
+const SOON_S = 14 * 86_400;
+
+/** @param {Certificate} certificate */
+function left({ left_s }) {
+  if (!left_s) return toned("bad", left_s === null ? "none yet" : "expired");
+  return toned(left_s < SOON_S ? "warn" : "good", duration(left_s * 1000));
+}
+
+/** @param {Certificate} certificate */
+function renewal({ acme }) {
+  if (!acme) return "–";
+  const failed = acme.failures > 0 && make("div", { class: "bad" }, `${many(acme.failures, "failure")} in a row: `, withCode(acme.last_error ?? ""));
+  return [acme.ordering ? "being ordered" : ["next attempt at ", clock(acme.next_attempt, false)], failed];
+}
+
+/** @param {string} name */
+const renew = (name) => ask({
+  title: `Renew ${name}`,
+  body: make("p", null, "A new certificate is ordered now, unless the authority has asked to wait. Authorities limit how many they issue for a name."),
+  verb: "Renew",
+  commandText: shoal`certificates --renew ${name}`,
+  run: () => send("POST", api(["certificates", name, "renew"])).then(() => notice("good", "It will be ordered. The table shows how that goes.")),
+});
+
+/** @param {List<Certificate>} list */
+function certificateTable({ items }) {
+  const mayRenew = may("operator") && items.some(({ acme }) => acme);
+  const heads = ["~names", "left", "expires (UTC)", "~used by", "~source", "~renewal", ...(mayRenew ? ["change"] : [])];
+  return table("Certificates", heads, items.toSorted((a, b) => (a.left_s ?? 0) - (b.left_s ?? 0)).map((it) => {
+    const [name = ""] = it.names;
+    return [
+      `${it.file ?? it.source} ${name}`, few(it.names, 12) || "(no name)", left(it), clock(it.not_after, false), it.used_by.join(", "), it.file ?? it.source, renewal(it),
+      it.acme && button("Renew", () => renew(name), { "aria-label": `Renew ${name}` }),
+    ];
+  }), withCode("This node has no certificate. A listener gets one with `tls` in its configuration."));
+}
+
+/** @type {View} */
+export function certificatesView() {
+  /** @type {Answer<List<Certificate>>} */
+  const answer = read("v1/certificates", 5000);
+  const { node, in_cluster } = session();
+  return { title: "Certificates", body: wide(`At ${node}`, "shoal certificates", loaded(answer, certificateTable), in_cluster && note("The console of each node shows its own.")) };
+}

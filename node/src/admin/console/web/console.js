@@ -63,6 +63,14 @@ const PARTS = [
 /** The path that was drawn last, and for which operator. */
 let drawn = { path: "", operator: "" };
 
+/** Only a narrow screen hides the menu. */
+let isMenuOpen = false;
+
+function toggleMenu() {
+  isMenuOpen = !isMenuOpen;
+  redraw();
+}
+
 /** @param {Part} part */
 const isAllowed = (part) => part.roles.some(may);
 
@@ -103,6 +111,7 @@ function header({ node, region, version, operator }) {
       make("form", { role: "search", onsubmit: search },
         make("input", { id: "search", name: "text", type: "search", "aria-label": "Search", placeholder: "Path, request, client or key  /", autocomplete: "off", spellcheck: "false" }),
         make("button", { type: "submit" }, "Search")),
+    button("Menu", toggleMenu, { id: "menu", key: "menu", "aria-expanded": String(isMenuOpen) }),
     make("div", { class: "buttons" }, button("Pause", togglePause, { "aria-pressed": String(Boolean(pausedAt())) }), button("Sign out", leave)),
     make("nav", { "aria-label": "Pages" }, entries.map(({ name, label }) => link([name], label, {}, { "aria-current": name === here && "page" }))),
   ];
@@ -172,6 +181,7 @@ document.addEventListener("keydown", (event) => {
 
 addEventListener("hashchange", async () => {
   closeDialog();
+  isMenuOpen = false;
   // A link of `shoal console` that is opened where the page is shown already changes only the part behind `#`.
   if (/^#[^/]/.test(location.hash)) await enter();
   reread();

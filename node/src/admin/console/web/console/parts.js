@@ -98,9 +98,10 @@ export const preformatted = (label, content) => scrolling(label, make("pre", nul
 export function table(label, heads, rows, otherwise = "None.") {
   if (!rows.length) return note(otherwise);
   const kinds = heads.map((head) => (head.startsWith("#") && "number") || (head.startsWith("~") && "text"));
-  const top = heads.map((head, at) => make("th", { scope: "col", class: kinds[at] }, head.replace(/^[#~]/, "")));
+  const labels = heads.map((head) => head.replace(/^[#~]/, ""));
+  const top = labels.map((text, at) => make("th", { scope: "col", class: kinds[at] }, text));
   const body = rows.map(([key, ...cells]) =>
-    make("tr", { key }, cells.slice(0, heads.length).map((cell, at) => make(at ? "td" : "th", { scope: !at && "row", class: kinds[at] }, cell))));
+    make("tr", { key }, cells.slice(0, heads.length).map((cell, at) => make(at ? "td" : "th", { scope: !at && "row", class: kinds[at], "data-label": labels[at] }, cell))));
   return scrolling(label, make("table", null, make("caption", { class: "hidden" }, label), make("thead", null, make("tr", null, top)), make("tbody", null, body)));
 }
 

@@ -59,5 +59,5 @@ export function certificatesView() {
   /** @type {Answer<List<Certificate>>} */
   const answer = read("v1/certificates", 5000);
   const { node, in_cluster } = session();
-  return { title: "Certificates", body: wide(`At ${node}`, "shoal certificates", loaded(answer, certificateTable), in_cluster && note("The console of each node shows its own.")) };
+  return { title: "Certificates", body: wide(`Of the node ${node}`, "shoal certificates", loaded(answer, certificateTable), in_cluster && note("The console of each node shows its own.")) };
 }

@@ -60,9 +60,9 @@ function add(history, usage) {
   for (const row of usage.items) history.rows.set(Date.parse(row.time ?? ""), row);
   for (const time of history.rows.keys()) if (time < history.lastAt - history.span.ms) history.rows.delete(time);
   const earlier = history.missing.filter(({ time, text }) => Date.parse(time) < since && !usage.missing.some((now) => now.text === text));
-  history.missing = [...earlier, ...usage.missing];
   // The steps that lacked a member are read again once all answer.
   const again = usage.silent?.length ? undefined : history.incomplete;
+  history.missing = [...earlier.filter((entry) => !isOfSilent(entry, again?.silent)), ...usage.missing];
   history.incomplete = usage.silent?.length ? (history.incomplete ?? usage) : undefined;
   history.since = again ? Date.parse(again.since) : stepOf(history.span, history.lastAt - MINUTE);
   if (history.since !== since) redraw();
@@ -85,12 +85,18 @@ function follow(route, span) {
 }
 
 /**
- * Why counts are missing, apart from a member that does not answer: the top of the page names that.
- * @param {Usage["missing"]} missing
+ * Whether counts are missing only because a member does not answer.
+ * @param {Usage["missing"][number]} entry
  * @param {Silent[]} silent
  */
-export const missingNotes = (missing, silent = []) =>
-  missing.filter(({ kind, node }) => kind !== "unfinished" || !silent.some(({ name }) => name === node)).slice(-3).map(({ text }) => note(sentence(text)));
+const isOfSilent = ({ kind, node }, silent = []) => ["unfinished", "unreadable"].includes(kind) && silent.some(({ name }) => name === node);
+
+/**
+ * The other reasons for missing counts. The top of the page names the members that do not answer.
+ * @param {Usage["missing"]} missing
+ * @param {Silent[] | undefined} silent
+ */
+export const missingNotes = (missing, silent) => missing.filter((entry) => !isOfSilent(entry, silent)).slice(-3).map(({ text }) => note(sentence(text)));
 
 /**
  * From when on the part of a member that does not answer is missing.

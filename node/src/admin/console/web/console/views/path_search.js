@@ -5,7 +5,7 @@ import { shoal } from "../format.js";
 import { link, loaded, note, table, toned, wide, withCode } from "../parts.js";
 import { read, readPosted } from "../reading.js";
 
-/** @import { Answer, List, Route, Tone } from "../types.js" */
+/** @import { Answer, List, Route } from "../types.js" */
 
 /** @typedef {{ id: string, match: string }} Matched */
 /** @typedef {{ route: Matched | null, others: (Matched & { how: string, reason: string })[], others_left_out: number }} Routing */
@@ -45,25 +45,25 @@ export function routesOfRequest(text) {
   if (!request) return null;
   const { method, url, hasHost } = request;
   const hosts = hasHost ? [] : readHosts(url.pathname);
-  const urls = [...(hosts ?? []).slice(0, HOSTS_MAX), url.host].map((host) => `${url.protocol}//${host}${url.pathname}${url.search}`);
-  /** @type {Answer<Routing>[]} */
-  const answers = urls.map((tried) => readPosted("v1/explain", { method, url: tried }));
-  // The answer for `localhost` comes first, so that a route for all hosts is not listed under one of them.
-  const results = answers.map(({ value }, at) => ({ ...value, tried: urls[at] })).reverse();
-  /** @type {(Matched & { tone: Tone, result: string, tried?: string })[]} */
+  const results = [url.host, ...(hosts ?? []).slice(0, HOSTS_MAX)].map((host) => {
+    const tried = `${url.protocol}//${host}${url.pathname}${url.search}`;
+    /** @type {Answer<Routing>} */
+    const { value, error } = readPosted("v1/explain", { method, url: tried });
+    return { value, error, tried, takes: !hosts?.length ? "takes it" : `takes it for ${host === url.host ? "other hosts" : "its host"}` };
+  });
   const all = [
-    ...results.flatMap(({ route, tried }) => (route ? [{ ...route, tried, tone: /** @type {Tone} */ ("good"), result: "takes it" }] : [])),
-    ...results.flatMap(({ others = [], tried }) =>
-      others.map((other) => ({ ...other, tried, tone: /** @type {Tone} */ ("note"), result: `${other.how === "over" ? "matches, but" : "does not match:"} ${other.reason}` }))),
+    ...results.flatMap(({ value, tried, takes }) => (value?.route ? [{ ...value.route, tried, isTaker: true, result: takes }] : [])),
+    ...results.flatMap(({ value, tried }) => (value?.others ?? []).map((other) =>
+      ({ ...other, tried, isTaker: false, result: `${other.how === "over" ? "matches, but" : "does not match:"} ${other.reason}` }))),
   ];
   const rows = all.filter(({ id }, at) => all.findIndex((row) => row.id === id) === at);
-  const isDone = hosts && answers.every(({ value }) => value);
-  const isCut = (hosts?.length ?? 0) > HOSTS_MAX || results.some(({ others_left_out }) => others_left_out);
+  const isDone = hosts && results.every(({ value }) => value);
+  const isCut = (hosts?.length ?? 0) > HOSTS_MAX || results.some(({ value }) => value?.others_left_out);
   const shown = wide(`Routes for ${method} ${hasHost ? url.host : ""}${url.pathname}`, shoal`explain ${method} ${url.href}`,
-    loaded({ value: isDone || undefined, error: answers.find(({ error }) => error)?.error, recent: [] }, () => [
-      table("Routes for the request", ["~route", "~matches", "~result", "details"], rows.map(({ id, match, tone, result, tried }) =>
-        [id, link(["routes", id]), match, toned(tone, withCode(result)), link(["try"], "Try it", { method, url: tried }, { "aria-label": `Try it: ${id}` })]), "No route would take it."),
+    loaded({ value: isDone || undefined, error: results.find(({ error }) => error)?.error, recent: [] }, () => [
+      table("Routes for the request", ["~route", "~matches", "~result", "details"], rows.map(({ id, match, isTaker, result, tried }) =>
+        [id, link(["routes", id]), match, toned(isTaker ? "good" : "note", withCode(result)), link(["try"], "Try it", { method, url: tried }, { "aria-label": `Try it: ${id}` })]), "No route would take it."),
       isCut && note("There may be more. A whole URL, with its host, finds the route that takes it."),
     ]));
-  return { shown, url: url.href, method, ids: isDone ? rows.map(({ id }) => id) : undefined, takers: rows.filter(({ tone }) => tone === "good").map(({ id }) => id) };
+  return { shown, url: url.href, method, ids: isDone ? rows.map(({ id }) => id) : undefined, takers: rows.filter(({ isTaker }) => isTaker).map(({ id }) => id) };
 }

@@ -32,6 +32,8 @@ const GROUPS = {
   "Rewrites and cache": { request: "request", response: "response", errors: "error pages", compress: "compression", cache: "cache", purge: "purges" },
 };
 
+const LINKED = ["split", "versions", "enqueue", "mirror"];
+
 /** These repeat `match` and `place`. */
 const IMPLIED = ["id", "matches", "methods", "host", "path", "object"];
 
@@ -76,7 +78,7 @@ function ownTexts(route) {
 function routeFacts(route) {
   const own = ownTexts(route);
   const groups = Object.entries(GROUPS).map(([title, labels]) =>
-    make("div", null, make("h3", null, title), facts(Object.entries(labels).map(([key, label]) => [label, key in own ? own[key] : settingLines(route[key])]))));
+    make("div", null, make("h3", null, title), facts(Object.entries(labels).map(([key, label]) => [label, key in own ? own[key] : settingLines(route[key], LINKED.includes(key))]))));
   const others = otherFacts(route, [...IMPLIED, ...Object.values(GROUPS).flatMap(Object.keys)]);
   return [facts([["written in", placeLink(route.place)]]), make("div", { class: "groups" }, groups, make("div", null, make("h3", null, "Other settings"), others))];
 }

@@ -29,10 +29,13 @@ export function readFirstCount() {
   /** @type {Record<string, string>} */
   let within = { since: "90d" };
   for (const [by, step] of Object.entries(STEPS)) {
+    const path = api(["usage"], { by, ...within, limit: 1 });
     /** @type {Answer<Usage>} */
-    const { value, error } = read(api(["usage"], { by, ...within, limit: 1 }), time === Infinity ? 10_000 : Infinity);
+    const { value, error } = read(path);
     if (!value) return { error, recent: [] };
     isWhole &&= !value.silent?.length;
+    // The first request is still to come.
+    if (!value.items[0] && time === Infinity) read(path, 3000);
     if (!value.items[0] || Date.parse(value.since) > time) break;
     time = Date.parse(value.items[0].time ?? "");
     within = { since: stamp(time), until: stamp(time + step) };
@@ -53,7 +56,7 @@ export function chooseSpan(spans, wanted, usual, start) {
   const offered = spans.filter(({ needs }, at) => at === 0 || start < needs);
   const name = spans.some((span) => span.name === wanted) ? wanted : usual;
   const span = /** @type {S} */ (offered.find((it) => it.name === name) ?? offered.at(-1));
-  const since = () => `since ${stamp(start).slice(nodeTime() - start < STEPS.day ? 11 : 0, 16).replace("T", " ")}`;
+  const since = () => `since ${stamp(start).slice(nodeTime() - start < STEPS.day ? 11 : 0, 16).replace("T00:00", "").replace("T", " ")}`;
   /** @type {[string, string][]} */
   const options = offered.map((it) => [it.name, it.ms && start !== Infinity && start > nodeTime() - it.ms ? since() : it.text]);
   return { span, field: choice("Time, in UTC", "span", options, span.name, { oninput: (chosen) => go(withQuery({ span: chosen })) }) };

@@ -3,7 +3,7 @@
 //   node browser.js spike LINK [PICTURES]    overloads a service of a demo, and ends that
 // PICTURES is a folder for the pictures of the manual.
 const { launch } = require('./chromium.js');
-const { checkAccessibility: check } = require('./looks.js');
+const { checkAccessibility: check, settled } = require('./looks.js');
 
 const [scenario, link, argument] = process.argv.slice(2);
 
@@ -11,6 +11,8 @@ async function checkAccessibility(page, when) {
   await check(page, when);
   console.log('nothing to find for axe', when);
 }
+
+const MISSING = /No answer from us-1|lack us-1|What us-1 counted/;
 
 const part = (page, title) => page.locator(`section[data-key="${title}"]`);
 const summary = (page, text) => page.locator('#summary', { hasText: text }).waitFor();
@@ -32,13 +34,18 @@ async function demo(page) {
   console.log(await page.locator('.area.lost h3').innerText());
   await picture('console', { x: 0, y: 0, width: 1280, height: 1240 });
 
-  await part(page, 'Traffic').getByText('No answer from us-1').waitFor();
+  await summary(page, 'The figures below lack us-1');
   await checkAccessibility(page, 'in the cut');
+  await part(page, 'Requests and latency').getByText('incomplete').first().waitFor();
+  console.log('us-1 is said to be missing:', await page.getByText(MISSING).count());
 
   await page.getByRole('link', { name: /^GET \/v1\/search/ }).first().click();
   console.log(await page.locator('dt:text-is("limit") + dd').first().innerText());
   await page.getByRole('link', { name: 'Queues' }).click();
   console.log('waiting:', await page.locator('tr[data-key=orders] .number').first().innerText());
+  await page.getByRole('link', { name: 'orders' }).click();
+  await settled(page, 'Queue orders');
+  console.log('us-1 is said to be missing:', await page.getByText(MISSING).count());
   await page.getByRole('link', { name: 'Overview' }).click();
 
   await page.getByRole('button', { name: 'Heal' }).click();

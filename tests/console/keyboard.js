@@ -51,6 +51,40 @@ async function findRequest(page) {
   console.log(await page.locator('dd').first().innerText());
 }
 
+async function findRoutes(page) {
+  await search(page, `${gateway}/v1/catalog/3?page=2`, 'Route item');
+  await search(page, 'POST /v1/shop/orders/42', 'Route order');
+  await search(page, '/v1/shop/orders/42', 'Search for');
+  console.log((await page.locator('tr[data-key=order] > *').allInnerTexts()).slice(0, 3).join(' | '));
+
+  // The answer of a later release, whose routes have one more key.
+  await page.route('**/v1/routes/product', async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), hedge: { after: '5ms' } } }));
+  await search(page, '/v2/products/3', 'Route product');
+  for (const name of ['request', 'hedge']) console.log(`${name}:`, await page.locator(`dt:text-is("${name}") + dd`).innerText());
+}
+
+async function chooseTime(page) {
+  const time = page.getByLabel('Time, in UTC');
+  const offered = async () => (await time.locator('option').allInnerTexts()).join(', ').replace(/\d\d:\d\d/, 'TIME');
+  const steps = () => part(page, 'Requests and latency').locator('figure').first().locator('tbody tr').count();
+  console.log(await offered(), (await steps()) <= 5 ? 'has no empty hour' : 'has too many minutes');
+
+  // The first count is that of a cluster which has run for two hours.
+  const items = [{ time: new Date(Date.now() - 2 * 3_600_000).toISOString() }];
+  await page.route(/usage.*limit=1$/, (route) => route.fulfill({ json: { items, since: items[0].time } }));
+  await page.reload();
+  await reach(page, time);
+  console.log(await offered());
+  await page.keyboard.press('ArrowUp');
+  await page.getByText('--since 15m').waitFor();
+  await page.reload();
+  await settled(page, 'Route product');
+  console.log(new URL(page.url()).hash, await time.inputValue(), [14, 15].includes(await steps()) ? 'has its minutes' : 'has other minutes');
+  await page.unrouteAll();
+  await page.reload();
+  await settled(page, 'Route product');
+}
+
 async function createKey(page) {
   await press(page, 'link', 'Clients');
   await press(page, 'button', 'Create a key');
@@ -137,6 +171,8 @@ visit(link, async (page) => {
   await settled(page, 'Overview');
   await page.getByText('All 3 nodes hear each other').waitFor();
   await findRequest(page);
+  await findRoutes(page);
+  await chooseTime(page);
   const key = await createKey(page);
   await search(page, 'acme', 'Client acme');
   await useAndRevoke(page, key);

@@ -18,6 +18,18 @@ function outOfReach() {
   return lost.map((element) => `${element.tagName} ${element.textContent.slice(0, 60)}`);
 }
 
+/** What is hard to press on a phone: controls that are small or need scrolling sideways, and a header that leaves little room. */
+function hardToPress() {
+  const shown = [...document.querySelectorAll('button:not(.skip), .button, select, input, summary, nav a')].filter((element) => element.checkVisibility());
+  const hard = shown.filter((element) => {
+    const { right, width, height } = (element.closest('.check') ?? element).getBoundingClientRect();
+    return right > document.documentElement.clientWidth + 1 || Math.min(width, height) < 43.5;
+  });
+  const [header, isOpen] = [document.querySelector('header'), document.querySelector('#menu[aria-expanded=true]')];
+  if (header.offsetHeight > innerHeight * (isOpen ? 0.55 : 0.15)) hard.push(header);
+  return hard.map((element) => element.outerHTML.slice(0, 120));
+}
+
 /** Fails where something is found. With PICTURES, each look is saved in that folder. */
 exports.checkAccessibility = async (page, when) => {
   if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(axe);
@@ -27,6 +39,7 @@ exports.checkAccessibility = async (page, when) => {
     const { violations } = await page.evaluate(() => window.axe.run({ resultTypes: ['violations'] }));
     const found = violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html, failureSummary }) => `${html} ${failureSummary}`).join('\n')}`);
     found.push(...(await page.evaluate(outOfReach)).map((what) => `out of reach: ${what}`));
+    if (viewport === PHONE) found.push(...(await page.evaluate(hardToPress)).map((what) => `hard to press: ${what}`));
     const name = `${when.replace(/\W+/g, '-')}-${colorScheme}-${viewport.width}`;
     if (process.env.PICTURES) await page.screenshot({ path: `${process.env.PICTURES}/${name}.png`, fullPage: true });
     if (found.length) throw new Error(`${name}: ${found.join('\n')}`);
@@ -34,6 +47,8 @@ exports.checkAccessibility = async (page, when) => {
   await page.emulateMedia({ colorScheme: 'light' });
   await page.setViewportSize(SCREEN);
 };
+
+exports.PHONE = PHONE;
 
 /** Waits until the page has its heading and all that it has asked for. */
 exports.settled = async (page, heading) => {

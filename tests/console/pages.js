@@ -4,7 +4,7 @@
 //   node pages.js offers LINK [ADDRESS HEADING]…      the menu, and the buttons of each
 //   node pages.js replay LINK QUEUE ROUTE             replays the dead letters of a queue, and purges a route
 //   node pages.js overtaken LINK DOCUMENT             somebody else changes a document while it is edited
-const { checkAccessibility, settled } = require('./looks.js');
+const { PHONE, checkAccessibility, settled } = require('./looks.js');
 const { visit } = require('./visit.js');
 
 const [scenario, link, ...rest] = process.argv.slice(2);
@@ -23,6 +23,14 @@ async function look(page) {
     if (heading === 'Requests') await page.locator('tbody a').first().waitFor();
     await checkAccessibility(page, heading);
   }
+  await page.setViewportSize(PHONE);
+  await page.getByRole('button', { name: 'Menu' }).click();
+  await page.getByRole('button', { name: 'Sign out' }).waitFor();
+  await checkAccessibility(page, 'the menu');
+  await page.setViewportSize(PHONE);
+  await page.getByRole('navigation', { name: 'Pages' }).getByRole('link', { name: 'Limits' }).click();
+  await settled(page, 'Limits');
+  await page.getByRole('navigation', { name: 'Pages' }).waitFor({ state: 'hidden' });
   console.log('nothing to find on', pairs.length, 'pages');
 }
 

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Gateway, Origin, ask,
     browser::{browse, open_pages, start_demo, work_by_keyboard},
-    get, request,
+    certificates::Authority,
+    get, listener, request,
     tokens::{Issuer, SigningKey},
     wait::{eventually_some, until},
 };
@@ -58,7 +59,8 @@ async fn an_operator_cuts_the_regions_of_the_demo_apart_and_heals_them() {
     let Some(seen) = browse(&["demo", &link]).await else { return };
     assert_eq!(
         seen,
-        "nothing to find for axe at first\nus 0 of 1 heard\nnothing to find for axe in the cut\nsearch refused it\nwaiting: at least 0\n\
+        "nothing to find for axe at first\nus 0 of 1 heard\nnothing to find for axe in the cut\nus-1 is said to be missing: 1\n\
+         search refused it\nwaiting: at least 0\nus-1 is said to be missing: 1\n\
          nothing to find for axe signed out\naddress: without the code\n"
     );
 }
@@ -79,6 +81,12 @@ async fn an_operator_manages_requests_keys_a_route_and_actors_by_the_keyboard_al
     let Some(seen) = work_by_keyboard(&[&link, &url]).await else { return };
     let expected = [
         "GET /internal/user/7",
+        "order | POST /v1/shop/orders/{number} | does not match: its method is not GET",
+        "request: path /v1/catalog/{item}",
+        "hedge: after 5ms",
+        "since TIME has no empty hour",
+        "the last 5 minutes, the last 15 minutes, the last hour, since TIME",
+        "#/routes/product?span=15m 15m has its minutes",
         "the key is gone from the page",
         "with the key: 200",
         "with the key: 200",
@@ -115,9 +123,11 @@ async fn axe_finds_nothing_on_any_page_and_a_phone_reaches_all_of_it() {
         ["#/try?url=http://localhost/v1/catalog/3", "Try a request"],
         ["#/services", "Services"],
         ["#/services/catalog", "Service catalog"],
+        ["#/limits", "Limits"],
         ["#/limits/watched", "Limit watched"],
         ["#/clients", "Clients"],
         ["#/clients/till", "Client till"],
+        ["#/certificates", "Certificates"],
         ["#/configuration", "Configuration"],
         ["#/actors", "Actors of eu-1"],
         ["#/actors/us-1/root%2Fservices%2Fshop", "Actor root/services/shop"],
@@ -128,7 +138,7 @@ async fn axe_finds_nothing_on_any_page_and_a_phone_reaches_all_of_it() {
         ["#/search/o", "Search for o"],
     ];
     let Some(seen) = open_pages(&[&["look", &link], pages.as_flattened()].concat()).await else { return };
-    assert_eq!(seen, "nothing to find on 18 pages\n");
+    assert_eq!(seen, "nothing to find on 20 pages\n");
 }
 
 #[tokio::test]
@@ -161,12 +171,22 @@ async fn what_callers_and_operators_chose_stays_text() {
 }
 
 #[tokio::test]
+async fn the_certificate_of_a_listener_is_listed() {
+    let authority = Authority::new();
+    let tls = listener(&format!("tls = {}", authority.issue("shop", &["shop.example"]).toml()));
+    let gateway = Gateway::start(&format!("{tls}[admin]\nbind = '127.0.0.1:0'\n")).await;
+    let link = link_as(&gateway.admin_token(), &gateway).await;
+    let Some(seen) = open_pages(&["text", &link, "shop.example", "#/certificates"]).await else { return };
+    assert_eq!(seen, "marked: no\n");
+}
+
+#[tokio::test]
 async fn what_a_role_may_not_do_is_not_offered() {
     let origin = Origin::ok().await;
     let (gateway, _folder) = serving(&shop(&origin), "").await;
     admin(&gateway, "POST /v1/apikeys", json!({ "client": "acme" })).await;
     let pages = [["#/clients/acme", "Client acme"], ["#/configuration/main", "main"], ["#/actors/a/root", "Actor"], ["#/cache", "Cache"]];
-    let menu = "Overview, Requests, Routes, Services, Clients, Configuration, Actors, Cache, Queues, Bans";
+    let menu = "Overview, Requests, Routes, Services, Limits, Clients, Certificates, Configuration, Actors, Cache, Queues, Bans";
     let cases = [
         (
             json!({ "roles": ["operator", "config-admin"], "documents": ["orders*"] }),

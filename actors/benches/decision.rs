@@ -73,12 +73,17 @@ fn main() {
 
     // Has as many keys as possible counted together. The messages are dropped.
     for _ in 0..10 {
-        shards.iter_mut().for_each(|shard_sync| drop(shard_sync.collect_messages(&limiter, || 0.5, Instant::now())));
-        by_zipf.iter().for_each(|key| _ = decide(&limiter, &policy, *key, Instant::now()));
+        for shard_sync in shards.iter_mut() {
+            shard_sync.collect_messages(&limiter, || 0.5, Instant::now());
+        }
+        for key in by_zipf.iter() {
+            decide(&limiter, &policy, *key, Instant::now());
+        }
     }
 
     let in_hand = |keys: &[u32]| keys.iter().map(|key| hash(&policy, *key)).collect::<Vec<_>>();
-    let (zipf_in_hand, evenly_in_hand) = (in_hand(&by_zipf), in_hand(&evenly));
+    let zipf_in_hand = in_hand(&by_zipf);
+    let evenly_in_hand = in_hand(&evenly);
     let with_hash = |key: &u32, now| decide(&limiter, &policy, *key, now);
     let without = |key: &KeyHash, now| admit(&limiter, &policy, *key, now);
     let mut cases = [
@@ -118,15 +123,21 @@ fn invented(epoch: Instant, keys: u32) {
     let mut shards: Vec<ShardSync> = (0..SHARDS).map(|shard| shard_of_two_nodes(&limiter, shard, epoch)).collect();
     let logins = Rate { count: 5, per: Duration::from_secs(60) };
     let logins = limiter.policy(&Limit { scope: LimitScope::Cluster, ..Limit::new("logins".into(), logins, 5) });
-    let (mut now, mut refused, mut newcomers, mut granted) = (epoch, 0, 0, 0);
+    let mut now = epoch;
+    let mut refused = 0;
+    let mut newcomers = 0;
+    let mut granted = 0;
     for first in (0..keys).step_by(25_000) {
         now += STEP;
         refused += (0..CALLERS).filter(|caller| !decide(&limiter, &policy, *caller, now)).count();
         newcomers += (0..10).filter(|caller| !decide(&limiter, &policy, CALLERS + first + caller, now)).count();
         granted += (first..keys.min(first + 25_000)).filter(|key| decide(&limiter, &logins, *key, now)).count();
-        shards.iter_mut().for_each(|shard_sync| drop(shard_sync.collect_messages(&limiter, || 0.5, now)));
+        for shard_sync in shards.iter_mut() {
+            shard_sync.collect_messages(&limiter, || 0.5, now);
+        }
     }
-    let (grown, counted) = ((resident_bytes() - before) >> 20, limiter.memory().bytes >> 20);
+    let grown = (resident_bytes() - before) >> 20;
+    let counted = limiter.memory().bytes >> 20;
     let seconds = (now - epoch).as_secs();
     println!("{keys} invented keys in {seconds} s: {grown} MiB more by the kernel, {counted} MiB counted; {granted} of them were granted");
     println!("{CALLERS} others, with 20/s of 100/s each: {refused} refused; 200 new ones a second: {newcomers} refused");

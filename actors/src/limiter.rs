@@ -60,9 +60,10 @@ use self::{
     report_queues::{ReportQueues, ReportRequest},
     table::CellTable,
 };
+use cluster::lock;
 use std::{
     sync::{
-        Mutex, MutexGuard, PoisonError, Weak,
+        Mutex, MutexGuard, Weak,
         atomic::{AtomicU32, AtomicU64},
     },
     time::{Duration, Instant},
@@ -186,7 +187,7 @@ impl Limiter {
     }
 
     fn registry(&self) -> MutexGuard<'_, LimitRegistry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.registry)
     }
 }
 

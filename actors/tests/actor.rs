@@ -3,6 +3,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "the tests' world asks the clock that the tests turn")]
 
+#[path = "actor/background_tasks.rs"]
+mod background_tasks;
+
 use cluster::{
     BoxFuture, BoxStream, Disk, Listener, World,
     dns::{DnsQuery, DnsResponse},
@@ -10,7 +13,6 @@ use cluster::{
 use serde_json::{Value, json};
 use shoal_actors::runtime::{
     ActorContext, ActorEnvironment, ActorLogic,
-    background_task::{self, BackgroundTask},
     inspect::{
         ActorInspection, ActorPath, ActorSlot, ActorState, ActorStatus, ActorTree, Drill, ExitReason, INSPECTION_TIMEOUT, TreeEntry,
         inspect_actor,
@@ -215,7 +217,8 @@ impl TestTree {
 fn test_actor(supervisor: &SupervisorHandle, name: &str, log: &Log, full: OverflowPolicy) -> (MailboxSender<TestMessage>, Child) {
     let mailbox = Mailbox::new(supervisor.id().child(name), "clerk");
     let sender = mailbox.open_queue(full);
-    let (name, log) = (name.to_string(), Arc::clone(log));
+    let name = name.to_string();
+    let log = Arc::clone(log);
     let child = Child::actor(&mailbox, move |_: &mut ActorContext<'_, TestMessage>| {
         let test_actor = TestActor { name: name.clone(), log: Arc::clone(&log), notes: Vec::new(), deadline: None };
         test_actor.write("+");
@@ -304,7 +307,9 @@ async fn a_supervisor_is_restarted_when_many_children_fail_at_once() {
     let names = ["a", "b", "c", "d", "e", "f"];
     let (tree, actors, supervisor) = TestTree::with(RestartStrategy::OneForOne, &names);
     a_while().await;
-    names.iter().for_each(|name| drop(actors[*name].send(TestMessage::Panic)));
+    for name in names.iter() {
+        let _ = actors[*name].send(TestMessage::Panic);
+    }
     a_while().await;
     let incarnations = supervisor.slot().incarnations();
     let Some((_, ExitReason::Escalated(reason))) = &incarnations[0].ended else { panic!("{incarnations:?}") };
@@ -589,42 +594,4 @@ async fn no_message_is_lost_when_an_actor_is_killed() {
     assert_eq!((view.handled, view.depth), (2_000, 0), "a drill kills an actor between two messages");
     assert!(view.restarts >= 1);
     tree.watchdog.stop().await;
-}
-
-/// Counts how often it is started, and fails when a test tells it to.
-struct TestTask {
-    rounds: AtomicU64,
-    wrong: tokio::sync::Notify,
-}
-
-impl BackgroundTask for TestTask {
-    fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
-        self.rounds.fetch_add(1, Relaxed);
-        Box::pin(async move {
-            self.wrong.notified().await;
-            "the lamp went out".into()
-        })
-    }
-
-    fn inspect(&self, _now: Instant) -> Value {
-        json!({ "rounds": self.rounds.load(Relaxed) })
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_background_task_that_ends_is_restarted_and_its_reason_kept() {
-    let (tree, _, supervisor) = TestTree::with(RestartStrategy::OneForOne, &[]);
-    let task = Arc::new(TestTask { rounds: AtomicU64::new(0), wrong: tokio::sync::Notify::new() });
-    supervisor.add(background_task::child(&supervisor, "patrol", "duty", task.clone())).expect("the name is free");
-    a_while().await;
-    let slot = tree.slot(&supervisor.id().child("patrol"));
-    assert_eq!((slot.status().state, task.rounds.load(Relaxed)), (ActorState::Running, 1));
-    task.wrong.notify_waiters();
-    a_while().await;
-    let incarnations = slot.incarnations();
-    let ended = incarnations.first().and_then(|life| life.ended.as_ref()).map(|(_, exit)| exit.clone());
-    assert_eq!(ended, Some(ExitReason::Failed("the lamp went out".into())));
-    let ActorInspection::Fresh(state) = inspect_actor(&slot).await else { panic!("it does not answer") };
-    assert_eq!((slot.status().state, &state["rounds"]), (ActorState::Running, &json!(2)));
-    assert!(state["performed_for_ms"].is_u64());
 }

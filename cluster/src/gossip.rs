@@ -27,7 +27,7 @@ mod roster;
 mod view_builder;
 
 use crate::{
-    World,
+    World, lock,
     member::{ClusterView, ForgetScope, MemberInfo, MemberState},
 };
 use bytes::Bytes;
@@ -40,7 +40,7 @@ use std::{
     future::pending,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -173,7 +173,8 @@ pub struct Gossip {
 
 impl Gossip {
     pub fn new(world: Arc<dyn World>, transport: Arc<dyn GossipTransport>, me: GossipIdentity, info: MemberInfo) -> Self {
-        let (address, region) = (info.address, Arc::clone(&info.region));
+        let address = info.address;
+        let region = Arc::clone(&info.region);
         let view_builder = ViewBuilder::new(Arc::clone(&me.node), me.generation, info);
         let budget = Arc::new(Mutex::new(GossipBudget::new(world.now())));
         Self {
@@ -439,11 +440,6 @@ impl Drop for OpenRings<'_> {
         *lock(&self.gossip.region_ring) = None;
         *lock(&self.gossip.world_ring) = None;
     }
-}
-
-/// The data behind these locks is consistent between any two statements, so a poisoned lock can be used.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

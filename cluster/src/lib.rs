@@ -14,6 +14,7 @@ pub mod hybrid_clock;
 pub mod join_token;
 pub mod keyring;
 pub mod limits;
+mod lock;
 pub mod member;
 pub mod peer_authenticator;
 pub mod peers;
@@ -28,6 +29,7 @@ pub mod topology;
 pub mod visibility;
 mod world;
 
+pub use lock::lock;
 pub use planted::planted;
 pub use proto::load;
 pub use stable_hash::stable_hash;

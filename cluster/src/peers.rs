@@ -51,6 +51,7 @@ use proto::PROTOCOLS;
 use crate::{
     BoxFuture, Listener, World,
     keyring::KeyringFingerprint,
+    lock,
     peer_authenticator::{PeerAuthenticator, PeerIdentity},
 };
 use connection_limiter::ConnectionLimiter;
@@ -60,7 +61,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -319,7 +320,7 @@ impl Peers {
     /// no longer holds: these peers have to introduce themselves again. The name must not change.
     pub fn set_local_peer(&self, me: LocalPeer) {
         let me = Arc::new(me);
-        *self.0.me.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&me);
+        *lock(&self.0.me) = Arc::clone(&me);
         self.0.table().iter().filter(|link| !me.holds(link.secrets)).for_each(|link| link.close(CloseReason::Unwanted));
     }
 
@@ -391,23 +392,23 @@ impl Peers {
 
 impl PeersInner {
     fn me(&self) -> Arc<LocalPeer> {
-        Arc::clone(&self.me.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&lock(&self.me))
     }
 
     fn table(&self) -> MutexGuard<'_, LinkTable<Arc<Link>>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.table)
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<dial::DialGoal, dial::DialFailure>> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.failures)
     }
 
     fn connection_limiter(&self) -> MutexGuard<'_, ConnectionLimiter> {
-        self.connection_limiter.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.connection_limiter)
     }
 
     fn notifying(&self) -> MutexGuard<'_, ()> {
-        self.notifying.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.notifying)
     }
 
     /// A silent peer gets no gossip. If only one direction is interrupted, the peer would otherwise consider this node

@@ -141,7 +141,8 @@ impl PurgeLogs {
 
     /// The purges of each log from the number that `from` gives for it.
     fn batches(&self, from: impl Fn(u64, &PurgeLog) -> Option<u64>, now: Instant) -> Vec<PurgeMessage> {
-        let (mut messages, mut room) = (Vec::<Vec<PurgeBatch>>::new(), 0);
+        let mut messages = Vec::<Vec<PurgeBatch>>::new();
+        let mut room = 0;
         // A log that is about to be forgotten is not passed on, or two peers would remind each other of it for ever.
         'logs: for (id, log) in self.logs.iter().filter(|(_, log)| log.forgotten_at > now + Duration::from_secs(60)) {
             let Some(wanted) = from(*id, log).filter(|wanted| *wanted < log.next) else { continue };
@@ -214,7 +215,8 @@ mod tests {
 
     /// Has `behind` tell its positions to `ahead` until it is sent nothing. Returns its new purges, and whether there was a gap.
     fn repair(behind: &mut PurgeLogs, ahead: &mut PurgeLogs, now: Instant) -> (Vec<Purge>, bool) {
-        let (mut made, mut has_gap) = (Vec::new(), false);
+        let mut made = Vec::new();
+        let mut has_gap = false;
         for _ in 0..100 {
             let replies = ahead.receive(behind.positions(now), false, now).replies;
             if replies.is_empty() {
@@ -231,7 +233,8 @@ mod tests {
 
     #[test]
     fn a_node_that_was_cut_off_gets_each_purge_once_and_from_any_peer() {
-        let (now, [mut origin, mut between, mut cut_off]) = (Instant::now(), <[PurgeLogs; 3]>::default());
+        let now = Instant::now();
+        let [mut origin, mut between, mut cut_off] = <[PurgeLogs; 3]>::default();
         let position = origin.add(&purges(0..50_000), 1, now);
         repair(&mut between, &mut origin, now);
         assert!(!cut_off.has_reached(position));
@@ -242,7 +245,8 @@ mod tests {
 
     #[test]
     fn purges_that_are_forgotten_are_reported_as_a_gap() {
-        let (now, [mut origin, mut cut_off]) = (Instant::now(), <[PurgeLogs; 2]>::default());
+        let now = Instant::now();
+        let [mut origin, mut cut_off] = <[PurgeLogs; 2]>::default();
         let position = origin.add(&purges(0..KEPT_MAX as u64 + 1), 1, now);
         assert!(origin.kept <= KEPT_MAX);
         assert!(repair(&mut cut_off, &mut origin, now).1);
@@ -251,7 +255,8 @@ mod tests {
 
     #[test]
     fn a_purge_after_a_lost_frame_is_made_but_not_confirmed() {
-        let (now, [mut origin, mut peer]) = (Instant::now(), <[PurgeLogs; 2]>::default());
+        let now = Instant::now();
+        let [mut origin, mut peer] = <[PurgeLogs; 2]>::default();
         origin.add(&purges(0..1), 1, now);
         origin.take_pushed(now);
         let position = origin.add(&purges(1..2), 2, now);
@@ -273,7 +278,8 @@ mod tests {
 
     #[test]
     fn a_log_is_forgotten_everywhere_at_the_same_time() {
-        let (start, [mut origin, mut late]) = (Instant::now(), <[PurgeLogs; 2]>::default());
+        let start = Instant::now();
+        let [mut origin, mut late] = <[PurgeLogs; 2]>::default();
         let first = origin.add(&purges(0..1), 1, start);
         repair(&mut late, &mut origin, start + REMEMBERED_FOR / 2);
         assert_eq!(late.positions(start + REMEMBERED_FOR), PurgeMessage::Positions(Vec::new()));
@@ -283,8 +289,10 @@ mod tests {
     proptest! {
         #[test]
         fn a_node_that_has_reached_a_position_has_made_all_purges_before_it(steps in vec((0..3_usize, 0..3_usize, 0..3_u8), 1..60)) {
-            let (now, mut nodes) = (Instant::now(), <[PurgeLogs; 3]>::default());
-            let (mut made, mut all) = (<[BTreeSet<Purge>; 3]>::default(), Vec::new());
+            let now = Instant::now();
+            let mut nodes = <[PurgeLogs; 3]>::default();
+            let mut made = <[BTreeSet<Purge>; 3]>::default();
+            let mut all = Vec::new();
             for (number, (from, to, step)) in (0..).zip(steps) {
                 let messages = match step {
                     0 => {

@@ -65,7 +65,8 @@ impl RememberedPeers {
                 forget_after: REMEMBERED_FOR,
                 health: BTreeMap::new(),
             };
-            let (name, liveness) = (Arc::clone(&peer.name), MemberLiveness::Gone { since: self.started });
+            let name = Arc::clone(&peer.name);
+            let liveness = MemberLiveness::Gone { since: self.started };
             let member = Member { name, generation: 0, info: Arc::new(info), liveness, source: MemberSource::Direct };
             let view = Arc::make_mut(&mut view);
             view.members.entry(Arc::clone(&peer.name)).or_insert(member);

@@ -24,14 +24,14 @@ pub use record_store::{LoadedExtras, RECORDS_FILE, RecordStore};
 use crate::{
     Disk, DiskFile,
     keyring::{Keyring, SecretKey},
-    planted,
+    lock, planted,
 };
 use aws_lc_rs::digest;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -391,11 +391,11 @@ impl NodeStore {
     }
 
     fn disk_access(&self) -> MutexGuard<'_, ()> {
-        self.disk_access.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.disk_access)
     }
 
     fn inner(&self) -> MutexGuard<'_, NodeStoreInner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 }
 

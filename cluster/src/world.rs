@@ -223,8 +223,10 @@ pub async fn resolve(world: &dyn World, servers: &[SocketAddr], host: &str, port
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
     let query = |kind| DnsQuery { name: host.into(), kind };
-    let (v4, v6) = (query(DnsRecordType::A), query(DnsRecordType::Aaaa));
-    let (mut v4, mut v6) = (pin!(world.lookup(servers, &v4)), pin!(world.lookup(servers, &v6)));
+    let v4 = query(DnsRecordType::A);
+    let v6 = query(DnsRecordType::Aaaa);
+    let mut v4 = pin!(world.lookup(servers, &v4));
+    let mut v6 = pin!(world.lookup(servers, &v6));
     // Some servers never answer queries for one of the address families.
     let answers = tokio::select! {
         biased;

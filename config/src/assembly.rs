@@ -58,7 +58,8 @@ impl Assembler {
         documents: &[Document],
         fallbacks: Fallbacks<'_>,
     ) -> LoadResult {
-        let (mut held, mut failed) = (HeldDocuments::default(), Vec::<LoadResult>::new());
+        let mut held = HeldDocuments::default();
+        let mut failed = Vec::<LoadResult>::new();
         fallbacks.unprepared.iter().for_each(|(document, why)| held.lower(document, why.clone(), fallbacks.served));
         loop {
             let versions = held.versions(documents, fallbacks.served);

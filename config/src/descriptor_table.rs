@@ -36,7 +36,9 @@ struct Values {
 impl DescriptorTable {
     pub fn new<'a>(limits: impl IntoIterator<Item = &'a Limit>) -> Self {
         let mut table = Self::default();
-        limits.into_iter().enumerate().for_each(|(position, limit)| _ = table.insert(position, limit));
+        for (position, limit) in limits.into_iter().enumerate() {
+            table.insert(position, limit);
+        }
         table
     }
 
@@ -89,7 +91,8 @@ pub(crate) fn pattern_rank(pattern: &str) -> (Reverse<usize>, &str) {
 /// `pattern` has at least one `*`.
 fn fits(pattern: &str, value: &[u8]) -> bool {
     let mut pieces = pattern.split('*').map(str::as_bytes);
-    let (first, last) = (pieces.next().unwrap_or_default(), pieces.next_back().unwrap_or_default());
+    let first = pieces.next().unwrap_or_default();
+    let last = pieces.next_back().unwrap_or_default();
     let Some(between) = value.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else { return false };
     pieces.try_fold(between, |rest, piece| Some(&rest[memchr::memmem::find(rest, piece)? + piece.len()..])).is_some()
 }

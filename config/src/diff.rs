@@ -128,7 +128,8 @@ impl StartupSettings {
 
     /// Returns the settings that differ in `new` and take effect at the next start, as written in the file.
     pub fn pending_changes(&self, new: &GatewayConfig) -> Vec<&'static str> {
-        let (was, is) = (&self.node, &new.node);
+        let was = &self.node;
+        let is = &new.node;
         let parts = [
             ("[node] name", was.name != is.name),
             ("[node] region as others know it", was.region != is.region),
@@ -168,7 +169,8 @@ fn routes_that_may_differ<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig) ->
 /// Leaves out what both lists begin and end with. After a change of one document, that is all but its parts.
 pub fn without_common_ends<T>((old, new): Pair<'_, T>, is_common: fn(&Arc<T>, &Arc<T>) -> bool) -> Pair<'_, T> {
     let start = old.iter().zip(new).take_while(|(a, b)| is_common(a, b)).count();
-    let (old, new) = (&old[start..], &new[start..]);
+    let old = &old[start..];
+    let new = &new[start..];
     let end = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| is_common(a, b)).count();
     (&old[..old.len() - end], &new[..new.len() - end])
 }
@@ -299,7 +301,8 @@ impl Route {
         if !with_policies.all(|(own, other)| own.eq_ignoring_place(other)) {
             return false;
         }
-        let ((described, rest), (other_described, other)) = (self.content(), other.content());
+        let (described, rest) = self.content();
+        let (other_described, other) = other.content();
         let UndescribedKeys { providers, version_routes, request, response, rules, deadlines, is_max_body_written } = rest;
         described == other_described
             && providers.iter().zip(other.providers).all(|(a, b)| a.eq_ignoring_place(b))

@@ -19,8 +19,11 @@ pub(crate) struct Findings {
 impl Findings {
     /// Runs `work`, and returns a copy of what it has added to the reader.
     pub(crate) fn of<'s, T>(r: &mut ConfigReader<'s>, work: impl FnOnce(&mut ConfigReader<'s>) -> T) -> (T, Self) {
-        let (problems, errors, mark) = (r.problems.count(), r.problems.errors(), r.texts.mark());
-        let (files, node_values) = (r.referenced_files.len(), r.node_values.len());
+        let problems = r.problems.count();
+        let errors = r.problems.errors();
+        let mark = r.texts.mark();
+        let files = r.referenced_files.len();
+        let node_values = r.node_values.len();
         let result = work(r);
         let (texts, secrets) = r.texts.since(mark);
         let findings = Self {

@@ -115,7 +115,9 @@ impl HeaderNameLog {
     }
 
     pub(crate) fn since(&self, mark: HeaderNameMark) -> NamedHeaders {
-        let (mut names, mut sent, mut claims) = (Vec::new(), Vec::new(), std::collections::BTreeSet::new());
+        let mut names = Vec::new();
+        let mut sent = Vec::new();
+        let mut claims = std::collections::BTreeSet::new();
         for named in &self.named[mark.0..] {
             match named {
                 Named::Header(name) => names.push(name.clone()),

@@ -83,7 +83,8 @@ impl QuotaWindow {
         let today = instant.to_zoned_datetime(zone.0.clone()).date();
         let (first, next) = match self {
             Self::Minute | Self::Hour => {
-                let (length, second) = (self.max_duration(), instant.as_second());
+                let length = self.max_duration();
+                let second = instant.as_second();
                 // In some zones an hour begins at half past those of UTC.
                 let past = (second + i64::from(zone.0.to_offset(instant).seconds())).rem_euclid(length.as_secs() as i64);
                 let start = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(second - past).unwrap_or_default());

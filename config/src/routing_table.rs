@@ -228,7 +228,8 @@ impl RoutingTable {
         observer: &mut impl MismatchObserver,
     ) -> (Option<&'a Arc<Route>>, Vec<RouteAlternative>) {
         let mut winner: Option<&'a Arc<Route>> = None;
-        let (mut others, mut search) = (Vec::new(), CaseSearch::default());
+        let mut others = Vec::new();
+        let mut search = CaseSearch::default();
         let _ = self.walk(request, &mut |route| {
             let mismatch = match &self.mixed_case {
                 Some(mixed) => mixed.mismatch(route, request, &mut search),

@@ -37,7 +37,9 @@ impl FileRole<'_> {
     pub(crate) fn select_sections(self, file: u32, table: &mut DeTable<'_>, r: &mut ConfigReader<'_>) -> Vec<SharedSection> {
         if self == Self::KeyVaultAccess {
             let sections = NODE_SECTIONS.into_iter().chain(MAIN_SECTIONS).chain(DOCUMENT_SECTIONS);
-            sections.filter(|name| !["key_vault", "node"].contains(name)).for_each(|name| _ = table.remove(name));
+            for name in sections.filter(|name| !["key_vault", "node"].contains(name)) {
+                table.remove(name);
+            }
             return Vec::new();
         }
         let mut find = |name: &str, remove: bool| {

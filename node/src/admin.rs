@@ -101,12 +101,13 @@ use ::{
     cluster::{limits::LimitKey, replica::Record},
 };
 use bytes::Bytes;
+use cluster::lock;
 use config::{AdminRole, ProviderName};
 use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use serde_json::Value;
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -418,7 +419,7 @@ impl AdminApi {
         let target = target?;
         operator.authorize(target.page, &head.method)?;
         let changes = !is_read(&head.method) && target.page.changes != PageChanges::Nothing;
-        if changes && let Some(wait) = self.operator_throttle.lock().unwrap_or_else(PoisonError::into_inner).take(&operator.name, now) {
+        if changes && let Some(wait) = lock(&self.operator_throttle).take(&operator.name, now) {
             return Err(AdminError::TooFast { wait });
         }
         let who = operator.name.clone();
@@ -480,7 +481,7 @@ impl AdminApi {
             return Err(AdminError::MissingToken);
         }
         // A panic cannot leave a list of instants in a broken state, so a poisoned lock is usable.
-        let mut lockout = self.lockout.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lockout = lock(&self.lockout);
         match lockout.record_failure(now) {
             None => Err(AdminError::WrongToken),
             Some(wait) => Err(AdminError::TooManyWrongTokens { wait }),

@@ -34,13 +34,13 @@ use self::{
 use crate::telemetry::metrics::{CacheMetrics, Metrics};
 use arc_swap::ArcSwap;
 use cluster::{
-    World, planted,
+    World, lock, planted,
     purges::{Purge, PurgeLogs, PurgeMessage, PurgePosition, REMEMBERED_FOR},
 };
 use config::CacheConfig;
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -102,7 +102,8 @@ impl ResponseCache {
     /// `None` if the response was purged or is too old.
     #[inline]
     pub(crate) fn check(&self, response: Arc<StoredResponse>, now: Instant) -> Option<Usable> {
-        let (tags, since) = (&response.tags, response.purgeable_since());
+        let tags = &response.tags;
+        let since = response.purgeable_since();
         let is_usable = now.saturating_duration_since(response.began) < USED_FOR && !self.purge_times.is_purged(tags, since);
         let softly_purged = self.purge_times.softly_purged(tags, since);
         is_usable.then_some(Usable { response, softly_purged })
@@ -168,7 +169,7 @@ impl ResponseCache {
 
     /// For a write that its endpoint may still be working on.
     pub(crate) fn purge_again_later(&self, tags: &[Tag]) {
-        self.repeated.lock().unwrap_or_else(PoisonError::into_inner).add(tags, self.world.now());
+        lock(&self.repeated).add(tags, self.world.now());
         self.has_repeated.notify_one();
     }
 
@@ -176,7 +177,7 @@ impl ResponseCache {
     pub(crate) async fn repeat_purges(&self) {
         loop {
             let (due, is_empty) = {
-                let mut repeated = self.repeated.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut repeated = lock(&self.repeated);
                 (repeated.take_due(self.world.now()), repeated.is_empty())
             };
             if !due.is_empty() {
@@ -233,7 +234,7 @@ impl ResponseCache {
     }
 
     pub(crate) fn logs(&self) -> Option<MutexGuard<'_, PurgeLogs>> {
-        self.logs.as_ref().map(|logs| logs.lock().unwrap_or_else(PoisonError::into_inner))
+        self.logs.as_ref().map(|logs| lock(logs))
     }
 
     /// The share of responses, from 0 to 1, that the purges of the last minute have removed although they were meant for others.

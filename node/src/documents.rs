@@ -46,7 +46,7 @@ use cluster::{BoxFuture, World, documents::Library, offload};
 use config::{ConfigDiff, ConfigOrigin, DocumentContent, GatewayConfig};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, Mutex, OnceLock, Weak},
 };
 
 /// What only the whole node can do with a configuration. `Err` says why it cannot be served.
@@ -142,6 +142,4 @@ impl Documents {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use cluster::lock;

@@ -23,7 +23,7 @@ use crate::{
         metrics::{KUBERNETES_FAULTY, KUBERNETES_OBJECTS, KUBERNETES_WATCH_FAILING},
     },
 };
-use cluster::{World, offload};
+use cluster::{World, lock, offload};
 use config::{
     GatewayConfig, OBJECT_PREFIX,
     objects::{ObjectCounts, ObjectKey, ObjectKind, ObjectStore, Translator, WatchedObjects, WritePlan},
@@ -32,7 +32,7 @@ use data::Fetcher;
 use saved_copy::SavedCopy;
 use serde_json::Value;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
@@ -83,7 +83,8 @@ impl Objects {
     /// `None` if the node serves no objects. Nothing runs yet.
     pub(crate) fn new(first: &GatewayConfig, environment: ObjectEnvironment) -> Option<Arc<Self>> {
         let ObjectEnvironment { outbound, host, status, telemetry, cluster_node } = environment;
-        let (watched, world) = (WatchedObjects::of(first)?, outbound.world.clone());
+        let watched = WatchedObjects::of(first)?;
+        let world = outbound.world.clone();
         let api = Arc::new(KubernetesApi::new(world.clone(), ApiServer::from(&watched.api)));
         let inbox = Arc::new(Inbox::new(watched.collections.len()));
         status.set_awaits_objects(true);
@@ -120,7 +121,10 @@ impl Objects {
     /// The watches, which run for as long as the node does.
     pub(crate) fn watches(&self) -> impl Iterator<Item = impl Future<Output = ()> + use<>> {
         self.watched.collections.iter().enumerate().map(|(position, (kind, namespace))| {
-            let (world, api, inbox, events) = (self.world.clone(), self.api.clone(), self.inbox.clone(), self.telemetry.events.clone());
+            let world = self.world.clone();
+            let api = self.api.clone();
+            let inbox = self.inbox.clone();
+            let events = self.telemetry.events.clone();
             watch::Watch { world, api, inbox, events, position, kind: *kind, namespace: namespace.clone() }.run()
         })
     }
@@ -246,7 +250,7 @@ impl Objects {
         if !state.planned.as_ref().is_some_and(|(clock, of)| *clock == state.store.clock() && Arc::ptr_eq(of, served)) {
             state.planned = Some((state.store.clock(), served.clone()));
             state.plan.set_wishes(state.translator.wishes(&state.store, &self.host));
-            *self.counts.lock().unwrap_or_else(PoisonError::into_inner) = state.translator.counts();
+            *lock(&self.counts) = state.translator.counts();
         }
         // What a node with a broken watch knows may be out of date.
         if !self.inbox.are_all_listed() || self.inbox.has_failing_watch() {
@@ -275,7 +279,8 @@ impl Objects {
     }
 
     pub(crate) fn update_metrics(&self) {
-        let (metrics, counts) = (&self.telemetry.metrics, self.counts.lock().unwrap_or_else(PoisonError::into_inner));
+        let metrics = &self.telemetry.metrics;
+        let counts = lock(&self.counts);
         metrics.gauge(&KUBERNETES_WATCH_FAILING, &[]).set(f64::from(u8::from(self.inbox.has_failing_watch())));
         for kind in [ObjectKind::HttpRoute, ObjectKind::GrpcRoute, ObjectKind::Ingress].map(ObjectKind::name) {
             let (all, faulty) = counts.get(kind).copied().unwrap_or_default();

@@ -34,13 +34,13 @@ pub(crate) use request_states::RequestState;
 pub(crate) use schedule::{Entry, Outcome, Schedule};
 
 use crate::telemetry::{Telemetry, log as node_log};
-use cluster::{World, offload};
+use cluster::{World, lock, offload};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -69,12 +69,13 @@ pub(crate) struct Queues {
 impl Queues {
     pub(crate) fn new(world: Arc<dyn World>, telemetry: Arc<Telemetry>, state_dir: Option<&Path>) -> Self {
         let folder = state_dir.map(|folder| folder.join(FOLDER));
-        let (questions, delivered_bytes) = (Semaphore::new(QUESTIONS_MAX), Arc::new(Semaphore::new(DELIVERED_BYTES_MAX)));
+        let questions = Semaphore::new(QUESTIONS_MAX);
+        let delivered_bytes = Arc::new(Semaphore::new(DELIVERED_BYTES_MAX));
         Self { world, telemetry, folder, by_name: Mutex::default(), has_listed: AtomicBool::new(false), questions, delivered_bytes }
     }
 
     fn by_name(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Arc<Queue>>> {
-        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.by_name)
     }
 
     pub(crate) fn get_or_add(&self, name: &Arc<str>) -> Arc<Queue> {
@@ -100,7 +101,9 @@ impl Queues {
             [Ok(books), Ok(files)] => {
                 let locks = files.iter().filter(|path| path.extension().is_some_and(|ending| ending == files::LOCK));
                 let names = locks.filter_map(|path| path.file_stem()).chain(books.iter().filter_map(|path| path.file_name()));
-                names.filter_map(|name| name.to_str()).for_each(|name| drop(self.get_or_add(&name.into())));
+                for name in names.filter_map(|name| name.to_str()) {
+                    self.get_or_add(&name.into());
+                }
                 self.has_listed.store(true, Relaxed);
             }
             [Err((folder, error)), _] | [_, Err((folder, error))] => {

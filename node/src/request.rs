@@ -136,7 +136,9 @@ pub(crate) async fn admit<'a>(
 }
 
 async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut RequestContext, connection: &ConnectionContext) -> Answer {
-    let (snapshot, uri, mut route) = (context.snapshot.clone(), parts.uri.clone(), None);
+    let snapshot = context.snapshot.clone();
+    let uri = parts.uri.clone();
+    let mut route = None;
     let arrival = Arrival { uri: &uri, declared_length: body.size_hint().exact(), connection: connection.info(), snapshot: &snapshot };
     let mut admission = admit(parts, &mut body, &arrival, &mut route, context).await;
     drop(snapshot);

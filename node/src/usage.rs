@@ -41,7 +41,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use caller_page::CallerPages;
 use catalog::Catalog;
-use cluster::{BoxFuture, WorkQueue, World, offload_in_order};
+use cluster::{BoxFuture, WorkQueue, World, lock, offload_in_order};
 use copies::WantedFiles;
 use greatest_values::GreatestValues;
 use messages::{Question, UsageQuestion};
@@ -50,7 +50,7 @@ use recorder::Recorder;
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::UNIX_EPOCH,
 };
 use store::UsageStore;
@@ -127,7 +127,8 @@ pub(crate) struct UsageStatus {
 
 impl Usage {
     pub(crate) fn new(environment: UsageEnvironment, state_dir: Option<&Path>) -> Arc<Self> {
-        let (world, folder) = (&environment.world, state_dir.map(|folder| folder.join(FOLDER)));
+        let world = &environment.world;
+        let folder = state_dir.map(|folder| folder.join(FOLDER));
         let state = UsageState {
             key_uses: GreatestValues::new(folder.as_ref().map(|folder| folder.join(key_uses::KEY_USES_FILE))),
             catalog: Catalog::new(folder.as_deref()),
@@ -186,7 +187,8 @@ impl Usage {
 
     /// Runs `work` where it may block, after what the disk has of earlier runs has been read.
     async fn with_state<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self, &mut UsageState) -> T + Send + 'static) -> T {
-        let (mut state, usage) = (self.state.clone().lock_owned().await, self.clone());
+        let mut state = self.state.clone().lock_owned().await;
+        let usage = self.clone();
         offload_in_order(&*self.environment.world, WorkQueue::Usage, move || {
             if state.store.open() {
                 state.key_uses.load(&*usage.environment.world);
@@ -216,8 +218,4 @@ impl std::fmt::Display for AskFailure {
 
 fn decoded<T: Message + Default>(answer: Bytes) -> Result<T, AskFailure> {
     T::decode(answer).map_err(|_| AskFailure::Unreachable("its answer cannot be read".into()))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

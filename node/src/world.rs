@@ -297,7 +297,8 @@ impl DiskFile for RealFile {
             Err(std::fs::TryLockError::Error(error)) => return Err(error),
         }
         // The process that held the lock may have replaced the file.
-        let (ours, there) = (self.file.metadata()?, std::fs::metadata(&self.path).ok());
+        let ours = self.file.metadata()?;
+        let there = std::fs::metadata(&self.path).ok();
         let is_there = there.is_some_and(|there| (there.dev(), there.ino()) == (ours.dev(), ours.ino()));
         if !is_there {
             self.unlock()?;
@@ -411,7 +412,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_overwritten_with_the_same_size_and_time_has_another_stamp() {
-        let (disk, file) = (RealWorld::new().disk(), tempfile::NamedTempFile::new().expect("a file"));
+        let disk = RealWorld::new().disk();
+        let file = tempfile::NamedTempFile::new().expect("a file");
         let overwrite = |content: &[u8]| {
             file.as_file().write_all_at(content, 0).and_then(|()| file.as_file().set_modified(UNIX_EPOCH)).expect("it can be written");
             disk.stamp(file.path()).expect("it exists")
@@ -479,7 +481,8 @@ mod tests {
     #[test]
     fn only_the_owner_can_read_files_with_secrets() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (opened, replaced) = (folder.path().join("state/node.redb"), folder.path().join("root.key"));
+        let opened = folder.path().join("state/node.redb");
+        let replaced = folder.path().join("root.key");
         drop(RealDisk::default().open(&opened).expect("a file"));
         // A temporary file from an earlier attempt is replaced and not reused.
         std::fs::write(folder.path().join("root.key.new"), "old").expect("a file");

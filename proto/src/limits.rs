@@ -221,7 +221,9 @@ impl QuotaRow {
     pub fn write_all(rows: &[Self]) -> Vec<u8> {
         let mut bytes = BytesMut::with_capacity(rows.len() * ROW);
         // Writing numbers of a fixed width to memory cannot fail.
-        rows.iter().for_each(|row| _ = put(row, &mut bytes));
+        for row in rows.iter() {
+            let _ = put(row, &mut bytes);
+        }
         bytes.to_vec()
     }
 

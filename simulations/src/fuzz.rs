@@ -17,6 +17,7 @@ mod targets;
 pub(crate) use targets::TargetName;
 
 use crate::{SimError, rng::SeededRng, run_on_new_thread, shim};
+use cluster::lock;
 use coverage::CoverageMap;
 use mutation::Mutator;
 use std::{
@@ -26,7 +27,7 @@ use std::{
     panic::{self, AssertUnwindSafe},
     process,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard,
         mpsc::{self, RecvTimeoutError},
     },
     thread,
@@ -118,7 +119,9 @@ struct FuzzStatistics {
 fn fuzz_target(target: &'static FuzzTarget, options: &FuzzOptions) -> Result<bool, SimError> {
     let (stop_watcher, stopped) = mpsc::channel();
     let watcher = thread::Builder::new().name("watch".to_owned()).spawn(move || watch(&stopped))?;
-    let (seed, runs, limit) = (options.seed, options.runs, Duration::from_secs(options.seconds));
+    let seed = options.seed;
+    let runs = options.runs;
+    let limit = Duration::from_secs(options.seconds);
     let statistics = run_on_new_thread(SeededRng::of(seed, target.name).draw(), move || {
         catch_panic_messages();
         run(target, seed, runs, limit)
@@ -277,7 +280,9 @@ impl FuzzStatistics {
 #[expect(clippy::disallowed_methods, reason = "the watcher needs real time to notice an endless input")]
 fn watch(stop_watcher: &mpsc::Receiver<()>) {
     const TICK: Duration = Duration::from_millis(20);
-    let (mut last, mut looked, mut stuck) = (0, Instant::now(), Duration::ZERO);
+    let mut last = 0;
+    let mut looked = Instant::now();
+    let mut stuck = Duration::ZERO;
     while stop_watcher.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
         let now = Instant::now();
         let number = current().number;
@@ -305,7 +310,7 @@ thread_local! {
 }
 
 fn current() -> MutexGuard<'static, CurrentInput> {
-    CURRENT.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&CURRENT)
 }
 
 /// Keeps the first panic instead of printing it, including panics that the reader catches.

@@ -8,13 +8,13 @@ use crate::rng::SeededRng;
 use bytes::Bytes;
 use cluster::{
     gossip::{Gossip, GossipDestination, GossipSender, GossipTransport, Membership, RingScope},
-    topology,
+    lock, topology,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     ops::RangeInclusive,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::{
@@ -93,7 +93,8 @@ impl GossipNetwork {
 
     /// Adds a member. `seed` is the address that it always dials.
     pub(crate) fn add_member(&self, sender: &GossipSender, gossip: Arc<Gossip>, seed: Option<SocketAddr>) {
-        let (node, region) = (Arc::clone(&sender.node), Arc::clone(&sender.region));
+        let node = Arc::clone(&sender.node);
+        let region = Arc::clone(&sender.region);
         let mut state = self.state();
         let introduced = seed.map_or_else(Vec::new, |seed| state.introductions(seed, &region));
         let member = NetworkMember { gossip, node, region, targets: BTreeSet::new(), version: 0, seed, introduced };
@@ -168,7 +169,7 @@ impl GossipNetwork {
     }
 
     fn state(&self) -> MutexGuard<'_, NetworkState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.state)
     }
 }
 

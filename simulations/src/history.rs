@@ -1,13 +1,14 @@
 //! What callers and services observed in a run. The invariants are checked against this record.
 
 use crate::{SIMULATION, shim, trace::Trace};
+use cluster::lock;
 use hyper::{Method, StatusCode};
 use std::{
     collections::BTreeMap,
     fmt, fs, io,
     panic::PanicHookInfo,
     process,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -126,7 +127,7 @@ impl History {
 
     /// A panicking task may have poisoned the lock. The record is still valid.
     pub(crate) fn record(&self) -> MutexGuard<'_, RunRecord> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.record)
     }
 
     pub(crate) fn asked(&self, id: Id, method: Method, path: &str, limited: bool, echo: String) {
@@ -211,7 +212,8 @@ impl History {
 
     /// The node that this caller uses has crashed. Answers after `known` may be missing from its access log.
     pub(crate) fn crashed(&self, caller: u32, known: Duration) {
-        let (first, last) = (Id { caller, number: 0 }, Id { caller, number: u32::MAX });
+        let first = Id { caller, number: 0 };
+        let last = Id { caller, number: u32::MAX };
         for (_, exchange) in self.record().exchanges.range_mut(first..=last) {
             exchange.crashed |= exchange.answer().is_none_or(|(at, _)| *at >= known);
         }

@@ -76,7 +76,8 @@ pub(crate) fn with_standard_error_kept<T>(work: impl FnOnce() -> T) -> (T, Strin
     let (mut kept, original) = unsafe {
         let file = libc::tmpfile();
         assert!(!file.is_null(), "a temporary file can be made");
-        let (kept, original) = (File::from_raw_fd(libc::fileno(file)), libc::dup(libc::STDERR_FILENO));
+        let kept = File::from_raw_fd(libc::fileno(file));
+        let original = libc::dup(libc::STDERR_FILENO);
         libc::dup2(kept.as_raw_fd(), libc::STDERR_FILENO);
         (kept, original)
     };
@@ -242,7 +243,9 @@ mod symbols {
 /// Compares random bytes, keys of hash tables and both clocks: the same seed must give the same values, and another seed others.
 #[cfg(target_os = "linux")]
 pub(crate) fn prove() -> Result<(), &'static str> {
-    let (first, second, other) = (Sample::with(1), Sample::with(1), Sample::with(2));
+    let first = Sample::with(1);
+    let second = Sample::with(1);
+    let other = Sample::with(2);
     if !symbols::are_found_by_name() {
         return Err("getrandom and clock_gettime are not the simulator's own when looked up by name");
     }

@@ -7,13 +7,14 @@ use crate::{
     scenarios::{Coverage, Scenario},
     trace::{PLAN, PLANNED},
 };
+use cluster::lock;
 use std::{
     collections::{BTreeMap, HashMap},
     io::{self, Write},
     num::NonZero,
     ops::RangeInclusive,
     process::{Child, Command, Stdio},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, PoisonError},
     thread,
     time::Instant,
 };
@@ -47,7 +48,8 @@ pub(crate) fn sweep(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result
 #[expect(clippy::disallowed_methods, reason = "measures the real duration of a sweep")]
 fn run_seeds(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result<BTreeMap<u64, String>, SimError> {
     let begun = Instant::now();
-    let (next, found) = (Mutex::new(seeds.0.clone()), Mutex::new(Vec::new()));
+    let next = Mutex::new(seeds.0.clone());
+    let found = Mutex::new(Vec::new());
     let coverage = matches!(scenario, Scenario::Mixed).then(Mutex::<Coverage>::default);
     let workers = thread::available_parallelism().map_or(1, NonZero::get);
     let work = || -> Result<(), SimError> {
@@ -81,10 +83,6 @@ fn run_seeds(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result<BTreeM
     Err(SimError::Broken(format!("{} of {} seeds failed; to replay them:\n{}", replays.len(), seeds.count(), replays.join("\n"))))
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Removes one fault after the other, as long as the same invariant is still broken.
 pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
     let run_seeds = |without: &[usize]| -> Result<String, SimError> {
@@ -100,7 +98,8 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
         None => first.split_inclusive(' ').take(2).collect(),
     };
     let planned = smallest.lines().find_map(|line| line.split_once(PLANNED)?.1.parse().ok()).unwrap_or(0);
-    let (mut out, mut without) = (io::stdout().lock(), Vec::new());
+    let mut out = io::stdout().lock();
+    let mut without = Vec::new();
     writeln!(out, "{first}")?;
     for fault in 0..planned {
         without.push(fault);
@@ -263,7 +262,8 @@ impl TraceDifference {
         if one == other {
             return None;
         }
-        let (mut ones, mut others) = (one.split(|byte| *byte == b'\n'), other.split(|byte| *byte == b'\n'));
+        let mut ones = one.split(|byte| *byte == b'\n');
+        let mut others = other.split(|byte| *byte == b'\n');
         for line in 1.. {
             let pair = (ones.next(), others.next());
             if pair.0 != pair.1 || pair == (None, None) {

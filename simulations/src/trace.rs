@@ -4,12 +4,13 @@
 //! anything that the seed does not determine, such as real time, memory addresses, or the order of a hash table.
 
 use crate::shim;
+use cluster::lock;
 use fnv::FnvHasher;
 use std::{
     fmt::{Display, Write as _},
     hash::Hasher,
     io::{self, Write as _},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 /// Text before the number of faults.
@@ -56,7 +57,7 @@ impl Trace {
 
     /// A panicking task may have poisoned the lock. The text is still valid.
     fn text(&self) -> MutexGuard<'_, String> {
-        self.text.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.text)
     }
 }
 

@@ -13,6 +13,7 @@ use crate::{
 use cluster::{
     BoxFuture, BoxStream, Disk, Listener, World,
     dns::{DnsNotFound, DnsQuery, DnsRecord, DnsRecordType, DnsResponse},
+    lock,
 };
 use config::ConfigSource;
 use disk::MemoryDisk;
@@ -26,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
@@ -133,7 +134,7 @@ impl SimWorld {
 
     /// Replaces all host names.
     pub(crate) fn rename(&self, names: HostNames) {
-        *self.0.names.lock().unwrap_or_else(PoisonError::into_inner) = names;
+        *lock(&self.0.names) = names;
     }
 
     /// Sets the error of the wall clock.
@@ -161,7 +162,7 @@ impl HostState {
     }
 
     fn dialed(&self) -> MutexGuard<'_, BTreeMap<u64, (SocketAddr, Duration)>> {
-        self.dialed.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.dialed)
     }
 
     fn wrap_stream(self: &Arc<Self>, stream: TcpStream, dialed: Option<SocketAddr>, event: impl Display) -> BoxStream {
@@ -176,7 +177,7 @@ impl HostState {
 
     fn lookup(&self, question: &DnsQuery) -> DnsResponse {
         let name = question.name.strip_suffix('.').unwrap_or(&question.name);
-        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = lock(&self.names);
         let Some(addresses) = names.get(name) else { return DnsResponse::NotFound(DnsNotFound::NoName) };
         let asked = |ip: &&IpAddr| match question.kind {
             DnsRecordType::A => ip.is_ipv4(),
@@ -195,13 +196,14 @@ impl World for SimWorld {
     }
 
     fn wall_time(&self) -> SystemTime {
-        let (wall, ahead) = (SystemTime::UNIX_EPOCH + shim::wall(), self.0.ahead.load(Relaxed));
+        let wall = SystemTime::UNIX_EPOCH + shim::wall();
+        let ahead = self.0.ahead.load(Relaxed);
         let by = Duration::from_micros(ahead.unsigned_abs());
         if ahead < 0 { wall - by } else { wall + by }
     }
 
     fn random_u64(&self) -> u64 {
-        self.0.rng.lock().unwrap_or_else(PoisonError::into_inner).draw()
+        lock(&self.0.rng).draw()
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {

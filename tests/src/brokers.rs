@@ -42,7 +42,8 @@ pub fn has_clients() -> bool {
 
 /// Runs `peers/NAME.py`, and returns the messages that it prints.
 pub async fn client(name: &str, arguments: &[&str]) -> Vec<Value> {
-    let (python, script) = (beside_build("amqp/bin/python").display().to_string(), format!("{PEERS}/{name}.py"));
+    let python = beside_build("amqp/bin/python").display().to_string();
+    let script = format!("{PEERS}/{name}.py");
     let output = run(&python, &[&[&*script], arguments].concat()).await.expect("it is installed with its broker");
     printed(&output).lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
 }
@@ -77,7 +78,9 @@ impl RabbitMq {
 /// The script ends the broker, which it could not do if it were killed.
 impl Drop for RabbitMq {
     fn drop(&mut self) {
-        self.script.id().iter().for_each(|id| drop(std::process::Command::new("kill").arg(id.to_string()).status()));
+        if let Some(id) = &self.script.id() {
+            let _ = std::process::Command::new("kill").arg(id.to_string()).status();
+        }
     }
 }
 

@@ -126,7 +126,8 @@ impl Cluster {
 
     /// A node that has both, and may sign certificates for its region.
     pub fn founder(&self, name: &str, region: &str) -> Seat {
-        let (seat, signer) = (self.seat(name, region), self.signer(region));
+        let seat = self.seat(name, region);
+        let signer = self.signer(region);
         self.enrol(&seat, &signer);
         memory(seat.state_dir()).save_region_authority(&signer).expect("it can be written");
         seat
@@ -358,7 +359,8 @@ impl Node {
     /// Waits until it is told to leave, and drains, as the process does.
     pub async fn drained(mut self, wait: Duration, bound: Duration) {
         let addresses = self.addresses();
-        let (running, runtime) = (self.running.take().expect("it runs"), self.runtime.take().expect("it runs"));
+        let running = self.running.take().expect("it runs");
+        let runtime = self.runtime.take().expect("it runs");
         let running = Arc::into_inner(running).expect("no other reference is left");
         let left = runtime.spawn(async move {
             running.shutdown_requested().await;

@@ -53,7 +53,9 @@ impl Suite {
 
     /// The services and routes that the testee expects of a node.
     pub fn routes(&self) -> String {
-        let (proto, include, port) = (format!("{FOLDER}/translation.proto"), self.package.join("include"), self.port);
+        let proto = format!("{FOLDER}/translation.proto");
+        let include = self.package.join("include");
+        let port = self.port;
         let route = |host: &str, unknown_fields: &str| {
             format!(
                 "[service.{host}]\nendpoints = [\"http://127.0.0.1:{port}\"]\n\

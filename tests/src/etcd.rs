@@ -26,7 +26,8 @@ impl Etcd {
             return missing("golang-etcd-server-dev", &ErrorKind::NotFound.into());
         }
         let folder = tempfile::tempdir().expect("a folder");
-        let (address, peers) = (unused_address(), unused_address());
+        let address = unused_address();
+        let peers = unused_address();
         let arguments = [
             &format!("--data-dir={}", folder.path().display()),
             &format!("--listen-client-urls=http://{address}"),

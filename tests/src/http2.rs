@@ -211,7 +211,9 @@ async fn accept(
     let mut serving = tokio::task::JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         let _ = stream.set_nodelay(true);
-        let (heads, trailers, tls) = (heads.clone(), trailers.clone(), tls.clone());
+        let heads = heads.clone();
+        let trailers = trailers.clone();
+        let tls = tls.clone();
         serving.spawn(async move {
             let io: Box<dyn Io> = match tls {
                 None => Box::new(stream),

@@ -48,7 +48,9 @@ impl KubernetesCluster {
         take_turn().await;
         let authority = Authority::new();
         let certificate = authority.issue("kubernetes", &["127.0.0.1", "localhost"]);
-        let (address, etcd, peers) = (unused_address(), unused_address(), unused_address());
+        let address = unused_address();
+        let etcd = unused_address();
+        let peers = unused_address();
         let arguments = [
             &format!("--data-dir={}", authority.folder().join("etcd").display()),
             &format!("--listen-client-urls=http://{etcd}"),
@@ -131,7 +133,8 @@ impl KubernetesCluster {
     }
 
     fn kubeconfig_text(&self) -> String {
-        let (url, ca) = (self.url(), self.ca());
+        let url = self.url();
+        let ca = self.ca();
         format!(
             "apiVersion: v1\nkind: Config\ncurrent-context: test\n\
              clusters: [{{name: test, cluster: {{server: {url:?}, certificate-authority: {ca:?}}}}}]\n\

@@ -4,6 +4,7 @@ use crate::{Gateway, gateway::read, wait::until};
 use cluster::{
     BoxFuture, BoxStream, Disk, DiskFile, FileStamp, Listener, World,
     dns::{DnsQuery, DnsResponse},
+    lock,
 };
 use node::world::RealWorld;
 use std::{
@@ -11,7 +12,7 @@ use std::{
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::{Duration, Instant, SystemTime},
 };
 
@@ -61,10 +62,6 @@ impl Machine {
     pub fn look(&self) -> bool {
         lock(&self.look).as_mut().and_then(|look| look()).is_some()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no test panics while it holds this")
 }
 
 impl World for Machine {

@@ -19,7 +19,8 @@ pub struct Opa {
 impl Opa {
     /// `None` if it is not installed.
     pub async fn start(policy: &str) -> Option<Self> {
-        let (address, folder) = (unused_address(), tempfile::tempdir().expect("a folder"));
+        let address = unused_address();
+        let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("policy.rego");
         std::fs::write(&file, policy).expect("a file");
         // Without the third option it asks the internet for its newest version.

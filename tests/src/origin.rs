@@ -225,7 +225,9 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, script: Arc<Scr
     while let Ok((stream, _)) = listener.accept().await {
         let _ = stream.set_nodelay(true);
         let connection = log.connections.fetch_add(1, SeqCst);
-        let (script, log, tls) = (script.clone(), log.clone(), tls.clone());
+        let script = script.clone();
+        let log = log.clone();
+        let tls = tls.clone();
         serving.spawn(async move {
             log.open.fetch_add(1, SeqCst);
             let io: Option<Box<dyn Io>> = match tls {

@@ -31,9 +31,12 @@ pub struct Pebble {
 impl Pebble {
     /// Starts one that finds these names at 127.0.0.1 and checks challenges there at this port. `None` if it is not installed.
     pub async fn start(names: &[&str], http_port: u16, wants_external_account: bool) -> Option<Self> {
-        let (own, server) = (Authority::new(), NameServer::start().await);
+        let own = Authority::new();
+        let server = NameServer::start().await;
         names.iter().for_each(|name| server.set(name, Says::addresses(1, &["127.0.0.1"])));
-        let (files, address, management) = (own.issue("pebble", &["127.0.0.1"]), unused_address(), unused_address());
+        let files = own.issue("pebble", &["127.0.0.1"]);
+        let address = unused_address();
+        let management = unused_address();
         let settings = json!({ "pebble": {
             "listenAddress": address.to_string(),
             "managementListenAddress": management.to_string(),

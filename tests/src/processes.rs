@@ -62,7 +62,9 @@ impl ProcessNode {
     pub fn in_region(folder: &std::path::Path, number: u8, name: &'static str, region: &str, rest: &str) -> Self {
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let ip = |number| Ipv4Addr::new(127, 100 + high % 100, low, number);
-        let (folder, own, first) = (folder.join(name), ip(number), ip(number / 10 * 10 + 1));
+        let folder = folder.join(name);
+        let own = ip(number);
+        let first = ip(number / 10 * 10 + 1);
         std::fs::create_dir_all(&folder).expect("a folder");
         let text = format!(
             "[node]\nname = \"{name}\"\nregion = \"{region}\"\nstate_dir = {folder:?}\nworkers = 3\ndrain = {{ wait = \"1s\", bound = \"10s\" }}\n\

@@ -10,12 +10,14 @@
 //! The registry does not store records: [`ApiKeyRegistry::apply_records`] passes them in.
 
 mod imported;
+mod refusal;
 mod short_hash;
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub use super::api_key_format::{ApiKeyId, ENV_MAX, OPERATOR_ENV, strip_bearer};
 pub use imported::{IMPORTED_ENV, ImportedApiKey};
+pub use refusal::{KeyRefusal, RefusedApiKey};
 
 use crate::credentials::{
     api_key_format::{self, ID_LENGTH, ParsedApiKey, find_id},
@@ -35,6 +37,7 @@ use aws_lc_rs::{
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
 use cluster::{
     keyring::{KeyId, KeyPurpose, Keyring},
+    lock,
     replica::{Record, RecordId, RecordKind},
 };
 use config::Secret;
@@ -46,7 +49,7 @@ use std::{
     collections::BTreeMap,
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -135,31 +138,6 @@ pub struct GeneratedApiKey {
     pub secret: Secret,
     pub pepper: KeyId,
     pub hash: [u8; 32],
-}
-
-/// Why a key is refused.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum KeyRefusal {
-    /// The key is malformed, or is not in the registry. Callers are not told which.
-    Unknown,
-    /// The key was revoked. This and the reasons below are given only to callers that have shown the whole correct key.
-    Revoked,
-    Expired,
-    Disabled,
-}
-
-/// A refused key.
-#[derive(Clone, Debug)]
-pub struct RefusedApiKey {
-    pub reason: KeyRefusal,
-    /// The key, if the caller has shown all of it: it was revoked, has expired or is disabled.
-    pub key: Option<Arc<ApiKey>>,
-}
-
-impl From<RefusedApiKey> for KeyRefusal {
-    fn from(refused: RefusedApiKey) -> Self {
-        refused.reason
-    }
 }
 
 impl Default for ApiKeyRegistry {
@@ -444,7 +422,7 @@ impl ApiKeyRegistry {
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<RecordId, Arc<Client>>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.clients)
     }
 
     fn parse_record(&self, id: ApiKeyId, record: &Record) -> Option<ApiKey> {
@@ -480,7 +458,8 @@ impl ApiKeyRegistry {
 /// The shard of an id, and its tag there. Nodes generate the ids, so callers cannot fill one shard.
 fn shard_and_tag(id: &[u8; ID_LENGTH]) -> (usize, u32) {
     let [a, b, c, d, e, f, g, h, i, j, k, l] = *id;
-    let (one, two) = (u64::from_le_bytes([a, b, c, d, e, f, g, h]), u64::from(u32::from_le_bytes([i, j, k, l])));
+    let one = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
+    let two = u64::from(u32::from_le_bytes([i, j, k, l]));
     // Fibonacci hashing spreads similar ids (Knuth, The Art of Computer Programming 3, section 6.4).
     let hash = (one ^ two << 17).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     ((hash >> 32) as usize % SHARDS, hash as u32)
@@ -593,17 +572,6 @@ pub const CLIENT_NUMBERS_MAX: u32 = 1_000;
 /// The id of a client's record. `number` counts the clients that have had this name before.
 pub fn client_record_id(name: &str, number: u32) -> RecordId {
     RecordId::of(RecordKind::CLIENT, format!("{name}/{number}").as_bytes())
-}
-
-impl KeyRefusal {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Revoked => "revoked",
-            Self::Expired => "expired",
-            Self::Disabled => "disabled",
-        }
-    }
 }
 
 impl std::fmt::Debug for ApiKey {

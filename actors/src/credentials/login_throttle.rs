@@ -24,12 +24,12 @@ use self::{
     turns::Turns,
     wrong_secrets::{WrongSecrets, is_forgotten},
 };
-use cluster::backoff::doubled;
+use cluster::{backoff::doubled, lock};
 use std::{
     hash::{BuildHasher, RandomState},
     net::{IpAddr, Ipv6Addr},
     sync::{
-        Mutex, MutexGuard, OnceLock, PoisonError,
+        Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -153,7 +153,8 @@ impl LoginThrottle {
         let key = self.key(name, from);
         let began = self.began.get_or_init(|| now);
         let interval = now.saturating_duration_since(*began).as_secs() / SUCCESS_INTERVAL.as_secs();
-        let (slot, recorded) = (self.success_slot(key), key.caller ^ interval);
+        let slot = self.success_slot(key);
+        let recorded = key.caller ^ interval;
         if slot.load(Relaxed) != recorded {
             let mut state = self.lock();
             state.record_success(key, now);
@@ -172,7 +173,7 @@ impl LoginThrottle {
     }
 
     fn lock(&self) -> MutexGuard<'_, ThrottleState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -66,7 +66,8 @@ fn key() -> SigningKeyContent {
 #[test]
 fn every_node_accepts_what_one_has_issued_until_it_is_revoked() {
     let key = key();
-    let (one, other) = (node(&key), node(&key));
+    let one = node(&key);
+    let other = node(&key);
     let token = issue(&one, 0);
     let revoked = other.keys.read_issued_token(token.as_bytes(), wall(1)).expect("it is signed").id;
     let (verifier, registry) = verifier(other);

@@ -4,13 +4,16 @@ pub(super) mod signing_key;
 
 use crate::credentials::{jwt::KeySet, record_content::from_json};
 use arc_swap::ArcSwap;
-use cluster::replica::{Record, RecordId, RecordKind};
+use cluster::{
+    lock,
+    replica::{Record, RecordId, RecordKind},
+};
 use serde_json::{Value, json};
 use signing_key::SigningKey;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     time::{SystemTime, UNIX_EPOCH},
@@ -94,7 +97,7 @@ impl IssuedTokens {
     }
 
     pub(super) fn revoked(&self) -> MutexGuard<'_, HashMap<RecordId, u64>> {
-        self.revoked.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.revoked)
     }
 }
 

@@ -148,7 +148,8 @@ impl TokenVerifier {
         keys: Option<&'k CurrentKeys>,
         token: &CompactToken<'_>,
     ) -> Result<(&'k CurrentKeys, &'k VerifyingKey), TokenRefusal> {
-        let (algorithm, id) = (token.algorithm, token.key_id.as_deref());
+        let algorithm = token.algorithm;
+        let id = token.key_id.as_deref();
         if !self.policy.algorithms.contains(&algorithm) {
             return Err(TokenRefusal::Algorithm(format!("{algorithm:?}").to_uppercase()));
         }

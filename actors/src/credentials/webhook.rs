@@ -202,7 +202,8 @@ fn seconds(text: &[u8]) -> Result<u64, SignatureRefusal> {
 
 fn from_hex(text: &[u8]) -> Option<Signature> {
     let text: &[u8; 64] = text.try_into().ok()?;
-    let (digit, mut signature) = (|at: usize| char::from(text[at]).to_digit(16), [0; 32]);
+    let digit = |at: usize| char::from(text[at]).to_digit(16);
+    let mut signature = [0; 32];
     for (at, byte) in signature.iter_mut().enumerate() {
         *byte = (digit(2 * at)? << 4 | digit(2 * at + 1)?) as u8;
     }

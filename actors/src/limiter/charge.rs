@@ -10,7 +10,9 @@ impl Limiter {
     pub fn charge(&self, check: &LimitCheck<'_>, now: Instant) {
         let LimitCheck { policy, key, cost } = *check;
         let now = self.clock.ticks(now);
-        let (rule, time, table) = (policy.rule(), policy.bucket_time(now), self.table_of(policy));
+        let rule = policy.rule();
+        let time = policy.bucket_time(now);
+        let table = self.table_of(policy);
         let debt_max =
             if policy.is_quota() { policy.state().current_window.load().distance() - 1 } else { rule.tolerance + ticks(CARRIED_DEBT_MAX) };
         let price = cost.saturating_mul(rule.interval);

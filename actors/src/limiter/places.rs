@@ -5,9 +5,12 @@
 //! `place_sync.rs` lowers what a key may take to this node's share of the cluster's limit.
 
 use super::{LimitCheck, LimitPolicy, Limiter, SHARDS, key::KeyHash, table::SHARD_BITS};
-use cluster::limits::{
-    LimitKey,
-    place_account::{EXACT, UNRESTRICTED},
+use cluster::{
+    limits::{
+        LimitKey,
+        place_account::{EXACT, UNRESTRICTED},
+    },
+    lock,
 };
 use std::{
     collections::BTreeMap,
@@ -162,7 +165,7 @@ impl PlaceTable {
 
     /// The counters of a cluster's limits that have changed since the last call.
     pub(super) fn take_changed(&self) -> impl Iterator<Item = Arc<PlaceCounter>> {
-        let of_shard = |shard: &PlaceShard| std::mem::take(&mut *shard.changed.lock().unwrap_or_else(PoisonError::into_inner));
+        let of_shard = |shard: &PlaceShard| std::mem::take(&mut *lock(&shard.changed));
         self.shards.iter().flat_map(of_shard).inspect(|counter| counter.is_queued.store(false, SeqCst))
     }
 
@@ -217,7 +220,7 @@ impl PlaceCounter {
             && !self.is_queued.swap(true, SeqCst)
             && let Some(changed) = changed.upgrade()
         {
-            let mut changed = changed.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut changed = lock(&changed);
             if changed.len() < CHANGED_MAX { changed.push(Arc::clone(self)) } else { self.is_queued.store(false, SeqCst) }
         }
     }

@@ -17,13 +17,16 @@ use super::{
     table::{AssignedCell, CellTable, SHARD_BITS},
 };
 use arc_swap::ArcSwap;
-use cluster::limits::{LimitKey, QuotaAccount, QuotaLedger, WindowStart};
+use cluster::{
+    limits::{LimitKey, QuotaAccount, QuotaLedger, WindowStart},
+    lock,
+};
 use config::{Limit, LimitName};
 use std::{
     collections::BTreeMap,
     ops::Range,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant, SystemTime},
@@ -113,7 +116,8 @@ impl CurrentWindow {
 
     fn advance(&self, window: &Range<SystemTime>, wall: SystemTime, now: u64) -> WindowClock {
         let current = self.load();
-        let (mut begins, mut until) = (since_1970(window.start), since_1970(window.end));
+        let mut begins = since_1970(window.start);
+        let mut until = since_1970(window.end);
         let correction_max = CORRECTION_MAX.min(Duration::from_secs(until.saturating_sub(begins)));
         if begins < current.begins && since_1970(wall + correction_max) >= current.begins {
             (begins, until) = (current.begins, current.until);
@@ -184,8 +188,10 @@ impl WindowClock {
         if reported.window_start < current.window_start || reported.window_start.window_begin() != self.begins {
             return false;
         }
-        let (time, most) = (self.frozen_tick, self.frozen_tick + self.distance() - 1);
-        let (own, others) = (reported.own.min(self.distance()), reported.others.min(self.distance()));
+        let time = self.frozen_tick;
+        let most = self.frozen_tick + self.distance() - 1;
+        let own = reported.own.min(self.distance());
+        let others = reported.others.min(self.distance());
         if reported.window_start > current.window_start {
             // An operator has reset the key.
             cell.set_used_by_others(self.number(), reported.window_start.0, others);
@@ -227,7 +233,7 @@ impl QuotaCounters {
     }
 
     pub(super) fn ledger(&self, shard: usize) -> MutexGuard<'_, QuotaLedger> {
-        self.ledgers[shard].lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.ledgers[shard])
     }
 
     #[inline]

@@ -8,15 +8,15 @@ use super::{
     quota::{ActiveQuota, QuotaCounts},
     table::SHARD_BITS,
 };
-use cluster::limits::{
-    ItemHeader, KeyOwners, LimitKey, QUOTA_USED_MAX, QuotaAccount, QuotaRow, QuotaUsed, WindowStart, placement, quota_ledger::MemberUsage,
+use cluster::{
+    limits::{
+        ItemHeader, KeyOwners, LimitKey, QUOTA_USED_MAX, QuotaAccount, QuotaRow, QuotaUsed, WindowStart, placement,
+        quota_ledger::MemberUsage,
+    },
+    lock,
 };
 use config::LimitScope;
-use std::{
-    collections::BTreeMap,
-    sync::{PoisonError, atomic::Ordering::Relaxed},
-    time::Instant,
-};
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Instant};
 
 fn row(limit_key: &LimitKey, window_start: u64, member: u64, used: u64) -> QuotaRow {
     let LimitKey { key, check, limit } = *limit_key;
@@ -28,12 +28,13 @@ impl Limiter {
     /// beginning with the shard after `after`, until there are `most` rows. The lock is held until `write` returns, so
     /// that older counts never overwrite newer ones.
     pub fn save_quotas<T>(&self, after: usize, most: usize, write: impl FnOnce(Vec<(usize, Vec<QuotaRow>)>) -> T) -> T {
-        let _writing = self.quotas.save_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = lock(&self.quotas.save_lock);
         write(self.take_unsaved_rows(after, most))
     }
 
     pub(super) fn take_unsaved_rows(&self, after: usize, most: usize) -> Vec<(usize, Vec<QuotaRow>)> {
-        let (mut written, mut rows) = (Vec::new(), 0);
+        let mut written = Vec::new();
+        let mut rows = 0;
         for shard in (1..=SHARDS).map(|step| (after + step) % SHARDS) {
             let bit = 1 << shard;
             if rows < most && self.quotas.unsaved_shards.fetch_and(!bit, Relaxed) & bit != 0 {
@@ -76,7 +77,8 @@ impl Limiter {
     fn rows_of_accounts(&self, shard: usize) -> (Vec<QuotaRow>, BTreeMap<LimitKey, u64>) {
         let accounts = self.quotas.ledger(shard);
         let rows = |(limit_key, account): (&LimitKey, &QuotaAccount)| {
-            let (limit_key, window_start) = (*limit_key, account.window_start().0);
+            let limit_key = *limit_key;
+            let window_start = account.window_start().0;
             account
                 .usage_by_member()
                 .map(move |MemberUsage { member, used }| row(&limit_key, window_start, member, used))
@@ -89,8 +91,8 @@ impl Limiter {
     pub fn restore_quotas(&self, me: &str, rows: &[QuotaRow], now: Instant) {
         let mut changed_accounts = BTreeMap::new();
         for QuotaRow { header, used: QuotaUsed { window_start, member, used } } in rows {
-            let (of_others, window_start) =
-                (window_start & QuotaRow::OTHER_NODES_FLAG != 0, WindowStart(window_start & !QuotaRow::OTHER_NODES_FLAG));
+            let of_others = window_start & QuotaRow::OTHER_NODES_FLAG != 0;
+            let window_start = WindowStart(window_start & !QuotaRow::OTHER_NODES_FLAG);
             let Some((limit_key, quota)) = self.open_quota(header, window_start) else { continue };
             if *member == QuotaRow::THIS_NODE {
                 let (own, others) = if of_others { (0, *used) } else { (*used, 0) };

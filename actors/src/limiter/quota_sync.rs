@@ -96,7 +96,10 @@ impl QuotaSync {
     /// Clears the flags that a previous instance has set, so that the next requests have their keys watched again.
     pub(super) fn new(limiter: &Limiter, shard: usize, own_name: &str, now: Instant) -> Self {
         limiter.quotas.table.for_each_cell(shard, |cell| cell.clear_flags(WATCHED | REPORT_DUE));
-        let (keys, due, holder_updates, updates_due) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
+        let keys = BTreeMap::new();
+        let due = BTreeSet::new();
+        let holder_updates = BTreeMap::new();
+        let updates_due = BTreeSet::new();
         Self {
             shard,
             own_id: placement::member_id(own_name),
@@ -142,7 +145,9 @@ impl QuotaSync {
         self.holders = holders;
         for (key, limit) in keys {
             // The previous holder may be gone.
-            self.keys.remove(&key).into_iter().for_each(|watch| _ = self.due.remove(&(watch.due, key)));
+            if let Some(watch) = self.keys.remove(&key) {
+                self.due.remove(&(watch.due, key));
+            }
             self.watch(key, limit, now);
         }
         held.into_iter()
@@ -225,7 +230,8 @@ impl QuotaSync {
         else {
             return;
         };
-        let (window_start, usage) = (WindowStart(total.window_start), MemberUsage { member: total.member, used: total.used });
+        let window_start = WindowStart(total.window_start);
+        let usage = MemberUsage { member: total.member, used: total.used };
         if let Some(account) = limiter.quotas.ledger(self.shard).get_mut(&limit_key) {
             if window_start > account.window_start() {
                 // The key was reset while this node was away.
@@ -295,7 +301,8 @@ impl QuotaSync {
         // Clear the flag before the counts are read, so that a request that comes in between sets it again.
         cell.clear_flags(REPORT_DUE);
         let Some(counts) = quota.window.counts_of(cell) else { return Some(now + INTERVAL_MIN) };
-        let (QuotaCounts { window_start, own, others, .. }, confirmed) = (counts, cell.confirmed());
+        let QuotaCounts { window_start, own, others, .. } = counts;
+        let confirmed = cell.confirmed();
         let left = quota.count.saturating_sub(own + others);
         // Confirmed counts wrap around at 2³².
         let unanswered = watch.last_report.filter(|(_, reported)| confirmed.wrapping_sub(*reported as u32) > u32::MAX / 2);
@@ -316,7 +323,8 @@ impl QuotaSync {
         if tell {
             next.last_report = Some((now, own));
             next.patience = if unanswered.is_some() { (2 * watch.patience).min(PATIENCE_MAX) } else { INTERVAL_MAX };
-            let (limit_key, usage) = (key.limit_key(quota.id), MemberUsage { member: self.own_id, used: own });
+            let limit_key = key.limit_key(quota.id);
+            let usage = MemberUsage { member: self.own_id, used: own };
             let holders = owners.quota_holders(key.bits());
             if let Some(own_node) = holders.iter().find(|holder| holder.name == *owners.own_name()) {
                 self.record_usage(limiter, owners, &quota, own_node, limit_key, window_start, usage, now, items);
@@ -357,7 +365,9 @@ impl QuotaSync {
         if !news {
             return;
         }
-        let (own_id, window_start, is_used_up) = (self.own_id, account.window_start(), account.becomes_exhausted(quota.count));
+        let own_id = self.own_id;
+        let window_start = account.window_start();
+        let is_used_up = account.becomes_exhausted(quota.count);
         let total_for = |member: u64| QuotaTotal {
             window_start: window_start.0,
             member,
@@ -372,7 +382,8 @@ impl QuotaSync {
                 to,
             }));
         }
-        let (mine, total) = (total_for(own_id), account.total());
+        let mine = total_for(own_id);
+        let total = account.total();
         let left = quota.count.saturating_sub(total);
         drop(ledger);
         if !others.is_empty() {
@@ -439,8 +450,12 @@ impl QuotaSync {
             Some(update) => self.holder_updates.insert(limit_key, update),
             None => self.holder_updates.remove(&limit_key),
         };
-        before.into_iter().for_each(|before| _ = self.updates_due.remove(&(before.due, limit_key)));
-        update.into_iter().for_each(|update| _ = self.updates_due.insert((update.due, limit_key)));
+        if let Some(before) = before {
+            self.updates_due.remove(&(before.due, limit_key));
+        }
+        if let Some(update) = update {
+            self.updates_due.insert((update.due, limit_key));
+        }
     }
 }
 

@@ -8,11 +8,11 @@
 //! The stamp of a quota's reset is its [`WindowStart`](cluster::limits::WindowStart). Every quota account contains it,
 //! so no reports have to be ignored there.
 
-use cluster::limits::LimitKey;
+use cluster::{limits::LimitKey, lock};
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -129,7 +129,7 @@ impl RecentResets {
     }
 
     fn resets(&self) -> MutexGuard<'_, BTreeMap<LimitKey, RecentReset>> {
-        self.resets.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.resets)
     }
 }
 
@@ -143,7 +143,9 @@ mod tests {
 
     #[test]
     fn reports_count_again_once_a_node_has_applied_the_reset() {
-        let (resets, now, a) = (RecentResets::default(), Instant::now(), Arc::from("a"));
+        let resets = RecentResets::default();
+        let now = Instant::now();
+        let a = Arc::from("a");
         assert_eq!(resets.check_report(&KEY, "a", now), ReportValidity::Current);
         assert!(resets.record(KEY, 5, HOUR, now) && !resets.record(KEY, 5, HOUR, now) && !resets.record(KEY, 4, HOUR, now));
         assert_eq!(resets.check_report(&KEY, "a", now), ReportValidity::Outdated { stamp: 5, tell: true });
@@ -160,7 +162,8 @@ mod tests {
 
     #[test]
     fn reports_of_a_node_that_never_confirms_count_again_after_a_while() {
-        let (resets, now) = (RecentResets::default(), Instant::now());
+        let resets = RecentResets::default();
+        let now = Instant::now();
         resets.record(KEY, 5, HOUR, now);
         let check = |times: u32| resets.check_report(&KEY, "a", now + SEND_INTERVAL * times);
         assert!((0..3).all(|times| check(times) == ReportValidity::Outdated { stamp: 5, tell: true }));
@@ -169,7 +172,8 @@ mod tests {
 
     #[test]
     fn the_number_of_remembered_resets_is_bounded() {
-        let (resets, now) = (RecentResets::default(), Instant::now());
+        let resets = RecentResets::default();
+        let now = Instant::now();
         for key in 0..2 * RESETS_MAX as u64 {
             resets.record(LimitKey { key, ..KEY }, 1, HOUR + Duration::from_secs(key), now);
         }

@@ -7,12 +7,13 @@
 use super::{Limiter, REPLY_WANTED, RemoteVerdict, recent_resets::ReportValidity};
 use cluster::{
     limits::{DecisionReply, DecisionRequest, ItemBody, ItemHeader, KeyOwners, KeyReset, LimitItem, LimitKey, LimitMessage},
+    lock,
     member::ClusterView,
 };
 use config::{StrictMode, StrictScope};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
@@ -174,7 +175,7 @@ impl RemoteDecisions {
     }
 
     fn open(&self) -> MutexGuard<'_, PendingDecisions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -3,8 +3,9 @@
 
 use super::{SHARDS, key::KeyHash, table::SHARD_BITS};
 use crate::runtime::inspect::ActorSlot;
+use cluster::lock;
 use std::sync::{
-    Arc, Mutex, OnceLock, PoisonError,
+    Arc, Mutex, OnceLock,
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     mpsc::{Receiver, SyncSender, sync_channel},
 };
@@ -93,7 +94,7 @@ impl ReportQueues {
         // Clear the flags before reading the queue, so that a key that is added meanwhile wakes the actor again.
         queue.has_keys.store(false, Relaxed);
         queue.is_urgent.store(false, Relaxed);
-        let receiver = channel.receiver.lock().unwrap_or_else(PoisonError::into_inner);
+        let receiver = lock(&channel.receiver);
         receiver.try_iter().take(QUEUE_MAX).collect()
     }
 

@@ -127,7 +127,8 @@ impl ShardSync {
     pub fn update_view(&mut self, limiter: &Limiter, view: &ClusterView, now: Instant) {
         if self.owners.apply_view(view, now) {
             self.quota_sync.update_holders(limiter, &mut self.owners, now);
-            let (own_name, owners) = (Arc::clone(self.owners.own_name()), &mut self.owners);
+            let own_name = Arc::clone(self.owners.own_name());
+            let owners = &mut self.owners;
             self.ledger.update_ownership(|key| owners.owner_in_region(key) == own_name);
         }
         limiter.set_counting_nodes(&self.owners);
@@ -363,7 +364,8 @@ impl ShardSync {
 
     /// Other nodes that use this node's reports or grants for the key of a rate.
     fn reset_listeners(&mut self, key: u64) -> Vec<LimitNode> {
-        let (own_name, owner) = (Arc::clone(self.owners.own_name()), self.owners.owner_in_region(key));
+        let own_name = Arc::clone(self.owners.own_name());
+        let owner = self.owners.owner_in_region(key);
         if owner != own_name {
             return vec![self.owners.limit_node(&owner, false)];
         }

@@ -13,9 +13,12 @@ use super::{
     shard_sync::SharedKeyCounts,
     table::AssignedCell,
 };
-use cluster::limits::{Lease, LimitKey};
+use cluster::{
+    limits::{Lease, LimitKey},
+    lock,
+};
 use std::{
-    sync::{PoisonError, atomic::Ordering::Relaxed},
+    sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant},
 };
 
@@ -83,7 +86,8 @@ impl Limiter {
     /// Lowers a key's bucket to the level that its owner reports for the region. The key may be new to this node.
     pub(super) fn apply_level_hint(&self, limit_key: LimitKey, level: f64, now: Instant) {
         let Some(policy) = self.current_policy(limit_key.limit) else { return };
-        let (rule, state) = (policy.rule(), policy.state());
+        let rule = policy.rule();
+        let state = policy.state();
         let now = self.clock.ticks(now);
         let time = now.saturating_add(rule.debt_for(level, policy.carries_debt()));
         self.table.with_assigned_cell(KeyHash::from_limit_key(limit_key), state, now, |assigned| match assigned {
@@ -151,7 +155,7 @@ impl Limiter {
 
     /// How many keys are counted together with other nodes.
     pub fn shared_key_counts(&self) -> SharedKeyCounts {
-        let shards = self.shard_key_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let shards = lock(&self.shard_key_counts);
         shards.iter().fold(SharedKeyCounts::default(), |sum, counts| SharedKeyCounts {
             with_owner: sum.with_owner + counts.with_owner,
             without_owner: sum.without_owner + counts.without_owner,
@@ -162,7 +166,7 @@ impl Limiter {
     }
 
     pub(super) fn set_shared_key_counts(&self, shard: usize, counts: SharedKeyCounts) {
-        self.shard_key_counts.lock().unwrap_or_else(PoisonError::into_inner)[shard] = counts;
+        lock(&self.shard_key_counts)[shard] = counts;
     }
 }
 

@@ -19,7 +19,8 @@ use super::{
     key::KeyHash,
     policy::{LimitState, OVERFLOW_BITS},
 };
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use cluster::lock;
+use std::sync::{Mutex, MutexGuard};
 
 pub(crate) const SHARD_BITS: u32 = 6;
 pub(crate) const SHARDS: usize = 1 << SHARD_BITS;
@@ -215,7 +216,7 @@ impl TableShard {
 
     fn lock(&self) -> MutexGuard<'_, ShardState> {
         // Each step under the lock leaves the shard consistent, so a panic in another thread loses at most one cell.
-        self.state.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state.0)
     }
 
     fn hashes(&self, used: u32) -> impl Iterator<Item = (u64, u32)> {
@@ -250,7 +251,8 @@ impl TableShard {
         let id = if state.hand < state.used { state.hand } else { 0 };
         state.hand = id + 1;
         let cell = self.slab.cell(id);
-        let (hash, bucket): (u64, BucketState) = (cell.hash(), cell.bucket());
+        let hash: u64 = cell.hash();
+        let bucket: BucketState = cell.bucket();
         // While the shard can grow, keys that are counted together with other nodes keep their cells, because those
         // hold the leases.
         if hash == 0 || bucket.full_at().saturating_add(idle) > now || idle > 0 && cell.is_watched() || !cell.vacate(bucket) {

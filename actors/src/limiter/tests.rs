@@ -100,7 +100,8 @@ fn a_decision_states_the_tokens_left_and_when_to_retry() {
 #[test]
 fn the_tightest_limit_is_reported_to_the_caller() {
     let fixture = Fixture::new(1_000);
-    let (wide, narrow) = (fixture.policy("wide", "100/s", 100), fixture.policy("narrow", "1/s", 2));
+    let wide = fixture.policy("wide", "100/s", 100);
+    let narrow = fixture.policy("narrow", "1/s", 2);
     let shadow = fixture.limiter.policy(&limit("shadow", "1/h", 1, LimitMode::Shadow));
     let takes = [take(&shadow, "a", 1), take(&wide, "a", 1), take(&narrow, "a", 1)];
     let tightest = |decision: &Decision| (decision.is_granted(), decision.tightest(), decision.retry_after());
@@ -114,7 +115,8 @@ fn the_tightest_limit_is_reported_to_the_caller() {
 #[test]
 fn each_decision_is_counted_for_the_limit_that_made_it() {
     let fixture = Fixture::new(1_000);
-    let (wide, narrow) = (fixture.policy("wide", "100/s", 100), fixture.policy("narrow", "1/s", 2));
+    let wide = fixture.policy("wide", "100/s", 100);
+    let narrow = fixture.policy("narrow", "1/s", 2);
     let shadow = fixture.limiter.policy(&limit("shadow", "1/h", 1, LimitMode::Shadow));
     for _ in 0..5 {
         fixture.limiter.admit(&[take(&wide, "a", 1), take(&shadow, "a", 1), take(&narrow, "a", 1)], fixture.epoch);
@@ -177,7 +179,9 @@ fn a_limit_that_was_removed_and_comes_back_is_converted_too() {
     fixture.limiter.admit(&[take(&small, "a", 10)], fixture.epoch);
     drop(small);
     // Enough others to have removed limits dropped.
-    (0..100).for_each(|name| drop(fixture.policy(&format!("other-{name}"), "1/s", 1)));
+    for name in 0..100 {
+        fixture.policy(&format!("other-{name}"), "1/s", 1);
+    }
     let large = fixture.policy("back", "10/s", 10);
     fixture.rescale_buckets();
     let decision = fixture.limiter.peek(&[take(&large, "a", 1)], fixture.epoch);
@@ -187,7 +191,8 @@ fn a_limit_that_was_removed_and_comes_back_is_converted_too() {
 #[test]
 fn a_changed_limit_does_not_change_the_buckets_of_others() {
     let fixture = Fixture::new(1);
-    let (first, other) = (fixture.policy("first", "10/s", 10), fixture.policy("other", "10/s", 10));
+    let first = fixture.policy("first", "10/s", 10);
+    let other = fixture.policy("other", "10/s", 10);
     let names: Vec<String> = (0..2_000).map(|name| name.to_string()).collect();
     let ask = |policy: &LimitPolicy, cost| {
         names.iter().filter(|name| fixture.limiter.admit(&[take(policy, name, cost)], fixture.epoch).is_granted()).count()

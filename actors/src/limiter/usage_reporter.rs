@@ -125,7 +125,8 @@ impl UsageReporter {
             return;
         }
         let Some(limit) = limiter.limit_by_number(watch.limit) else { return };
-        let (rule, carries_debt) = (limit.rule, limit.terms().carries_debt);
+        let rule = limit.rule;
+        let carries_debt = limit.terms().carries_debt;
         let Some(cell) = limiter.table.find(key) else { return };
         watch.last_grant = Some((now, stamp, grant.level));
         cell.confirm(grant.confirmed);
@@ -177,7 +178,8 @@ impl UsageReporter {
         }
         if let (Some(cell), Some(RegisteredLimit { rule, .. })) = (limiter.table.find(key), limiter.limit_by_number(limit)) {
             // Tokens admitted without a report that the bucket has regained since are not charged.
-            let (admitted, debt) = (cell.admitted() as u32, cell.bucket().debt(limiter.clock.ticks(now)));
+            let admitted = cell.admitted() as u32;
+            let debt = cell.bucket().debt(limiter.clock.ticks(now));
             let owed = u32::try_from(debt.div_ceil(rule.interval)).unwrap_or(u32::MAX);
             let unknown = admitted.wrapping_sub(cell.confirmed());
             cell.confirm(admitted.wrapping_sub(unknown.min(owed)));
@@ -209,7 +211,8 @@ impl UsageReporter {
             cell.clear_flags(WATCHED | REPORT_DUE);
             return None;
         };
-        let (rule, id) = (limit.rule, limit.id);
+        let rule = limit.rule;
+        let id = limit.id;
         let is_small = is_low_rate(rule, (1.0 / alone).round() as u64) && !limit.terms().carries_debt;
         let single_until = watch.watched_since + Duration::from_secs_f64(1.0 / alone / LEASE_DEMAND_MIN).min(SINGLE_WITHIN_MAX);
         let single = watch.single;

@@ -120,7 +120,9 @@ impl Baseline {
         if self.routes.len() > ROUTES_MAX {
             let mut oldest: Vec<_> = self.routes.iter().map(|(route, base)| (base.used, *route)).collect();
             oldest.sort_unstable();
-            oldest.iter().take(oldest.len() - ROUTES_MAX / 2).for_each(|(_, route)| _ = self.routes.remove(route));
+            for (_, route) in oldest.iter().take(oldest.len() - ROUTES_MAX / 2) {
+                self.routes.remove(route);
+            }
         }
     }
 }

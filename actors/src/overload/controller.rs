@@ -183,7 +183,8 @@ impl Controller {
         self.seen = seen;
         let slowdown = match &mut self.limiting {
             Some(limiting) if is_enforced(policy) => {
-                let (slowdown, is_settled) = (limiting.update(&seen), limiting.age > OVER_AFTER.max(2.0 * seen.latency));
+                let slowdown = limiting.update(&seen);
+                let is_settled = limiting.age > OVER_AFTER.max(2.0 * seen.latency);
                 // A queue that has not been answered yet does not stand.
                 let is_queue = seen.is_slow() && seen.in_flight - seen.explained() > self.standing;
                 if is_settled && !is_queue && (seen.started - seen.ended).abs() < 0.5 * seen.ended {

@@ -6,9 +6,12 @@
 use super::{
     ServiceLoad,
     controller::{Controller, Tick},
-    service_load::{NewlyUsed, lock},
+    service_load::NewlyUsed,
 };
-use cluster::load::{LoadDecision, LoadMessage, LoadReport};
+use cluster::{
+    load::{LoadDecision, LoadMessage, LoadReport},
+    lock,
+};
 use config::{LimitMode, OverloadPolicy};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -112,9 +115,12 @@ impl RegionLoad {
     pub fn tick(&mut self, members: &RegionMembers, now: Instant, wall: SystemTime) -> Outgoing {
         let passed = self.last_tick.replace(now).map_or(TICK, |last| now.saturating_duration_since(last));
         self.decider.clone_from(&members.decider);
-        let (mut reports, mut decisions) = (Vec::new(), Vec::new());
+        let mut reports = Vec::new();
+        let mut decisions = Vec::new();
         let newly_used = std::mem::take(&mut *lock(&self.newly_used));
-        newly_used.into_iter().for_each(|id| _ = self.wake(id));
+        for id in newly_used {
+            self.wake(id);
+        }
         for id in &self.busy.clone() {
             let Some(service) = self.services.get_mut(id) else {
                 self.busy.remove(id);

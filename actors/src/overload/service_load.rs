@@ -4,6 +4,7 @@ use super::baseline::LONG_POLL;
 use arc_swap::ArcSwapOption;
 use cluster::{
     load::{CLASSES, COHORTS, LoadDecision, LoadReport, ROUTES_MAX, RouteTimes},
+    lock,
     per_worker::LazyPerWorker,
     stable_hash,
 };
@@ -11,7 +12,7 @@ use config::Importance;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock,
         atomic::{
             AtomicBool, AtomicU32, AtomicU64,
             Ordering::{Relaxed, SeqCst},
@@ -211,7 +212,9 @@ impl ServiceLoad {
     #[cold]
     fn end_rest(&self) {
         self.is_used.store(true, SeqCst);
-        self.newly_used.get().into_iter().for_each(|list| _ = lock(list).insert(self.id));
+        if let Some(list) = self.newly_used.get() {
+            lock(list).insert(self.id);
+        }
     }
 
     pub(super) fn report_use_to(&self, list: &NewlyUsed) {
@@ -262,7 +265,8 @@ impl ServiceLoad {
         let totals = counters.map(|counter| self.total(counter));
         let before = std::mem::replace(&mut history.reported, totals);
         let [started, ended, passed, given_up] = std::array::from_fn(|at| totals[at].wrapping_sub(before[at]));
-        let (in_flight, is_limiting) = (self.in_flight(), self.is_limiting.load(Relaxed));
+        let in_flight = self.in_flight();
+        let is_limiting = self.is_limiting.load(Relaxed);
         let arrivals = if passed > 0 || is_limiting { self.take_arrivals() } else { Vec::new() };
         let rate = arrivals.iter().map(|(_, count)| f64::from(*count)).sum::<f64>() / span.as_secs_f64().max(0.01);
         history.rate += (rate - history.rate) / 2.0;
@@ -373,8 +377,4 @@ impl RouteLoad {
 
 fn cohort(caller: u64) -> usize {
     (caller >> (u64::BITS - COHORTS.ilog2())) as usize
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

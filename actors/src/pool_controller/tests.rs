@@ -32,7 +32,9 @@ fn a_pool_without_requests_or_connections_rests_and_a_warm_one_does_not() {
     let epoch = epoch();
     let pause_after = |warm, seen: &dyn Fn(u64) -> PoolObservation| {
         let mut pool = PoolController::new(PoolPolicy { warm, ..policy() }, epoch);
-        (0..=5).for_each(|second| _ = observe(&mut pool, epoch, second * 1_000, seen(second)));
+        for second in 0..=5 {
+            observe(&mut pool, epoch, second * 1_000, seen(second));
+        }
         (pool.deadline().map(|due| due - epoch - Duration::from_secs(5)), pool)
     };
     let (pause, mut resting) = pause_after(0, &|_| seen(0, 0, 0));
@@ -205,7 +207,11 @@ proptest! {
         let policy = PoolPolicy { warm: warm.min(max_idle), max_idle, max_connections, ..policy() };
         let epoch = epoch();
         let mut pool = PoolController::new(policy, epoch);
-        let (mut now, mut open, mut busy, mut lost, mut asked) = (epoch, 0usize, 0usize, 0u64, 0usize);
+        let mut now = epoch;
+        let mut open = 0usize;
+        let mut busy = 0usize;
+        let mut lost = 0u64;
+        let mut asked = 0usize;
         for step in steps {
             match step {
                 PoolStep::Load { in_flight, lost: more, millis } => {

@@ -28,11 +28,12 @@ use self::{
     history::ActorHistory,
     waker::ActorWaker,
 };
+use cluster::lock;
 use serde_json::Value;
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::Waker,
@@ -406,11 +407,11 @@ impl ActorSlot {
     }
 
     fn inspection(&self) -> MutexGuard<'_, InspectionState> {
-        self.inspection.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inspection)
     }
 
     fn record(&self) -> MutexGuard<'_, SlotRecord> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.record)
     }
 }
 

@@ -8,10 +8,11 @@
 //! Nothing here waits: a message is accepted or refused at once.
 
 use crate::runtime::inspect::{ActorPath, ActorSlot};
+use cluster::lock;
 use std::{
     collections::VecDeque,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
 };
 
 pub trait ActorMessage: Send + 'static {
@@ -168,7 +169,7 @@ impl<M: ActorMessage> Mailbox<M> {
     }
 
     fn locked(&self) -> MutexGuard<'_, MailboxQueues<M>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queues)
     }
 }
 

@@ -147,7 +147,8 @@ struct ServiceActor {
 
 impl ServiceActor {
     fn new(state: Arc<ServiceState>, environment: Arc<dyn ServiceEnvironment>, context: &ActorContext<'_, ServiceCommand>) -> Self {
-        let (now, endpoint_set) = (context.now(), state.endpoint_set());
+        let now = context.now();
+        let endpoint_set = state.endpoint_set();
         let levels = LevelAllocator::resume(
             endpoint_set.service.spread,
             &endpoint_set.balancer.capacities(now),
@@ -194,7 +195,8 @@ impl ServiceActor {
             if self.awaited_pods.contains(service) {
                 continue;
             }
-            let (change, service) = (self.environment.next_pods(service, known.cloned()), service.clone());
+            let change = self.environment.next_pods(service, known.cloned());
+            let service = service.clone();
             let awaited = service.clone();
             // If there are too many tasks, the next check tries again.
             if context.spawn(Box::pin(async move { ServiceCommand::PodsChanged(PodsChange { service, pods: change.await }) })).is_ok() {
@@ -207,7 +209,8 @@ impl ServiceActor {
     fn apply_changes(&mut self, context: &mut ActorContext<'_, ServiceCommand>) {
         let now = context.now();
         let previous = std::mem::replace(&mut self.endpoint_set, self.state.endpoint_set());
-        let (was, is) = (&previous.service, &self.endpoint_set.service);
+        let was = &previous.service;
+        let is = &self.endpoint_set.service;
         if was.outlier != is.outlier {
             self.outlier.reconfigure(is.outlier.as_ref(), now);
         }
@@ -315,7 +318,8 @@ impl ServiceActor {
             let Some(health) = self.healths.get_mut(&target.endpoint) else { continue };
             health.expire(now);
             let Some(health_probes::DueProbe { number, .. }) = health.take_due_probe() else { continue };
-            let (endpoint, pending) = (Arc::clone(&target.endpoint), target.prober.probe(policy));
+            let endpoint = Arc::clone(&target.endpoint);
+            let pending = target.prober.probe(policy);
             // If there are too many tasks, the probe counts as lost and is repeated.
             let _ =
                 context.spawn(Box::pin(async move { ServiceCommand::Probed(ProbeResult { endpoint, number, outcome: pending.await }) }));

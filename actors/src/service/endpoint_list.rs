@@ -112,7 +112,8 @@ impl EndpointList {
                 && source.written().service == *service
                 && let Some(found) = source.observe(Arc::clone(pods), now)
             {
-                let (name, used) = (Arc::clone(source.name()), source.endpoints().len());
+                let name = Arc::clone(source.name());
+                let used = source.endpoints().len();
                 self.effects.push(EndpointListEffect::TooMany { name, found, used });
             }
         }

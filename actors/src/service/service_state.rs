@@ -15,12 +15,12 @@ use super::{
     verdict::{LastError, VerdictReason},
 };
 use arc_swap::ArcSwap;
-use cluster::BoxFuture;
+use cluster::{BoxFuture, lock};
 use config::{HealthPolicy, ServiceConfig};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
@@ -228,10 +228,10 @@ impl ServiceState {
     }
 
     pub(super) fn lock_updates(&self) -> MutexGuard<'_, ()> {
-        self.update_lock.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.update_lock)
     }
 
     fn probe_errors(&self) -> MutexGuard<'_, ProbeErrors> {
-        self.probe_errors.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.probe_errors)
     }
 }

@@ -39,7 +39,8 @@ impl StrikeCounts {
             self.forget_fewest();
         }
         // One period is added, so that strikes from before this node's start have a slot.
-        let (per, elapsed) = (rule.after.per, now.saturating_duration_since(self.begun) + rule.after.per);
+        let per = rule.after.per;
+        let elapsed = now.saturating_duration_since(self.begun) + rule.after.per;
         let empty = Window { per, newest: 0, slots: [0; SLOTS as usize] };
         let window = self.windows.entry(key.clone()).or_insert(Window { ..empty });
         if window.per != per {

@@ -66,7 +66,8 @@ impl StrikeExchange {
             return None;
         }
         (self.number, self.sent_at) = (self.number + 1, Some(now));
-        let (sent_ms, strikes) = (millis(now.saturating_duration_since(self.begun)), std::mem::take(&mut self.untold));
+        let sent_ms = millis(now.saturating_duration_since(self.begun));
+        let strikes = std::mem::take(&mut self.untold);
         Some(StrikeBatch { origin: self.id, number: self.number, sent_ms, has_crossed: false, strikes: strikes.into_iter().collect() })
     }
 

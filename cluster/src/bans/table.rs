@@ -88,7 +88,8 @@ impl BanTable {
 
     fn make(&mut self, key: BanKey, generation: u32, duration: Duration, reason: Option<Arc<str>>, time: BanTime) -> bool {
         let ends_at_ms = millis((time.wall + duration).duration_since(UNIX_EPOCH).unwrap_or_default());
-        let (left_ms, kept_ms) = (millis(duration), millis(duration + if generation > 0 { DECISION_KEPT } else { ENDED_KEPT }));
+        let left_ms = millis(duration);
+        let kept_ms = millis(duration + if generation > 0 { DECISION_KEPT } else { ENDED_KEPT });
         self.put(SentBan { key, version: BanVersion { generation, is_ban: true, ends_at_ms }, left_ms, kept_ms, reason }, time.now)
     }
 
@@ -103,7 +104,8 @@ impl BanTable {
 
     /// Returns how many had not ended, or `None` if the table is too full to remember that they were lifted.
     pub(super) fn lift(&mut self, keys: Vec<BanKey>, now: Instant) -> Option<usize> {
-        let (mut lifted, mut is_remembered) = (0, false);
+        let mut lifted = 0;
+        let mut is_remembered = false;
         for key in keys {
             let ban = self.bans.get(&key);
             lifted += usize::from(ban.is_some_and(|ban| ban.until > now));

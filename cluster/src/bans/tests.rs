@@ -43,7 +43,8 @@ impl Nodes {
     }
 
     fn strike(&mut self, at: usize, subject: &BanSubject) {
-        let (node, rule) = (&mut self.all[at], &self.rules[0]);
+        let node = &mut self.all[at];
+        let rule = &self.rules[0];
         let key = BanKey { subject: subject.clone(), rule: Some(rule.name.clone()) };
         if node.table.counts_strikes(&key, Duration::ZERO, self.time.now) && node.keeper.strike(rule, &key, self.time.now) {
             node.table.ban_by_rule(key, rule.duration, self.time);
@@ -68,7 +69,8 @@ impl Nodes {
         let names: Vec<_> = self.all.iter().map(|node| node.name.clone()).collect();
         for from in 0..names.len() {
             let Node { keeper, table, .. } = &mut self.all[from];
-            let (strikes, changes) = (keeper.take_strikes(true, self.time.now), keeper.take_changes(table, &names, self.time.now));
+            let strikes = keeper.take_strikes(true, self.time.now);
+            let changes = keeper.take_changes(table, &names, self.time.now);
             for &to in reachable.iter().filter(|to| **to != from && reachable.contains(&from)) {
                 let changes = changes.iter().filter(|(name, _)| *name == names[to]).map(|(_, message)| message);
                 strikes.iter().chain(changes).for_each(|message| self.deliver(from, to, message.clone()));
@@ -176,7 +178,8 @@ fn many_addresses_fill_no_more_than_the_bounds_and_do_not_hide_a_caller() {
     (0..2).for_each(|_| nodes.strike(0, &address(0)));
     assert_eq!(nodes.banned(&address(0)), [true]);
 
-    let (table, time) = (&mut nodes.all[0].table, nodes.time);
+    let table = &mut nodes.all[0].table;
+    let time = nodes.time;
     (1..1_000_000).for_each(|number| table.ban_by_rule(BanKey { subject: address(number), rule: Some("guessing".into()) }, SECOND, time));
     assert_eq!((table.current(time.now).count(), table.overflowed), (BANS_MAX, 1_000_000 - BANS_MAX as u64));
     assert!(table.add(address(u32::MAX), SECOND, None, time), "an operator still has room");

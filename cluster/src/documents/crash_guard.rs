@@ -151,7 +151,10 @@ mod tests {
 
     #[test]
     fn three_early_crashes_lead_to_the_last_good_configuration_and_three_more_to_none() {
-        let (now, good, bad, mut guard) = (Instant::now(), BlobId::of(b"good"), BlobId::of(b"bad"), CrashGuard::default());
+        let now = Instant::now();
+        let good = BlobId::of(b"good");
+        let bad = BlobId::of(b"bad");
+        let mut guard = CrashGuard::default();
         guard.serves(good, now);
         guard.advance(now + GOOD_AFTER);
         assert_eq!(restarted(&mut guard), StartChoice::Current);
@@ -182,7 +185,8 @@ mod tests {
 
     #[test]
     fn with_a_change_every_second_a_recent_one_is_good_and_few_are_kept() {
-        let (start, mut guard) = (Instant::now(), CrashGuard::default());
+        let start = Instant::now();
+        let mut guard = CrashGuard::default();
         let list = |second: u64| BlobId::of(&second.to_le_bytes());
         for second in 0..3_600 {
             let now = start + Duration::from_secs(second);

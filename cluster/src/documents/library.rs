@@ -4,13 +4,16 @@
 //! as those of drafts, stay in memory for [`UNUSED_KEPT`].
 
 use super::{BlobId, Contents, CrashGuard, DocumentList, Head, Heads, blob::to_json, decode_content, list::ListPart};
-use crate::store::{DocumentStore, StoreError};
+use crate::{
+    lock,
+    store::{DocumentStore, StoreError},
+};
 use bytes::Bytes;
 use config::{Document, DocumentContent};
 use std::{
     collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, VecDeque},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -233,12 +236,15 @@ impl Library {
         // The contents of a list are in use for as long as its parts are.
         let parts: Vec<_> = state.blobs.values().filter_map(|blob| Some((blob.decoded_part()?.clone(), blob.used))).collect();
         for (part, used) in parts {
-            part.contents().for_each(|(_, id)| _ = state.blobs.entry(id).and_modify(|blob| blob.used = blob.used.max(used)));
+            for (_, id) in part.contents() {
+                state.blobs.entry(id).and_modify(|blob| blob.used = blob.used.max(used));
+            }
         }
         let mut kept: BTreeSet<BlobId> = state.heads.iter().flat_map(|head| state.needed(head.id, false)).collect();
         kept.extend(state.heads.latest().into_iter().flat_map(|latest| state.needed(latest.id, true)));
         kept.extend(state.guard.lists().flat_map(|list| state.needed_by_list(list, None)));
-        let (mut earlier, mut missing) = (Vec::new(), Vec::new());
+        let mut earlier = Vec::new();
+        let mut missing = Vec::new();
         for document in state.heads.documents() {
             let (history, lacking) = state.history(document);
             missing.extend(lacking);
@@ -272,7 +278,7 @@ impl Library {
 
     /// Stores all that has changed, or nothing. Blocks. After an error, the next write tries again.
     pub fn write(&self) -> Result<(), StoreError> {
-        let _writing = self.disk_access.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = lock(&self.disk_access);
         let mut changes = {
             let mut state = self.state();
             let guard = to_json(&state.guard);
@@ -304,7 +310,7 @@ impl Library {
     }
 
     fn state(&self) -> MutexGuard<'_, LibraryState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 
@@ -389,7 +395,8 @@ impl LibraryState {
     fn history(&self, document: &str) -> (Vec<Arc<Head>>, Vec<BlobId>) {
         let mut next: BinaryHeap<(u64, BlobId)> = self.heads.of(document).map(|head| (head.revision.stamp, head.id)).collect();
         let mut seen: BTreeSet<BlobId> = next.iter().map(|(_, id)| *id).collect();
-        let (mut history, mut missing) = (Vec::new(), Vec::new());
+        let mut history = Vec::new();
+        let mut missing = Vec::new();
         while let Some(head) = next.pop().and_then(|(_, id)| self.head(id)) {
             history.push(head.clone());
             if history.len() == HISTORY_KEPT {

@@ -99,7 +99,9 @@ impl DocumentList {
     /// The same as [`DocumentList::contents`], for less if another list with nearly the same is at hand.
     pub fn contents_after(&self, before: &Self, contents: &Contents) -> Contents {
         let mut contents = contents.clone();
-        before.differing(self).for_each(|(name, _)| _ = contents.remove(name));
+        for (name, _) in before.differing(self) {
+            contents.remove(name);
+        }
         contents.extend(self.differing(before).filter_map(|(name, [own, _])| Some((name.clone(), own?.content?))));
         contents
     }
@@ -114,7 +116,8 @@ impl DocumentList {
 
     /// Makes a change the version of its document.
     pub fn serve(&mut self, head: &Head) {
-        let (id, revision) = (head.id, &head.revision);
+        let id = head.id;
+        let revision = &head.revision;
         let entry = self.note(head);
         entry.served = Some(ServedVersion { revision: id, content: revision.content, stamp: revision.stamp, node: revision.node.clone() });
         entry.aside = None;

@@ -115,7 +115,9 @@ impl Heads {
                 break;
             }
         }
-        undecided.iter().flat_map(|document| self.of(document)).for_each(|head| _ = list.note(head));
+        for head in undecided.iter().flat_map(|document| self.of(document)) {
+            list.note(head);
+        }
         Merged { heads: self, list }
     }
 

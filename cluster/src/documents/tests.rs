@@ -97,7 +97,9 @@ impl TestNode {
     }
 
     fn copy(&self, other: &Self, ids: Vec<BlobId>) {
-        ids.into_iter().filter_map(|id| other.library.blob(id)).for_each(|blob| _ = self.library.add(blob, self.now));
+        for blob in ids.into_iter().filter_map(|id| other.library.blob(id)) {
+            let _ = self.library.add(blob, self.now);
+        }
     }
 
     fn tidy_and_restart(&mut self) {
@@ -137,7 +139,8 @@ fn a_change_that_does_not_fit_is_set_aside_and_never_revives_by_itself() {
 #[test]
 fn the_loser_of_two_changes_of_a_document_is_listed_everywhere_until_the_document_changes() {
     let all = nodes::<3>();
-    let (lost, won) = (all[0].apply("a", "+x", 10), all[1].apply("a", "+y", 20));
+    let lost = all[0].apply("a", "+x", 10);
+    let won = all[1].apply("a", "+y", 20);
     heal(&all);
     let conflicts = all[2].merged().conflicts();
     assert!(
@@ -164,7 +167,9 @@ fn a_record_before_its_blobs_changes_nothing() {
 #[test]
 fn the_history_and_the_disk_are_bounded_and_a_new_node_gets_the_history() {
     let [mut author, new] = nodes();
-    (0..100).for_each(|number| _ = author.apply("a", &format!("+x{number}"), number));
+    for number in 0..100 {
+        author.apply("a", &format!("+x{number}"), number);
+    }
     author.tidy_and_restart();
     assert_eq!(
         (author.library.history("a").len(), author.disk.read().map(|stored| stored.len())),
@@ -183,7 +188,8 @@ fn only_documents_in_use_stay_decoded() {
         node.merged().list.contents()["a"]
     });
     let content = |id| node.library.content(id).expect("it is kept");
-    let (unused, in_use) = (Arc::downgrade(&content(earlier)), content(served));
+    let unused = Arc::downgrade(&content(earlier));
+    let in_use = content(served);
     node.library.tidy(node.now);
     assert_eq!(unused.strong_count(), 0);
     assert!(Arc::ptr_eq(&in_use, &content(served)));
@@ -198,7 +204,8 @@ proptest! {
         let mut all = nodes::<4>();
         let mut acknowledged = Vec::new();
         for (kind, node, other, text, clock, some) in steps {
-            let (document, text) = (["a", "b", "c"][other], ["", "+x", "+y", "x", "y", "+x y", "x y"][text]);
+            let document = ["a", "b", "c"][other];
+            let text = ["", "+x", "+y", "x", "y", "+x y", "x y"][text];
             let before = all[node].merged().list;
             match kind {
                 0..6 => acknowledged.extend(all[node].apply(document, text, clock).and_then(|id| all[node].library.head(id))),

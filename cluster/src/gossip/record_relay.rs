@@ -68,7 +68,9 @@ impl RecordRelay {
 
 fn merged(one: Option<&MemberRecord>, two: Option<&MemberRecord>) -> Option<MemberRecord> {
     let mut merged = one.or(two)?.clone();
-    two.into_iter().for_each(|two| _ = merged.merge(two));
+    if let Some(two) = two {
+        merged.merge(two);
+    }
     Some(merged)
 }
 

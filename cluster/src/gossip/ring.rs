@@ -11,7 +11,7 @@ use super::{
     ring_table::{ChitchatStatus, HEARD_FOR, RingTable},
     view_builder::{GossipKeyChange, ViewBuilder},
 };
-use crate::World;
+use crate::{World, lock};
 use bytes::Bytes;
 use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable, FailureDetectorConfig, NodeState, Serializable,
@@ -23,7 +23,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -99,11 +99,11 @@ impl RingChannel {
     }
 
     fn validator(&self) -> MutexGuard<'_, GossipValidator> {
-        self.validator.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.validator)
     }
 
     fn budget(&self) -> MutexGuard<'_, GossipBudget> {
-        self.context.budget.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.context.budget)
     }
 
     fn send(&self, to: SocketAddr, message: &ChitchatMessage, asker: Option<&SynDigest>) {
@@ -134,7 +134,7 @@ impl RingChannel {
 
     /// Every second message goes to one of the neighbours, if there are any.
     fn anyone(&self) -> GossipDestination {
-        let neighbours = self.neighbours.lock().unwrap_or_else(PoisonError::into_inner);
+        let neighbours = lock(&self.neighbours);
         let chance = self.context.world.random_u64() as usize;
         match neighbours.get(chance / 2 % neighbours.len().max(1)) {
             Some(neighbour) if chance.is_multiple_of(2) => GossipDestination::Member(*neighbour),
@@ -189,7 +189,7 @@ impl OpenRing {
     }
 
     pub(super) fn set_neighbours(&self, neighbours: Vec<SocketAddr>) {
-        *self.channel.neighbours.lock().unwrap_or_else(PoisonError::into_inner) = neighbours;
+        *lock(&self.channel.neighbours) = neighbours;
     }
 
     /// Starts an exchange with one of these members. chitchat itself rarely tries them if it knows many dead members,
@@ -217,7 +217,7 @@ impl OpenRing {
         let chitchat = self.handle.chitchat();
         let chitchat = chitchat.lock().await;
         let live: std::collections::HashSet<&ChitchatId> = chitchat.live_nodes().collect();
-        let mut view_builder = view_builder.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut view_builder = lock(view_builder);
         let table = table(&mut view_builder);
         table.begin_update(now);
         for (id, node) in chitchat.node_states() {
@@ -284,7 +284,7 @@ struct ChitchatTransport {
 #[async_trait::async_trait]
 impl Transport for ChitchatTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let messages = lock(&self.messages).take();
         let messages = messages.ok_or_else(|| anyhow::anyhow!("a ring has one socket"))?;
         Ok(Box::new(ChitchatSocket { channel: Arc::clone(&self.channel), messages, asker: None }))
     }

@@ -243,7 +243,8 @@ impl Account {
         // A node without a lease that has refused requests may not know the current level.
         let needs_grant = first || report.refused && report.lease_rate == 0.0 || report.lease_rate > 0.0 && !self.saturated;
         let needs_grant = needs_grant || known.is_some_and(|known| known.needs_grant);
-        let (demand, lease_rate) = (f64::from(report.demand), f64::from(report.lease_rate));
+        let demand = f64::from(report.demand);
+        let lease_rate = f64::from(report.lease_rate);
         self.nodes.insert(
             node,
             NodeUsage { stamp, admitted: report.admitted, demand, lease_rate, predicted: 0.0, last_report_at: now, sent, needs_grant },
@@ -312,7 +313,8 @@ impl Account {
         let mut output = AccountOutput::default();
         let leases = self.leases(demand, total_demand > demand || self.partitioned);
         let learning = now < self.opened_at + LEARNING_TIME;
-        let (level, small) = (self.level, self.is_small(context.live_nodes));
+        let level = self.level;
+        let small = self.is_small(context.live_nodes);
         for (id, node) in self.nodes.iter_mut() {
             // Until all nodes have reported, nodes that hold a lease keep it.
             let Some(lease) = leases.get(id).filter(|_| !learning || node.lease_rate == 0.0) else { continue };

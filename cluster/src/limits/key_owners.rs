@@ -91,7 +91,8 @@ impl KeyOwners {
     pub fn new(me: Arc<str>, region: Arc<str>) -> Self {
         let itself = RegionOwners { present: vec![Arc::clone(&me)], ..RegionOwners::default() };
         let regions = BTreeMap::from([(Arc::clone(&region), itself)]);
-        let (names, region_names) = (NameNumbers::default(), NameNumbers::default());
+        let names = NameNumbers::default();
+        let region_names = NameNumbers::default();
         Self {
             version: 0,
             own_name: me,

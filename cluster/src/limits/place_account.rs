@@ -128,7 +128,9 @@ impl PlaceAccount {
         self.follow_demand(members.len(), now);
         let lasting = self.sum(|claim| claim.report.lasting);
         if self.division.is_some() || lasting > 1 && 2 * lasting > u64::from(self.limit) {
-            members.iter().for_each(|member| _ = claim_of(&mut self.claims, *member, room));
+            for member in members.iter() {
+                claim_of(&mut self.claims, *member, room);
+            }
         }
         let shares = match self.division {
             Some(division) if now < division.begins => return self.stop_nodes_without_share(now),
@@ -195,7 +197,9 @@ impl PlaceAccount {
     /// Begins, prolongs or ends the division, and adjusts its spare places.
     fn follow_demand(&mut self, nodes: usize, now: Instant) {
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.decided_at, now));
-        let (step, limit, held) = (elapsed.min(STEP_MAX).as_secs_f64(), f64::from(self.limit), self.held() as f64);
+        let step = elapsed.min(STEP_MAX).as_secs_f64();
+        let limit = f64::from(self.limit);
+        let held = self.held() as f64;
         // What would be in flight if refused requests had lasted as long as admitted ones.
         let demand = held * (1.0 + self.refused / (self.admitted + 1.0));
         let kept = 1.0 / (1.0 + elapsed.as_secs_f64() / REQUESTS_DECAY_SECONDS);
@@ -286,7 +290,8 @@ fn open_share(limit: u32, held_elsewhere: u64) -> u32 {
 fn fill_evenly(shares: &mut [u32], order: &[usize], places: u64, most: impl Fn(usize) -> u32) -> u64 {
     let raise = |shares: &[u32], at: usize, level: u32| level.min(most(at)).saturating_sub(shares[at]);
     let cost = |shares: &[u32], level: u32| order.iter().map(|at| u64::from(raise(shares, *at, level))).sum::<u64>();
-    let (mut level, mut highest) = (0, order.iter().map(|at| most(*at)).max().unwrap_or(0));
+    let mut level = 0;
+    let mut highest = order.iter().map(|at| most(*at)).max().unwrap_or(0);
     while level < highest {
         let middle = level + (highest - level).div_ceil(2);
         if cost(shares, middle) <= places { level = middle } else { highest = middle - 1 }

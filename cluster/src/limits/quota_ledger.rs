@@ -141,7 +141,8 @@ impl QuotaAccount {
     /// Whether all nodes have to be told that the quota is used up. This is `true` once, until tokens become available
     /// again.
     pub fn becomes_exhausted(&mut self, quota: u64) -> bool {
-        let (before, exhausted) = (self.exhausted, self.total() >= quota);
+        let before = self.exhausted;
+        let exhausted = self.total() >= quota;
         self.exhausted = exhausted;
         exhausted && !before
     }
@@ -266,7 +267,7 @@ mod tests {
         ) {
             let account = |parts: &[(u64, u64, u64)]| {
                 let mut account = QuotaAccount::default();
-                parts.iter().for_each(|(begins, member, used)| _ = account.record(WindowStart::new(*begins), usage(*member, *used)));
+                for (begins, member, used) in parts.iter() { account.record(WindowStart::new(*begins), usage(*member, *used)); }
                 account
             };
             let mut others: Vec<_> = again.iter().map(|index| *index.get(&parts)).collect();

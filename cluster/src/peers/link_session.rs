@@ -193,7 +193,8 @@ impl LinkSession {
     }
 
     fn beat(&self, link: &Link) -> Option<LinkEndReason> {
-        let (now, timeouts) = (self.inner.world.now(), &self.inner.options.silence_timeouts);
+        let now = self.inner.world.now();
+        let timeouts = &self.inner.options.silence_timeouts;
         if link.liveness(now, timeouts) == LinkLiveness::Dead {
             return Some(LinkEndReason::Silent);
         }

@@ -6,12 +6,13 @@ use super::{
     link_clock::LinkClock,
     outbox::{NextFrame, Outbox, PutResult},
 };
+use crate::lock;
 use futures_util::Stream;
 use proto::{Refusal, codec::RawFrame, frame::Frame};
 use std::{
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll, Waker},
@@ -76,11 +77,11 @@ impl LinkState {
     }
 
     fn outbox_state(&self) -> MutexGuard<'_, OutboxState> {
-        self.outbox_state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.outbox_state)
     }
 
     pub(super) fn clock(&self) -> MutexGuard<'_, LinkClock> {
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.clock)
     }
 }
 

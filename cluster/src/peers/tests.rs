@@ -4,7 +4,7 @@ mod hostile;
 mod net;
 
 use super::*;
-use crate::{BoxStream, peer_authenticator::InsecureAuthenticator};
+use crate::{BoxStream, lock, peer_authenticator::InsecureAuthenticator};
 use bytes::Bytes;
 use net::{Host, Net};
 use std::{
@@ -33,11 +33,11 @@ enum Event {
 
 impl Heard {
     fn note(&self, event: Event) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+        lock(&self.0).push(event);
     }
 
     fn events(&self) -> Vec<Event> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 
     fn refusals(&self) -> Vec<LinkRefusal> {

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn a_cache_is_known_three_links_away_and_forgotten_when_it_is_gone() {
-        let (mut nodes, now) = ([(); 4].map(|()| OtherCaches::default()), Instant::now());
+        let mut nodes = [(); 4].map(|()| OtherCaches::default());
+        let now = Instant::now();
         let mut settle = |own: [u64; 4]| {
             for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1), (2, 3), (3, 2)].repeat(4) {
                 let told = nodes[from].told(own[from]);

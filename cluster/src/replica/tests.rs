@@ -59,7 +59,8 @@ fn meet(a: &mut Node, b: &mut Node, at: u64) -> usize {
 }
 
 fn pull(to: &mut Node, from: &Node, at: u64) -> usize {
-    let (ours, theirs) = (to.replica.branches(), from.replica.branches());
+    let ours = to.replica.branches();
+    let theirs = from.replica.branches();
     let mut bytes = theirs.len() * 16;
     let branches: Vec<u8> = (0..BRANCHES as u8).filter(|at| ours[usize::from(*at)] != theirs[usize::from(*at)]).collect();
     for branch in branches {
@@ -80,7 +81,8 @@ fn pull(to: &mut Node, from: &Node, at: u64) -> usize {
 
 #[test]
 fn the_later_edit_counts_for_each_group() {
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     a.edit(edit(1, &[(1, "name"), (2, "free")], false), 0);
     meet(&mut a, &mut b, 1);
     a.edit(edit(1, &[(1, "new-name")], false), 2);
@@ -92,7 +94,8 @@ fn the_later_edit_counts_for_each_group() {
 
 #[test]
 fn a_record_from_a_clock_far_ahead_can_be_ended() {
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     a.ahead = 30 * 24 * HOUR;
     a.edit(edit(1, &[(1, "made too early")], false), 0);
     a.ahead = 0;
@@ -105,7 +108,8 @@ fn a_record_from_a_clock_far_ahead_can_be_ended() {
 
 #[test]
 fn edits_lost_in_a_conflict_are_kept() {
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     a.edit(edit(1, &[(1, "free")], false), 0);
     meet(&mut a, &mut b, 1);
     a.edit(edit(1, &[(1, "silver")], false), 2);
@@ -123,7 +127,8 @@ fn edits_lost_in_a_conflict_are_kept() {
 
 #[test]
 fn creating_a_record_twice_does_not_undo_edits() {
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     a.edit(edit(1, &[(1, "good")], false), 0);
     a.edit(edit(1, &[(1, "disabled")], false), 1);
     b.edit(edit(1, &[(1, "good")], false), 2);
@@ -136,7 +141,8 @@ fn creating_a_record_twice_does_not_undo_edits() {
 
 #[test]
 fn an_end_wins_whatever_the_clocks_say() {
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     a.edit(edit(1, &[(1, "x")], false), 0);
     meet(&mut a, &mut b, 1);
     a.edit(edit(1, &[], true), 2);
@@ -150,7 +156,8 @@ fn an_end_wins_whatever_the_clocks_say() {
 
 #[test]
 fn a_known_edit_from_a_fast_clock_can_be_replaced() {
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     b.ahead = 10 * HOUR;
     b.edit(edit(1, &[(1, "fast")], false), 0);
     meet(&mut a, &mut b, 1);
@@ -161,7 +168,8 @@ fn a_known_edit_from_a_fast_clock_can_be_replaced() {
 
 #[test]
 fn invalid_records_are_refused() {
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     b.ahead = 25 * HOUR;
     let record = b.edit(edit(1, &[(1, "x")], false), 0);
     assert_eq!(a.replica.merge(record, wall(0)), Err(RecordRefusal::Ahead));
@@ -230,7 +238,8 @@ fn a_single_leaf_has_a_bound() {
 #[test]
 fn a_merged_record_that_is_too_long_is_refused_unless_it_has_ended() {
     let long = "x".repeat(records::BYTES_MAX * 2 / 3);
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     a.edit(edit(1, &[(1, &long)], false), 0);
     let other = b.edit(edit(1, &[(2, &long)], false), 0);
     assert_eq!(a.replica.merge(other, wall(0)), Err(RecordRefusal::TooLong));
@@ -272,15 +281,19 @@ fn loading_restores_the_replica_in_any_order() {
 
 #[test]
 fn an_empty_node_does_not_empty_others() {
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
-    (0..200).for_each(|name| drop(a.edit(edit(name, &[(1, "x")], false), 0)));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
+    for name in 0..200 {
+        a.edit(edit(name, &[(1, "x")], false), 0);
+    }
     meet(&mut a, &mut b, 1);
     assert_eq!((a.replica.len(), b.replica.len()), (200, 200));
 }
 
 #[test]
 fn one_change_among_many_costs_little() {
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     for name in 0..100_000_u32 {
         let edit = RecordEdit { id: RecordId::of(RecordKind::API_KEY, &name.to_le_bytes()), ..edit(0, &[(1, &"x".repeat(300))], false) };
         let record = a.edit(edit, 0);
@@ -315,7 +328,8 @@ fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
     const DAY: u64 = 24 * HOUR;
     let expires = |day: u64| format!(r#"{{"scopes":["x"],"expires":{}}}"#, (1_700_000_000 + day * DAY) * 1_000);
     let retires = expires(1).replace("expires", "retires");
-    let (mut a, mut b) = (Node::new("a"), Node::new("b"));
+    let mut a = Node::new("a");
+    let mut b = Node::new("b");
     for (name, terms) in [(1, &*expires(1)), (2, &retires), (3, &expires(50)), (4, "{}"), (5, "unreadable")] {
         a.edit(edit(name, &[(1, "proof"), (API_KEY_TERMS_GROUP, terms)], false), 0);
     }
@@ -366,7 +380,8 @@ proptest! {
         let mut ended = BTreeSet::new();
         for (at, (node, name, number, content, end, later)) in edits.iter().enumerate() {
             for (a, b, _) in meetings.iter().filter(|(a, b, when)| *when == at && a != b) {
-                let (first, last) = (*a.min(b), *a.max(b));
+                let first = *a.min(b);
+                let last = *a.max(b);
                 let (before, behind) = nodes.split_at_mut(last);
                 meet(&mut before[first], &mut behind[0], at as u64);
             }

@@ -207,7 +207,8 @@ impl Backup {
     /// Decrypts a backup from any source.
     pub fn decrypt(file: &[u8], passphrase: &Secret) -> Result<(BackupLabel, Self), BackupError> {
         let end = file.iter().take(HEAD_MAX).position(|byte| *byte == b'\n').ok_or(BackupError::NotABackup)?;
-        let (line, content) = (&file[..end], &file[end + 1..]);
+        let line = &file[..end];
+        let content = &file[end + 1..];
         let format = serde_json::from_slice::<serde_json::Value>(line).ok().and_then(|head| head["shoal_backup"].as_u64());
         match format {
             None => return Err(BackupError::NotABackup),
@@ -219,7 +220,8 @@ impl Backup {
             return Err(BackupError::Damaged);
         }
         let salt = BASE64.decode(&head.salt).map_err(|_| BackupError::Damaged)?;
-        let (aad, mut content) = (Aad::from(authenticated_part(&head)?), content.to_vec());
+        let aad = Aad::from(authenticated_part(&head)?);
+        let mut content = content.to_vec();
         let plain = key(passphrase, &salt, head.rounds)?.open_in_place(nonce(), aad, &mut content);
         let plain = plain.map_err(|_| BackupError::Passphrase)?;
         let plain = zstd::bulk::decompress(plain, BACKUP_MAX).ok();
@@ -314,7 +316,8 @@ mod tests {
 
     #[test]
     fn a_backup_opens_only_with_its_passphrase() {
-        let (right, wrong) = (Secret::new("correct horse battery"), Secret::new("correct horse batterz"));
+        let right = Secret::new("correct horse battery");
+        let wrong = Secret::new("correct horse batterz");
         let file = backup().encrypt(label(), &right, [3; 16]).expect("it is long enough");
         assert!(file.starts_with(br#"{"shoal_backup":1,"cluster":"shop","region":"eu","node":"eu-1","made":"2026-01-01T00:00:00Z","#));
         assert_eq!(Backup::decrypt(&file, &right), Ok((label(), backup())));

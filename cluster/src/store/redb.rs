@@ -14,7 +14,7 @@
 mod copy_on_write;
 
 use super::{KeyValueStore, StoreError, StoredRecords};
-use crate::{Disk, DiskFile, planted};
+use crate::{Disk, DiskFile, lock, planted};
 use copy_on_write::CopyOnWriteFile;
 use redb::{
     Builder, Database, DatabaseError, Error, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, backends::InMemoryBackend,
@@ -24,7 +24,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -150,7 +150,7 @@ impl KeyValueStore for RedbFile {
 
     fn write(&self, changes: &[(&str, Option<&[u8]>)]) -> Result<(), StoreError> {
         let failed = |error| StoreError::io(&self.file, &error);
-        let mut kept = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = lock(&self.open);
         if let Some(open) = &mut *kept
             && !open.take_back().map_err(failed)?
         {

@@ -33,7 +33,8 @@ impl NewerProtection {
         };
         let unknown = outdated.iter().filter(|name| served.guessed.contains(*name) || current.guessed.contains(*name)).cloned().collect();
         let is_alike = |route: &&Arc<Route>| {
-            let (before, now) = (served.gateway.routes.with_id(route.id.as_str()), current.gateway.routes.with_id(route.id.as_str()));
+            let before = served.gateway.routes.with_id(route.id.as_str());
+            let now = current.gateway.routes.with_id(route.id.as_str());
             let is_same = |name: &Arc<str>| {
                 served.gateway.processor(name).zip(current.gateway.processor(name)).is_some_and(|(a, b)| a.eq_ignoring_place(b))
             };

@@ -30,7 +30,8 @@ const NAMED_MAX: usize = 5;
 pub fn convert_openapi(file: &str, source: &dyn ConfigSource) -> Result<String, Box<ConfigProblem>> {
     let mut r = ConfigReader::new(source);
     let at = Span::new(r.texts.add(Path::new(""), file.into()), 0..file.len());
-    let (files, rules) = (JsonFiles::read(file, at, &mut r), DocumentRules { thorough: true, ..DocumentRules::default() });
+    let files = JsonFiles::read(file, at, &mut r);
+    let rules = DocumentRules { thorough: true, ..DocumentRules::default() };
     match files.as_ref().and_then(|files| Some((files, compile_document(file, files, &rules, at, &mut r)?))) {
         Some((files, document)) => Ok(Conversion { root: files.root(), document: &document, lines: Vec::new() }.text()),
         None => {

@@ -149,7 +149,8 @@ impl JsonFiles {
             let position = readable.iter().position(|(own, _)| *own == path)?;
             Some(if path == self.main { "#".to_string() } else { format!("#/$files/{position}") })
         };
-        let (mut main, mut others) = (Value::Null, Vec::new());
+        let mut main = Value::Null;
+        let mut others = Vec::new();
         for (path, value) in &readable {
             let mut value = (*value).clone();
             change_references(&mut value, &|reference| {
@@ -166,7 +167,8 @@ impl JsonFiles {
 
     /// The names that any schema in the files has under `properties`.
     pub(super) fn field_names(&self) -> BTreeSet<&str> {
-        let (mut names, mut waiting) = (BTreeSet::new(), Vec::from_iter(self.files.values().flatten().map(|file| &file.value)));
+        let mut names = BTreeSet::new();
+        let mut waiting = Vec::from_iter(self.files.values().flatten().map(|file| &file.value));
         while let Some(value) = waiting.pop() {
             names.extend(value["properties"].as_object().into_iter().flatten().map(|(name, _)| name.as_str()));
             waiting.extend(value.as_array().into_iter().flatten());

@@ -33,7 +33,8 @@ impl LookingPattern {
 
     /// A text that takes too much work does not fit.
     pub(super) fn fits(&self, text: &str) -> bool {
-        let (value, length) = (json!(text), text.len().max(16));
+        let value = json!(text);
+        let length = text.len().max(16);
         for (validator, steps) in self.0.iter().zip(STEPS) {
             // Also without going back, it may look ahead from each character.
             let work = length.saturating_mul(steps + length / 16).saturating_sub(2 * STEPS[0] * length);

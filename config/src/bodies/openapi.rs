@@ -121,7 +121,8 @@ impl ApiDocument {
             paths: PathTree::default(),
             fields: files.field_names().into_iter().map(Box::from).collect(),
         };
-        let (mut schemas, mut names) = (SchemaCompiler::new(root, version.starts_with("3.0"), rules), HashSet::new());
+        let mut schemas = SchemaCompiler::new(root, version.starts_with("3.0"), rules);
+        let mut names = HashSet::new();
         for written in written_operations(root, &mut document.skipped) {
             let path = ApiPath::parse(written.path, |name| {
                 written.takes_several_segments(name) || rules.multi_segment.iter().any(|it| **it == *name)
@@ -181,7 +182,8 @@ impl ApiOperation {
 
 impl ApiBody {
     fn compile<'f>(media_type: String, content: Located<'f>, schemas: &mut SchemaCompiler<'f>, gaps: &mut Vec<String>) -> Self {
-        let (format, written) = (BodyFormat::of_media_type(&media_type), content.get("schema"));
+        let format = BodyFormat::of_media_type(&media_type);
+        let written = content.get("schema");
         let is_file = written.resolved().is_ok_and(|schema| schema.text("format") == Some("binary"));
         // Uploads stream, whatever their size.
         let is_form = format == Some(BodyFormat::Form) || media_type == MULTIPART_FORM && !schemas::has_file(written);
@@ -194,8 +196,8 @@ impl ApiBody {
                 Some("pipeDelimited") => Some((name.to_string(), '|')),
                 _ => (encoding.value["explode"] == false).then(|| (name.to_string(), ',')),
             };
-            let (compiled, separators) =
-                (schemas.compile(written, true, gaps), content.get("encoding").members().filter_map(separator).collect());
+            let compiled = schemas.compile(written, true, gaps);
+            let separators = content.get("encoding").members().filter_map(separator).collect();
             body.form = Some(ApiForm { shape: compiled.shape, separators, is_lenient: schemas.rules.is_lenient() });
             body.schema = compiled.schema;
         } else if has_schema && (body.media_type.contains('*') || format == Some(BodyFormat::Json)) {
@@ -249,7 +251,8 @@ impl<'f> WrittenOperation<'f> {
     }
 
     fn compile(&self, path: ApiPath, names: &mut HashSet<Arc<str>>, schemas: &mut SchemaCompiler<'f>) -> ApiOperation {
-        let (mut unchecked, mut parameters) = (Vec::new(), Vec::<ApiParameter>::new());
+        let mut unchecked = Vec::new();
+        let mut parameters = Vec::<ApiParameter>::new();
         for written in self.parameters() {
             let mut gaps = Vec::new();
             let parameter = written.map_err(|why| gaps.push(why)).ok().and_then(|it| ApiParameter::compile(it, &path, schemas, &mut gaps));

@@ -171,7 +171,8 @@ impl fmt::Debug for BodyTemplate {
 
 impl Serialize for BodyTemplate {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        let (content_type, hash) = (self.content_type.to_str().ok(), format!("{:016x}", hash([self.source.as_bytes()])));
+        let content_type = self.content_type.to_str().ok();
+        let hash = format!("{:016x}", hash([self.source.as_bytes()]));
         json!({ "file": self.file, "content_type": content_type, "hash": hash }).serialize(s)
     }
 }

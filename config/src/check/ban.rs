@@ -14,7 +14,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
 pub(super) fn rule(name: &Arc<str>, table: Spanned<BanTable>, r: &mut ConfigReader<'_>) -> Option<BanRule> {
-    let (errors, (count, after)) = (r.problems.errors(), table.count.as_ref().zip(table.after.as_ref()).filter(|_| table.meta.is_valid())?);
+    let errors = r.problems.errors();
+    let (count, after) = table.count.as_ref().zip(table.after.as_ref()).filter(|_| table.meta.is_valid())?;
     if **name == *OPERATOR_BAN {
         let problem = r.problems.error(codes::DUPLICATE_NAME, table.at, format!("`{name}` is the name of the bans that operators add"));
         problem.help("give this rule another name");

@@ -80,7 +80,8 @@ fn renames(written: &[(Spanned<JsonPath>, Spanned<Arc<str>>)], r: &mut ConfigRea
         if to.0.len() == 1 && !target.starts_with('.') {
             to.0 = [&from.0[..from.0.len() - 1], &to.0].concat();
         }
-        let ((from_lists, from_names), (to_lists, to_names)) = (from.split_at_names(), to.split_at_names());
+        let (from_lists, from_names) = from.split_at_names();
+        let (to_lists, to_names) = to.split_at_names();
         if from_names.is_empty() || to_names.is_empty() || from_lists != to_lists {
             let problem = r.problems.error(codes::BAD_JSON_PATH, target.at, format!("`{from}` cannot become `{to}`"));
             problem.help("write a new name alone, or a path with the same lists that ends with a name; a template can do more");
@@ -133,7 +134,8 @@ pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut C
     if matches!(route.action, RouteAction::Forward(_)) {
         return;
     }
-    let (request, response) = (&table.request, &table.response);
+    let request = &table.request;
+    let response = &table.response;
     let edits = [&request.json, &response.json].map(|it| it.as_ref().map(|it| it.at));
     let templates = [&request.body, &response.body].map(|it| it.as_ref().map(|it| it.at));
     let checks = [table.validate.as_ref().map(|it| it.at), table.openapi.as_ref().map(|it| it.at)];

@@ -53,7 +53,8 @@ pub(super) fn policy(
     request: Option<&RequestRewrite>,
     r: &mut ConfigReader<'_>,
 ) -> Option<Arc<CachePolicy>> {
-    let (table, at) = (route.cache.0.as_ref()?, route.cache.at);
+    let table = route.cache.0.as_ref()?;
+    let at = route.cache.at;
     let matched = &route.r#match.as_ref()?.parsed;
     let has_only_files = route.files.is_some() && route.service.is_none() && route.split.is_none() && route.api.is_none();
     let useless =

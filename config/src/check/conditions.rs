@@ -45,7 +45,8 @@ impl RouteInputs<'_> {
     fn check_inherited(self, written: &[Spanned<ConditionText>], r: &mut ConfigReader<'_>) {
         for condition in written {
             if let Some((read, message, _)) = self.first_lacking(condition.expression.unguarded_reads()) {
-                let (at, message) = (condition.place_of(read, r), format!("`require` of [defaults] would refuse all requests: {message}"));
+                let at = condition.place_of(read, r);
+                let message = format!("`require` of [defaults] would refuse all requests: {message}");
                 r.problems.error(codes::EXPRESSION_NAME, self.at, message).help(GUARD).also(at);
             }
         }

@@ -58,17 +58,20 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         took |= with_default(&mut route.roles, "roles", &route.meta, &defaults.roles);
         took |= with_default(&mut route.claims, "claims", &route.meta, &defaults.claims);
     }
-    let (own, default) = (&mut route.request.value, &defaults.request.value);
+    let own = &mut route.request.value;
+    let default = &defaults.request.value;
     took |= with_default(&mut own.inherit, "inherit", &own.meta, &default.inherit);
     let edits = HeaderKeys { set: &mut own.set, add: &mut own.add, remove: &mut own.remove, meta: &own.meta };
     took |= edits.apply(own.inherit.value, [&default.set, &default.add], &default.remove);
-    let (own, default) = (&mut route.response.value, &defaults.response.value);
+    let own = &mut route.response.value;
+    let default = &defaults.response.value;
     took |= with_default(&mut own.inherit, "inherit", &own.meta, &default.inherit);
     let edits = HeaderKeys { set: &mut own.set, add: &mut own.add, remove: &mut own.remove, meta: &own.meta };
     took |= edits.apply(own.inherit.value, [&default.set, &default.add], &default.remove);
     match (&mut own.on_success, &default.on_success) {
         (Some(success), Some(default)) if own.inherit.value => {
-            let (success, none) = (&mut *success.value, &mut Spanned { value: Vec::new(), at: default.at });
+            let success = &mut *success.value;
+            let none = &mut Spanned { value: Vec::new(), at: default.at };
             let edits = HeaderKeys { set: &mut success.set, add: &mut success.add, remove: none, meta: &success.meta };
             took |= edits.apply(true, [&Some(default.set.clone()), &Some(default.add.clone())], &None);
         }

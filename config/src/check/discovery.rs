@@ -47,7 +47,8 @@ pub(super) fn sources(service: &str, table: &ServiceTable, r: &mut ConfigReader<
         // Without a `discovery` table, host names are looked up with the default settings.
         return written.map(|written| from_file(written, policy(&r.read_empty_table(table.meta.at), None)));
     };
-    let (discovery, at) = (&discovery.value, discovery.at);
+    let at = discovery.at;
+    let discovery = &discovery.value;
     check_ttls(discovery, r);
     let valid = table.meta.has_valid(&["endpoints", "discovery"]);
     let Some(name) = &discovery.name else {
@@ -119,7 +120,9 @@ impl WrittenEndpoint {
 
 fn endpoint(written: &Spanned<EndpointChoice>) -> WrittenEndpoint {
     let EndpointChoice { url, weight, region, zone, priority, drain } = &written.value;
-    let (weight, priority, drain) = (*weight, *priority, *drain);
+    let weight = *weight;
+    let priority = *priority;
+    let drain = *drain;
     let [region, zone] = [region, zone].map(|place| place.as_ref().map(|place| Arc::clone(&place.value)));
     match url {
         EndpointTarget::Url(url) => {
@@ -165,7 +168,8 @@ fn check_without_name(
 }
 
 fn check_ttls(discovery: &DiscoveryTable, r: &mut ConfigReader<'_>) {
-    let (min, max) = (&discovery.ttl_min, &discovery.ttl_max);
+    let min = &discovery.ttl_min;
+    let max = &discovery.ttl_max;
     if discovery.meta.has_valid(&["ttl_min", "ttl_max"]) && min.value > max.value {
         let message = format!("`ttl_min` ({}) is longer than `ttl_max` ({})", format_duration(min.value), format_duration(max.value));
         r.problems.error(codes::CONTRADICTION, min.at, message).help("make `ttl_max` the longer one");

@@ -76,7 +76,8 @@ fn server_of_pod(user: Span, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     if !r.has_external_values() {
         return Some("https://kubernetes.default.svc".into());
     }
-    let (host, port) = (r.implied_variable("KUBERNETES_SERVICE_HOST"), r.implied_variable("KUBERNETES_SERVICE_PORT"));
+    let host = r.implied_variable("KUBERNETES_SERVICE_HOST");
+    let port = r.implied_variable("KUBERNETES_SERVICE_PORT");
     let Some(host) = host.filter(|host| !host.is_empty()) else {
         let message = "pods and objects are unknown outside of Kubernetes: `KUBERNETES_SERVICE_HOST` is not set";
         let problem = r.problems.error(codes::MISSING_ENV, user, message);

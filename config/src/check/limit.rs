@@ -80,7 +80,8 @@ pub(super) fn named_limit(name: &Arc<str>, table: Spanned<LimitTable>, r: &mut C
     } else if let Some(zone) = &table.time_zone {
         r.problems.warning(codes::NO_EFFECT, zone.at, "`time_zone` has no effect on a `rate`").help("take this away, or write a `quota`");
     }
-    let (scope, backend) = (scope(table.scope, r), backend(table.backend, r));
+    let scope = scope(table.scope, r);
+    let backend = backend(table.backend, r);
     let is_strict = table.strict.is_some();
     let strict = strict(table.strict, table.wait, scope == LimitScope::Cluster && backend == LimitBackend::Memory, r);
     let limit = Limit {

@@ -40,7 +40,8 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
             scopes.push(scope.into());
         }
     }
-    let (issuer, client_id) = (issuer?, client_id?.value.clone());
+    let issuer = issuer?;
+    let client_id = client_id?.value.clone();
     let names = claim_names(table);
     let tokens = TokenPolicy {
         keys: TokenKeySource::Discovery(issuer.clone()),

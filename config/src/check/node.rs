@@ -321,7 +321,8 @@ pub(super) fn telemetry(telemetry: Spanned<TelemetryTable>, r: &mut ConfigReader
     let recent = &telemetry.requests;
     let requests = RecentRequestsConfig { memory: recent.memory.value.0, slow: recent.slow.value, share: recent.share.value };
     let otlp = otlp::otlp(&telemetry.otlp, r);
-    let (usage, usage_addresses) = (telemetry.usage.enabled.value, telemetry.usage.addresses.value);
+    let usage = telemetry.usage.enabled.value;
+    let usage_addresses = telemetry.usage.addresses.value;
     Some(TelemetryConfig {
         access_log,
         requests,

@@ -137,9 +137,11 @@ pub(crate) fn check_object_part(
         processors: Definitions::joined("processor", "[processor.NAME]", shared.processors.iter(), r),
     };
     let ids = route_ids::ids(&part.wanted_ids.iter().collect::<Vec<_>>(), r);
-    let (mut routes, mut is_complete) = (Vec::with_capacity(ids.len()), ids.len() == extras.len());
+    let mut routes = Vec::with_capacity(ids.len());
+    let mut is_complete = ids.len() == extras.len();
     for ((mut table, id), extras) in part.take_route_tables(r).into_iter().zip(&ids).zip(extras) {
-        let (defaults, at) = (shared.defaults.as_ref().filter(|_| extras.takes_defaults), table.at);
+        let defaults = shared.defaults.as_ref().filter(|_| extras.takes_defaults);
+        let at = table.at;
         if let Some(defaults) = defaults {
             locks::enforce(&mut table.value, defaults, r);
             apply_defaults(&mut table.value, defaults);
@@ -210,7 +212,8 @@ fn share(draft: &ShareDraft, at: Span, r: &mut ConfigReader<'_>) -> SplitShare {
         };
         all.iter().filter_map(edit).collect()
     };
-    let (set, add) = (edits(&draft.set), edits(&draft.add));
+    let set = edits(&draft.set);
+    let add = edits(&draft.add);
     let remove = draft.remove.iter().filter_map(|header| name(header, r)).collect();
     SplitShare { is_refused: draft.service.is_none(), request: HeaderEdits { remove, set, add } }
 }

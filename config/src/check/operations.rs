@@ -299,7 +299,8 @@ impl Reach {
             Some(PathRewrite::StripPrefix(prefix)) => drop(reach.segments.drain(..segments(prefix).len().min(reach.segments.len()))),
             Some(PathRewrite::To(template)) => {
                 let is_rest = |name: &str| route.matcher.path.catch_all.as_ref().is_some_and(|rest| *rest.0 == *name);
-                let (mut text, mut is_open) = (String::new(), false);
+                let mut text = String::new();
+                let mut is_open = false;
                 for part in &template.0 {
                     match part {
                         PathTemplatePart::Literal(literal) => text.push_str(literal),

@@ -284,7 +284,8 @@ fn pairs(text: &str) -> Option<Vec<(Arc<str>, Arc<str>)>> {
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=')?;
         let decode = |text: &str| percent::decode_strictly(text.trim()).map(Arc::<str>::from);
-        let (name, value) = (decode(name)?, decode(value)?);
+        let name = decode(name)?;
+        let value = decode(value)?;
         if name.is_empty() {
             return None;
         }

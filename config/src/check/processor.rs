@@ -20,7 +20,8 @@ pub(super) struct ProcessorDefinition {
 }
 
 pub(super) fn processor(name: &Arc<str>, table: Spanned<ProcessorTable>, r: &mut ConfigReader<'_>) -> Option<ProcessorDefinition> {
-    let (errors, service) = (r.problems.errors(), table.service.clone().filter(|_| table.meta.is_valid())?);
+    let errors = r.problems.errors();
+    let service = table.service.clone().filter(|_| table.meta.is_valid())?;
     if table.timeout.value > TIMEOUT_MAX {
         r.problems
             .error(codes::OUT_OF_RANGE, table.timeout.at, "a processor is waited for at most a minute")

@@ -123,7 +123,8 @@ pub(super) fn enqueue(
 ) -> Option<Arc<Enqueue>> {
     let choice = route.enqueue.as_ref()?;
     let queue = Arc::clone(&known.queues.get(&choice.queue)?.value.as_ref()?.config);
-    let (path, is_on_request) = (route.r#match.as_ref().map(|written| &written.parsed.path), route.service.is_some());
+    let path = route.r#match.as_ref().map(|written| &written.parsed.path);
+    let is_on_request = route.service.is_some();
     let service = format!("[service.{}]", queue.deliver.as_ref().map_or("NAME", |deliver| &deliver.service));
     if queue.store.is_broker() && queue.deliver.is_some() && queue.secrets.is_empty() && !r.has_cluster && !providers.is_empty() {
         let message = "the service will not learn who has called, because nothing signs the messages in the broker";
@@ -168,7 +169,8 @@ pub(super) fn enqueue(
         }
     }
     table.group.iter().for_each(|part| limit::check_key_capture(part, part.at, path, r));
-    let (mut id, mut id_in_body) = (None, None);
+    let mut id = None;
+    let mut id_in_body = None;
     match table.id.as_ref().map(|written| (&written.value, written.at)) {
         Some((MessageIdSource::Key(part), at)) => limit::check_key_capture(id.insert(part.clone()), at, path, r),
         Some((MessageIdSource::Body(field), at)) if field.split('.').any(|name| name.is_empty() || name.contains(['[', '*', '$'])) => {
@@ -206,7 +208,8 @@ pub(super) fn with_routes(known: &mut ConfigDefinitions, r: &mut ConfigReader<'_
 }
 
 fn delivery_route(queue: &QueueConfig, service: Arc<ServiceConfig>, r: &mut ConfigReader<'_>) -> Route {
-    let (id, scope) = (format!("queue:{}", queue.name), limit::scope(None, r));
+    let id = format!("queue:{}", queue.name);
+    let scope = limit::scope(None, r);
     let limit = |key: &str, rate, burst| Limit {
         key: vec![KeyPart::Route],
         scope,

@@ -52,7 +52,8 @@ pub(super) fn add_routes(
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) {
-    let (first, errors) = (all.len(), r.problems.errors());
+    let first = all.len();
+    let errors = r.problems.errors();
     let tables = matches::by_match(table, r);
     all.extend(tables.iter().map(|(table, list)| route(table, list.clone(), id.clone(), defaults, known, r)));
     let routes: Vec<&Route> = all[first..].iter().filter_map(|checked| checked.route.as_deref()).collect();
@@ -71,7 +72,8 @@ fn route(
 ) -> CheckedRoute {
     let at = table.at;
     let table = &table.value;
-    let (errors, problems) = (r.problems.errors(), r.problems.count());
+    let errors = r.problems.errors();
+    let problems = r.problems.count();
     let begun = r.header_names.mark();
     r.header_names.include(&table.meta.header_names);
     if let Some(defaults) = defaults {
@@ -263,7 +265,9 @@ fn action(
         }
     }
     if let Some(name) = &table.service {
-        table.enqueue.iter().for_each(|enqueue| drop(known.queues.resolve(&enqueue.queue, codes::UNKNOWN_QUEUE, r)));
+        if let Some(enqueue) = &table.enqueue {
+            known.queues.resolve(&enqueue.queue, codes::UNKNOWN_QUEUE, r);
+        }
         let service = known.services.resolve(name, codes::UNKNOWN_SERVICE, r)??;
         check_balance_capture(&service, name.at, path, r);
         return Some(RouteAction::Forward(ForwardAction { split: vec![(service, 1)], sticky: None }));
@@ -419,7 +423,8 @@ pub(super) fn request(table: &RequestTable, path: Option<&PathPattern>, r: &mut 
         (None, Some(strip)) => Some(PathRewrite::StripPrefix(strip.0.iter().flat_map(|segment| ["/", segment]).collect::<String>().into())),
         (None, None) => None,
     };
-    let (mut query_set, mut query_templates) = (Vec::new(), Vec::new());
+    let mut query_set = Vec::new();
+    let mut query_templates = Vec::new();
     for (name, value) in &table.query.set.0 {
         let name = Arc::clone(&name.value);
         match &value.value {

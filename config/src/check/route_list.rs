@@ -82,7 +82,8 @@ fn build(
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) -> BuiltRoutes {
-    let (tables, mut has_cors) = (part.take_route_tables(r), false);
+    let tables = part.take_route_tables(r);
+    let mut has_cors = false;
     let (routes, findings) = Findings::of(r, |r| {
         let mut warned = BTreeSet::new();
         // Collecting would keep the memory of the tables.
@@ -104,7 +105,8 @@ fn build(
 
 /// Gives a route what depends on all others. It is copied only if that changes and an earlier configuration still has it.
 fn place(checked: &mut CheckedRoute, index: usize, takes_head: bool) -> Option<Arc<Route>> {
-    let (route, written) = (checked.route.as_mut()?, &checked.draft.as_ref()?.matcher.methods);
+    let route = checked.route.as_mut()?;
+    let written = &checked.draft.as_ref()?.matcher.methods;
     if takes_head != (route.matcher.methods.len() > written.len()) {
         let route = Arc::make_mut(route);
         Arc::make_mut(&mut route.matcher).methods = written.iter().cloned().chain(takes_head.then_some(Method::HEAD)).collect();

@@ -17,7 +17,8 @@ const SECRET_PREFIX: &str = "whsec_";
 pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<WebhookPolicy> {
     let sender = required(table.sender.as_ref(), "sender", "\"github\", \"stripe\", \"slack\", \"shopify\" or \"standard\"", table, r);
     let written = required(table.secret.as_ref(), "secret", "what the sender signs with, as { env = \"NAME\" }", table, r);
-    let (sender, written) = (sender?.value, written?);
+    let sender = sender?.value;
+    let written = written?;
     if written.0.is_empty() {
         let problem = r.problems.error(codes::EMPTY, written.at, "`secret` is empty, so no signature could be right");
         problem.help("write { env = \"NAME\" } or { file = \"/path\" }");

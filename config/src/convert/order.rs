@@ -104,7 +104,8 @@ pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, Con
     for (index, rule) in rules.iter().enumerate().filter(|(_, rule)| is_whole(rule) && matches!(rule.paths, Paths::Exact(_))) {
         exact_paths.entry(rule.paths.start()).or_insert(index);
     }
-    let (mut later, mut count): (Vec<Placed<'_>>, usize) = (Vec::new(), 0);
+    let mut later: Vec<Placed<'_>> = Vec::new();
+    let mut count: usize = 0;
     for (index, rule) in rules.iter().enumerate().rev() {
         let siblings =
             rules[..index].iter().rev().take_while(|other| other.position == rule.position).filter(|other| other.paths == rule.paths);
@@ -226,7 +227,8 @@ fn joined_regexes(placed: &[Placed<'_>]) -> BTreeMap<usize, (String, Vec<String>
         it.has_regex && !it.is_contested && matches!(it.rule.paths, Paths::Prefix { .. }) && !uses(&it.rule.table.keys, "rest")
     };
     let is_alike = |a: &Placed<'_>, b: &Placed<'_>| {
-        let (one, other) = (&a.rule.table, &b.rule.table);
+        let one = &a.rule.table;
+        let other = &b.rule.table;
         can_join(a) && a.places == b.places && (&one.keys, &one.closed) == (&other.keys, &other.closed)
     };
     for (index, own) in placed.iter().enumerate() {

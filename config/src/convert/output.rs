@@ -131,7 +131,9 @@ impl Output {
         let has_provider = self.tables.iter().any(|table| table.header.starts_with("[auth."));
         let no_auth: Keys = if has_provider { vec![("auth", "none".into())] } else { Vec::new() };
         let closing = [vec![("respond", json!({ "status": 503, "body": "This route is closed.\n" }))], no_auth.clone()].concat();
-        let (mut text, mut first_lines, mut lines) = (String::new(), Vec::new(), 0);
+        let mut text = String::new();
+        let mut first_lines = Vec::new();
+        let mut lines = 0;
         for comment in &self.head {
             write_comment(&mut text, comment);
         }

@@ -45,7 +45,8 @@ fn opened_operations(was: &Route, is: &Route) -> Vec<Arc<str>> {
     if is_opened(was, is) {
         return Vec::new();
     }
-    let (before, after) = (by_id(was), by_id(is));
+    let before = by_id(was);
+    let after = by_id(is);
     // An operation that has left an enforced document is refused.
     let refuses_others = after.values().filter_map(|route| route.operation.as_ref()).any(|it| it.document.used.mode == LimitMode::Enforce);
     let ids: BTreeSet<&str> = after.keys().chain(before.keys().filter(|_| !refuses_others)).copied().collect();

@@ -221,7 +221,8 @@ impl Compiler<'_> {
         let Some(entry) = range.entry() else {
             return self.error(codes::EXPRESSION_TYPE, id, format!("{range} has no entries"), "make a list of a text with .split(',')");
         };
-        let (start, outer) = (self.check(&mut each.accu_init)?, self.locals.len());
+        let start = self.check(&mut each.accu_init)?;
+        let outer = self.locals.len();
         self.locals.extend([(each.accu_var.clone(), start), (each.iter_var.clone(), entry)]);
         self.check(&mut each.loop_cond)?;
         self.check(&mut each.loop_step)?;
@@ -238,7 +239,8 @@ impl Compiler<'_> {
         {
             (call.func_name, call.target) = (format!("{space}.{}", call.func_name), None);
         }
-        let (name, is_member) = (call.func_name.clone(), call.target.is_some());
+        let name = call.func_name.clone();
+        let is_member = call.target.is_some();
         if MULTIPLYING.contains(&&*name) || ["cidr", "ip"].contains(&&*name) {
             self.check_fixed_arguments(call, id)?;
         }
@@ -272,7 +274,8 @@ impl Compiler<'_> {
     }
 
     fn wrong_operands(&self, name: &str, args: &[ValueType], id: u64) -> Checked {
-        let (sign, args) = (name.replace(['_', '@'], ""), args.iter().map(ValueType::to_string).collect::<Vec<_>>());
+        let sign = name.replace(['_', '@'], "");
+        let args = args.iter().map(ValueType::to_string).collect::<Vec<_>>();
         let help = "headers, parameters, cookies and captures are strings: int(…) makes a number of one, and string(…) the reverse";
         self.error(codes::EXPRESSION_TYPE, id, format!("`{sign}` cannot take {}", args.join(" and ")), help)
     }

@@ -124,7 +124,8 @@ pub(super) fn of_function(name: &str, is_member: bool, args: &[ValueType]) -> Re
     {
         return Ok(default.iter().cloned().fold(ValueType::clone(inner), ValueType::or));
     }
-    let (mut results, mut forms) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut forms = Vec::new();
     for overload in LIBRARY.function(name).into_iter().flat_map(|function| function.overloads()) {
         let declared: Vec<_> = overload.arg_types().map(ValueType::of).collect();
         if overload.is_member_function() == is_member && declared.len() == args.len() && declared.iter().zip(args).all(|(a, b)| a.fits(b)) {

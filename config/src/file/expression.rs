@@ -42,13 +42,14 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let (text, wanted) = (r.text(node, &Self::schema())?, if IS_CONDITION { Wanted::Condition } else { Wanted::Text });
+        let text = r.text(node, &Self::schema())?;
+        let wanted = if IS_CONDITION { Wanted::Condition } else { Wanted::Text };
         let expression = match Expression::compile(text, wanted, r.texts.is_external(node.at), r.texts.place(node.at)) {
             Ok(expression) => expression,
             Err(error) => return error.report(node.at, text, r),
         };
-        let (written, errors) =
-            (Spanned { value: Self { expression: Arc::new(expression), text: text.into() }, at: node.at }, r.problems.errors());
+        let written = Spanned { value: Self { expression: Arc::new(expression), text: text.into() }, at: node.at };
+        let errors = r.problems.errors();
         for read in written.expression.reads() {
             match &read.input {
                 Input::Claim(name) => r.header_names.read_claim(ClaimRead::Named(name.clone())),

@@ -529,7 +529,8 @@ pub(crate) fn closest_match<'w>(written: &str, words: impl IntoIterator<Item = &
 
 /// Levenshtein distance, in which swapping two adjacent letters counts as one change.
 fn distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.to_lowercase().chars().collect(), b.to_lowercase().chars().collect());
+    let a: Vec<char> = a.to_lowercase().chars().collect();
+    let b: Vec<char> = b.to_lowercase().chars().collect();
     let mut rows = vec![(0..=b.len()).collect::<Vec<usize>>()];
     for i in 1..=a.len() {
         let mut row = vec![i];

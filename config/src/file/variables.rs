@@ -85,7 +85,8 @@ impl Expanded {
 
     pub(super) fn of_text(text: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let pieces = expansion::parse(text).map_or_else(|error| error.report(text.at, text, r), Some)?;
-        let (mut expanded, mut is_whole) = (Self::new(), true);
+        let mut expanded = Self::new();
+        let mut is_whole = true;
         for piece in pieces {
             match piece {
                 Piece::Text("") => {}
@@ -254,7 +255,8 @@ fn read_from_environment(node: TomlNode<'_>, schema: &ValueSchema, r: &mut Confi
     if r.has_external_values() {
         r.texts.mark_external(node.at);
     }
-    let (count, errors) = (r.problems.count(), r.problems.errors());
+    let count = r.problems.count();
+    let errors = r.problems.errors();
     for text in &texts {
         r.problems.truncate(count);
         r.as_if_at(node.at, |r| read(TomlNode { value: &toml_value(text.trim(), schema), at: node.at }, r));

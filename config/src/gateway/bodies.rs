@@ -202,8 +202,10 @@ impl Route {
 
     /// What callers send for the operation of this route. It may match more than that, as where `request.path` hides their paths.
     pub(crate) fn operation_matcher(&self) -> Option<RouteMatcher> {
-        let (operation, mut matcher) = (self.operation.as_ref()?, RouteMatcher::clone(&self.matcher));
-        let (document, described) = (&operation.document, operation.described());
+        let operation = self.operation.as_ref()?;
+        let mut matcher = RouteMatcher::clone(&self.matcher);
+        let document = &operation.document;
+        let described = operation.described();
         matcher.methods = [described.method.clone()].into_iter().chain((described.method == Method::GET).then_some(Method::HEAD)).collect();
         matcher
             .methods

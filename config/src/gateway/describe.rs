@@ -209,7 +209,8 @@ impl Route {
             announcements: _,
             named_headers: _,
         } = self;
-        let (NetworkRules { allow, deny }, AccessRules { scopes, roles, claims }) = (&**networks, &**access);
+        let NetworkRules { allow, deny } = &**networks;
+        let AccessRules { scopes, roles, claims } = &**access;
         let RequestRewrite {
             headers: request_headers,
             keep,

@@ -94,7 +94,8 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn note(&self, reason: &'static str, message: impl Into<String>) {
-        let (note, mut notes) = (Problem::new(reason, message), self.notes.borrow_mut());
+        let note = Problem::new(reason, message);
+        let mut notes = self.notes.borrow_mut();
         if !notes.contains(&note) {
             notes.push(note);
         }
@@ -194,7 +195,9 @@ impl<'a> Context<'a> {
         kinds: &[ObjectKind],
         wrong_kind: &'static str,
     ) -> Result<ObjectKey, Problem> {
-        let (group, kind, name) = (text(&written["group"]), text_or(&written["kind"], kinds[0].name()), text(&written["name"]));
+        let group = text(&written["group"]);
+        let kind = text_or(&written["kind"], kinds[0].name());
+        let name = text(&written["name"]);
         let Some(kind) = kinds.iter().find(|known| group.is_empty() && known.name() == kind) else {
             let known = kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(" or a ");
             return Err(Problem::new(wrong_kind, format!("`{name}` is of kind `{kind}` in the group `{group}`, and has to be a {known}")));

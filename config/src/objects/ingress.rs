@@ -49,7 +49,8 @@ pub(super) fn translate(ingress: &Body, settings: &IngressSettings, cx: &Context
     if !hosts::is_of_class(&value, settings) {
         return None;
     }
-    let (annotations, paths) = (Annotations::of(&value), hosts::paths_of(&value));
+    let annotations = Annotations::of(&value);
+    let paths = hosts::paths_of(&value);
     if annotations.is_on("canary") {
         for path in paths.iter().filter(|path| !cx.host_has_path(&path.host, &path.path)) {
             cx.note("NoMainIngress", format!("no other Ingress has {}{}, so this canary gets no requests", path.host, path.path));
@@ -90,7 +91,8 @@ impl IngressTranslation<'_, '_> {
     }
 
     fn add_path(&mut self, position: usize, path: &IngressPath, facts: &HostFacts) {
-        let (id, found) = (position.to_string(), PathMatch::of(path, facts.is_regex, self.cx));
+        let id = position.to_string();
+        let found = PathMatch::of(path, facts.is_regex, self.cx);
         let place = self.route(&id, &found.keys);
         let mut part = PartDraft::default();
         let built = self.routes_of((&id, path), &found, facts, &mut part).and_then(|()| part.build(self.key, self.cx));
@@ -125,7 +127,8 @@ impl IngressTranslation<'_, '_> {
         if let Some(why) = &found.problem {
             return Err(why.clone());
         }
-        let (shared, is_challenge) = (self.cx.shared()?, path.path.starts_with(CHALLENGES));
+        let shared = self.cx.shared()?;
+        let is_challenge = path.path.starts_with(CHALLENGES);
         if !is_challenge && (behaviour.forces_https || behaviour.wants_https && facts.has_tls) {
             part.routes.push(self.redirect(&format!("{id}-https"), &found.keys, json!({ "scheme": "https" })));
         }

@@ -100,7 +100,8 @@ impl Merger {
             sum.add(part, is_served);
         };
         gateways.parts.iter_mut().for_each(|part| add(part, &|_| true, &mut sum));
-        let (mut tenants, mut certificates) = (Tenants::new(&own.settings), Vec::new());
+        let mut tenants = Tenants::new(&own.settings);
+        let mut certificates = Vec::new();
         for object in objects.iter_mut() {
             let Some(outcome) = &mut object.outcome else { continue };
             let taken;
@@ -219,7 +220,8 @@ impl<'a> Tenants<'a> {
 
     /// Also returns the hosts that are not the object's, each with its Gateway. Objects have to come in the order of their age.
     fn select(&mut self, object: &Body, parts: &[BuiltPart]) -> (Selection, Vec<(ObjectKey, HostPattern)>) {
-        let (namespace, max) = (&object.key.namespace, self.settings.namespace_routes);
+        let namespace = &object.key.namespace;
+        let max = self.settings.namespace_routes;
         let routes = || parts.iter().flat_map(|part| part.routes.iter().map(move |route| (part, route)));
         let has_expression = |route: &Route| {
             let mut conditions = route.matcher.headers.iter().map(|(_, it)| it).chain(route.matcher.query.iter().map(|(_, it)| it));
@@ -233,7 +235,8 @@ impl<'a> Tenants<'a> {
             return (Selection::Refused(Box::new(Problem::new("TooManyRoutes", message))), Vec::new());
         }
         *size = grown;
-        let (mut taken, mut problem) = (Vec::new(), None);
+        let mut taken = Vec::new();
+        let mut problem = None;
         for (gateway, route) in
             routes().filter(|_| !self.settings.shared_hosts).filter_map(|(part, route)| Some((part.gateway.as_ref()?, route)))
         {

@@ -189,7 +189,8 @@ impl Body {
 impl Object {
     /// Keeps only what is used. The annotations of a Secret are dropped, because they may have its data.
     pub fn read(kind: ObjectKind, object: &Value) -> Self {
-        let (metadata, spec) = (&object["metadata"], &object["spec"]);
+        let metadata = &object["metadata"];
+        let spec = &object["spec"];
         let only =
             |value: &Value, keys: &[&str]| members(value).filter(|(key, _)| keys.contains(&key.as_str())).map(owned).collect::<Value>();
         let kept = match kind {
@@ -220,7 +221,8 @@ impl Object {
             _ => json!({ "spec": spec }),
         };
         let created = text(&metadata["creationTimestamp"]).parse().map_or(i64::MAX, jiff::Timestamp::as_second);
-        let (uid, generation) = (text(&metadata["uid"]).into(), metadata["generation"].as_u64().unwrap_or_default());
+        let uid = text(&metadata["uid"]).into();
+        let generation = metadata["generation"].as_u64().unwrap_or_default();
         let has_status = kind.is_custom() || kind == ObjectKind::Ingress;
         Self {
             body: Arc::new(Body { key: ObjectKey::of(kind, object), uid, generation, created, json: kept.to_string().into() }),
@@ -294,7 +296,8 @@ pub struct WatchedObjects {
 
 impl WatchedObjects {
     pub fn of(gateway: &GatewayConfig) -> Option<Self> {
-        let (api, settings) = (gateway.kubernetes.clone()?, &gateway.objects.as_ref()?.settings);
+        let api = gateway.kubernetes.clone()?;
+        let settings = &gateway.objects.as_ref()?.settings;
         let is_watched = |kind: &ObjectKind| match kind {
             ObjectKind::Event => false,
             ObjectKind::Ingress => settings.ingress.is_some(),

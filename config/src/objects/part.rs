@@ -99,7 +99,9 @@ impl PartDraft {
     pub(super) fn build(&self, owner: &ObjectKey, cx: &Context<'_>) -> Result<BuiltPart, String> {
         let uses_shared = self.uses_shared || self.routes.iter().any(|route| route.extras.takes_defaults);
         let shared = if uses_shared { cx.shared()? } else { cx.inputs.any_shared };
-        let (mut text, mut origins, mut of_services) = (String::new(), Vec::new(), BTreeMap::new());
+        let mut text = String::new();
+        let mut origins = Vec::new();
+        let mut of_services = BTreeMap::new();
         for (name, service) in &self.services {
             let start = text.len();
             service.table.write(&format!("[service.\"{name}\"]"), &mut text, &mut origins);
@@ -115,7 +117,8 @@ impl PartDraft {
         }
 
         let content = DocumentContent { main: PART_FILE.into(), files: [(PART_FILE.into(), text.as_bytes().into())].into() };
-        let (document, files) = (Document { name: owner.document().into(), content: Arc::new(content) }, Arc::new(self.files.clone()));
+        let document = Document { name: owner.document().into(), content: Arc::new(content) };
+        let files = Arc::new(self.files.clone());
         let sources = RefCell::new(BTreeMap::new());
         let finish = |service: &mut ServiceConfig| {
             let draft = &self.services[service.name.as_str()];
@@ -159,7 +162,8 @@ impl PartDraft {
 pub(super) fn closed(routes: &[RouteDraft], why: &str, owner: &ObjectKey, cx: &Context<'_>) -> (Vec<BuiltPart>, Option<String>) {
     let refusal = if owner.kind == ObjectKind::Ingress { RouteRefusal::InvalidIngress } else { RouteRefusal::InvalidRule };
     let refusal = refusal(shortened(why, 500).into());
-    let (mut parts, mut dropped) = (Vec::new(), None);
+    let mut parts = Vec::new();
+    let mut dropped = None;
     for route in routes {
         match PartDraft::of_routes(vec![route.refusing(refusal.clone())]).build(owner, cx) {
             Ok(part) => parts.push(part),

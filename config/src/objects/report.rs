@@ -64,7 +64,8 @@ impl ObjectStore {
         if let Some((known, body)) = self.get(new.key()).zip(Arc::get_mut(&mut new.body)) {
             (body.created, body.uid) = (known.body.created, known.body.uid.clone());
         }
-        let (key, version): (_, Arc<str>) = (new.key().clone(), format!("draft-{}", self.clock()).into());
+        let key = new.key().clone();
+        let version: Arc<str> = format!("draft-{}", self.clock()).into();
         new.version = Arc::clone(&version);
         self.put(new);
         let files = members(&object["data"])
@@ -150,7 +151,8 @@ fn report(translator: &Translator) -> ObjectReport {
         "What shoal would make of these objects. It reads them from Kubernetes, so this is no file for a node.",
     );
     for object in &translator.objects {
-        let (key, parts) = (&object.body.key, object.outcome.iter().flat_map(|outcome| &outcome.parts));
+        let key = &object.body.key;
+        let parts = object.outcome.iter().flat_map(|outcome| &outcome.parts);
         let notes = said.remove(key).unwrap_or_default();
         let is_closed = |route: &Arc<crate::Route>| {
             route.object_rules().is_some_and(|it| it.refusal.as_ref().is_some_and(|it| *it != RouteRefusal::NoRoute))

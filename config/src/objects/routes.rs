@@ -39,7 +39,8 @@ struct RuleProblems {
 
 pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Outcome {
     let spec = route.value()["spec"].take();
-    let (mut outcome, mut parents) = (Outcome::default(), Vec::<(Value, &GatewayFacts, Option<Problem>)>::new());
+    let mut outcome = Outcome::default();
+    let mut parents = Vec::<(Value, &GatewayFacts, Option<Problem>)>::new();
     let mut sockets = BTreeMap::<&str, Place<'_>>::new();
     for written in items(&spec["parentRefs"]) {
         let Some((key, parent)) = parent_of(written, route, cx) else { continue };

@@ -42,7 +42,8 @@ impl Settings {
         let map = ObjectKey::new(ObjectKind::ConfigMap, &user.namespace, name);
         let content = cx.data(&map)?.files.get(FILE).ok_or_else(|| format!("{map} has no key `{FILE}`"))?;
         let mut settings = Self::default();
-        let (mut own, mut named) = (BTreeMap::<(String, String), Table>::new(), Vec::new());
+        let mut own = BTreeMap::<(String, String), Table>::new();
+        let mut named = Vec::new();
         for mut entry in entries(&map, content)? {
             let at = |message: String, entry: &Entry| format!("{}: {message}", entry.origin.as_deref().unwrap_or_default());
             check_key(&entry.path[0], user.kind).map_err(|why| at(why, &entry))?;
@@ -145,7 +146,8 @@ fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, String> {
     let origin = |at: usize| format!("{map}, line {}", starts.partition_point(|start| *start <= at) + 1);
     let parsed =
         DeTable::parse(text).map_err(|error| format!("{}: {}", origin(error.span().map_or(0, |span| span.start)), error.message()))?;
-    let (mut found, mut open) = (Vec::new(), vec![(Vec::new(), parsed.get_ref())]);
+    let mut found = Vec::new();
+    let mut open = vec![(Vec::new(), parsed.get_ref())];
     while let Some((outer, table)) = open.pop() {
         for (key, value) in table {
             let path = [&outer[..], &[key.get_ref().to_string()]].concat();

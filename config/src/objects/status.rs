@@ -57,7 +57,8 @@ impl Writer<'_> {
 
     fn fields(&self, wanted: &Value, present: &Value) -> Value {
         let field = |(key, own): (&String, &Value)| {
-            let (wanted, present) = (items(own), items(&present[key]));
+            let wanted = items(own);
+            let present = items(&present[key]);
             let value = match key.as_str() {
                 "conditions" => self.conditions(wanted, present),
                 "listeners" => wanted.iter().map(|it| self.fields(it, find(present, "name", it))).collect(),
@@ -86,7 +87,8 @@ impl Writer<'_> {
 
     fn conditions(&self, wanted: &[Value], present: &[Value]) -> Value {
         let own = wanted.iter().map(|wanted| {
-            let (mut condition, before) = (wanted.clone(), find(present, "type", wanted));
+            let mut condition = wanted.clone();
+            let before = find(present, "type", wanted);
             let since = before["lastTransitionTime"].as_str().filter(|_| before["status"] == wanted["status"]);
             condition["lastTransitionTime"] = since.unwrap_or(self.now).into();
             condition["observedGeneration"] = self.generation.into();

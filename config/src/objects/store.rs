@@ -75,7 +75,8 @@ impl ObjectStore {
 
     fn index(&mut self, body: &Body, is_present: bool) {
         self.clock += 1;
-        let (key, clock) = (&body.key, self.clock);
+        let key = &body.key;
+        let clock = self.clock;
         let change = |collection: &mut Collection| {
             collection.stamp = clock;
             if is_present {

@@ -55,7 +55,8 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
             let mut note = |to: &ObjectKey, reason, about: &String, message: String| {
                 found.entry((to.clone(), reason, about.clone())).or_insert(message);
             };
-            let (own, its) = (&route.matcher.match_text, &other.matcher.match_text);
+            let own = &route.matcher.match_text;
+            let its = &other.matcher.match_text;
             if let Some(loser) = loser.as_ref().filter(|_| is_same_match(&route.matcher, &other.matcher)) {
                 note(
                     loser,

@@ -221,7 +221,9 @@ impl Translator {
             wishes.push((key.clone(), status.to_string().into()));
         }
         if let Some(gateway) = &own.settings.gateway {
-            let (parents, hosts, settings) = (&self.gateways.parents, &self.hosts, &*own.settings);
+            let parents = &self.gateways.parents;
+            let hosts = &self.hosts;
+            let settings = &*own.settings;
             let inputs = Inputs {
                 store,
                 host,
@@ -260,7 +262,8 @@ impl Translated {
 
 /// Returns whether any has changed.
 fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
-    let (gateway, ingress) = (inputs.settings.gateway.as_ref(), inputs.settings.ingress.as_ref());
+    let gateway = inputs.settings.gateway.as_ref();
+    let ingress = inputs.settings.ingress.as_ref();
     let kinds = gateway.iter().flat_map(|_| [ObjectKind::HttpRoute, ObjectKind::GrpcRoute]).chain(ingress.map(|_| ObjectKind::Ingress));
     let mut bodies: Vec<&Arc<Body>> = kinds.flat_map(|kind| inputs.store.all(kind, "")).collect();
     bodies.sort_by(|a, b| a.age().cmp(&b.age()));

@@ -103,7 +103,8 @@ impl WritePlan {
         max: usize,
     ) -> (Vec<Write>, Option<Instant>) {
         let time = jiff::Timestamp::try_from(wall).unwrap_or_default().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-        let (mut writes, mut next) = (Vec::new(), None::<Instant>);
+        let mut writes = Vec::new();
+        let mut next = None::<Instant>;
         for (key, progress) in &mut self.wishes {
             let present = store.get(key);
             let version = present.map_or("", |object| &object.version);

@@ -119,7 +119,7 @@ codes! {
     /// `**.name` is that field at any depth. A backslash makes the next character part of the name. Templates can do what paths cannot.
     BAD_JSON_PATH = "E1207";
     /// Conditions and `{ expr = … }` are written in CEL, as in `method == 'GET' && has(query.id)`, with at most 4,096 bytes and 32 levels of
-    /// nesting. rules.md has the language.
+    /// nesting. docs/reference/conditions.md has the language.
     BAD_EXPRESSION = "E1208";
     /// An expression has a name or a function that there is not, or reads what the requests of its route never have, such as a claim on a
     /// route without tokens. A text needs quotes. Headers, parameters and claims are read by names that are written out.
@@ -218,11 +218,11 @@ codes! {
     /// A document has at most 1,000 files with 16 MiB in all, its files have plain relative paths, and its name consists of letters, digits
     /// and `-`, `_`, `.`, `~`, `/`. Divide a larger one into several.
     BAD_DOCUMENT = "E3009";
-    /// The file of `validate` has to be a JSON Schema, and that of `openapi` a document of OpenAPI 3.0 or 3.1, each as JSON or YAML. Their
+    /// The file of `validate` has to be a JSON Schema, and that of `openapi` a document of OpenAPI 3.0 to 3.2, each as JSON or YAML. Their
     /// references may name other local files; nothing is fetched.
     BAD_SCHEMA = "E3011";
     /// A template for a body has a mistake of syntax, or a name, filter or test that there is not, or it cannot write its `content_type`.
-    /// bodies.md lists the names.
+    /// docs/reference/bodies.md lists the names.
     BAD_TEMPLATE = "E3012";
     /// A document names a file, a folder, a variable, a secret of Key Vault or an identity of the node that the node's own file does not allow. Otherwise the right
     /// to apply a document would be the right to read the node's files. Add it to `[[config.allow]]` on each node. A symbolic link counts

@@ -207,7 +207,8 @@ fn an_entry_with_a_mistake_is_reported() {
 fn a_draft_may_name_what_the_file_that_is_served_names() {
     let shared = format!("{}\n{}", service("endpoints = [\"http://169.254.20.10\"]"), sending("file = \"/run/shop/key\""));
     let own = format!("[listen.main]\nbind = \"127.0.0.1:8080\"\ntls = {{ cert = \"/run/shop/ca\", key = \"/run/shop/tls\" }}\n{shared}");
-    let (served, draft) = (node(&own).load("/etc/shoal/shoal.toml").gateway, assembled(&own, "main", &shared).gateway);
+    let served = node(&own).load("/etc/shoal/shoal.toml").gateway;
+    let draft = assembled(&own, "main", &shared).gateway;
     assert!(!shoal_config::diff(&served.expect("no error"), &draft.expect("no error")).config);
     assert_eq!(errors(&assembled(&own, "main", &sending("file = \"/run/shop/tls\""))), ["E3021"]);
     assert_eq!(errors(&assembled(&own, "main", &service("endpoints = [\"http://169.254.20.11\"]"))), ["E3023"]);
@@ -221,7 +222,8 @@ fn the_check_for_all_nodes_ignores_allowances() {
 
 #[test]
 fn an_unchanged_document_loses_an_allowance_that_is_taken_away() {
-    let (mut assembler, documents) = (Assembler::default(), [document("a", &sending("env = \"SHOP_KEY\""))]);
+    let mut assembler = Assembler::default();
+    let documents = [document("a", &sending("env = \"SHOP_KEY\""))];
     for (allow, is_served) in [("SHOP_*", true), ("OTHER", false), ("SHOP_KEY", true)] {
         let node = node(&format!("{OWN}[[config.allow]]\nenv = \"{allow}\""));
         assert_eq!(assembler.assemble(Path::new("/etc/shoal/shoal.toml"), &node, &documents).gateway.is_some(), is_served, "{allow}");
@@ -246,7 +248,8 @@ fn a_link_counts_as_what_it_leads_to() {
     link("mount/out", "../outside");
     link("mount/nowhere", "../missing");
     link("mount/circle", "circle");
-    let (source, mut assembler) = (OsSource::default(), Assembler::default());
+    let source = OsSource::default();
+    let mut assembler = Assembler::default();
     let mut check = |document: &Document, expected: &[&str]| {
         let loaded = assembler.assemble(&at("shoal.toml"), &source, std::slice::from_ref(document));
         assert_eq!(errors(&loaded), expected, "{:#?}", loaded.problems);

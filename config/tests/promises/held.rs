@@ -30,7 +30,8 @@ fn files(secrets: &[(&str, &str)]) -> Files {
 }
 
 fn assemble(served: Option<&GatewayConfig>, secrets: &[(&str, &str)], texts: &[(&str, &str)], changed: Option<&str>) -> LoadResult {
-    let (files, path) = (files(secrets), Path::new("/shoal.toml"));
+    let files = files(secrets);
+    let path = Path::new("/shoal.toml");
     let own = files.load("/shoal.toml").gateway.expect("a good file");
     let fallbacks = Fallbacks { served: served.unwrap_or(&own), unprepared: &[], changed };
     Assembler::default().assemble_each_alone(path, &files, &documents(texts), fallbacks)
@@ -108,7 +109,8 @@ fn a_running_node_keeps_a_document_with_its_secret_while_the_others_change() {
 #[test]
 fn an_older_version_serves_no_request_that_the_current_one_protects_in_another_way() {
     let team = |keys: &str, more: &str| format!("{SERVICE}{more}{}", route("a", &format!("service = 'shop'\n{keys}")));
-    let (open, narrower) = ("auth = 'none'", |keys: &str| format!("auth = 'none'\n[[route]]\nmatch = '/a/admin'\n{keys}"));
+    let open = "auth = 'none'";
+    let narrower = |keys: &str| format!("auth = 'none'\n[[route]]\nmatch = '/a/admin'\n{keys}");
     for (before, now, refused) in [
         (open, open.to_string(), [false, false]),
         ("", String::new(), [false, false]),
@@ -119,12 +121,15 @@ fn an_older_version_serves_no_request_that_the_current_one_protects_in_another_w
         (open, narrower("auth = 'none'\nrespond.status = 403"), [false, true]),
         (open, format!("{open}\nallow = {{ env = 'TEAM_OFFICE' }}"), [true, true]),
     ] {
-        let (before, now) = (team(before, ""), team(&now, WITH_SECRET));
-        let (current, running) = ([("main", KEYS), ("team", &*now)], serve(None, &[], &[("main", KEYS), ("team", &before)]));
+        let before = team(before, "");
+        let now = team(&now, WITH_SECRET);
+        let current = [("main", KEYS), ("team", &*now)];
+        let running = serve(None, &[], &[("main", KEYS), ("team", &before)]);
         let served = serve(Some(&running), &[], &current);
         assert!(served.held.is("team", HeldState::Kept) && served.files.contains(&"/secrets/a".into()));
         let closes = |current: Option<&[Document]>, path| {
-            let (listener, headers) = (&ListenerName::new("main"), &HeaderMap::new());
+            let listener = &ListenerName::new("main");
+            let headers = &HeaderMap::new();
             let request = RoutingRequest {
                 listener,
                 method: &Method::GET,

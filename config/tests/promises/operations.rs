@@ -27,7 +27,8 @@ fn checked(routes: &str) -> GatewayConfig {
 
 #[test]
 fn a_change_that_opens_requests_of_an_operation_is_found_however_it_is_made() {
-    let (guarded, all) = (route("/shop/**", GUARDED), route("/**", "id = 'all'"));
+    let guarded = route("/shop/**", GUARDED);
+    let all = route("/**", "id = 'all'");
     let with_open_items =
         |id: &str| route("/shop/**", &format!("id = '{id}'\nauth = 'keys'\nopenapi = 'api.json'\noperations.items.auth = 'none'"));
     for (before, after, opens) in [

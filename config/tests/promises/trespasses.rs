@@ -167,7 +167,8 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
             checked(&[("main", &routes("m", &main)), (if is_first { "a-own" } else { "own" }, &routes("o", own))])
         };
         let (Some(old), Some(new)) = (with(is_first[0], &kept), with(is_first[1], &[kept.clone(), added].concat())) else { return Ok(()) };
-        let (is_refused, is_taken) = (!trespasses(&old, &new, &is_own).is_empty(), is_a_request_taken(&old, &new));
+        let is_refused = !trespasses(&old, &new, &is_own).is_empty();
+        let is_taken = is_a_request_taken(&old, &new);
         prop_assert!(is_refused || !is_taken);
         let count = if is_taken {
             &refused
@@ -189,7 +190,8 @@ fn a_domain_of_envoy_in_which_others_have_limits_is_theirs() {
     let limit = |name: &str, rate: &str, domain: &str, entry: &str| {
         format!("[limit.{name}]\nrate = '{rate}'\nenvoy = {{ domain = '{domain}', descriptor = '{entry}' }}\n")
     };
-    let (main, own) = (limit("all", "5/s", "shop", "user"), limit("ann", "5/s", "shop", "user=ann"));
+    let main = limit("all", "5/s", "shop", "user");
+    let own = limit("ann", "5/s", "shop", "user=ann");
     assert_eq!(taken(&main, "", &own), ["limit `ann` takes descriptors in the domain `shop` of document `main`"]);
     assert_eq!(taken(&main, &own, &limit("ann", "5/s", "shop", "user=*")).len(), 1);
     assert!(taken(&main, &own, &limit("ann", "9/s", "shop", "user=ann")).is_empty());
@@ -201,7 +203,8 @@ fn an_undo_takes_back_only_what_no_newer_route_of_another_document_has_got() {
     let with = |main: &[&str], own: &[&str]| checked(&[("main", &routes("m", main)), ("own", &routes("o", own))]).expect("no error");
     let earlier = with(&["/**"], &["/orders/**"]);
     for (main, is_refused) in [(&["/**"][..], false), (&["/**", "/carts/**"], false), (&["/**", "/{any}/new"], true)] {
-        let (old, new) = (with(main, &[]), with(main, &["/orders/**"]));
+        let old = with(main, &[]);
+        let new = with(main, &["/orders/**"]);
         assert!(!trespasses(&old, &new, &is_own).is_empty());
         assert_eq!(!shoal_config::trespasses_of_undo(&old, &new, Some(&earlier), &is_own).is_empty(), is_refused, "{main:?}");
     }
@@ -210,7 +213,8 @@ fn an_undo_takes_back_only_what_no_newer_route_of_another_document_has_got() {
 #[test]
 fn a_new_route_does_not_get_the_id_of_an_older_one() {
     let route = |keys: &str| format!("[[route]]\nrespond = {{}}\n{keys}\n");
-    let (older, same_id) = (route("match = '/a/b'"), route("match = '/a-b'"));
+    let older = route("match = '/a/b'");
+    let same_id = route("match = '/a-b'");
     let taken = |first: &str, last: &str| {
         let with = |first: &str, last: &str| checked(&[("a", first), ("m", &older), ("z", last)]).expect("no error");
         shoal_config::taken_ids(&with("", ""), &with(first, last))

@@ -45,13 +45,16 @@ impl AdminRequest<'_> {
         };
         let named = current.into_iter().map(|ban| (format!("{} {}", subject_text(&ban.0.subject), ban.0.name()), ban));
         let found: Vec<_> = named.filter(|(id, _)| searched.is_some() || filter.finds(id)).collect();
-        let (count, first) = (found.len(), first_by_id(found, |(id, _)| id, page.after.as_deref(), page.limit + 1));
+        let count = found.len();
+        let first = first_by_id(found, |(id, _)| id, page.after.as_deref(), page.limit + 1);
         let items = first.into_iter().map(|(id, (found, reason))| (id, ban_json(&found, reason, time))).collect();
         Ok(self.list_reply(ListPart { items, count }, &page, &filter))
     }
 
     pub(super) fn add_ban(self) -> AdminResult {
-        let ((order, subject), (bans, settings), time) = (self.ban_order()?, self.node_bans()?, self.ban_time());
+        let (order, subject) = self.ban_order()?;
+        let (bans, settings) = self.node_bans()?;
+        let time = self.ban_time();
         let duration =
             order.duration.as_deref().map_or(Ok(DEFAULT_DURATION), parse_duration).map_err(|why| invalid(format!("`for`: {}", why.0)))?;
         if !(Duration::from_secs(1)..=BAN_DURATION_MAX).contains(&duration) {
@@ -72,7 +75,9 @@ impl AdminRequest<'_> {
     }
 
     pub(super) fn lift_ban(self) -> AdminResult {
-        let ((order, subject), (bans, settings), time) = (self.ban_order()?, self.node_bans()?, self.ban_time());
+        let (order, subject) = self.ban_order()?;
+        let (bans, settings) = self.node_bans()?;
+        let time = self.ban_time();
         if order.duration.is_some() || order.reason.is_some() {
             return Err(invalid("name only `address` or `client`"));
         }
@@ -134,7 +139,9 @@ fn ban_json(found: &FoundBan, reason: Option<Arc<str>>, time: BanTime) -> Value 
 }
 
 pub(super) fn update_metrics(node: &Node) {
-    let (snapshot, bans, metrics) = (node.snapshot.load(), &node.requests.bans, &node.telemetry.metrics);
+    let snapshot = node.snapshot.load();
+    let bans = &node.requests.bans;
+    let metrics = &node.telemetry.metrics;
     let names = snapshot.gateway.bans.iter().map(|rule| &*rule.name);
     let mut counts: BTreeMap<&str, u32> = names.chain([OPERATOR_BAN]).map(|name| (name, 0)).collect();
     let table = bans.table();

@@ -136,7 +136,9 @@ fn is_own_url(gateway: &GatewayConfig, url: &str, is_own: &dyn Fn(&Route) -> boo
         HostPattern::Wildcard(suffix) => Some(format!("0.{suffix}")),
     });
     let hosts: BTreeSet<String> = host.map_or_else(|| foreign_hosts.chain([String::new()]).collect(), |host| [host].into());
-    let (method, headers, path) = (&Method::GET, &HeaderMap::new(), path.match_text());
+    let method = &Method::GET;
+    let headers = &HeaderMap::new();
+    let path = path.match_text();
     let is_free = |(host, listener): (&String, &Arc<ListenerConfig>)| {
         let request =
             RoutingRequest { listener: &listener.name, method, host, path, query: "", headers, https: true, explicit_listener_only: false };
@@ -164,7 +166,8 @@ impl PendingPurge {
     /// Purges here, and waits for the other members. Those that do not confirm purge once they are reachable again.
     pub(super) async fn make(self, node: &Node) -> Value {
         let position = node.cache.purge(&self.purges);
-        let (mut confirmed, mut unconfirmed) = (vec![node.snapshot.load().gateway.node.name.clone()], Vec::new());
+        let mut confirmed = vec![node.snapshot.load().gateway.node.name.clone()];
+        let mut unconfirmed = Vec::new();
         if let (Some(cluster), Some(position)) = (&node.cluster_node, position) {
             let view = cluster.operator_view();
             let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
@@ -186,7 +189,9 @@ impl PendingPurge {
 }
 
 pub(super) fn cache_json(node: &Node) -> Value {
-    let (snapshot, cache, now) = (node.snapshot.load(), &node.cache, node.world.now());
+    let snapshot = node.snapshot.load();
+    let cache = &node.cache;
+    let now = node.world.now();
     let mut routes = BTreeMap::new();
     for (live, own) in snapshot.served_routes().filter_map(|live| Some((live, live.cache.as_ref()?))) {
         let requests = CacheResult::ALL.iter().map(|result| (result.as_str().to_string(), 0)).collect();
@@ -228,7 +233,9 @@ pub(super) fn cache_json(node: &Node) -> Value {
 
 /// The sums of all members by route, and what each member says of itself.
 fn merge(answers: Vec<MemberAnswer>) -> Value {
-    let (mut routes, mut nodes, mut silent) = (BTreeMap::<String, RouteCacheReport>::new(), Vec::new(), Vec::new());
+    let mut routes = BTreeMap::<String, RouteCacheReport>::new();
+    let mut nodes = Vec::new();
+    let mut silent = Vec::new();
     for MemberAnswer { member, page, .. } in answers {
         let mut page = match page {
             Ok(Value::Object(page)) => page,

@@ -3,10 +3,11 @@
 //! If there are as many, a new connection replaces the oldest one that has not sent a valid token. So a caller without a token cannot
 //! lock operators out by holding connections.
 
+use cluster::lock;
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -44,7 +45,7 @@ impl AdminConnections {
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<AdminConnection>>> {
         // A panic cannot leave the list in a broken state, so a poisoned lock is usable.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -10,13 +10,13 @@ use self::sessions::SessionStore;
 use super::{AdminError, AdminRequest, AdminResult, pages::json_response_of};
 use actors::credentials::record_content::unix_millis;
 use bytes::Bytes;
-use cluster::World;
+use cluster::{World, lock};
 use config::AdminRole;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
 use serde_json::{Value, json};
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
@@ -66,12 +66,13 @@ impl Console {
         // Browsers accept the prefix only with `Secure`. It keeps other hosts of the domain from setting the cookie.
         let prefix = if has_tls { "__Host-" } else { "" };
         let name: String = node.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-        let (node, region) = (node.into(), region.into());
+        let node = node.into();
+        let region = region.into();
         Self { world, node, region, cookie: format!("{prefix}shoal-{name}"), has_tls, sessions: Mutex::default(), demo }
     }
 
     fn sessions(&self) -> MutexGuard<'_, SessionStore> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.sessions)
     }
 
     fn random_secret(&self) -> String {

@@ -91,7 +91,8 @@ impl<'a> AdminRequest<'a> {
     /// By the beginning of its hash.
     fn find_revision(&self, name: &str, revision: &str) -> Result<Arc<Head>, AdminError> {
         const DIGITS_MIN: usize = 4;
-        let (history, begins) = (self.documents()?.library().history(name), revision.to_ascii_lowercase());
+        let history = self.documents()?.library().history(name);
+        let begins = revision.to_ascii_lowercase();
         let mut found = history.into_iter().filter(|head| begins.len() >= DIGITS_MIN && head.id.to_string().starts_with(&begins));
         found.next().filter(|_| found.next().is_none()).ok_or_else(|| no_revision(name, revision))
     }
@@ -125,12 +126,15 @@ impl<'a> AdminRequest<'a> {
         // A confined operator is told here what `apply` would refuse. Files have no owners, so a comparison with them is free.
         let confinement = if replaces_files || self.operator.documents.is_none() { None } else { self.confinement_for(name)? };
         let request = options::read(self.query, &["impact"])?;
-        let (content, is_of_viewer) = (Some(self.content()?), !self.operator.may_change(name));
+        let content = Some(self.content()?);
+        let is_of_viewer = !self.operator.may_change(name);
         Ok(self.pending(ChangeRequest { document, content, dry_run: true, replaces_files, confinement, is_of_viewer, ..request }))
     }
 
     pub(super) fn roll_back(self, name: &str) -> AdminResult {
-        let (request, body, documents) = (self.change_of(name)?, self.json()?, self.documents()?);
+        let request = self.change_of(name)?;
+        let body = self.json()?;
+        let documents = self.documents()?;
         let invalid = || AdminError::InvalidBody { detail: "send {} for the previous revision, or {\"revision\": \"HASH\"}".into() };
         body.as_object().filter(|members| members.keys().all(|key| key == "revision")).ok_or_else(invalid)?;
         let served = documents.current().merged.list.version(name).map(|served| served.revision);
@@ -179,7 +183,8 @@ impl<'a> AdminRequest<'a> {
     /// Checks `If-Match` and `If-None-Match` against `tag`, which is `None` for what does not exist.
     fn expectation(&self, tag: Option<&EntityTag>, revision: Option<BlobId>) -> Result<Expectation, AdminError> {
         let headers = &self.head.headers;
-        let (wants_same, wants_other) = (headers.contains_key(header::IF_MATCH), headers.contains_key(header::IF_NONE_MATCH));
+        let wants_same = headers.contains_key(header::IF_MATCH);
+        let wants_other = headers.contains_key(header::IF_NONE_MATCH);
         if wants_same && !tag.is_some_and(|tag| tag.matches_if_match(headers)) || tag.is_some_and(|tag| tag.matches_if_none_match(headers))
         {
             return Err(AdminError::PreconditionFailed);
@@ -241,12 +246,16 @@ impl DocumentWork {
     pub(super) async fn finish(self, node: &Arc<Node>) -> Result<Response<Bytes>, AdminError> {
         let Some(pending) = self.0 else { return Ok(json_response_of(&node.documents.conflicts().await)) };
         let PendingDocument { request, what, from, path } = *pending;
-        let (who, audited) = (request.author.clone(), node.clone());
+        let who = request.author.clone();
+        let audited = node.clone();
         let audit = move |changed: AuditChanges, status: StatusCode| {
-            let (who, from, what) = (who.clone(), from.clone(), what.clone());
+            let who = who.clone();
+            let from = from.clone();
+            let what = what.clone();
             audited.record_audit(AuditEvent { who, from, what, made: None, changed: Some(changed), status: status.as_u16() });
         };
-        let (audit_stored, is_dry_run) = (audit.clone(), request.dry_run);
+        let audit_stored = audit.clone();
+        let is_dry_run = request.dry_run;
         let stored = move |head: &Head| {
             let changed = AuditChanges::one("revision", head.revision.parent.map(BlobId::short), head.id.short());
             audit_stored(changed.with("document", &*head.revision.document).with("message", &*head.revision.message), StatusCode::OK);
@@ -254,7 +263,8 @@ impl DocumentWork {
         match node.documents.change(request, stored).await {
             Ok(report) => Ok(report_response(&report, &path)),
             Err(error) => {
-                let (refused, error) = (AuditChanges::refused(&error.to_string()), AdminError::Change(error));
+                let refused = AuditChanges::refused(&error.to_string());
+                let error = AdminError::Change(error);
                 let status = error.code().0;
                 if !is_dry_run {
                     offload(&*node.world, move || audit(refused, status)).await;

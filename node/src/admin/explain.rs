@@ -312,7 +312,8 @@ impl ExplainedRule {
 
     fn of_processor(config: &config::ProcessorConfig) -> Self {
         let may = if config.is_shadow() { "is in shadow mode" } else { "may refuse or change the request" };
-        let (text, place) = (config.name.to_string(), config.place.to_string());
+        let text = config.name.to_string();
+        let place = config.place.to_string();
         Self { key: "process".into(), text, place, result: "not_asked".into(), reason: Some(format!("service {} {may}", config.service)) }
     }
 }

@@ -28,14 +28,16 @@ impl AdminRequest<'_> {
 
 /// Differences are only listed for one route.
 pub(super) fn mirrors_json(node: &Node, route: Option<&str>) -> Value {
-    let (snapshot, now) = (node.snapshot.load(), node.world.now());
+    let snapshot = node.snapshot.load();
+    let now = node.world.now();
     let routes = snapshot.routes.iter().filter(|live| route.is_none_or(|id| live.route.id.as_str() == id));
     let mirrors = routes.flat_map(|live| &live.mirrors).flat_map(|mirrors| mirrors.iter());
     json!({ "items": MirrorReport::added_up(mirrors.map(|mirror| mirror.report(route.is_some(), now))) })
 }
 
 fn merge(answers: Vec<MemberAnswer>) -> Value {
-    let (mut reports, mut silent) = (Vec::<MirrorReport>::new(), Vec::new());
+    let mut reports = Vec::<MirrorReport>::new();
+    let mut silent = Vec::new();
     for MemberAnswer { member, page, .. } in answers {
         match page.and_then(|mut page| serde_json::from_value::<Vec<_>>(page["items"].take()).map_err(|error| error.to_string())) {
             Ok(own) => reports.extend(own),

@@ -88,8 +88,8 @@ pub(crate) fn update_metrics(node: &Node) {
 }
 
 fn update_vault_metrics(node: &Node) {
-    let (metrics, mut statuses) =
-        (&node.telemetry.metrics, node.outbound.key_vault.iter().flat_map(|it| it.statuses()).collect::<Vec<_>>());
+    let metrics = &node.telemetry.metrics;
+    let mut statuses = node.outbound.key_vault.iter().flat_map(|it| it.statuses()).collect::<Vec<_>>();
     // Not those that only a draft or a refused file has named.
     statuses.retain(|status| node.snapshot.load().gateway.files.binary_search(&status.secret.path()).is_ok());
     for family in [&VAULT_FAILING, &VAULT_AGE] {
@@ -113,7 +113,8 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
     let verdicts = live.state.report(node.world.now());
     let mut counts = BTreeMap::new();
     for located in endpoints.located.iter() {
-        let (name, region) = (located.name(), located.endpoint.region.as_ref().unwrap_or(region));
+        let name = located.name();
+        let region = located.endpoint.region.as_ref().unwrap_or(region);
         let report = verdicts.endpoint(&name);
         for verdict in EndpointVerdict::ALL {
             let count: &mut usize = counts.entry((region.clone(), verdict.as_str())).or_default();

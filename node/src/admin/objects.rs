@@ -20,7 +20,8 @@ pub(super) fn diff(node: &Node, question: &Value) -> Result<Value, String> {
     if applied.is_empty() {
         return Err("send {\"objects\": […]} with an Ingress, a Gateway, a route or what these name".into());
     }
-    let (served, known) = (node.snapshot.load().gateway.clone(), objects.notes());
+    let served = node.snapshot.load().gateway.clone();
+    let known = objects.notes();
     let (draft, translator) = objects.draft(served.without_objects(), &applied);
     let mut diff = config::diff(&served, &draft);
     diff.opened = config::opened_by_change(&served, &draft);

@@ -18,13 +18,9 @@ use crate::{
     node::Node,
     telemetry::{histogram::REQUEST_BOUNDS, metrics::RouteTotals},
 };
+use cluster::lock;
 use serde_json::{Value, json};
-use std::{
-    cmp::Reverse,
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Instant,
-};
+use std::{cmp::Reverse, collections::HashMap, sync::Mutex, time::Instant};
 
 /// Rows of each list.
 const ROWS_MAX: usize = 50;
@@ -53,7 +49,8 @@ impl AdminRequest<'_> {
 
 impl Overview {
     pub(super) fn json(&self, node: &Node) -> Value {
-        let (snapshot, now) = (node.snapshot.load_full(), node.world.now());
+        let snapshot = node.snapshot.load_full();
+        let now = node.world.now();
         json!({
             "traffic": self.traffic(node, &snapshot, now),
             "limits": self.limits(&snapshot, now),
@@ -62,7 +59,7 @@ impl Overview {
     }
 
     fn traffic(&self, node: &Node, snapshot: &Snapshot, now: Instant) -> Value {
-        let mut window = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = lock(&self.routes);
         let totals = counted_routes(node, snapshot).map(|(id, totals)| (id.unwrap_or_default(), numbers(&totals)));
         let (span, mut rows) = window.advance(totals, now);
         let count = rows.len();
@@ -80,7 +77,7 @@ impl Overview {
 
     /// Those that refuse come first, then the busiest, then all others.
     fn limits(&self, snapshot: &Snapshot, now: Instant) -> Value {
-        let mut window = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = lock(&self.limits);
         let all: Vec<_> = snapshot.limits().collect();
         let totals = all.iter().map(|live| {
             let counts = live.policy.counts();

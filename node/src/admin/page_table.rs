@@ -4,6 +4,7 @@
 
 mod bans;
 mod cache;
+mod clients;
 mod console;
 mod documents;
 mod mirrors;
@@ -168,6 +169,7 @@ const TOKENS: AdminPage = AdminPage { changes: PageChanges::Records, ..ADMINS };
 pub(super) fn pages() -> impl Iterator<Item = &'static AdminPage> {
     PAGES
         .iter()
+        .chain(clients::PAGES)
         .chain(console::PAGES)
         .chain(documents::PAGES)
         .chain(cache::PAGES)
@@ -244,26 +246,35 @@ static PAGES: &[AdminPage] = &[
     },
     AdminPage {
         path: "/v1/auth/logout",
-        operations: &[post("endSessions", "Ends all sessions that a user has in browsers, on all nodes.", |request, _| request.end_sessions()).body("Logout")],
+        operations: &[post("endSessions", "Ends all sessions that a user has in browsers, on all nodes.", |request, _| {
+            request.end_sessions()
+        })
+        .body("Logout")],
         ..CLIENTS
     },
     AdminPage {
         path: "/v1/traffic",
-        operations: &[get("showTraffic", "Responses and their durations by route, since the node started.", |request, _| request.traffic())],
+        operations: &[get("showTraffic", "Responses and their durations by route, since the node started.", |request, _| {
+            request.traffic()
+        })],
         ..NODE
     },
     AdminPage {
         path: "/v1/cluster/{page}",
-        operations: &[get("showOfAllMembers", "The pages `overview`, `upstreams`, `limits` or `traffic` of all members.", |request, path| {
-            request.cluster_page(&path[0])
-        })],
+        operations: &[get(
+            "showOfAllMembers",
+            "The pages `overview`, `upstreams`, `limits` or `traffic` of all members.",
+            |request, path| request.cluster_page(&path[0]),
+        )],
         ..CLUSTER
     },
     AdminPage {
         path: "/v1/versions",
-        operations: &[get("listVersions", "APIs with several versions, and who has called each of them at this node in the last 400 days.", |request, _| {
-            request.versions()
-        })],
+        operations: &[get(
+            "listVersions",
+            "APIs with several versions, and who has called each of them at this node in the last 400 days.",
+            |request, _| request.versions(),
+        )],
         ..NODE
     },
     AdminPage {
@@ -273,16 +284,20 @@ static PAGES: &[AdminPage] = &[
     },
     AdminPage {
         path: "/v1/certificates",
-        operations: &[get("listCertificates", "The certificates of this node with their ends, and how orders by ACME stand.", |request, _| {
-            request.certificates()
-        })],
+        operations: &[get(
+            "listCertificates",
+            "The certificates of this node with their ends, and how orders by ACME stand.",
+            |request, _| request.certificates(),
+        )],
         ..NODE
     },
     AdminPage {
         path: "/v1/certificates/{name}/renew",
-        operations: &[post("renewCertificate", "Has a certificate ordered by ACME as soon as the authority allows it.", |request, path| {
-            request.renew_certificate(&path[0])
-        })
+        operations: &[post(
+            "renewCertificate",
+            "Has a certificate ordered by ACME as soon as the authority allows it.",
+            |request, path| request.renew_certificate(&path[0]),
+        )
         .status(202)],
         ..NODE
     },
@@ -317,25 +332,25 @@ static PAGES: &[AdminPage] = &[
     },
     AdminPage {
         path: "/v1/requests",
-        operations: &[get("listRequests", "Recent requests of this node that failed, were refused or slow, and a share of all others.", |request, _| {
-            request.requests()
-        })
+        operations: &[get(
+            "listRequests",
+            "Recent requests of this node that failed, were refused or slow, and a share of all others.",
+            |request, _| request.requests(),
+        )
         .parameters(REQUESTS)],
         ..NODE
     },
     AdminPage {
         path: "/v1/cluster/requests",
-        operations: &[
-            get("listClusterRequests", "The same of all members.", |request, _| request.cluster_requests()).parameters(REQUESTS)
-        ],
+        operations: &[get("listClusterRequests", "The same of all members.", |request, _| request.cluster_requests()).parameters(REQUESTS)],
         ..CLUSTER
     },
     AdminPage {
         path: "/v1/events",
-        operations: &[
-            get("listEvents", "What happened on this node and what it has seen of others, the newest first.", |request, _| request.events())
-                .parameters(EVENTS)
-        ],
+        operations: &[get("listEvents", "What happened on this node and what it has seen of others, the newest first.", |request, _| {
+            request.events()
+        })
+        .parameters(EVENTS)],
         ..NODE
     },
     AdminPage {
@@ -380,154 +395,6 @@ static PAGES: &[AdminPage] = &[
             request.account(&path[0])
         })],
         ..NODE
-    },
-    AdminPage {
-        path: "/v1/clients",
-        operations: &[
-            get("listClients", "All clients.", |request, _| request.clients()).parameters(&["search", "limit", "cursor"]),
-            post("makeClient", "Creates a client.", |request, _| request.create_client()).parameters(WAIT).body("NewClient").status(201),
-        ],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/clients/{name}",
-        operations: &[
-            get("showClient", "One client.", |request, path| request.client(&path[0])),
-            patch("changeClient", "Changes a client.", |request, path| request.change_client(&path[0]))
-                .parameters(GUARDED)
-                .body("ClientChange"),
-            delete("revokeClient", "Revokes a client and all of its keys for good.", |request, path| request.revoke_client(&path[0]))
-                .parameters(GUARDED),
-        ],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/clients/{name}/limits",
-        operations: &[get("listClientLimits", "The limits that count a client or its keys.", |request, path| request.client_limits(&path[0]))],
-        ..NODE
-    },
-    AdminPage {
-        path: "/v1/clients/{name}/secret",
-        read_roles: &[AdminRole::ClientAdmin],
-        operations: &[post(
-            "renewSecret",
-            "Creates the secret with which a client gets tokens, and the client if there is none. An earlier secret stays valid for a while.",
-            |request, path| request.renew_secret(&path[0]),
-        )
-        .parameters(ONCE)
-        .body("Secret")
-        .status(201)],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/clients/{name}/public_keys",
-        operations: &[
-            post(
-                "setPublicKeys",
-                "Stores the public keys with which a client signs its requests for tokens, and creates the client if there is none.",
-                |request, path| request.set_public_keys(&path[0]),
-            )
-            .parameters(WAIT)
-            .body("PublicKeys"),
-            delete("removePublicKeys", "Removes the public keys of a client.", |request, path| request.remove_public_keys(&path[0]))
-                .parameters(GUARDED),
-        ],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/users",
-        operations: &[
-            get("listUsers", "All users.", |request, _| request.users()).parameters(LIST),
-            post("makeUser", "Creates a user.", |request, _| request.create_user()).parameters(WAIT).body("NewUser").status(201),
-        ],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/users/{name}",
-        operations: &[
-            get("showUser", "One user.", |request, path| request.user(&path[0])),
-            patch("changeUser", "Changes the password of a user, or what the user may do.", |request, path| request.change_user(&path[0]))
-                .parameters(GUARDED)
-                .body("UserChange"),
-            delete("deleteUser", "Revokes a user with all keys and tokens for good.", |request, path| request.delete_user(&path[0]))
-                .parameters(GUARDED),
-        ],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/login",
-        read_roles: SOME,
-        write_roles: SOME,
-        operations: &[post(
-            "signIn",
-            "Creates a token for the user whose name and password the request has. Only this response contains it.",
-            |request, _| request.sign_in(),
-        )
-        .parameters(WAIT)
-        .status(201)],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/apikeys",
-        alias: Some("/apikeys"),
-        operations: &[
-            get("listApiKeys", "All API keys, without their secrets.", |request, _| request.api_keys())
-                .parameters(&["client", "source", "limit", "cursor"]),
-            post("makeApiKey", "Creates an API key. Only this response contains the whole key.", |request, _| request.create_api_key())
-                .parameters(ONCE)
-                .body("NewApiKey")
-                .status(201),
-        ],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/apikeys/{id}",
-        operations: &[
-            get("showApiKey", "One API key.", |request, path| request.api_key(&path[0])),
-            patch("changeApiKey", "Changes the terms of an API key.", |request, path| request.change_api_key(&path[0]))
-                .parameters(GUARDED)
-                .body("ApiKeyChange"),
-            delete("revokeApiKey", "Revokes an API key for good.", |request, path| request.revoke_api_key(&path[0])).parameters(GUARDED),
-        ],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/apikeys/{id}/rotate",
-        read_roles: &[AdminRole::ClientAdmin],
-        operations: &[post(
-            "rotateApiKey",
-            "Creates a key that replaces another one. The old key stays valid for a while.",
-            |request, path| request.rotate(&path[0]),
-        )
-        .parameters(ONCE)
-        .body("Rotation")
-        .status(201)],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/apikeys/verify",
-        write_roles: &[AdminRole::Viewer, AdminRole::ClientAdmin],
-        changes: PageChanges::Nothing,
-        operations: &[post("verifyApiKey", "Checks an API key, and returns its client.", |request, _| request.verify()).body("Shown")],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/apikeys/import",
-        operations: &[post("importApiKeys", "Takes over keys that another gateway has made: up to 500 at once.", |request, _| {
-            request.import_api_keys()
-        })
-        .parameters(WAIT)
-        .body("KeyImport")],
-        ..CLIENTS
-    },
-    AdminPage {
-        path: "/v1/apikeys/import/check",
-        changes: PageChanges::Nothing,
-        operations: &[post("checkKeyImport", "Says what an import of these keys would change, without changing it.", |request, _| {
-            request.check_key_import()
-        })
-        .body("KeyImport")],
-        ..CLIENTS
     },
     AdminPage {
         path: "/v1/conflicts",

@@ -64,7 +64,8 @@ impl AdminRequest<'_> {
 
 /// The queues of the configuration, and others that still have messages or have lost some.
 pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
-    let (snapshot, wall) = (node.snapshot.load(), node.world.wall_time());
+    let snapshot = node.snapshot.load();
+    let wall = node.world.wall_time();
     let ago = |time: SystemTime| wall.duration_since(time).unwrap_or_default().as_millis() as u64;
     let mut reports = Vec::new();
     for queue in node.requests.queues.all() {
@@ -77,7 +78,8 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
         let is_final = status.is_final();
         let QueueStatus { is_open, waiting, dead, used, is_paused, delivery, broker, last_error, books, lost_at, left_in_redis, .. } =
             status;
-        let (node, progress) = (snapshot.gateway.node.name.to_string(), queue.jobs.progress());
+        let node = snapshot.gateway.node.name.to_string();
+        let progress = queue.jobs.progress();
         let left = |(waiting, dead), is_in_broker| QueueReport {
             queue: queue.name.to_string(),
             node: node.clone(),
@@ -143,8 +145,10 @@ pub(super) fn stranded(node: &Node) -> Vec<QueueReport> {
 }
 
 pub(super) fn update_metrics(node: &Node) {
-    let (mut reports, metrics) = (reports(node), &node.telemetry.metrics);
-    let (mut left, is_left) = (BTreeMap::<String, u64>::new(), |report: &&QueueReport| report.state == UNCONFIGURED);
+    let mut reports = reports(node);
+    let metrics = &node.telemetry.metrics;
+    let mut left = BTreeMap::<String, u64>::new();
+    let is_left = |report: &&QueueReport| report.state == UNCONFIGURED;
     for report in stranded(node).iter().chain(reports.iter().filter(is_left)) {
         *left.entry(report.queue.clone()).or_default() += report.waiting.unwrap_or_default() + report.dead.unwrap_or_default();
     }
@@ -171,7 +175,8 @@ pub(super) fn update_metrics(node: &Node) {
 
 /// The reports of all members, by queue and then by node.
 fn merge(answers: Vec<MemberAnswer>) -> Value {
-    let (mut reports, mut silent) = (Vec::<QueueReport>::new(), Vec::new());
+    let mut reports = Vec::<QueueReport>::new();
+    let mut silent = Vec::new();
     let mut stranded = None;
     for MemberAnswer { member, mut page, .. } in answers {
         // The first answer is that of this node.

@@ -43,8 +43,10 @@ impl Operator {
     /// An operator whose rights add up from several grants, each with its roles and the documents that confine them. Only a grant that
     /// itself allows all documents lifts the confinement of another.
     fn with_grants<'a>(name: Arc<str>, grants: impl IntoIterator<Item = (&'a [AdminRole], Option<&'a [Arc<str>]>)>) -> Self {
-        let (mut roles, mut patterns) = (Vec::new(), Vec::new());
-        let (mut is_confined, mut has_all) = (false, false);
+        let mut roles = Vec::new();
+        let mut patterns = Vec::new();
+        let mut is_confined = false;
+        let mut has_all = false;
         for (granted, documents) in grants {
             roles.extend(granted);
             patterns.extend(documents.into_iter().flatten().cloned());

@@ -111,7 +111,8 @@ async fn serve_connection(server: &Arc<AdminServer>, connection: &Arc<AdminConne
     };
     if let Some(stream) = stream {
         let service = service_fn(|mut request: Request<Incoming>| {
-            let (server, connection) = (server.clone(), connection.clone());
+            let server = server.clone();
+            let connection = connection.clone();
             request.extensions_mut().insert(from);
             async move { Ok::<_, Infallible>(answer(server, connection, request).await) }
         });
@@ -135,7 +136,8 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
     sign_in::check_user(&server.api.access, &mut head, &server.backend.node).await;
     if !connection.is_authenticated() {
         // This comes before the body is read, so that a connection with a valid token is not evicted meanwhile.
-        let (server, connection) = (server.clone(), connection.clone());
+        let server = server.clone();
+        let connection = connection.clone();
         head = offload(&*world, move || {
             if server.api.is_authenticated(&head, &*server.backend) {
                 connection.set_authenticated();

@@ -1,3 +1,5 @@
+mod access;
+
 use super::*;
 use crate::{
     membership::member_pages::{ForgetRequest, MemberLocation, MemberPageReply},
@@ -306,7 +308,8 @@ fn a_wrong_method_gets_the_allowed_ones() {
 #[test]
 fn head_returns_the_length_without_a_body() {
     for target in ["/metrics", "/livez", "/routes/a", "/v1/routes", "/v1/config", "/v1/upstreams", "/v1/secrets"] {
-        let (get, head) = (ask(&admin(), "GET", target, &[TOKEN], ""), ask(&admin(), "HEAD", target, &[TOKEN], ""));
+        let get = ask(&admin(), "GET", target, &[TOKEN], "");
+        let head = ask(&admin(), "HEAD", target, &[TOKEN], "");
         assert_eq!((head.status(), head.body().len()), (get.status(), 0));
         assert_eq!(head.headers()["content-length"], get.body().len().to_string().as_str());
         assert_eq!(head.headers().get("etag"), get.headers().get("etag"));
@@ -368,7 +371,8 @@ fn actors_are_filtered_by_ancestor_depth_and_kind() {
 #[expect(clippy::disallowed_methods, reason = "any instant will do")]
 fn an_actor_is_shown_with_its_state() {
     let head = request("GET", "/v1/actors/root%2Fa%2Fpool:x:80", &[TOKEN]);
-    let (admin, now) = (admin(), Instant::now());
+    let admin = admin();
+    let now = Instant::now();
     let AdminReply::InspectActor(slot) = admin.handle(&head, &AdminBody::Whole(Bytes::new()), &well(), now, "req-1") else {
         panic!("it is not asked")
     };
@@ -512,107 +516,4 @@ fn an_endpoint_is_drained_and_undrained() {
     assert_eq!(ask(&admin(), "GET", target, &[TOKEN], "").headers()["allow"], "POST");
     assert_eq!(ask(&admin(), "POST", target, &[JSON], "{}").status(), 401);
     assert_eq!(ask(&admin(), "POST", target, &[TOKEN], "{}").status(), 415);
-}
-
-#[test]
-fn only_health_needs_no_token() {
-    for target in ["/livez", "/readyz", "/startupz"] {
-        assert_eq!(ask(&admin(), "GET", target, &[], "").status(), 200);
-    }
-    for target in [
-        "/metrics",
-        "/routes/a",
-        "/v1/routes",
-        "/v1/config",
-        "/v1/explain",
-        "/v1/actors",
-        "/v1/drills",
-        "/v1/members",
-        "/v1/members/a/config",
-        "/v1/views",
-        "/v1/leave",
-        "/v1/secrets",
-        "/nothing",
-    ] {
-        for (headers, code) in [(&[][..], "E9004"), (&[("authorization", "Bearer wrong")], "E9005")] {
-            let response = ask(&admin(), "GET", target, headers, "");
-            assert_eq!(response.status(), 401, "{target}");
-            assert!(response.headers()["www-authenticate"].as_bytes().starts_with(b"Bearer"));
-            assert!(String::from_utf8_lossy(response.body()).contains(code));
-        }
-    }
-}
-
-#[test]
-fn metrics_may_be_open() {
-    let admin = AdminApi::new(AccessPolicy { is_metrics_public: true, ..admin().access });
-    assert_eq!(ask(&admin, "GET", "/metrics", &[], "").status(), 200);
-    assert_eq!(ask(&admin, "GET", "/v1/config", &[], "").status(), 401);
-}
-
-#[test]
-fn other_origins_and_hosts_are_refused() {
-    let evil = ("origin", "https://evil.example");
-    assert_eq!(ask(&admin(), "POST", "/v1/explain", &[TOKEN, JSON, evil], "{}").status(), 403);
-    assert_eq!(ask(&admin(), "GET", "/v1/config", &[TOKEN, ("origin", "http://localhost:9901")], "").status(), 200);
-
-    let mut rebound = request("GET", "/v1/config", &[TOKEN]);
-    rebound.headers.insert("host", HeaderValue::from_static("evil.example:9901"));
-    #[expect(clippy::disallowed_methods, reason = "any instant will do")]
-    let now = Instant::now();
-    let body = AdminBody::Whole(Bytes::new());
-    assert_eq!(whole(admin().handle(&rebound, &body, &well(), now, "req-1")).status(), 421);
-    let mut probe = request("GET", "/readyz", &[]);
-    probe.headers.insert("host", HeaderValue::from_static("10.1.2.3:9901"));
-    assert_eq!(whole(admin().handle(&probe, &body, &well(), now, "req-1")).status(), 200);
-}
-
-#[test]
-#[expect(clippy::disallowed_methods, reason = "any instant will do")]
-fn wrong_tokens_do_not_lock_out_the_right_one() {
-    let (admin, start) = (admin(), Instant::now());
-    let status = |token: &str, second| {
-        let head = request("GET", "/v1/config", &[("authorization", token)]);
-        let response = whole(admin.handle(&head, &AdminBody::Whole(Bytes::new()), &well(), start + Duration::from_secs(second), "req-1"));
-        let wait = response.headers().get("retry-after").map(|wait| wait.to_str().expect("ASCII").to_owned());
-        (response.status().as_u16(), wait)
-    };
-    for _ in 0..10 {
-        assert_eq!(status("Bearer wrong", 0), (401, None));
-    }
-    assert_eq!(status("Bearer wrong", 1), (429, Some("59".into())));
-    assert_eq!(status("Bearer right", 1), (200, None));
-    assert_eq!(status("Bearer wrong", 60), (401, None));
-}
-
-#[test]
-fn a_body_must_be_short_json() {
-    let explain = |headers: &[(&str, &str)], body: &str| ask(&admin(), "POST", "/v1/explain", headers, body).status().as_u16();
-    assert_eq!(explain(&[TOKEN], "{}"), 415);
-    assert_eq!(explain(&[TOKEN, ("content-type", "text/plain")], "{}"), 415);
-    assert_eq!(explain(&[TOKEN, ("content-type", "application/JSON ; charset=utf-8")], "{\"url\":\"/\"}"), 200);
-    assert_eq!(explain(&[TOKEN, JSON], "{"), 400);
-    assert_eq!(explain(&[TOKEN, JSON], "{}"), 422);
-    assert_eq!(explain(&[TOKEN, JSON], &" ".repeat(BODY_MAX + 1)), 413);
-
-    #[expect(clippy::disallowed_methods, reason = "any instant will do")]
-    let now = Instant::now();
-    let unread = whole(admin().handle(&request("POST", "/v1/explain", &[TOKEN, JSON]), &AdminBody::TooLarge, &well(), now, "req-1"));
-    assert_eq!(unread.status(), 413);
-}
-
-#[test]
-#[expect(clippy::disallowed_methods, reason = "any instant will do")]
-fn details_of_health_need_the_token() {
-    let look = ScriptedBackend(NodeHealth { started: true, live: true, ready: false, failing: vec!["draining".into()] });
-    let body = |target, headers: &[_]| {
-        let response =
-            whole(admin().handle(&request("GET", target, headers), &AdminBody::Whole(Bytes::new()), &look, Instant::now(), "req-1"));
-        (response.status().as_u16(), String::from_utf8_lossy(response.body()).into_owned())
-    };
-    assert_eq!(body("/livez", &[]), (200, "ok\n".into()));
-    assert_eq!(body("/readyz", &[]), (503, "not ready\n".into()));
-    assert_eq!(body("/readyz", &[("authorization", "Bearer wrong")]), (503, "not ready\n".into()));
-    assert_eq!(body("/readyz", &[TOKEN]), (503, "not ready\ndraining\n".into()));
-    assert_eq!(body("/startupz", &[TOKEN]), (200, "ok\ndraining\n".into()));
 }

@@ -154,7 +154,8 @@ impl NodeWatch {
     fn look_at_overloads(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
         let mut before = std::mem::take(&mut self.overloads);
         for live in snapshot.services.iter().filter(|live| live.load.has_been_overloaded()) {
-            let (name, status) = (&live.service.name, live.load.status());
+            let name = &live.service.name;
+            let status = live.load.status();
             let Some((since, last, _)) = &status.overloaded else { continue };
             let is_overloaded = status.decision.as_ref().is_some_and(|decision| decision.limit.is_some());
             let (episodes, was_overloaded) = before.remove(name).unwrap_or_default();
@@ -209,10 +210,12 @@ impl NodeWatch {
     }
 
     fn look_at_certificates(&mut self, parts: &WatchedParts, moment: Moment) {
-        let (listeners, admin) = (parts.listeners.settings(), parts.listeners.admin_tls.load_full());
+        let listeners = parts.listeners.settings();
+        let admin = parts.listeners.admin_tls.load_full();
         let shown = listeners.iter().filter_map(|settings| settings.tls.as_deref()).chain(admin.as_deref());
         for (file, not_after, change) in self.certificates.update(shown.flat_map(|tls| tls.not_after()), moment.wall) {
-            let (file, until) = (file.display().to_string(), format_date(not_after));
+            let file = file.display().to_string();
+            let until = format_date(not_after);
             let (what, text) = match change {
                 CertificateChange::Renewed => ("renewed", format!("certificate {file} is renewed, and valid until {until}")),
                 CertificateChange::EndsWithin(left) => {

@@ -89,7 +89,8 @@ impl Answer {
         let body = self.body.clone().zip(self.head.coding).and_then(|(body, coding)| coding.unpack(body, BODY_MAX).ok());
         let json = |body: &Bytes| {
             let text = str::from_utf8(body).ok().filter(|text| count_values(text).is_ok_and(|values| values <= VALUES_MAX))?;
-            let (edits, size_max) = (JsonEdits { remove: ignored.to_vec(), ..JsonEdits::default() }, BODY_MAX);
+            let edits = JsonEdits { remove: ignored.to_vec(), ..JsonEdits::default() };
+            let size_max = BODY_MAX;
             let text = json_edit::apply(&edits, &[], text, EditRules { is_protobuf: false, is_error: false, size_max }).ok()?;
             serde_json::from_str(config::strip_bom(&text)).ok()
         };

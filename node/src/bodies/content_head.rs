@@ -71,10 +71,9 @@ impl ContentHead {
 
 /// Changes a head to that of a new body, which is not packed. `length` is `None` where it is not known, as for HEAD.
 pub(crate) fn describe(headers: &mut HeaderMap, length: Option<usize>, content_type: Option<HeaderValue>) {
-    OF_ORIGINAL_BYTES
-        .iter()
-        .chain(&[header::CONTENT_ENCODING, header::TRANSFER_ENCODING, header::TRAILER])
-        .for_each(|name| _ = headers.remove(name));
+    for name in OF_ORIGINAL_BYTES.iter().chain(&[header::CONTENT_ENCODING, header::TRANSFER_ENCODING, header::TRAILER]) {
+        headers.remove(name);
+    }
     if let Some(length) = length {
         headers.insert(header::CONTENT_LENGTH, length.into());
     }

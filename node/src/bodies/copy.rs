@@ -54,7 +54,8 @@ impl BodyWatcher for BodyCopy {
     fn read(&mut self, frame: Option<&Frame<Bytes>>, is_last: bool) {
         let added = frame.and_then(Frame::data_ref).filter(|_| self.receiver.is_some()).map_or(Ok(()), |data| self.add(data));
         if let Some(receiver) = self.receiver.take_if(|_| is_last || added.is_err()) {
-            let (bytes, memory) = (std::mem::take(&mut self.bytes), self.memory.take());
+            let bytes = std::mem::take(&mut self.bytes);
+            let memory = self.memory.take();
             receiver(added.and_then(|()| Ok(memory.ok_or(CopyFailure::NoMemory)?.hold(bytes))));
         }
     }

@@ -136,7 +136,8 @@ impl CostMeter {
     /// Also returns what other nodes have to know: the id of work in the background, and its tokens that have been charged.
     pub(crate) fn charge(&self, end: RequestEnd, charged: &ChargedWork) -> (Charge, Option<(u64, u64)>) {
         let reported = self.body.as_ref().map_or(self.reported, Unpacker::reported);
-        let (Reported { sum, uncounted_tokens, stored, .. }, charge) = (reported, self.charge_of_own(reported, end));
+        let Reported { sum, uncounted_tokens, stored, .. } = reported;
+        let charge = self.charge_of_own(reported, end);
         let least = Charge { cost: self.settings.min, basis: CostBasis::Minimum };
         // The results of a batch do not name it.
         let id = stored.id.or(end.read_path.filter(|_| stored.is_background));

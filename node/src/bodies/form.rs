@@ -21,7 +21,8 @@ pub(super) fn of_urlencoded(body: &[u8]) -> FormFields {
 
 /// RFC 7578. `None` for whatever programs could read in different ways: a boundary within a part, or a part with two names.
 pub(super) fn of_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
-    let (delimiter, mut fields) = (format!("--{boundary}"), Vec::new());
+    let delimiter = format!("--{boundary}");
+    let mut fields = Vec::new();
     let mut starts = memmem::find_iter(body, &delimiter);
     let mut at = starts.next()? + delimiter.len();
     for next in starts {

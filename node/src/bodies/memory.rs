@@ -61,7 +61,8 @@ impl ReservedMemory {
     /// Returns whether there is enough, for a body of this length.
     pub(crate) fn grow_to(&mut self, size: usize, length: usize) -> bool {
         let total = self.budget.total;
-        let (more, max) = (size.saturating_sub(self.size), if length > SMALL_MAX { total / 4 * 3 } else { total });
+        let more = size.saturating_sub(self.size);
+        let max = if length > SMALL_MAX { total / 4 * 3 } else { total };
         let is_free =
             more == 0 || self.budget.used.fetch_update(Relaxed, Relaxed, |used| Some(used + more).filter(|used| *used <= max)).is_ok();
         self.size += if is_free { more } else { 0 };

@@ -75,7 +75,8 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
 const REPEATED: &str = "may occur only once";
 
 fn of_texts(parameter: &ApiParameter, texts: &[String]) -> Result<Vec<Reading>, &'static str> {
-    let (shape, joined) = (&parameter.shape, texts.join(","));
+    let shape = &parameter.shape;
+    let joined = texts.join(",");
     let (text, separator) = match parameter.style {
         _ if texts.is_empty() => return Ok(Vec::new()),
         _ if texts.len() > 1 && (shape.items.is_none() || parameter.style == ParameterStyle::Json) => return Err(REPEATED),
@@ -121,7 +122,8 @@ fn of_parts(shape: &ValueShape, parts: Vec<String>, has_equals: bool) -> Vec<Rea
 }
 
 fn of_query(parameter: &ApiParameter, query: &QueryPairs<'_>) -> Result<Vec<Reading>, &'static str> {
-    let (shape, values) = (&parameter.shape, query.values(&parameter.name));
+    let shape = &parameter.shape;
+    let values = query.values(&parameter.name);
     let fields: Vec<_> = match parameter.style {
         ParameterStyle::Json => Vec::new(),
         // Many callers write brackets although the document does not ask for them.

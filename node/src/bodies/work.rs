@@ -133,7 +133,8 @@ impl BodyRules {
         if let Some(Err(fault)) = self.steps().first().map(|step| self.can_read(step, &self.head)) {
             return BodyReading::Refuse(fault);
         }
-        let (mut is_read, mut shadow) = (!self.steps().is_empty(), None);
+        let mut is_read = !self.steps().is_empty();
+        let mut shadow = None;
         for (check, mode) in self.checks(false) {
             match check.schema(&self.head) {
                 Ok(schema) => is_read |= schema.is_some(),
@@ -226,7 +227,9 @@ impl BodyWork {
     }
 
     fn unpacked(&self) -> Result<Content, BodyFault> {
-        let (mut bytes, head, max) = (self.body.clone(), &self.rules.head, self.rules.size_max());
+        let mut bytes = self.body.clone();
+        let head = &self.rules.head;
+        let max = self.rules.size_max();
         if head.is_packed() && !bytes.is_empty() {
             let room = self.memory.reserve_for_body(max, max).ok_or(BodyFault::NoMemory)?;
             let unpacked = head.coding.ok_or(BodyFault::Coding)?.unpack(bytes, max);
@@ -274,7 +277,8 @@ impl BodyWork {
             Some(_) => content.bytes.iter().filter(|byte| b"&\n%[.,".contains(byte)).count(),
             None => content.count_values()?,
         };
-        let (_room, max) = (self.room_for(content, values)?, if values > ALL_VIOLATIONS_UP_TO { 1 } else { VIOLATIONS_MAX });
+        let _room = self.room_for(content, values)?;
+        let max = if values > ALL_VIOLATIONS_UP_TO { 1 } else { VIOLATIONS_MAX };
         let found = match form {
             Some(form) if content.head.media_type == MULTIPART_FORM => {
                 let fields = content.head.boundary.as_ref().and_then(|boundary| form::of_multipart(&content.bytes, boundary));

@@ -1,8 +1,9 @@
 //! A body that is being fetched, for the requests that wait for it: each gets what has come, and then the rest as it comes.
 
 use bytes::Bytes;
+use cluster::lock;
 use http::HeaderMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 pub(crate) enum BodyPiece {
@@ -45,7 +46,9 @@ impl ComingBody {
     /// Returns `false` if it is too late.
     pub(crate) fn join(&self, reader: Box<dyn BodyReader>) -> bool {
         let Some(begun) = &mut *self.state() else { return false };
-        begun.pieces.iter().for_each(|data| _ = reader.send(BodyPiece::Data(data.clone())));
+        for data in begun.pieces.iter() {
+            let _ = reader.send(BodyPiece::Data(data.clone()));
+        }
         begun.readers.push(reader);
         true
     }
@@ -56,6 +59,6 @@ impl ComingBody {
     }
 
     fn state(&self) -> MutexGuard<'_, Option<Begun>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }

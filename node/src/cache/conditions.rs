@@ -32,7 +32,9 @@ impl Conditions {
     }
 
     pub(crate) fn remove_from(headers: &mut HeaderMap) {
-        [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_RANGE].iter().for_each(|name| _ = headers.remove(name));
+        for name in [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_RANGE] {
+            headers.remove(name);
+        }
         if headers.get(header::RANGE).is_some_and(is_of_bytes) {
             headers.remove(header::RANGE);
         }

@@ -7,11 +7,11 @@ use super::{
     store::{KeyedCache, keyed_cache},
     stored_response::StoredResponse,
 };
-use cluster::planted;
+use cluster::{lock, planted};
 use quick_cache::UnitWeighter;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
@@ -107,7 +107,8 @@ impl Default for Fetches {
 impl Fetches {
     /// A fetch that began before `newer_than` is not waited for: its response will not be used.
     pub(crate) fn join(self: &Arc<Self>, key: FetchKey, newer_than: Instant, now: Instant) -> Turn {
-        let (mut running, key) = (self.running(), key.number());
+        let mut running = self.running();
+        let key = key.number();
         if let Some(fetch) = running.get(&key).filter(|fetch| fetch.began >= newer_than && !planted("misses-uncollapsed")) {
             return Turn::Wait(AwaitedFetch(fetch.progress.subscribe()));
         }
@@ -118,7 +119,8 @@ impl Fetches {
 
     /// A second duty to fetch for the same requests, unless another has got one lately. The pauses between them double.
     pub(crate) fn help(self: &Arc<Self>, key: FetchKey, now: Instant) -> Option<FetchLead> {
-        let (mut running, key) = (self.running(), key.number());
+        let mut running = self.running();
+        let key = key.number();
         let fetch = running.get_mut(&key).filter(|it| now >= it.last_began + STALLED_AFTER.max(it.last_began - it.began))?;
         fetch.last_began = now;
         Some(FetchLead { fetches: self.clone(), key, progress: fetch.progress.clone(), began: now, is_spare: true })
@@ -142,7 +144,7 @@ impl Fetches {
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<CacheKey, RunningFetch>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.running)
     }
 }
 

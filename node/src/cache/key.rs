@@ -31,7 +31,8 @@ impl CacheSecret {
 
     fn derive(from: &[u8]) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, from);
-        let (hash, encryption) = (hmac::sign(&key, b"shoal cache keys"), hmac::sign(&key, b"shoal cache encryption"));
+        let hash = hmac::sign(&key, b"shoal cache keys");
+        let encryption = hmac::sign(&key, b"shoal cache encryption");
         Self { hash: std::array::from_fn(|at| hash.as_ref()[at]), encryption: std::array::from_fn(|at| encryption.as_ref()[at]) }
     }
 
@@ -64,7 +65,9 @@ impl KeyWriter {
     }
 
     pub(crate) fn add_list(&mut self, texts: impl IntoIterator<Item: AsRef<[u8]>>) -> &mut Self {
-        texts.into_iter().for_each(|text| _ = self.add(text));
+        for text in texts {
+            self.add(text);
+        }
         self.add_optional(None::<&str>)
     }
 

@@ -150,7 +150,8 @@ mod tests {
 
     #[test]
     fn a_purge_holds_for_every_fetch_that_began_before_it_or_with_it() {
-        let ((times, start), tags) = (table(), [Tag::named("a"), Tag::named("b")]);
+        let (times, start) = table();
+        let tags = [Tag::named("a"), Tag::named("b")];
         times.record(&[tags[1].purge(false)], start + SECOND);
         assert!(times.is_purged(&tags, start) && times.is_purged(&tags, start + SECOND));
         assert!(!times.is_purged(&tags, start + 2 * SECOND) && !times.is_purged(&tags[..1], start));
@@ -161,7 +162,8 @@ mod tests {
 
     #[test]
     fn a_soft_purge_removes_nothing() {
-        let ((times, start), tags) = (table(), [Tag::named("a")]);
+        let (times, start) = table();
+        let tags = [Tag::named("a")];
         times.record(&[tags[0].purge(true)], start + SECOND);
         assert_eq!((times.is_purged(&tags, start), times.softly_purged(&tags, start)), (false, Some(start + SECOND)));
         assert_eq!(times.last(&tags), start + SECOND);

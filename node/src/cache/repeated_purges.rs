@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn a_write_without_an_answer_is_purged_again_for_a_minute() {
-        let (mut repeated, start) = (RepeatedPurges::default(), Instant::now());
+        let mut repeated = RepeatedPurges::default();
+        let start = Instant::now();
         repeated.add(&[Tag::named("a")], start);
         let steps = (0..1000).filter(|step| !repeated.take_due(start + FIRST_AFTER * *step).is_empty());
         assert_eq!(steps.collect::<Vec<_>>(), [1, 2, 4, 8, 16, 32, 64, 128, 256]);

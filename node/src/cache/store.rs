@@ -9,6 +9,7 @@ use super::{
     tags::Tag,
 };
 use crate::protocol::content_coding::ContentCoding;
+use cluster::lock;
 use config::CacheConfig;
 use http::HeaderName;
 use quick_cache::{OptionsBuilder, Weighter, sync::DefaultLifecycle};
@@ -16,7 +17,7 @@ use std::{
     collections::BTreeSet,
     hash::{BuildHasherDefault, Hasher},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -104,7 +105,7 @@ impl Store {
     }
 
     fn resize(&self, change: impl FnOnce(&mut Sizing)) {
-        let mut sizing = self.sizing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sizing = lock(&self.sizing);
         change(&mut sizing);
         let memory = sizing.config.memory_within(sizing.node_bound) as usize / if sizing.shrunk_until.is_some() { 4 } else { 1 };
         self.body_max.store((sizing.config.body_max.0 as usize).min(memory / 16), Relaxed);
@@ -120,7 +121,8 @@ impl Store {
 
     /// Leaves room for what is lent, in steps of a sixteenth.
     fn fit_items(&self) {
-        let (room, step) = (self.room_for_items(), (self.room_for_items() / 16).max(1));
+        let room = self.room_for_items();
+        let step = (self.room_for_items() / 16).max(1);
         let capacity = (room - (self.lent.count() / step * step).min(room / 2)) as u64;
         if self.items.capacity().abs_diff(capacity) > SHARDS_MAX {
             self.items.set_capacity(capacity);
@@ -176,7 +178,9 @@ impl Store {
 
     /// Removes the other responses, with what is stored beside them. It holds no lock for long, so that requests do not wait for it.
     pub(crate) fn retain(&self, is_kept: impl Fn(&Arc<StoredResponse>) -> bool) {
-        let (mut bodies, mut urls, mut beside) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut bodies = BTreeSet::new();
+        let mut urls = BTreeSet::new();
+        let mut beside = Vec::new();
         for (key, item) in self.items.iter() {
             match item {
                 Item::Response(response) if is_kept(&response) => {
@@ -284,21 +288,25 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     fn store(memory: Option<usize>) -> Store {
-        let (memory, body_max) = (memory.map(|it| ByteSize(it as u64)), ByteSize(MIB as u64));
+        let memory = memory.map(|it| ByteSize(it as u64));
+        let body_max = ByteSize(MIB as u64);
         Store::new(&CacheConfig { memory, body_max, region: RegionTier::None, wait: Duration::ZERO, stale_ok: None })
     }
 
     #[test]
     fn endless_keys_stay_within_the_memory_and_do_not_push_out_what_is_asked_for_often() {
         for (size, count) in [(1000, 50_000), (MIB, 200)] {
-            let (store, bytes) = (store(Some(16 * MIB)), vec![0; size]);
+            let store = store(Some(16 * MIB));
+            let bytes = vec![0; size];
             let ask = |name: String, size| {
                 let key = KeyWriter::without_secret().add(name).finish();
                 store.get(key).is_some() || (store.insert(key, Item::Compressed(store.lent.keep(bytes[..size].into()), Tag::ALL)), false).1
             };
             let often = || (0..500).filter(|number| ask(format!("often {number}"), 1000)).count();
             assert_eq!([often(), often(), often()], [0, 500, 500]);
-            (0..count).for_each(|number| _ = ask(format!("once {number}"), size));
+            for number in 0..count {
+                ask(format!("once {number}"), size);
+            }
             assert_eq!(often(), 500, "after bodies of {size} bytes");
             assert!(store.used() <= 16 * MIB);
         }
@@ -306,7 +314,8 @@ mod tests {
 
     #[test]
     fn bodies_that_slow_readers_hold_count_against_the_memory() {
-        let (store, mut held) = (store(Some(32 * MIB)), Vec::new());
+        let store = store(Some(32 * MIB));
+        let mut held = Vec::new();
         for number in 0..300 {
             if store.may_keep(MIB) {
                 let body = store.lent.keep(vec![0; MIB].into());
@@ -322,7 +331,8 @@ mod tests {
 
     #[test]
     fn the_cache_gives_way_on_a_node_with_little_memory() {
-        let (store, now) = (store(None), Instant::now());
+        let store = store(None);
+        let now = Instant::now();
         let after = |is_short, later| (store.set_node_memory(Some(64 * MIB as u64), is_short, now + later), store.memory() / MIB).1;
         assert_eq!(store.memory() / MIB, 256);
         assert_eq!(
@@ -334,7 +344,8 @@ mod tests {
     #[test]
     fn fetches_under_way_take_at_most_an_eighth() {
         let store = store(Some(8 * MIB));
-        let (mut first, mut second) = (store.reserve(), store.reserve());
+        let mut first = store.reserve();
+        let mut second = store.reserve();
         assert!(first.grow_to(MIB) && !second.grow_to(1));
         drop(first);
         assert!(second.grow_to(MIB));

@@ -58,7 +58,8 @@ impl StoredHead {
     }
 
     pub(super) fn parse(block: Bytes) -> Option<Self> {
-        let (mut lines, mut fields) = (block.split(|byte| *byte == b'\n'), Vec::new());
+        let mut lines = block.split(|byte| *byte == b'\n');
+        let mut fields = Vec::new();
         while let (Some(name), Some(value)) = (lines.next(), lines.next()) {
             fields.push((HeaderName::from_bytes(name).ok()?, HeaderValue::from_maybe_shared(block.slice_ref(value)).ok()?));
         }
@@ -71,7 +72,9 @@ impl StoredHead {
 
     pub(crate) fn to_headers(&self) -> HeaderMap {
         let mut headers = header_map::with_capacity(self.fields.len() + ADDED_MAX);
-        self.fields.iter().for_each(|(name, value)| _ = headers.append(name, value.clone()));
+        for (name, value) in self.fields.iter() {
+            headers.append(name, value.clone());
+        }
         headers
     }
 
@@ -80,8 +83,12 @@ impl StoredHead {
         let mut headers = self.to_headers();
         let newer =
             || newer.iter().filter(|(name, _)| ![header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::CONTENT_RANGE].contains(name));
-        newer().for_each(|(name, _)| _ = headers.remove(name));
-        newer().for_each(|(name, value)| _ = headers.append(name, value.clone()));
+        for (name, _) in newer() {
+            headers.remove(name);
+        }
+        for (name, value) in newer() {
+            headers.append(name, value.clone());
+        }
         headers
     }
 }

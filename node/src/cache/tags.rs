@@ -80,7 +80,8 @@ impl Tag {
             return Err("a URL has no wildcards; purge its route or a tag instead");
         }
         let path = request_target::normalise(path).map_err(|_| "no request can have this path")?;
-        let (host, path) = (host.as_deref().unwrap_or_default(), path.match_text());
+        let host = host.as_deref().unwrap_or_default();
+        let path = path.match_text();
         Ok(match &*request_target::escape_query(query) {
             "" => vec![Self::path(host, path)],
             query => vec![Self::url(host, path, Some(query)), Self::url(host, path, None)],

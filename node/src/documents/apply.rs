@@ -94,7 +94,8 @@ impl Documents {
             report["members"] = holding(&survey);
             report["impact"] = self.impact(&survey.present, draft.head.id).await.to_json(&survey);
         }
-        let (before, after) = (draft.base.contents.get(&request.document).copied(), request.clone());
+        let before = draft.base.contents.get(&request.document).copied();
+        let after = request.clone();
         report["text_diff"] = json!(self.offload(move |it| it.text_diff(before, &after)).await);
         Ok(report)
     }
@@ -194,7 +195,8 @@ impl Documents {
             return Err(ChangeError::Opens(opened));
         }
         let silent = self.prepare_everywhere(request, &draft.head, survey).await?;
-        let (documents, head) = (self.clone(), draft.head.clone());
+        let documents = self.clone();
+        let head = draft.head.clone();
         let storing = tokio::spawn(async move {
             let _claim = claim;
             documents.store_change(&head).await?;
@@ -220,7 +222,8 @@ impl Documents {
         head: &Head,
         survey: &Survey,
     ) -> Result<Vec<MemberNote>, ChangeError> {
-        let (mut refusals, mut silent) = (Vec::new(), Vec::new());
+        let mut refusals = Vec::new();
+        let mut silent = Vec::new();
         for (member, result) in self.run_everywhere(&survey.present, Task::Prepare, head.id).await {
             match result {
                 Ok(_) => {}
@@ -273,7 +276,8 @@ impl Documents {
     }
 
     pub(super) async fn write_record(&self, head: &Head) -> Result<(), RecordWriteError> {
-        let (records, edit) = (self.node.records.clone(), head.record().edit(head.revision.author.clone()));
+        let records = self.node.records.clone();
+        let edit = head.record().edit(head.revision.author.clone());
         let written = offload_in_order(&*self.world, WorkQueue::RecordStore, move || records.write(vec![edit])).await?;
         self.node.cluster_node.iter().for_each(|cluster_node| cluster_node.send_records(&written));
         Ok(())
@@ -290,7 +294,9 @@ impl Documents {
                 }
             }
         };
-        let (mut serving, mut with_files, mut missing) = (Vec::new(), Vec::new(), [survey.away, skipped].concat());
+        let mut serving = Vec::new();
+        let mut with_files = Vec::new();
+        let mut missing = [survey.away, skipped].concat();
         let empty: BTreeSet<Arc<str>> = survey.present.iter().filter(|it| it.status.serves_nothing).map(|it| it.name.clone()).collect();
         for (name, uptake) in join_all(survey.present.into_iter().map(|member| wait(member.name))).await {
             match uptake {
@@ -305,7 +311,8 @@ impl Documents {
         with_files.sort();
         missing.sort();
         (report["served_by"], report["serving_files"], report["missing"]) = (json!(serving), json!(with_files), notes_json(&missing));
-        let (id, document) = (head.id, head.revision.document.clone());
+        let id = head.id;
+        let document = head.revision.document.clone();
         report["conflict"] = self.offload(move |it| it.conflict_of(&document, id)).await;
     }
 

@@ -36,7 +36,8 @@ impl Draft {
 
 impl Documents {
     pub(super) fn draft(&self, request: &ChangeRequest) -> Result<Draft, ChangeError> {
-        let (now, name) = (self.world.now(), &request.document);
+        let now = self.world.now();
+        let name = &request.document;
         let not_written = |full: cluster::documents::LibraryFull| ChangeError::NotWritten(full.to_string());
         let base = if request.replaces_files { self.composer.earlier(DocumentList::default(), now) } else { self.composer.current(now) };
         let served = base.merged.list.version(name);
@@ -59,8 +60,8 @@ impl Documents {
         diff.opened = config::opened_by_change(&old, &new.gateway);
         let is_same = if request.replaces_files { diff.is_empty() } else { served.and_then(|version| version.content) == content };
         if let Some(patterns) = &request.confinement {
-            let (earlier, is_own) =
-                (self.before_own_change(request, &base, content), |document: &str| is_within_confinement(patterns, document));
+            let earlier = self.before_own_change(request, &base, content);
+            let is_own = |document: &str| is_within_confinement(patterns, document);
             let taken = config::trespasses_of_undo(&old, &new.gateway, earlier.as_deref(), &is_own);
             if !taken.is_empty() {
                 return Err(ChangeError::Confined(taken[..taken.len().min(5)].join("; ")));

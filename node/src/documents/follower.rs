@@ -124,7 +124,8 @@ impl Documents {
 
     /// Writes what is not on the disk yet.
     pub(super) async fn store(self: &Arc<Self>) -> Result<(), StoreError> {
-        let (library, before) = (self.library.clone(), self.library.trouble());
+        let library = self.library.clone();
+        let before = self.library.trouble();
         let write = move || if planted("documents-unwritten") { Ok(()) } else { library.write() };
         let stored = offload_in_order(&*self.world, WorkQueue::Documents, write).await;
         if let Some(error) = stored.as_ref().err().filter(|error| before.as_ref() != Some(error) && **error != StoreError::NoStateDir) {

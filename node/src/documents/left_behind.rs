@@ -13,7 +13,8 @@ impl Documents {
     pub(crate) async fn left_behind(&self, queues: &[Arc<QueueConfig>], is_for_cluster: bool) -> Vec<String> {
         let mut sentences = Vec::new();
         for config in queues {
-            let (name, queue) = (&config.name, self.node.queues.get_or_add(&config.name));
+            let name = &config.name;
+            let queue = self.node.queues.get_or_add(&config.name);
             let (counts, place) = match config.store {
                 QueueStore::Disk { .. } => (self.count_on_disks(name, is_for_cluster).await, "on disk"),
                 QueueStore::Redis { .. } => {
@@ -26,7 +27,8 @@ impl Documents {
                     continue;
                 }
             };
-            let ((waiting, dead, is_whole), way) = (counts, format!("`shoal queues move {name} --to QUEUE` moves them"));
+            let (waiting, dead, is_whole) = counts;
+            let way = format!("`shoal queues move {name} --to QUEUE` moves them");
             let rest = if is_whole { "" } else { ", and perhaps more that cannot be counted now" };
             if waiting + dead > 0 || !is_whole {
                 sentences

@@ -153,7 +153,8 @@ impl Documents {
             }
             Call::Renew { trial } => self.renew_trial(trial).map(|()| Value::Null),
             Call::EndTrial { trial } => {
-                let (documents, job) = (self.clone(), self.world.random_u64());
+                let documents = self.clone();
+                let job = self.world.random_u64();
                 self.jobs.start(job, self.world.now(), async move { Ok(json!(documents.end_trial(trial).await)) })?;
                 self.job_reply(job).await
             }
@@ -250,7 +251,8 @@ impl Documents {
 
     /// What this node would serve with the change and the documents that it was checked with. It may hold other documents back.
     async fn draft_gateway(self: &Arc<Self>, head: &Arc<Head>, unprepared: &Unprepared) -> Result<Arc<GatewayConfig>, String> {
-        let (draft, now) = (head.clone(), self.world.now());
+        let draft = head.clone();
+        let now = self.world.now();
         let contents = self.offload(move |it| {
             it.library.touch(draft.id, now);
             let mut list = it.library.list(draft.revision.list)?;
@@ -258,7 +260,8 @@ impl Documents {
             let current = it.composer.current(now);
             Some(list.contents_after(&current.merged.list, &current.contents))
         });
-        let (contents, document) = (contents.await.ok_or("it cannot read the list of the change")?, &head.revision.document);
+        let contents = contents.await.ok_or("it cannot read the list of the change")?;
+        let document = &head.revision.document;
         self.assemble_served(&contents, unprepared, Some(document.clone())).await.map_err(|unusable| {
             match unusable.other_document(document) {
                 Some(other) => format!("it cannot serve the document `{other}`, which this change does not touch: {}", unusable.summary()),
@@ -320,7 +323,8 @@ impl Documents {
         let mut state = self.serving.state();
         let (head, until) = state.trials.get_mut(&trial).ok_or("it has restarted, or has not heard from this node for five seconds")?;
         *until = now + LEASE;
-        let (document, content) = (head.revision.document.clone(), head.revision.content);
+        let document = head.revision.document.clone();
+        let content = head.revision.content;
         let version = state.served.as_ref().and_then(|served| served.merged.list.version(&document));
         if version.is_none_or(|version| version.content != content) {
             return Err(state.hold.as_ref().map_or("another change has come between".into(), |hold| hold.why.clone()));

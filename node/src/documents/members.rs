@@ -133,7 +133,8 @@ impl Documents {
 
     /// Has a member work on a revision of this node, and waits for the result.
     pub(super) async fn run_task(self: &Arc<Self>, member: &str, task: Task, revision: BlobId) -> Result<Value, CallError> {
-        let (job, begun) = (self.world.random_u64(), self.world.now());
+        let job = self.world.random_u64();
+        let begun = self.world.now();
         let mut call = Call::Start { job, task, revision, from: self.name.clone() };
         while self.world.now().saturating_duration_since(begun) < JOB_TIMEOUT {
             let mut reply: Value = self.call(member, std::mem::replace(&mut call, Call::Continue { job })).await?;

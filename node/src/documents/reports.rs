@@ -49,7 +49,8 @@ pub(super) fn member_json(member: &Participant) -> Value {
 
 /// The errors first.
 pub(crate) fn problems_json(problems: &[ConfigProblem]) -> Value {
-    let (errors, warnings) = (problems.iter().filter(|it| it.is_error()), problems.iter().filter(|it| !it.is_error()));
+    let errors = problems.iter().filter(|it| it.is_error());
+    let warnings = problems.iter().filter(|it| !it.is_error());
     let has_errors = errors.clone().next().is_some();
     let shown = errors.chain(warnings.filter(|_| !has_errors)).take(PROBLEMS_MAX);
     let one = |problem: &ConfigProblem| {
@@ -107,7 +108,8 @@ impl Documents {
 
     /// The documents that exist, by name.
     pub(crate) fn list(&self, after: Option<&str>, count: usize) -> Vec<(String, Value)> {
-        let (current, gateway) = (self.current(), self.gateway());
+        let current = self.current();
+        let gateway = self.gateway();
         let mut parts: BTreeMap<&str, [usize; 3]> = BTreeMap::new();
         let places = gateway.routes.iter().map(|it| (0, &it.place));
         let places = places.chain(gateway.services.iter().map(|it| (1, &it.place))).chain(gateway.limits.iter().map(|it| (2, &it.place)));
@@ -236,7 +238,8 @@ fn content_diff(before: Option<&Arc<DocumentContent>>, after: Option<&Arc<Docume
         let files = content.into_iter().flat_map(|content| content.files.iter().map(|(path, bytes)| (*path != content.main, path, bytes)));
         files.map(|(is_other, path, bytes)| (is_other.then(|| path.clone()), (path.clone(), bytes.clone()))).collect()
     };
-    let (before, after) = (files(before), files(after));
+    let before = files(before);
+    let after = files(after);
     let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
     let one = |key: &Option<Arc<str>>| {
         let [old, new] = [before.get(key), after.get(key)].map(|file| file.map_or(&[][..], |(_, bytes)| bytes));

@@ -148,7 +148,8 @@ impl Documents {
 
     /// Purges need to know who has written the documents of their routes.
     async fn follow_confinements(self: &Arc<Self>) {
-        let (snapshot, served) = (self.node.snapshot.load_full(), self.serving.state().served.clone());
+        let snapshot = self.node.snapshot.load_full();
+        let served = self.serving.state().served.clone();
         if let Some(served) = served {
             snapshot.purge_scopes.set_confinements(Arc::new(self.offload(move |it| it.composer.confinements(&served)).await));
         }
@@ -209,13 +210,15 @@ impl Documents {
     }
 
     fn plan_retry(&self, took: Duration) {
-        let (mut state, next) = (self.serving.state(), self.world.now() + RETRY_INTERVAL.max(took * RETRY_FACTOR));
+        let mut state = self.serving.state();
+        let next = self.world.now() + RETRY_INTERVAL.max(took * RETRY_FACTOR);
         state.retry_held_at = (!self.gateway().held.is_empty()).then(|| state.retry_held_at.unwrap_or(next));
     }
 
     /// Returns `None` for a retry that would hold the same documents back.
     async fn load(self: &Arc<Self>, version: &Arc<Version>, is_trial: bool, is_retry: bool) -> Result<Option<ConfigDiff>, String> {
-        let (host, mut unprepared) = (self.host()?, Unprepared::default());
+        let host = self.host()?;
+        let mut unprepared = Unprepared::default();
         loop {
             let gateway = self.assemble_served(&version.contents, &unprepared, None).await.map_err(|unusable| unusable.summary())?;
             if is_retry && gateway.held.documents == self.gateway().held.documents {
@@ -235,14 +238,18 @@ impl Documents {
         unprepared: &Unprepared,
         changed: Option<Arc<str>>,
     ) -> Result<Arc<GatewayConfig>, Unusable> {
-        let (contents, unprepared, now) = (contents.clone(), unprepared.clone(), self.world.now());
+        let contents = contents.clone();
+        let unprepared = unprepared.clone();
+        let now = self.world.now();
         let assemble = move |it: &Self| it.composer.assemble_once(&contents, unprepared.fallbacks(&it.gateway(), changed.as_deref()), now);
         Ok(self.offload(assemble).await?.gateway)
     }
 
     /// Notes that a version is served.
     fn settle(&self, version: Arc<Version>, is_trial: bool) {
-        let (id, now, exists) = (version.id, self.world.now(), !version.merged.list.is_empty());
+        let id = version.id;
+        let now = self.world.now();
+        let exists = !version.merged.list.is_empty();
         let held = {
             let mut state = self.serving.state();
             state.served = exists.then_some(version);
@@ -369,7 +376,8 @@ impl Documents {
     /// A document whose secret has gone is kept. One that the new file would close is an error of that file.
     async fn add_documents(self: &Arc<Self>, reload: &mut OwnReload<'_>) -> Result<(), Unusable> {
         let Some(version) = reload.version.clone() else { return Ok(()) };
-        let (own, unprepared) = (reload.own.clone(), reload.unprepared.clone());
+        let own = reload.own.clone();
+        let unprepared = reload.unprepared.clone();
         let assemble = move |it: &Self| {
             let served = it.gateway();
             let gateway = it.composer.assemble(&own, &version.contents, Some(unprepared.fallbacks(&served, None)))?.gateway;

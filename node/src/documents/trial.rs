@@ -101,7 +101,8 @@ impl Trial {
         let controls: Vec<Watched> = controls.into_iter().filter_map(|(name, seen)| Some((name, seen.ok()?))).collect();
         let watched = join_all(tried.iter().map(|member| self.begin(member.name.clone())).collect::<Vec<_>>()).await;
         let watched = watched.into_iter().collect::<Result<Vec<Watched>, ChangeError>>()?;
-        let (ends, interval) = (world.now() + stage.duration, LOOK_INTERVAL.max(stage.duration / LOOKS_MAX));
+        let ends = world.now() + stage.duration;
+        let interval = LOOK_INTERVAL.max(stage.duration / LOOKS_MAX);
         // The first look in the second half.
         let mut halfway = None;
         loop {
@@ -151,7 +152,10 @@ impl Trial {
     async fn look(&self, watched: &[Watched], controls: &[Watched]) -> Result<Look, ChangeError> {
         let names = |members: &[Watched]| members.iter().map(|(name, _)| name.clone()).collect();
         let (tried, others) = tokio::join!(self.observe(names(watched), Some(self.revision)), self.observe(names(controls), None));
-        let (mut evidence, mut changed, mut changed_requests, mut waiting) = (Evidence::default(), BTreeSet::new(), 0, Vec::new());
+        let mut evidence = Evidence::default();
+        let mut changed = BTreeSet::new();
+        let mut changed_requests = 0;
+        let mut waiting = Vec::new();
         let mut hits = 0;
         for ((name, before), (_, now)) in watched.iter().zip(tried) {
             let now = now.map_err(|error| taken_back(name, &error))?;
@@ -192,7 +196,8 @@ impl Trial {
         let renew = async {
             loop {
                 sleep(RENEW_INTERVAL).await;
-                let (documents, revision) = (&self.documents, self.revision);
+                let documents = &self.documents;
+                let revision = self.revision;
                 documents.offload(move |it| it.library.touch(revision, it.world.now())).await;
                 // A trial that has ended is noticed at the next look.
                 self.tell_members(Call::Renew { trial: revision }).await;

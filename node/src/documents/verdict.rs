@@ -86,7 +86,8 @@ impl Evidence {
 
 fn add_growth(sum: &mut AnswerCounts, before: &AnswerCounts, now: &AnswerCounts) {
     for (route, now) in now {
-        let (before, sum) = (before.get(route).copied().unwrap_or_default(), sum.entry(route.clone()).or_default());
+        let before = before.get(route).copied().unwrap_or_default();
+        let sum = sum.entry(route.clone()).or_default();
         sum.total += now.total.saturating_sub(before.total);
         sum.refused += now.refused.saturating_sub(before.refused);
         sum.not_found += now.not_found.saturating_sub(before.not_found);
@@ -117,7 +118,8 @@ impl Share {
     fn exceeds(self, usual: Self, foretold: f64) -> bool {
         let usual = if usual.1 == 0 { Self(0, 1_000) } else { usual };
         let expected = (usual.ratio() + foretold * FORETOLD_MARGIN).min(1.0);
-        let (ours, theirs) = (self.1 as f64, usual.1 as f64);
+        let ours = self.1 as f64;
+        let theirs = usual.1 as f64;
         let pooled = (self.0 as f64 + expected * theirs) / (ours + theirs);
         let deviation = (pooled * (1.0 - pooled) * (1.0 / ours + 1.0 / theirs)).sqrt();
         self.0 >= ERRORS_MIN && self.ratio() - expected > RISE_MIN.max(CLEAR * deviation)
@@ -169,7 +171,8 @@ pub(super) fn hang(then: &[WaitingEndpoint], now: &[WaitingEndpoint], waited: Du
         let by_chance = ((usual.0 + 1) as f64 / (usual.1 + 2) as f64).powf(unanswered.0 as f64);
         let is_silent = now.is_new && now.ended == 0 && unanswered.0 >= 2 && by_chance <= BY_CHANCE_MAX;
         (is_silent || unanswered.exceeds(usual, 0.0)).then(|| {
-            let (Share(unanswered, sent), usual) = (unanswered, 100.0 * usual.ratio());
+            let Share(unanswered, sent) = unanswered;
+            let usual = 100.0 * usual.ratio();
             let to = format!("{} of service `{}`", now.endpoint, now.service);
             let waited = waited.as_secs_f64();
             format!("{unanswered} of {sent} requests to {to} had no answer after {waited:.1} s, against {usual:.1} % without the change")
@@ -249,7 +252,8 @@ mod tests {
 
     #[test]
     fn errors_that_the_change_does_not_cause_or_that_were_foretold_do_not_count() {
-        let (calm, failing) = ([("a", 1_000, 0, 0)], [("a", 1_000, 300, 0)]);
+        let calm = [("a", 1_000, 0, 0)];
+        let failing = [("a", 1_000, 300, 0)];
         assert_eq!(judged(&failing, &calm, &failing, 0.0), None, "the service fails for all nodes");
         assert_eq!(judged(&failing, &failing, &calm, 0.0), None, "it has failed for this node before");
         assert_eq!(judged(&[("a", 1_000, 0, 250)], &calm, &calm, 0.2), None);
@@ -293,7 +297,8 @@ mod tests {
             routes.iter().for_each(|(path, service)| text += &format!("[[route]]\nmatch = \"/{path}\"\nservice = \"{service}\"\n"));
             config::load_text("a.toml".as_ref(), &text, &config::OsSource::default()).gateway.expect("it is valid")
         };
-        let (one, two) = ("\"http://127.0.0.1:1\"", "\"http://127.0.0.1:1\", \"http://127.0.0.1:2\"");
+        let one = "\"http://127.0.0.1:1\"";
+        let two = "\"http://127.0.0.1:1\", \"http://127.0.0.1:2\"";
         let ports = |before, after| -> Vec<Vec<u16>> {
             endpoints_to_try(&before, &after).iter().map(|(_, group)| group.iter().map(|endpoint| endpoint.port).collect()).collect()
         };

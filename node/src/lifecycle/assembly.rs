@@ -64,7 +64,8 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
     let startup_settings = StartupSettings::new(&first.gateway);
     let queues = Arc::new(Queues::new(world.clone(), telemetry.clone(), first.gateway.node.state_dir.as_deref()));
     let snapshot = Arc::new(CurrentSnapshot::new(first));
-    let (listeners, logins) = (Arc::<Listeners>::default(), Arc::<Logins>::default());
+    let listeners = Arc::<Listeners>::default();
+    let logins = Arc::<Logins>::default();
     let status = Arc::new(NodeStatus::new(records.clone(), limiter.clone()));
     let supervision = Supervision::new(snapshot.clone(), outbound.clone(), &limiter, cluster_node.clone().map(|member| member as _));
     let environment = DocumentEnvironment {
@@ -176,7 +177,8 @@ fn usage(
     outbound: &Outbound,
     cluster_node: &Option<Arc<ClusterNode>>,
 ) -> Arc<Usage> {
-    let (node, snapshot) = (snapshot.load().gateway.node.clone(), snapshot.clone());
+    let node = snapshot.load().gateway.node.clone();
+    let snapshot = snapshot.clone();
     let environment = UsageEnvironment {
         world: outbound.world.clone(),
         telemetry: telemetry.clone(),

@@ -44,7 +44,8 @@ pub(super) async fn keep_publishing(node: Arc<Node>) {
         if node.records.catching_up().is_some() || queues.iter().any(is_unsure) {
             continue;
         }
-        let (wall, name) = (node.world.wall_time(), &node.records.origin);
+        let wall = node.world.wall_time();
+        let name = &node.records.origin;
         for (queue, (waiting, dead)) in node.records.backlog_of(name).queues.into_iter().filter(|_| is_first) {
             if node.requests.queues.get(&queue).is_none_or(|queue| queue.status().is_new) {
                 let text = format!("queue {queue}: {name} had {} messages at its last word, and has another state_dir now", waiting + dead);
@@ -60,7 +61,8 @@ pub(super) async fn keep_publishing(node: Arc<Node>) {
 }
 
 pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
-    let (queues, had_backlog) = (node.requests.queues.all(), !backlog_of(node, |_| true).queues.is_empty());
+    let queues = node.requests.queues.all();
+    let had_backlog = !backlog_of(node, |_| true).queues.is_empty();
     let can_deliver = |queue: &Arc<Queue>| {
         let status = queue.status();
         let is_in_time = status.delivery.idle_until.is_none_or(|time| time < deadline);
@@ -83,7 +85,8 @@ pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
     let name = node.snapshot.load().gateway.node.name.clone();
     for (queue, status) in queues.iter().map(|queue| (queue, queue.status().clone())).filter(|(_, status)| status.waiting + status.dead > 0)
     {
-        let (waiting, dead) = (count(status.waiting as usize, "message"), count(status.dead as usize, "dead letter"));
+        let waiting = count(status.waiting as usize, "message");
+        let dead = count(status.dead as usize, "dead letter");
         let text =
             format!("{waiting} and {dead} of queue {} stay in the state_dir of {name}; only a node with that folder has them", queue.name);
         node.telemetry.events.log("leaving", Event::new(EventKind::Node, "backlog", &*name, text, node.world.wall_time()));

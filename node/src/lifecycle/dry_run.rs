@@ -83,7 +83,8 @@ impl ScratchState {
 
 /// Reads the files that a configuration refers to. Blocks.
 pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport {
-    let (scratch, wall) = (ScratchState::new(world.clone(), &gateway), world.wall_time());
+    let scratch = ScratchState::new(world.clone(), &gateway);
+    let wall = world.wall_time();
     let gateway = Arc::new(gateway);
     let prepared = scratch.prepare(&gateway);
     let mut warnings = expiring_certificates(&gateway, &prepared, wall);

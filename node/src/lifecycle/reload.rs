@@ -89,7 +89,8 @@ impl ConfigFiles {
 
     /// As [`ConfigFiles::load`], without blocking the caller's thread.
     pub async fn load_offloaded(&self, world: &Arc<dyn World>) -> LoadResult {
-        let (files, inner) = (self.clone(), world.clone());
+        let files = self.clone();
+        let inner = world.clone();
         offload(&**world, move || files.load(&*inner)).await
     }
 
@@ -236,7 +237,8 @@ impl ReloadOutcome {
 
     /// The same as an event, with what has triggered the reload, and the first error.
     fn event(&self, path: &Path, by: &str, running: &RunningNode) -> Event {
-        let (path, gateway) = (path.display(), running.gateway());
+        let path = path.display();
+        let gateway = running.gateway();
         let mut text = format!("{} ({by})", self.summary(&path, &gateway.revision.0));
         let (what, about) = match self {
             // Nodes that have got the same files report the same event.
@@ -254,7 +256,8 @@ impl ReloadOutcome {
     fn result(&self) -> ReloadResult {
         match self {
             Self::Applied { revision, diff } => {
-                let (changed, warning) = (diff.to_string(), diff.warning());
+                let changed = diff.to_string();
+                let warning = diff.warning();
                 Ok(json!({ "revision": revision, "changed": changed, "later": diff.later, "kept": diff.kept, "warning": warning }))
             }
             Self::Rejected { error: Some(error), .. } => Err(error.clone()),
@@ -307,7 +310,8 @@ async fn stamps_as_read(world: &Arc<dyn World>, watched: &[PathBuf], before: Fil
 }
 
 async fn stamps(world: &Arc<dyn World>, files: &[PathBuf]) -> FileStamps {
-    let (disk, files) = (world.disk(), files.to_vec());
+    let disk = world.disk();
+    let files = files.to_vec();
     offload(&**world, move || {
         files
             .into_iter()

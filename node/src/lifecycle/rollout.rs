@@ -49,7 +49,8 @@ impl Preparation {
     /// Blocks on files. `previous` are the listeners that serve: TLS whose files have not changed is taken over from them, with the keys of
     /// its session tickets.
     pub(crate) fn new(gateway: &Arc<GatewayConfig>, shared: &SharedState<'_>, previous: &[Arc<ListenerSettings>]) -> Self {
-        let (disk, wall) = (shared.world.disk(), shared.world.wall_time());
+        let disk = shared.world.disk();
+        let wall = shared.world.wall_time();
         let read = |path: &Path| gateway.carried.read(path).unwrap_or_else(|| disk.read(path));
         let prepare = || Self {
             snapshot: Snapshot::prepare(gateway.clone(), shared, &read, wall),
@@ -143,7 +144,8 @@ impl Rollout {
 
 /// Looks at every key that is counted, which takes too long for a thread that serves.
 async fn rescale_buckets(node: &Node, slower: bool) {
-    let (limiter, world) = (node.limiter.clone(), node.world.clone());
+    let limiter = node.limiter.clone();
+    let world = node.world.clone();
     offload(&*node.world, move || limiter.rescale_buckets(slower, || world.now())).await;
 }
 

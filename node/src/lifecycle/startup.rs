@@ -171,7 +171,9 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
         }
     }
     // Operators find the queues as soon as the node answers them.
-    gateway.queues.iter().for_each(|queue| drop(node.requests.queues.get_or_add(&queue.config.name)));
+    for queue in gateway.queues.iter() {
+        node.requests.queues.get_or_add(&queue.config.name);
+    }
     node.requests.queues.add_stored().await;
     if let Some(socket) = admin_socket {
         tasks.add(server::accept(backend.clone(), admin_token.clone(), socket));
@@ -190,7 +192,8 @@ async fn open_node_store(world: &Arc<dyn World>, gateway: &GatewayConfig) -> Res
     if gateway.node.state_dir.is_none() && gateway.cluster.is_none() {
         return Ok(None);
     }
-    let (disk, folder) = (world.disk(), gateway.node.state_dir.clone());
+    let disk = world.disk();
+    let folder = gateway.node.state_dir.clone();
     let opened = offload(&**world, move || NodeStore::open(disk, folder.as_deref())).await;
     opened.map(|store| Some(Arc::new(store))).map_err(StartError::Memory)
 }

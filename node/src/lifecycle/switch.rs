@@ -49,7 +49,8 @@ impl ConfigurationSwitch {
 
     async fn apply_in_turn(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> Result<ConfigDiff, StartError> {
         let node = &self.node;
-        let (previous, next) = (self.base(), gateway.clone());
+        let previous = self.base();
+        let next = gateway.clone();
         let mut diff = offload(&*node.world, move || config::diff(&previous, &next)).await;
         diff.later = node.startup_settings.pending_changes(&gateway);
         node.outbound.pods.begin(&gateway).await;
@@ -92,7 +93,8 @@ impl ConfigurationSwitch {
 
     /// Does all that can fail. An object that fails here costs only itself.
     async fn bound(&self, base: &Arc<GatewayConfig>) -> Result<Rollout, StartError> {
-        let (node, mut attempts) = (&self.node, 0);
+        let node = &self.node;
+        let mut attempts = 0;
         loop {
             let attempt = async {
                 let mut rollout = self.prepared(self.with_objects(base).await, |rollout| rollout).await?;

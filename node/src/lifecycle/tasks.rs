@@ -99,13 +99,15 @@ impl NodeTasks {
     }
 
     fn add_duties(&self, duties: &Duties<'_>, queues: Arc<SupervisorHandle>) -> Result<(), AddChildError> {
-        let (spans, logs) = (self.span_exporter.clone(), self.log_exporter.clone());
+        let spans = self.span_exporter.clone();
+        let logs = self.log_exporter.clone();
         duties.add("access-log", async |node| node.telemetry.access_log.run(&*node.world, report_access_log_error).await)?;
         duties.add("acme", |node| node.acme.clone().run())?;
         duties.add("backlog", backlog::keep_publishing)?;
         duties.add("bans", |node| {
             let Node { world, snapshot, telemetry, cluster_node, requests, .. } = &*node;
-            let (bans, cluster_node) = (requests.bans.clone(), cluster_node.clone());
+            let bans = requests.bans.clone();
+            let cluster_node = cluster_node.clone();
             BanTask { world: world.clone(), snapshot: snapshot.clone(), bans, telemetry: telemetry.clone(), cluster_node }.run()
         })?;
         duties.add("cache-sweep", |node| cache_sweep::run(node.world.clone(), node.snapshot.clone(), node.cache.clone()))?;

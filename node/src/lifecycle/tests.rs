@@ -84,7 +84,8 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
     let listener = listener(running, &explanation.listener);
     let address = SocketAddr::new(request.client_ip.expect("every test request has an address"), 40_000);
     let caller = ConnectionContext::for_test(&node.requests, &listener, address, parsed.server_name.as_deref());
-    let (mut parts, uri) = (parsed.parts.clone(), parsed.parts.uri.clone());
+    let mut parts = parsed.parts.clone();
+    let uri = parsed.parts.uri.clone();
     let snapshot = node.snapshot.load_full();
     let mut request_context = RequestContext::new(&caller, &parts, None);
     let mut kept = None;
@@ -220,11 +221,13 @@ fn random_configuration(random: &mut SeededRandom) -> String {
          [service.s2]\nendpoints = [\"http://127.0.0.1:4\"]\n",
     );
     if random.once_in(4) {
-        let (redirect, rule) = (random.of(&["\"https\"", "{ port = 8443 }"]), random.of(&["drop", "keep", "reject"]));
+        let redirect = random.of(&["\"https\"", "{ port = 8443 }"]);
+        let rule = random.of(&["drop", "keep", "reject"]);
         text = text.replace("serve =", &format!("redirect = {redirect}\nunderscores_in_headers = \"{rule}\"\nserve ="));
     }
     for number in 0..3 {
-        let (rate, burst) = (1 + random.below(3), 1 + random.below(4));
+        let rate = 1 + random.below(3);
+        let burst = 1 + random.below(4);
         let key = random.of(&["client_ip", "header:x-a", "host", "route", "cookie:c"]);
         let mode = random.of(&["enforce", "enforce", "shadow"]);
         let missing = random.of(&["share", "skip", "refuse"]);

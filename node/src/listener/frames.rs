@@ -355,8 +355,11 @@ mod tests {
                 let mut trailers = frame(FrameType::HEADERS.0, flags | END_HEADERS, 1, block.len());
                 trailers.splice(HEADER.., block.iter().copied());
                 let bytes = [frame(FrameType::HEADERS.0, END_HEADERS, 1, 3), trailers, frame(FrameType::DATA.0, 0, 3, 0x84)].concat();
-                let (mut guard, mut streams) = (guard(5), OpenStreams::default());
-                bytes.chunks(size).for_each(|piece| _ = guard.feed(piece, &mut streams, start));
+                let mut guard = guard(5);
+                let mut streams = OpenStreams::default();
+                for piece in bytes.chunks(size) {
+                    guard.feed(piece, &mut streams, start);
+                }
                 assert_eq!(streams.is_malformed(1), malformed, "{block:x?} by {size}");
             }
         }
@@ -465,13 +468,15 @@ mod tests {
         fn bytes_may_be_split_anywhere(frames in prop::collection::vec(any_frame(), 0..12), size in 1..40usize) {
             let bytes = [preface(), frames.concat()].concat();
             let now = start();
-            let (mut whole, mut cut) = (InboundFrames::new(5), InboundFrames::new(5));
+            let mut whole = InboundFrames::new(5);
+            let mut cut = InboundFrames::new(5);
             let verdict = whole.feed(&bytes, &mut OpenStreams::default(), || now);
             let other = bytes.chunks(size).map(|piece| cut.feed(piece, &mut OpenStreams::default(), || now)).find(|verdict| *verdict != FrameVerdict::Pass);
             prop_assert_eq!(other.unwrap_or(FrameVerdict::Pass), verdict);
             prop_assert_eq!(whole.last_stream(), cut.last_stream());
 
-            let (mut whole, mut cut) = (OutboundFrames::default(), OutboundFrames::default());
+            let mut whole = OutboundFrames::default();
+            let mut cut = OutboundFrames::default();
             let data = whole.feed(&frames.concat(), &mut OpenStreams::default());
             prop_assert_eq!(frames.concat().chunks(size).map(|piece| cut.feed(piece, &mut OpenStreams::default())).sum::<u32>(), data);
             prop_assert_eq!(whole.at_boundary(), cut.at_boundary());

@@ -23,14 +23,14 @@ use crate::{
 use aws_lc_rs::digest;
 use bytes::Bytes;
 use cluster::{
-    BoxFuture, offload,
+    BoxFuture, lock, offload,
     replica::{Record, RecordId},
 };
 use config::AcmeConfig;
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -97,7 +97,8 @@ impl Acme {
     /// Until a new authority has issued one, that of an earlier authority is shown.
     pub(crate) fn load(&self) {
         let mut state = self.state();
-        let (mut loaded, mut has_unreadable) = (BTreeMap::<_, (StoredCertificate, Arc<IssuedCertificate>)>::new(), false);
+        let mut loaded = BTreeMap::<_, (StoredCertificate, Arc<IssuedCertificate>)>::new();
+        let mut has_unreadable = false;
         if let Some(config) = self.config() {
             let rank = |stored: &StoredCertificate, issued: &IssuedCertificate| (stored.directory == config.directory, issued.not_before);
             for stored in self.records.acme_certificates().into_iter().filter(|stored| config.names.binary_search(&stored.host).is_ok()) {
@@ -181,7 +182,8 @@ impl Acme {
 
     /// Writes to the disk, and waits for the other members.
     async fn store(&self, id: RecordId, groups: Vec<(u32, Bytes)>) -> Result<(), RecordWriteError> {
-        let (records, edit) = (self.records.clone(), self.records.acme_edit(id, groups));
+        let records = self.records.clone();
+        let edit = self.records.acme_edit(id, groups);
         let changed = offload(&*self.outbound.world, move || records.write(vec![edit])).await?;
         if let Some((member, record)) = self.member.as_ref().zip(changed.first()) {
             member.send(record);
@@ -195,7 +197,7 @@ impl Acme {
     }
 
     fn state(&self) -> MutexGuard<'_, AcmeState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

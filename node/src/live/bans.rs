@@ -1,7 +1,8 @@
 //! The bans of a node, shared by requests, peers and operators. `cluster::bans` decides who is banned; this file, which bans a request meets.
 
-use cluster::bans::{
-    Ban, BanKeeper, BanKey, BanMessage, BanSubject, BanTable, BanTime, Received, TEXT_MAX, address_subject, subject_network,
+use cluster::{
+    bans::{Ban, BanKeeper, BanKey, BanMessage, BanSubject, BanTable, BanTime, Received, TEXT_MAX, address_subject, subject_network},
+    lock,
 };
 use config::{BanKeyKind, BanRule, GatewayConfig, OPERATOR_BAN};
 use ipnet::IpNet;
@@ -141,7 +142,8 @@ impl Bans {
     }
 
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut BanKeeper, &mut BanTable) -> R) -> R {
-        let (mut keeper, mut table) = (self.keeper(), self.table.write().unwrap_or_else(PoisonError::into_inner));
+        let mut keeper = self.keeper();
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut keeper, &mut table);
         self.is_used.store(!table.is_empty(), Relaxed);
         result
@@ -152,7 +154,7 @@ impl Bans {
     }
 
     pub(crate) fn keeper(&self) -> MutexGuard<'_, BanKeeper> {
-        self.keeper.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.keeper)
     }
 
     pub(crate) fn table(&self) -> RwLockReadGuard<'_, BanTable> {

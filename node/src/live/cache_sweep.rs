@@ -17,7 +17,8 @@ pub(crate) async fn run(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, c
 }
 
 async fn sweep(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: &Arc<ResponseCache>) {
-    let (mut revisions, mut changed) = (snapshot.changes(), world.now());
+    let mut revisions = snapshot.changes();
+    let mut changed = world.now();
     loop {
         tokio::select! {
             biased;
@@ -27,7 +28,8 @@ async fn sweep(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: &Ar
         if cache.store.used() == 0 {
             continue;
         }
-        let (current, cache) = (snapshot.load_full(), cache.clone());
+        let current = snapshot.load_full();
+        let cache = cache.clone();
         offload(&*world, move || {
             let routes = current.served_routes().filter_map(|live| live.cache.as_ref());
             let since: BTreeMap<_, _> = routes.map(|route| (route.tags[0], route.since)).collect();

@@ -3,7 +3,7 @@
 
 use super::full_addresses::FullAddressLog;
 use crate::{live::listeners::LiveListener, protocol::caller_address::address_key, telemetry::metrics::ConnectionRefusal};
-use cluster::World;
+use cluster::{World, lock};
 use std::{
     collections::HashMap,
     net::IpAddr,
@@ -75,7 +75,7 @@ impl ConnectionCounts {
     }
 
     fn addresses(&self) -> MutexGuard<'_, HashMap<AddressKey, usize>> {
-        self.addresses.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        lock(&self.addresses)
     }
 }
 

@@ -2,10 +2,10 @@
 
 use super::snapshot::{ReportSettings, Snapshot};
 use arc_swap::{ArcSwap, Guard};
-use cluster::per_worker::PerWorker;
+use cluster::{lock, per_worker::PerWorker};
 use std::{
     ops::Deref,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 use tokio::sync::watch;
 
@@ -83,7 +83,7 @@ impl CurrentSnapshot {
     /// For the whole of a request.
     #[inline]
     pub(crate) fn load_for_request(&self) -> RequestSnapshot {
-        let mut own = self.for_requests.own().lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = lock(self.for_requests.own());
         RequestSnapshot::Whole(Arc::clone(own.get_or_insert_with(|| Arc::new(WorkerSnapshot::new(self.load_full())))))
     }
 
@@ -91,7 +91,7 @@ impl CurrentSnapshot {
     pub(crate) fn replace(&self, next: Arc<Snapshot>) -> Arc<Snapshot> {
         let previous = self.snapshot.swap(next);
         for kept in self.for_requests.all() {
-            *kept.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *lock(kept) = None;
         }
         self.changes.send_replace(());
         previous

@@ -75,7 +75,8 @@ impl EndpointWatch {
     /// To be called right before the draft is served. `used` has the services to which routes lead until then.
     pub(crate) fn begin(served: &Snapshot, upstreams: &Upstreams, used: &BTreeSet<ServiceName>, services: BTreeSet<ServiceName>) -> Self {
         let known = upstreams.states().into_iter().filter(|(_, state)| state.picks() > 0).map(|(service, state)| {
-            let (before, was_used) = (Progress::of(&state), used.contains(&service) && has_endpoint(served, &service, &state));
+            let before = Progress::of(&state);
+            let was_used = used.contains(&service) && has_endpoint(served, &service, &state);
             (key(&state), KnownEndpoint { service, state, before, was_used, earlier_requests: before.in_flight })
         });
         let durations = services.iter().filter_map(|name| served.service(name));
@@ -94,10 +95,11 @@ impl EndpointWatch {
         let mut waiting = Vec::new();
         for live in self.services.iter().filter_map(|name| draft.service(name)) {
             for upstream in &live.endpoints.load().upstreams {
-                let (known, now) = (self.known.get(&key(&upstream.load)), upstream.load.request_counts());
+                let known = self.known.get(&key(&upstream.load));
+                let now = upstream.load.request_counts();
                 let before = known.map(|known| known.before).unwrap_or_default();
-                let (sent, ended) =
-                    (now.picks.saturating_sub(before.counts.picks), now.outcomes().saturating_sub(before.counts.outcomes()));
+                let sent = now.picks.saturating_sub(before.counts.picks);
+                let ended = now.outcomes().saturating_sub(before.counts.outcomes());
                 let ended = ended.saturating_sub(known.map_or(0, |known| late_failures(before.counts, now).min(known.earlier_requests)));
                 let was_used = known.is_some_and(|known| known.was_used);
                 let in_flight_before = if was_used { before.in_flight } else { 0 };

@@ -2,9 +2,10 @@
 //! together. Behind a load balancer that hides its callers, this bound refuses everybody, and callers see only a closed connection.
 
 use crate::telemetry::log;
+use cluster::lock;
 use std::{
     net::IpAddr,
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -28,7 +29,7 @@ impl FullAddressLog {
 
     /// Counts a refusal. If a line is due, returns how many have had none.
     fn count(&self, now: Instant) -> Option<u64> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.0);
         if let Some((_, unlogged)) = last.as_mut().filter(|(at, _)| now.saturating_duration_since(*at) < QUIET) {
             *unlogged += 1;
             return None;
@@ -44,7 +45,8 @@ mod tests {
 
     #[test]
     fn refusals_have_one_line_a_minute_that_counts_the_others() {
-        let (log, start) = (FullAddressLog::default(), Instant::now());
+        let log = FullAddressLog::default();
+        let start = Instant::now();
         let lines = [0, 1, 59, 60, 61, 500, 900].map(|seconds| log.count(start + Duration::from_secs(seconds)));
         assert_eq!(lines, [Some(0), None, None, Some(2), None, Some(1), Some(0)]);
     }

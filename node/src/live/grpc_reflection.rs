@@ -18,14 +18,14 @@ use crate::{
 use actors::runtime::background_task::BackgroundTask;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use cluster::{BoxFuture, World, backoff::Backoff, offload};
+use cluster::{BoxFuture, World, backoff::Backoff, lock, offload};
 use config::{GrpcTranscoding, ServiceName};
 use http::{HeaderValue, Request, header};
 use http_body_util::Full;
 use serde_json::{Value, json};
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -94,7 +94,7 @@ impl ReflectedMethods {
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, ReflectionState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Uses these definitions from now on. False if they are those that are used already.
@@ -187,7 +187,8 @@ impl ReflectionTask {
 
     async fn keep(&self, world: &dyn World) {
         let Some(file) = self.methods.file.clone() else { return };
-        let (disk, definitions) = (world.disk(), self.methods.state().definitions.clone());
+        let disk = world.disk();
+        let definitions = self.methods.state().definitions.clone();
         if let Err(error) = offload(world, move || disk.replace(&file, &definitions)).await {
             log::write_line(format_args!("grpc: the methods of service {} are used, and could not be kept: {error}", self.service));
         }

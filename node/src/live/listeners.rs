@@ -9,12 +9,13 @@ use crate::{
     telemetry::metrics::ListenerMetrics,
 };
 use arc_swap::{ArcSwap, ArcSwapOption};
+use cluster::lock;
 use config::ListenerName;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicUsize},
     },
 };
@@ -54,7 +55,7 @@ pub(crate) struct ListenerSettings {
 
 impl Listeners {
     pub(crate) fn lock(&self) -> MutexGuard<'_, ListenerMap> {
-        self.by_address.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.by_address)
     }
 
     pub(crate) fn settings(&self) -> Vec<Arc<ListenerSettings>> {

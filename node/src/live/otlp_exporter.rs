@@ -22,9 +22,9 @@ use crate::{
         otlp::{Batch, Collector, ExportQueue, Signal, http_version},
     },
 };
-use cluster::backoff::backoff;
+use cluster::{backoff::backoff, lock};
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::{sync::watch, time::timeout};
@@ -97,7 +97,8 @@ impl OtlpExporter {
 
     /// Sends a batch until it is taken, refused or too old.
     async fn send(&self, batch: &Batch) {
-        let (world, begun) = (&*self.outbound.world, self.outbound.world.now());
+        let world = &*self.outbound.world;
+        let begun = self.outbound.world.now();
         for attempt in 1.. {
             // The next attempt is for the collector that the configuration names by then.
             let Some(collector) = self.snapshot.load().reporting.otlp.collector(self.queue.signal).cloned() else {
@@ -143,7 +144,8 @@ impl OtlpExporter {
                 CollectorTrouble::Away => ("collector_away", "is away or busy"),
                 CollectorTrouble::Refuses => ("collector_refuses", "refuses them"),
             };
-            let (endpoint, items) = (&collector.config.endpoint, self.queue.signal.items());
+            let endpoint = &collector.config.endpoint;
+            let items = self.queue.signal.items();
             let text = format!("{endpoint} does not take all {items}: {why}; the collector {state}, and what is lost is counted");
             self.tell(collector, what, text);
         }
@@ -156,7 +158,7 @@ impl OtlpExporter {
     }
 
     fn failures(&self) -> MutexGuard<'_, FailureLog> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.failures)
     }
 }
 

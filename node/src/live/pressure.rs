@@ -9,11 +9,12 @@ mod memory_steps;
 pub(crate) mod watch;
 mod worker_delay;
 
+use cluster::lock;
 use config::Importance;
 use std::{
     collections::VecDeque,
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{
             AtomicU32, AtomicU64,
             Ordering::{Relaxed, SeqCst},
@@ -113,7 +114,7 @@ impl NodePressure {
     /// because otherwise callers that send nothing would keep health checks out.
     pub(crate) fn take_spare_place(&self) -> oneshot::Receiver<()> {
         let (place, lost) = oneshot::channel();
-        let mut places = self.spare_connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = lock(&self.spare_connections);
         places.retain(|place| !place.is_closed());
         if places.len() >= SPARE_CONNECTIONS_MAX {
             places.pop_front();

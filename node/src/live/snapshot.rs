@@ -138,7 +138,8 @@ impl Snapshot {
     ) -> Result<Self, Vec<StartProblem>> {
         // Services and providers also depend on these sections.
         let previous = other.filter(|it| it.gateway.node == gateway.node && it.gateway.kubernetes == gateway.kubernetes);
-        let (mut services, mut problems) = (Vec::with_capacity(gateway.services.len()), Vec::new());
+        let mut services = Vec::with_capacity(gateway.services.len());
+        let mut problems = Vec::new();
         // Whether a service may be new to routes that have not changed.
         let mut has_renewed = false;
         for service in gateway.services.iter().chain(gateway.queues.iter().filter_map(|queue| queue.unserved.as_ref())) {

@@ -38,11 +38,12 @@ use actors::{
     },
     service::{self, DrainCommand, DrainError, DrainResult, endpoint_list::LocatedEndpoint},
 };
+use cluster::lock;
 use config::{PoolPolicy, ServiceConfig, ServiceName};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::{Duration, Instant},
 };
 
@@ -180,7 +181,7 @@ impl Supervision {
         let mut failed = Vec::new();
         let mut services = self.lock_services();
         let snapshot = self.snapshot.load_full();
-        let before = std::mem::replace(&mut *self.applied.lock().unwrap_or_else(PoisonError::into_inner), snapshot.services.clone());
+        let before = std::mem::replace(&mut *lock(&self.applied), snapshot.services.clone());
         let (gone, new) = differing(&before, &snapshot.services);
         for live in gone {
             let current = snapshot.service(&live.service.name);
@@ -459,6 +460,6 @@ impl Supervision {
     }
 
     fn lock_services(&self) -> MutexGuard<'_, BTreeMap<ServiceName, ServiceActors>> {
-        self.services_by_name.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.services_by_name)
     }
 }

@@ -35,9 +35,11 @@ pub(crate) struct BanTask {
 
 impl BanTask {
     pub(crate) async fn run(self) {
-        let (mut report_at, mut sweep_at) = (self.world.now(), self.world.now());
+        let mut report_at = self.world.now();
+        let mut sweep_at = self.world.now();
         loop {
-            let (mut revisions, now) = (self.snapshot.changes(), self.world.now());
+            let mut revisions = self.snapshot.changes();
+            let now = self.world.now();
             let rules = self.snapshot.load().gateway.bans.clone();
             let is_behind = self.cluster_node.as_ref().is_some_and(|cluster_node| cluster_node.send_bans(&self.bans, !rules.is_empty()));
             if now >= report_at {
@@ -63,7 +65,8 @@ impl BanTask {
     }
 
     fn report_begun(&self) {
-        let ((first, count), snapshot) = (self.bans.change(|_, table| table.take_begun()), self.snapshot.load());
+        let (first, count) = self.bans.change(|_, table| table.take_begun());
+        let snapshot = self.snapshot.load();
         let event = |about: String, text: String| {
             self.telemetry.events.log("ban", Event::new(EventKind::Limit, "banned", about, text, self.world.wall_time()));
         };

@@ -87,6 +87,7 @@ use cluster::{
     gossip::{self, Gossip, Membership},
     join_token::JoinToken,
     keyring::Keyring,
+    lock,
     member::{MemberInfo, MemberLiveness, MemberState},
     offload,
     peer_authenticator::{InsecureAuthenticator, PeerAuthenticator, PeerIdentity},
@@ -108,7 +109,7 @@ use std::{
     net::SocketAddr,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -248,8 +249,11 @@ impl ClusterNode {
         let (Some(cluster_config), Some(store)) = (gateway.cluster.clone(), store.cloned()) else { return Ok(None) };
         let node_config = gateway.node.clone();
         let (method, generation, stored_peers) = offload(&**world, {
-            let (world, cluster_config, node_config, options, store) =
-                (world.clone(), cluster_config.clone(), node_config.clone(), options.clone(), store.clone());
+            let world = world.clone();
+            let cluster_config = cluster_config.clone();
+            let node_config = node_config.clone();
+            let options = options.clone();
+            let store = store.clone();
             move || {
                 let disk = world.disk();
                 let read = |path: &Path| disk.read(path);
@@ -434,7 +438,8 @@ impl ClusterNode {
     }
 
     fn update_region_silence(&self) {
-        let (view, now) = (self.gossip.view(), self.world.now());
+        let view = self.gossip.view();
+        let now = self.world.now();
         let mut silent: BTreeMap<&Arc<str>, Duration> = BTreeMap::new();
         for member in view.members.values().filter(|member| member.name != view.me) {
             let since = match member.liveness {
@@ -461,11 +466,11 @@ impl ClusterNode {
     }
 
     fn file_stamp(&self) -> MutexGuard<'_, Option<FileStamp>> {
-        self.file_stamp.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.file_stamp)
     }
 
     fn certificate_source(&self) -> MutexGuard<'_, CertificateSource> {
-        self.certificate_source.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.certificate_source)
     }
 
     /// Logs a line on standard error. The same line `about` the same thing is logged once a minute, and the total is limited: see
@@ -476,7 +481,7 @@ impl ClusterNode {
 
     /// Like [`Self::log`], for lines that contain changing values: `gist` is compared instead of the line.
     fn log_as(&self, about: &str, gist: &str, line: &str) {
-        let admitted = self.log_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(about, gist, self.world.now());
+        let admitted = lock(&self.log_throttle).admit(about, gist, self.world.now());
         let Some(suppressed) = admitted else { return };
         let more = if suppressed > 0 { format!(" ({suppressed} earlier lines were suppressed)") } else { String::new() };
         log::write_line(format_args!("cluster: {line}{more}"));

@@ -9,10 +9,10 @@ use actors::{
     overload::{Outgoing, RegionLoad, RegionMembers, TICK},
     runtime::background_task::BackgroundTask,
 };
-use cluster::{BoxFuture, World};
+use cluster::{BoxFuture, World, lock};
 use serde_json::{Value, json};
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Instant,
 };
 
@@ -56,7 +56,8 @@ impl BackgroundTask for LoadTask {
 
 impl LoadTask {
     fn follow(&self, followed: &mut FollowedServices) {
-        let (snapshot, mut region) = (self.snapshot.load_full(), self.region.lock().unwrap_or_else(PoisonError::into_inner));
+        let snapshot = self.snapshot.load_full();
+        let mut region = lock(&self.region);
         let (gone, new) = differing(&followed.all, &snapshot.services);
         gone.iter().filter(|live| snapshot.service(&live.service.name).is_none()).for_each(|live| region.remove_service(&live.load));
         new.iter().for_each(|live| region.set_service(&live.load, live.service.overload));
@@ -69,8 +70,9 @@ impl LoadTask {
         let heard = cluster_node.map(ClusterNode::heard_in_region).unwrap_or_default();
         let is_other = |name: &&Arc<str>| cluster_node.is_some_and(|own| *name != own.node_name());
         let members = RegionMembers { decider: heard.first().filter(is_other).cloned(), count: heard.len().max(1) as u32 };
-        let (now, wall) = (self.world.now(), self.world.wall_time());
-        let outgoing = self.region.lock().unwrap_or_else(PoisonError::into_inner).tick(&members, now, wall);
+        let now = self.world.now();
+        let wall = self.world.wall_time();
+        let outgoing = lock(&self.region).tick(&members, now, wall);
         match (cluster_node, outgoing) {
             (Some(own), Outgoing::ToDecider(decider, message)) => own.send_load(&[decider], message),
             (Some(own), Outgoing::ToRegion(message)) => own.send_load(heard.get(1..).unwrap_or_default(), message),

@@ -7,13 +7,13 @@ use crate::{
     telemetry::log,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use cluster::{World, offload};
+use cluster::{World, lock, offload};
 use config::objects::{ObjectData, ObjectKey, ObjectKind};
 use futures_util::future::join_all;
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -35,7 +35,8 @@ impl Fetcher {
     /// What cannot be fetched stays as it is known.
     pub(super) async fn fetch(&self, mut wanted: Vec<(ObjectKey, Arc<str>)>, world: &Arc<dyn World>) -> Vec<Change> {
         {
-            let (now, mut failed) = (world.now(), self.failed.lock().unwrap_or_else(PoisonError::into_inner));
+            let now = world.now();
+            let mut failed = lock(&self.failed);
             failed.retain(|key, _| wanted.iter().any(|(other, _)| other == key));
             wanted.retain(|(key, _)| failed.get(key).is_none_or(|due| *due <= now));
         }
@@ -44,16 +45,19 @@ impl Fetcher {
     }
 
     async fn fetch_in_turn(&self, wanted: &[(ObjectKey, Arc<str>)], world: &Arc<dyn World>) -> Vec<Change> {
-        let (mut session, mut fetched, mut is_away) = (ApiSession::new(self.api.clone()), Vec::new(), false);
+        let mut session = ApiSession::new(self.api.clone());
+        let mut fetched = Vec::new();
+        let mut is_away = false;
         for (key, version) in wanted {
             // An API server that is away would otherwise take its timeout for each.
             let answer = if is_away { None } else { Some(session.get(&key.path()).await) };
             if let Some(Ok(object)) = answer {
-                let (kind, version) = (key.kind, version.clone());
+                let kind = key.kind;
+                let version = version.clone();
                 fetched.push(Change::Data(key.clone(), offload(&**world, move || read(kind, &object, version)).await));
                 continue;
             }
-            let earlier = self.failed.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), world.now() + RETRY_WAIT);
+            let earlier = lock(&self.failed).insert(key.clone(), world.now() + RETRY_WAIT);
             if let Some(Err(error)) = answer {
                 is_away = !error.is_not_found() && !error.is_forbidden();
                 if earlier.is_none() && !error.is_not_found() {
@@ -65,7 +69,7 @@ impl Fetcher {
     }
 
     pub(super) fn next_attempt(&self) -> Option<Instant> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).values().min().copied()
+        lock(&self.failed).values().min().copied()
     }
 }
 

@@ -44,7 +44,9 @@ impl ObjectHost for NodeObjectHost {
         if !self.has_secrets {
             return Ok(());
         }
-        let (world, disk, wall) = (&self.world, self.world.disk(), self.world.wall_time());
+        let world = &self.world;
+        let disk = self.world.disk();
+        let wall = self.world.wall_time();
         let read = |path: &Path| files.read(path).unwrap_or_else(|| disk.read(path));
         for service in services.iter().filter(|service| service.tls != EndpointTls::default()) {
             UpstreamTls::load(&service.tls, service.protocol, &self.roots, &read, wall).map_err(|error| error.to_string())?;

@@ -2,11 +2,11 @@
 //! because it has the Secrets that objects name.
 
 use crate::telemetry::log;
-use cluster::{World, offload};
+use cluster::{World, lock, offload};
 use config::objects::ObjectStore;
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -41,7 +41,7 @@ impl SavedCopy {
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.progress)
     }
 
     /// Blocks.
@@ -55,7 +55,8 @@ impl SavedCopy {
 
     /// Returns when it has to be asked again.
     pub(super) fn save_if_due(&self, store: &ObjectStore) -> Option<Instant> {
-        let (now, mut progress) = (self.world.now(), self.progress());
+        let now = self.world.now();
+        let mut progress = self.progress();
         if self.path.is_none() || progress.clock == Some(store.clock()) {
             return None;
         }
@@ -72,7 +73,8 @@ impl SavedCopy {
         loop {
             self.has_next.notified().await;
             let Some((path, content)) = self.path.clone().zip(self.progress().next.take()) else { continue };
-            let (disk, begun) = (self.world.disk(), self.world.now());
+            let disk = self.world.disk();
+            let begun = self.world.now();
             let written = offload(&*self.world, move || disk.replace_secret(&path, &content())).await;
             let mut progress = self.progress();
             progress.not_before = progress.not_before.max(Some(begun + self.world.now().saturating_duration_since(begun) * PAUSE_FACTOR));

@@ -7,13 +7,13 @@ use crate::{
     },
     telemetry::events::{Event, EventKind, EventLog},
 };
-use cluster::{World, backoff::backoff};
+use cluster::{World, backoff::backoff, lock};
 use config::{
     objects::{Object, ObjectData, ObjectKey, ObjectKind, Write, WriteResult},
     percent,
 };
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::{sync::Notify, time::sleep};
@@ -55,7 +55,7 @@ impl Inbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, InboxContent> {
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.content)
     }
 
     pub(super) fn push(&self, change: Change) {
@@ -114,7 +114,8 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) async fn run(self) {
-        let (mut failures, mut lacks_definition) = (0, false);
+        let mut failures = 0;
+        let mut lacks_definition = false;
         loop {
             let begun = self.world.now();
             let Err(error) = self.follow().await;
@@ -174,7 +175,10 @@ impl Watch {
     }
 
     async fn list(&self) -> Result<(Vec<Object>, String), ApiError> {
-        let (mut session, mut objects, mut next, mut limit) = (ApiSession::new(self.api.clone()), Vec::new(), String::new(), PAGE);
+        let mut session = ApiSession::new(self.api.clone());
+        let mut objects = Vec::new();
+        let mut next = String::new();
+        let mut limit = PAGE;
         for _ in 0..PAGES_MAX {
             let path = format!("{}?limit={limit}&continue={}", self.kind.path(&self.namespace), percent::encode(&next));
             let page = match session.list(&path, self.kind.has_data()).await {

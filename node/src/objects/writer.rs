@@ -8,7 +8,7 @@ use crate::{
 };
 use actors::limiter::ClusterHandle as _;
 use cluster::{
-    World,
+    World, lock,
     member::{ClusterView, MemberState},
     stable_hash,
 };
@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use http::Method;
 use std::{
     collections::{HashSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
@@ -59,7 +59,7 @@ impl Writer {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queue)
     }
 
     /// Returns when the next write is due. The end of a write wakes the node anyway.
@@ -107,7 +107,8 @@ impl Writer {
                     (WriteResult::Outdated, "outdated")
                 }
                 Err(error) => {
-                    let (now, mut queue) = (world.now(), self.queue());
+                    let now = world.now();
+                    let mut queue = self.queue();
                     if queue.logged_at.is_none_or(|at| now.saturating_duration_since(at) >= LOG_PAUSE) {
                         queue.logged_at = Some(now);
                         log::write_line(format_args!("kubernetes: {} cannot be written, and is tried again: {error}", write.key));

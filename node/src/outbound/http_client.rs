@@ -216,7 +216,8 @@ async fn drive(
     connection: impl Future,
     exchange: impl Future<Output = Result<HttpResponse, HttpClientError>>,
 ) -> Result<HttpResponse, HttpClientError> {
-    let (mut connection, mut exchange) = (pin!(connection), pin!(exchange));
+    let mut connection = pin!(connection);
+    let mut exchange = pin!(exchange);
     let mut is_open = true;
     poll_fn(|cx| {
         // The exchange reports an error of the connection, too, so its own result is not needed.

@@ -16,13 +16,13 @@ use crate::{
     telemetry::log,
     world::{RealWorld, RemoteFiles, run_apart},
 };
-use cluster::{FileStamp, World, offload};
+use cluster::{FileStamp, World, lock, offload};
 use config::{OsSource, VaultSecret, key_vault_access};
 use std::{
     collections::HashMap,
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -139,7 +139,8 @@ impl KeyVault {
         for secret in wanted {
             let paused = lock(&self.secrets).pause_of(secret, self.world.now());
             let answer = paused.map_or_else(|| VaultClient::get(asking.client.as_mut(), secret, &self.world), Err);
-            let (now, wall) = (self.world.now(), self.world.wall_time());
+            let now = self.world.now();
+            let wall = self.world.wall_time();
             if let Some(news) = lock(&self.secrets).record(secret, answer, refresh, now, wall, self.world.random_u64()) {
                 log::write_line(format_args!("key vault: {news}"));
             }
@@ -187,8 +188,4 @@ impl fmt::Debug for KeyVault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("KeyVault")
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

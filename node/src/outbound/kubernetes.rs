@@ -125,7 +125,8 @@ impl KubernetesApi {
     /// Reads the files that a request needs.
     async fn prepare(&self) -> Result<ApiConnection, ApiError> {
         let (address, _) = parse_url(&self.server.url).map_err(ApiError::Url)?;
-        let (world, server) = (self.world.clone(), self.server.clone());
+        let world = self.world.clone();
+        let server = self.server.clone();
         let is_tls = address.tls;
         let read = move || {
             let disk = world.disk();

@@ -165,7 +165,8 @@ impl RedisStore {
     }
 
     async fn run_take(&self, takes: &[LimitCheck<'_>], is_forced: bool) -> Option<Vec<RemoteVerdict>> {
-        let (settings, connection) = (self.settings.load_full()?, self.connection.load_full()?);
+        let settings = self.settings.load_full()?;
+        let connection = self.connection.load_full()?;
         let mut script = self.script.prepare_invoke();
         for LimitCheck { policy, key, cost } in takes {
             let interval = policy.interval().as_nanos() as f64 / 1e3;
@@ -211,7 +212,8 @@ impl RedisStore {
 
     /// Keeps a connection open for as long as the node runs.
     pub(crate) async fn maintain_connection(&self, dialer: RedisDialer<'_>) {
-        let (mut tokens, mut is_reported) = (None, false);
+        let mut tokens = None;
+        let mut is_reported = false;
         loop {
             let Some(settings) = self.settings.load_full() else {
                 (tokens, is_reported) = (None, false);
@@ -233,7 +235,8 @@ impl RedisStore {
     /// Connects again and again with the same settings. `is_reported` is whether the log's last word is that Redis does not count.
     async fn keep_connected(&self, sign_in: SignIn<'_>, dialer: RedisDialer<'_>, is_reported: &mut bool) -> Infallible {
         let servers = &sign_in.settings.servers;
-        let (mut retries, mut turn) = (Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX), 0);
+        let mut retries = Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX);
+        let mut turn = 0;
         // Other settings may fail for another reason, which gets a line of its own.
         let mut has_reported = false;
         let (again, meanwhile) = match self.purpose {
@@ -282,7 +285,8 @@ impl RedisStore {
         dialer: RedisDialer<'_>,
         on_stable: impl FnOnce(),
     ) -> Result<String, ServerFailure> {
-        let (settings, server) = (sign_in.settings, &target.server);
+        let settings = sign_in.settings;
+        let server = &target.server;
         let login = sign_in.login().await?;
         let (link, mut driver) = dialer.dial(sign_in, target, &login, self.purpose).await?;
         let proved = async {
@@ -323,7 +327,8 @@ impl RedisStore {
         server: &RedisServer,
         limit: Duration,
     ) -> Result<(), ServerFailure> {
-        let (mut script, mut limit) = (self.script.prepare_invoke(), limit);
+        let mut script = self.script.prepare_invoke();
+        let mut limit = limit;
         if self.purpose == RedisPurpose::Queues {
             (script, limit) = (QUEUE_PROBE.prepare_invoke(), settings.wait.max(limit));
         }

@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use cluster::World;
+use cluster::{World, lock};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use std::{
@@ -428,7 +428,7 @@ impl ReplayBuffer {
     }
 
     fn lock(&self) -> MutexGuard<'_, ReplayState> {
-        self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        lock(&self.state)
     }
 }
 

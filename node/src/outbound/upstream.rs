@@ -32,6 +32,7 @@ use crate::{
 };
 use actors::service::{Breaker, EndpointState, endpoint_list::LocatedEndpoint};
 use arc_swap::ArcSwap;
+use cluster::lock;
 use config::{Endpoint, EndpointProtocol, EndpointTls, ProxyProtocolVersion, ServiceConfig, ServiceName};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -109,7 +110,7 @@ impl Upstreams {
             protocol: service.protocol,
             proxy_protocol: service.proxy_protocol,
         };
-        let mut known = self.known.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut known = lock(&self.known);
         // Only before the table would grow: a pass for each new endpoint would take the square of their number.
         if known.len() == known.capacity() {
             known.retain(|_, upstream| upstream.strong_count() > 0);
@@ -132,7 +133,7 @@ impl Upstreams {
 
     /// The state of every endpoint that a revision or a request still uses, with the name of its service.
     pub(crate) fn states(&self) -> Vec<(ServiceName, Arc<EndpointState>)> {
-        let known = self.known.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let known = lock(&self.known);
         known.iter().filter_map(|(key, upstream)| Some((key.service.clone(), upstream.upgrade()?.load.clone()))).collect()
     }
 

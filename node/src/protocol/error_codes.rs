@@ -51,11 +51,12 @@ pub(crate) const REQUEST_ERRORS: &[(&str, &str)] = &[
     (
         "E4011",
         "The credentials are wrong. An API key is mistyped, truncated, or from another cluster: `shoal keys verify` checks it. A token is not \
-         signed by the issuer, or is for another audience: `shoal explain METHOD URL --bearer FILE` says what does not fit.",
+         signed by the issuer, is for another audience, or is from `/auth` and was revoked: \
+         `shoal explain METHOD URL --bearer FILE` says what does not fit.",
     ),
     (
         "E4012",
-        "The API key or the token was valid once: it has expired, is disabled, or was revoked. The detail says which. `shoal keys show ID` \
+        "The credential was valid once: it has expired, or it is an API key that is disabled or revoked. The detail says which. `shoal keys show ID` \
          says when and by whom; a caller with an expired token has to get a new one from its issuer.",
     ),
     (

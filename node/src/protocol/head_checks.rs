@@ -193,7 +193,9 @@ pub fn check_head(parts: &Parts, bounds: &ListenerBounds, underscores: Underscor
 pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
     let is_odd = |name: &&HeaderName| !field::is_allowed(name.as_str()) || !matches!(FieldKind::of(name.as_str()), FieldKind::Ordinary);
     let odd: Vec<HeaderName> = trailers.keys().filter(is_odd).cloned().collect();
-    odd.iter().for_each(|name| _ = trailers.remove(name));
+    for name in odd.iter() {
+        trailers.remove(name);
+    }
 }
 
 /// The bytes of a header line beside its name and value: a colon, a space and a line end.
@@ -367,7 +369,9 @@ pub(crate) fn remove_underscored_duplicates(headers: &mut HeaderMap, head: &Chec
 /// Removes what only an external service may tell the endpoint. Has to be called once the caller is identified, because its credential may be in
 /// a header of that name.
 pub(crate) fn remove_service_headers(headers: &mut HeaderMap, head: &CheckedHead, names: &[HeaderName]) {
-    names.iter().for_each(|name| _ = headers.remove(name));
+    for name in names.iter() {
+        headers.remove(name);
+    }
     if !names.is_empty() && head.fields.contains(FieldKind::Underscored) {
         remove_underscored(headers, |hyphened, _| names.iter().any(|name| name == hyphened));
     }
@@ -383,7 +387,9 @@ pub(crate) fn is_editable(name: &HeaderName) -> bool {
 fn remove_underscored(headers: &mut HeaderMap, which: impl Fn(&str, &HeaderMap) -> bool) {
     let underscored = headers.keys().filter(|name| field::is_underscored(name.as_str()));
     let names: Vec<HeaderName> = underscored.filter(|name| which(&name.as_str().replace('_', "-"), headers)).cloned().collect();
-    names.iter().for_each(|name| _ = headers.remove(name));
+    for name in names.iter() {
+        headers.remove(name);
+    }
 }
 
 /// Removes the headers that only shoal may set and, unless `trusted` sent them, those that say where the request comes from. Has to be
@@ -452,7 +458,9 @@ pub fn has_unambiguous_length<B>(response: &Response<B>) -> bool {
 /// End-to-end headers stay, also if the endpoint's `Connection` names them.
 pub fn strip_response(headers: &mut HeaderMap) {
     let mut fields = FieldSet::default();
-    headers.keys().for_each(|name| _ = fields.insert(FieldKind::of(name.as_str())));
+    for name in headers.keys() {
+        fields.insert(FieldKind::of(name.as_str()));
+    }
     if fields.has_hop_by_hop() {
         if headers.get_all(CONNECTION).iter().any(|value| connection::parse_leniently(value).others) {
             fields.insert(FieldKind::NamedByConnection);

@@ -2,6 +2,7 @@
 
 use crate::protocol::{head_checks, http2::ReceivedBody};
 use bytes::Bytes;
+use cluster::lock;
 use futures_util::task::AtomicWaker;
 use http::{Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -10,7 +11,7 @@ use std::{
     error::Error,
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     task::{Context, Poll},
@@ -107,7 +108,7 @@ impl InterimResponses {
     }
 
     fn send(&self, response: Response<()>) {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).push(response);
+        lock(&self.waiting).push(response);
         self.has_had_any.store(true, SeqCst);
         self.waker.wake();
     }
@@ -124,7 +125,7 @@ impl InterimResponses {
             return Vec::new();
         }
         self.register(cx);
-        std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *lock(&self.waiting))
     }
 }
 

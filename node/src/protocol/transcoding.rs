@@ -120,7 +120,9 @@ impl Transcoder {
     }
 
     fn new(settings: &GrpcTranscoding, definitions: &Definitions) -> Result<Self, DefinitionError> {
-        let (mut table, mut bindings, mut unmapped) = (MethodTable::default(), Vec::new(), Vec::new());
+        let mut table = MethodTable::default();
+        let mut bindings = Vec::new();
+        let mut unmapped = Vec::new();
         for method in definitions.published(&settings.services)?.iter().flat_map(|service| service.methods()) {
             let rules = HttpRule::of(&method).into_iter().map(|rule| Binding::new(&method, &rule?));
             for bound in rules.chain([Binding::implicit(&method)]) {
@@ -272,7 +274,8 @@ impl GrpcCall {
         content_type: Option<&HeaderValue>,
         to: &mut Vec<u8>,
     ) -> Result<(), CallRefusal> {
-        let (binding, message_max) = (&self.binding, self.options.message_max);
+        let binding = &self.binding;
+        let message_max = self.options.message_max;
         let begin = framing::begin(to);
         let mut target = Target { to: &mut *to, ignores_unknown: self.ignores_unknown() };
         let has_body = body.iter().any(|byte| !byte.is_ascii_whitespace());

@@ -4,7 +4,8 @@
 //! A message that has arrived stays in the broker, which gives it to nobody else, until it is settled or its connection ends.
 
 use super::{BrokerMessage, Position, QueueRefusal};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use cluster::lock;
+use std::sync::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 /// So many messages may wait to be sent.
@@ -46,7 +47,7 @@ impl Default for BrokerLink {
 
 impl BrokerLink {
     pub(crate) fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inbox)
     }
 
     pub(crate) fn settle(&self, at: Position, failure: Option<String>) {

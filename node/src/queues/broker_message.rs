@@ -111,13 +111,15 @@ impl BrokerMessage {
 
     /// `None` without a signature.
     fn is_signed_by(&self, keys: &SigningKeys) -> Option<bool> {
-        let (signature, digest) = (BASE64_STANDARD.decode(self.properties.get(SIGNATURE)?).unwrap_or_default(), self.digest());
+        let signature = BASE64_STANDARD.decode(self.properties.get(SIGNATURE)?).unwrap_or_default();
+        let digest = self.digest();
         Some(keys.0.iter().any(|key| hmac::verify(key, digest.as_ref(), &signature).is_ok()))
     }
 
     /// What cannot be read is left out. Also returns whether the message has a signature that does not fit.
     pub(crate) fn read(self, reader: &MessageReader<'_>) -> (Message, bool) {
-        let (is_signed, property) = (self.is_signed_by(reader.keys), |name: &str| self.properties.get(name));
+        let is_signed = self.is_signed_by(reader.keys);
+        let property = |name: &str| self.properties.get(name);
         let is_allowed = |name: &HeaderName| {
             !NOT_DELIVERED.contains(&name.as_str())
                 && !Enqueue::is_credential(name)
@@ -127,7 +129,9 @@ impl BrokerMessage {
         for (name, values) in &self.properties {
             let Some(name) = name.strip_prefix(HEADER).and_then(|name| name.parse().ok()).filter(is_allowed) else { continue };
             let values = values.split(|byte| *byte == b'\n').filter_map(|value| HeaderValue::from_bytes(value).ok());
-            values.for_each(|value| _ = headers.try_append(&name, value));
+            for value in values {
+                let _ = headers.try_append(&name, value);
+            }
         }
         if let Some(value) = self.content_type.as_ref().filter(|_| is_signed != Some(true)).and_then(|text| text.parse().ok()) {
             _ = headers.try_insert(header::CONTENT_TYPE, value);
@@ -178,9 +182,9 @@ mod tests {
     fn a_caller_is_delivered_only_from_a_message_that_is_signed_and_unchanged() {
         let mut sent = message(1, 3);
         sent.envelope.fingerprint = None;
-        [&b"ana"[..], b"\xfc"]
-            .iter()
-            .for_each(|value| _ = sent.headers.append("x-caller", HeaderValue::from_bytes(value).expect("a value")));
+        for value in [&b"ana"[..], b"\xfc"].iter() {
+            sent.headers.append("x-caller", HeaderValue::from_bytes(value).expect("a value"));
+        }
         let stored = BrokerMessage::of(sent.clone(), None, &SigningKeys::new([&b"old"[..]].into_iter()));
         assert_eq!(read(stored.clone(), &["new", "old"]), (sent.clone(), false));
         assert_eq!(read(BrokerMessage { id: format!("{}-2", stored.id), ..stored.clone() }, &["old"]), (sent, false));

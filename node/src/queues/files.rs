@@ -122,9 +122,11 @@ pub(crate) enum Progress {
 
 impl QueueFiles {
     pub(super) fn open(world: Arc<dyn World>, folder: &Path, name: &str) -> io::Result<Self> {
-        let (disk, path) = (world.disk(), |ending: &str| folder.join(format!("{name}.{ending}")));
+        let disk = world.disk();
+        let path = |ending: &str| folder.join(format!("{name}.{ending}"));
         let lock = disk.open(&path(LOCK))?;
-        let (present, mut recent) = (disk.list(folder)?, RecentIds::default());
+        let present = disk.list(folder)?;
+        let mut recent = RecentIds::default();
         let remember = |file, mut message: &[u8]| Envelope::read(&mut message).iter().for_each(|envelope| recent.add(envelope, file));
         let (waiting, damage) = MessageLog::open(world.clone(), path("waiting"), &present, remember)?;
         let (dead, more) = MessageLog::open(world.clone(), path("dead"), &present, |_, _| {})?;
@@ -133,7 +135,8 @@ impl QueueFiles {
         let (mut states, _) = MessageLog::open(world.clone(), path("states"), &present, restore)?;
         states.is_synced = false;
         let owner = present.contains(&path(OWNER)).then(|| disk.read(&path(OWNER))).transpose()?;
-        let (mut trouble, mut books_file) = ([damage, more].concat(), BooksFile::new(folder, name));
+        let mut trouble = [damage, more].concat();
+        let mut books_file = BooksFile::new(folder, name);
         let cause = trouble.first().cloned().unwrap_or_else(|| format!("a file in {} was deleted or emptied", folder.display()));
         let before = books_file.read(&*disk).unwrap_or_else(|error| {
             trouble.push(format!("its books begin anew, and do not know whether messages were lost: {error}"));
@@ -191,7 +194,9 @@ impl QueueFiles {
             self.note("its files cannot be checked", checked);
             self.book_losses();
         }
-        let (mut room, mut taken, mut in_batch) = (size.saturating_sub(self.used()), Vec::new(), HashMap::new());
+        let mut room = size.saturating_sub(self.used());
+        let mut taken = Vec::new();
+        let mut in_batch = HashMap::new();
         // Each with whether it holds only if this write succeeds.
         let mut results = Vec::with_capacity(messages.len());
         for message in messages {
@@ -247,7 +252,9 @@ impl QueueFiles {
 
     /// Frees files that a few messages keep while they wait for a retry. All are copied, so that their order stays.
     fn copy_forward(&mut self) -> io::Result<()> {
-        let (mut from, end, mut records) = (Position::default(), self.waiting.end(), Vec::new());
+        let mut from = Position::default();
+        let end = self.waiting.end();
+        let mut records = Vec::new();
         while from < end {
             let chunk = self.waiting.read(from)?;
             records.extend(chunk.records.iter().map(|record| (record.at, record.attempts, record.message.to_vec())));
@@ -380,8 +387,10 @@ impl QueueFiles {
     }
 
     fn book_losses(&mut self) -> bool {
-        let (of_waiting, of_dead) = (std::mem::take(&mut self.waiting.losses), std::mem::take(&mut self.dead.losses));
-        let (mut files, has_lost): (Vec<u64>, _) = (of_waiting.iter().map(|it| it.file).collect(), of_waiting.len() + of_dead.len() > 0);
+        let of_waiting = std::mem::take(&mut self.waiting.losses);
+        let of_dead = std::mem::take(&mut self.dead.losses);
+        let mut files: Vec<u64> = of_waiting.iter().map(|it| it.file).collect();
+        let has_lost = of_waiting.len() + of_dead.len() > 0;
         files.dedup();
         files.into_iter().for_each(|file| self.recent.forget_file(file));
         for Loss { messages, cause, .. } in of_waiting.into_iter().chain(of_dead) {

@@ -1,10 +1,11 @@
 //! Runs the orders of operators that may take long. Each has a task of its own, which goes on when its operator has stopped waiting.
 
+use cluster::lock;
 use serde_json::{Value, json};
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -44,7 +45,7 @@ impl JobCount {
 
 impl Jobs {
     fn jobs(&self) -> MutexGuard<'_, VecDeque<Job>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Begins the work unless a job has this id. Without an id it waits for the end, and with one only for a moment.
@@ -54,10 +55,12 @@ impl Jobs {
     {
         let known = self.jobs().iter().find(|job| id.is_some() && job.id == id).cloned();
         let mut job = known.unwrap_or_else(|| {
-            let (count, (ended, error)) = (JobCount::default(), watch::channel(Some("shoal has failed; report this as a bug".to_string())));
+            let count = JobCount::default();
+            let (ended, error) = watch::channel(Some("shoal has failed; report this as a bug".to_string()));
             let working = work(count.clone());
             tokio::spawn(async move { ended.send_replace(working.await.err()) });
-            let (job, mut jobs) = (Job { id, count, error }, self.jobs());
+            let job = Job { id, count, error };
+            let mut jobs = self.jobs();
             jobs.truncate(KEPT_MAX - 1);
             jobs.push_front(job.clone());
             job

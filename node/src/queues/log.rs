@@ -106,7 +106,10 @@ impl MessageLog {
         let numbers: BTreeMap<_, _> = present.iter().filter_map(|path| Some((number(path)?, path))).collect();
         let last_number = numbers.keys().last().copied().unwrap_or_default();
         let (files, open, counts, held, losses, spare) = Default::default();
-        let (growing, unchecked, bytes, is_synced) = (None, 0, 0, true);
+        let growing = None;
+        let unchecked = 0;
+        let bytes = 0;
+        let is_synced = true;
         let mut log = Self { world, stem, files, open, growing, last_number, unchecked, counts, bytes, is_synced, held, losses, spare };
         let mut damage = Vec::new();
         for (number, path) in numbers {
@@ -120,7 +123,8 @@ impl MessageLog {
     /// Returns what is wrong with the file.
     fn adopt(&mut self, number: u64, seen: &mut impl FnMut(u64, &[u8])) -> io::Result<Option<String>> {
         let skipped = |bytes: u64| (bytes > 0).then(|| format!("{bytes} bytes are skipped: a write that was not confirmed, or damage"));
-        let (file, mut start) = (self.file(number)?, [0; FILE_HEAD + size_of::<Marker>()]);
+        let file = self.file(number)?;
+        let mut start = [0; FILE_HEAD + size_of::<Marker>()];
         let length = file.length()?;
         if length < start.len() as u64 {
             self.files.insert(number, LogFile::default());
@@ -176,7 +180,8 @@ impl MessageLog {
     fn recount(&mut self, number: u64) -> io::Result<()> {
         self.open.retain(|(open, ..)| *open != number);
         self.growing.take_if(|growing| *growing == number);
-        let (path, &LogFile { counts, length, .. }) = (self.path(number), &self.files[&number]);
+        let path = self.path(number);
+        let &LogFile { counts, length, .. } = &self.files[&number];
         let (left, what) = match self.world.disk().stamp(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => (0, "has been deleted"),
             Ok(stamp) if stamp.length < length => (stamp.length, "has been emptied or shortened"),
@@ -262,7 +267,9 @@ impl MessageLog {
             self.growing = None;
             return Err(AppendError::Unconfirmed(error));
         }
-        let (count, bytes, file) = (messages.len() as u64, records.len() as u64, self.files.get_mut(&number).expect("it is growing"));
+        let count = messages.len() as u64;
+        let bytes = records.len() as u64;
+        let file = self.files.get_mut(&number).expect("it is growing");
         for counts in [&mut file.counts, &mut self.counts] {
             (counts.records, counts.waiting) = (counts.records + count, counts.waiting + count);
         }
@@ -271,7 +278,8 @@ impl MessageLog {
     }
 
     fn begin_file(&mut self) -> io::Result<u64> {
-        let (number, marker) = (self.last_number + 1, self.world.random_u64().to_le_bytes());
+        let number = self.last_number + 1;
+        let marker = self.world.random_u64().to_le_bytes();
         // This also syncs the folder.
         cluster::replace_in_folder(&*self.world.disk(), &self.path(number), &segment::file_head(marker))?;
         self.files.insert(number, LogFile { marker, length: FILE_HEAD as u64, ..LogFile::default() });
@@ -300,7 +308,8 @@ impl MessageLog {
             match self.read_at(at, self.files[&at.file].length, CHUNK) {
                 Err(error) if is_missing(&error) => self.recount(at.file)?,
                 read => {
-                    let (mut chunk, known) = (read?, &self.files[&at.file].damage);
+                    let mut chunk = read?;
+                    let known = &self.files[&at.file].damage;
                     let is_known = |new: &Range<u64>| {
                         known[..known.partition_point(|it| it.start <= new.start)].last().is_some_and(|it| it.end >= new.end)
                     };
@@ -325,9 +334,11 @@ impl MessageLog {
     }
 
     fn read_at(&mut self, from: Position, length: u64, wanted: usize) -> io::Result<Chunk> {
-        let (marker, mut bytes) = (self.files[&from.file].marker, vec![0; (length - from.offset).min(wanted as u64) as usize]);
+        let marker = self.files[&from.file].marker;
+        let mut bytes = vec![0; (length - from.offset).min(wanted as u64) as usize];
         self.file(from.file)?.read_at(from.offset, &mut bytes)?;
-        let (mut bytes, mut chunk) = (Bytes::from(bytes), Chunk { records: Vec::new(), next: from, damage: Vec::new() });
+        let mut bytes = Bytes::from(bytes);
+        let mut chunk = Chunk { records: Vec::new(), next: from, damage: Vec::new() };
         while !bytes.is_empty() {
             let used = match segment::find(marker, &bytes, length - chunk.next.offset) {
                 Found::Short(needed) if chunk.next == from => return self.read_at(from, length, needed),
@@ -402,7 +413,8 @@ impl MessageLog {
         let Some((&number, &LogFile { counts, length, .. })) = candidates.min_by_key(|(_, file)| file.counts.waiting) else {
             return Ok(());
         };
-        let (mut end, mut after) = (FILE_HEAD as u64, 0);
+        let mut end = FILE_HEAD as u64;
+        let mut after = 0;
         // Apart, so that held messages are seen, too.
         let held = std::mem::take(&mut self.held);
         let counted = self.count(number, length, |record| match record.is_finished {

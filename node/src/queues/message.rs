@@ -95,8 +95,11 @@ impl Message {
             let length = rest.try_get_u32_le().ok()?;
             rest.split_off(..length as usize)
         };
-        let (failure, method, target) = (String::from_utf8_lossy(text()?).into(), text()?.try_into().ok()?, text()?.try_into().ok()?);
-        let (raw_query, mut headers) = (Some(encoded.slice_ref(text()?)).filter(|query| !query.is_empty()), HeaderMap::new());
+        let failure = String::from_utf8_lossy(text()?).into();
+        let method = text()?.try_into().ok()?;
+        let target = text()?.try_into().ok()?;
+        let raw_query = Some(encoded.slice_ref(text()?)).filter(|query| !query.is_empty());
+        let mut headers = HeaderMap::new();
         while let name @ [_, ..] = text()? {
             headers.try_append(HeaderName::from_bytes(name).ok()?, HeaderValue::from_bytes(text()?).ok()?).ok()?;
         }

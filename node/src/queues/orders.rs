@@ -75,7 +75,8 @@ impl QueueOrder {
     /// Returns how many messages were concerned, and the dead letters that are listed.
     pub(super) async fn carry_out(self, queue: Arc<Queue>) -> Value {
         if matches!(self.action, QueueAction::Replay | QueueAction::Discard | QueueAction::Remove) {
-            let (job, own) = (self.job, queue.clone());
+            let job = self.job;
+            let own = queue.clone();
             return queue.jobs.run(job, |count| async move { self.take(&own, &count).await.map_err(|error| error.to_string()) }).await;
         }
         self.answer(queue).await.unwrap_or_else(|error| json!({ "error": error.to_string() }))
@@ -83,7 +84,9 @@ impl QueueOrder {
 
     /// Goes by chunks, so that new messages are stored in between. Those that come meanwhile stay.
     async fn take(self, queue: &Arc<Queue>, count: &JobCount) -> io::Result<()> {
-        let (id, removes, replays) = (self.message_id(), self.action == QueueAction::Remove, self.action == QueueAction::Replay);
+        let id = self.message_id();
+        let removes = self.action == QueueAction::Remove;
+        let replays = self.action == QueueAction::Replay;
         if !queue.has_files() {
             return Ok(());
         }
@@ -103,13 +106,15 @@ impl QueueOrder {
     }
 
     async fn answer(self, queue: Arc<Queue>) -> io::Result<Value> {
-        let (id, pauses) = (self.message_id(), self.action == QueueAction::Pause);
+        let id = self.message_id();
+        let pauses = self.action == QueueAction::Pause;
         let done = match &self.action {
             QueueAction::State(ticket) => {
                 if queue.has_files() && !queue.status().is_open {
                     queue.with_files(|_| Ok(())).await?;
                 }
-                let (states, ticket) = (queue.states(), u128::from_str_radix(ticket, 16).unwrap_or_default());
+                let states = queue.states();
+                let ticket = u128::from_str_radix(ticket, 16).unwrap_or_default();
                 return Ok(json!({ "has_ticket": states.get(ticket).is_some(), "outcome": id.and_then(|id| states.get(id.0)) }));
             }
             QueueAction::Pause | QueueAction::Resume if !queue.has_files() => {
@@ -142,7 +147,8 @@ pub(crate) fn describe_dead(letter: &Message) -> Value {
 
 async fn list_dead(queue: &Arc<Queue>) -> io::Result<Value> {
     let (end, count) = queue.with_files(|files| Ok((files.dead.end(), files.dead.counts.waiting))).await?;
-    let (mut from, mut listed) = (Some(Position::default()), Vec::new());
+    let mut from = Some(Position::default());
+    let mut listed = Vec::new();
     while let Some(at) = from.filter(|at| *at < end && listed.len() < LISTED_MAX) {
         let (letters, next) = queue.with_files(move |files| files.look(true, at)).await?;
         listed.extend(letters.iter().take(LISTED_MAX - listed.len()).map(|(_, letter)| describe_dead(letter)));

@@ -17,12 +17,12 @@ use crate::telemetry::{
     log,
     metrics::QUEUE_MESSAGES,
 };
-use cluster::{World, offload};
+use cluster::{World, lock, offload};
 use config::QueueConfig;
 use std::{
     io,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant, SystemTime},
 };
 use tokio::{
@@ -160,7 +160,7 @@ impl Queue {
     }
 
     pub(crate) fn states(&self) -> MutexGuard<'_, RequestStates> {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.states)
     }
 
     /// It is saved before anything else is next written.
@@ -180,11 +180,11 @@ impl Queue {
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, QueueStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.status)
     }
 
     fn pending(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.pending)
     }
 
     /// Makes the files those of the document of `config`. Returns `false` if they have messages of another one.
@@ -195,7 +195,8 @@ impl Queue {
 
     /// Returns once the message is on stable storage. `size` is that of the queue.
     pub(crate) async fn store(&self, message: Message, former: Option<FormerKey>, size: u64) -> Result<Stored, QueueRefusal> {
-        let ((reply, replied), encoded) = (oneshot::channel(), message.encode());
+        let (reply, replied) = oneshot::channel();
+        let encoded = message.encode();
         if encoded.len() as u64 > size / 2 {
             return Err(QueueRefusal::TooLarge);
         }
@@ -230,7 +231,9 @@ impl Queue {
             let results =
                 self.with_files(move |files| Ok(if messages.is_empty() { Vec::new() } else { files.store(&messages, size) })).await;
             let results = results.unwrap_or_else(|_| vec![Err(QueueRefusal::Unavailable); replies.len()]);
-            replies.into_iter().zip(results).for_each(|(reply, result)| _ = reply.send(result));
+            for (reply, result) in replies.into_iter().zip(results) {
+                let _ = reply.send(result);
+            }
             self.changed.notify_one();
         }
     }
@@ -240,7 +243,8 @@ impl Queue {
         self: &Arc<Self>,
         work: impl FnOnce(&mut QueueFiles) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (mut files, queue) = (self.files.clone().lock_owned().await, self.clone());
+        let mut files = self.files.clone().lock_owned().await;
+        let queue = self.clone();
         offload(&*self.world, move || {
             let done = queue.opened(&mut files).and_then(|files| {
                 let unsaved = std::mem::take(&mut queue.states().unsaved);
@@ -265,7 +269,8 @@ impl Queue {
     fn publish(&self, files: &mut QueueFiles) {
         files.settle();
         files.trouble.drain(..).for_each(|text| self.report(text));
-        let (lost_at, now) = (self.status().lost_at, self.world.now());
+        let lost_at = self.status().lost_at;
+        let now = self.world.now();
         if let Some((messages, cause)) = files.untold_loss.take_if(|_| lost_at.is_none_or(|at| now - at >= UPKEEP_INTERVAL)) {
             self.report_loss(messages, &cause);
         }
@@ -278,7 +283,8 @@ impl Queue {
     }
 
     fn report_loss(&self, messages: u64, cause: &str) {
-        let (wall, are) = (self.world.wall_time(), if messages == 1 { "message is" } else { "messages are" });
+        let wall = self.world.wall_time();
+        let are = if messages == 1 { "message is" } else { "messages are" };
         let text = format!("{messages} confirmed {are} lost: {cause}");
         self.count("damaged", messages as usize);
         let event = Event::new(EventKind::Node, "messages_lost", &*self.name, format!("queue {}: {text}", self.name), wall);
@@ -292,7 +298,8 @@ impl Queue {
     pub(crate) fn report(&self, text: String) {
         // Part of it may be a text from a broker.
         let text: String = text.replace(char::is_control, " ").chars().take(ERROR_LENGTH_MAX).collect();
-        let (mut status, now) = (self.status(), self.world.now());
+        let mut status = self.status();
+        let now = self.world.now();
         if status.logged.is_none_or(|logged| now - logged >= LOG_INTERVAL) {
             status.logged = Some(now);
             log::write_line(format_args!("queue {}: {text}", self.name));

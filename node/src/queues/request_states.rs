@@ -63,8 +63,10 @@ impl RequestStates {
         if self.by_key.insert(key, state).is_none() {
             self.order.push_back(key);
         }
-        if self.order.len() > ENTRIES_MAX {
-            self.order.pop_front().iter().for_each(|oldest| _ = self.by_key.remove(oldest));
+        if self.order.len() > ENTRIES_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.by_key.remove(&oldest);
         }
     }
 }

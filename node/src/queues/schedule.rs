@@ -142,7 +142,8 @@ impl Schedule {
         if self.withdrawn.is_empty() {
             return;
         }
-        let (withdrawn, mut behind) = (&self.withdrawn, Vec::new());
+        let withdrawn = &self.withdrawn;
+        let mut behind = Vec::new();
         for group in self.groups.values_mut() {
             let (gone, staying): (VecDeque<_>, _) = std::mem::take(group).into_iter().partition(|entry| withdrawn.contains(&entry.at));
             behind.extend(gone);
@@ -165,8 +166,15 @@ impl Schedule {
     pub(crate) fn forget_waiting(&mut self) {
         let behind: Vec<Entry> = self.groups.values_mut().flat_map(std::mem::take).collect();
         let first = std::mem::take(&mut self.ready).into_values().chain(std::mem::take(&mut self.delayed).into_values());
-        let first = first.inspect(|entry| entry.envelope.group.iter().for_each(|group| drop(self.groups.remove(group))));
-        first.chain(behind).for_each(|entry| _ = self.stored.remove(&entry.at));
+        for entry in first {
+            if let Some(group) = &entry.envelope.group {
+                self.groups.remove(group);
+            }
+            self.stored.remove(&entry.at);
+        }
+        for entry in behind {
+            self.stored.remove(&entry.at);
+        }
         self.kept_bytes = 0;
     }
 

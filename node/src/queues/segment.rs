@@ -44,7 +44,8 @@ pub(super) fn file_head(marker: Marker) -> Vec<u8> {
 /// right. Any later place might be in a body. The error is a sentence about the file.
 pub(super) fn markers_of(start: &[u8; FILE_HEAD + size_of::<Marker>()]) -> Result<Vec<Marker>, String> {
     let [of_head, of_record] = [8, FILE_HEAD].map(|from| std::array::from_fn(|at| start[from + at]));
-    let (head, version) = (&start[..FILE_HEAD], u16::from_le_bytes([start[6], start[7]]));
+    let head = &start[..FILE_HEAD];
+    let version = u16::from_le_bytes([start[6], start[7]]);
     match file_head(of_head) == head {
         true => Ok(vec![of_head]),
         false if head.starts_with(MAGIC) && version > VERSION => Err(format!("it has format {version}, which needs a later release")),
@@ -71,7 +72,8 @@ pub(super) fn find(marker: Marker, bytes: &[u8], left: u64) -> Found {
     if head.starts_with(&marker) && end > RECORD_HEAD && end as u64 <= left {
         let Some(message) = bytes.get(RECORD_HEAD..end) else { return Found::Short(end) };
         if crc32fast::hash(message) == number(12) {
-            let (is_finished, attempts) = (head[STATE_AT as usize] == FINISHED, head[ATTEMPTS_AT as usize]);
+            let is_finished = head[STATE_AT as usize] == FINISHED;
+            let attempts = head[ATTEMPTS_AT as usize];
             return Found::Record { message: RECORD_HEAD..end, is_finished, attempts };
         }
     }

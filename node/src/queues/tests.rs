@@ -45,7 +45,8 @@ fn store(files: &mut QueueFiles, messages: impl IntoIterator<Item = Message>) ->
 }
 
 fn waiting(files: &mut QueueFiles) -> Vec<(Position, u128)> {
-    let (mut from, mut found) = (Position::default(), Vec::new());
+    let mut from = Position::default();
+    let mut found = Vec::new();
     while from < files.waiting.end() {
         let chunk = files.read(from).expect("it can be read");
         found.extend(chunk.records.iter().map(|record| (record.at, Message::decode(&record.message).expect("a message").envelope.id.0)));
@@ -63,7 +64,8 @@ fn a_file_of_format_1_is_read_and_one_of_a_later_format_is_left_alone() {
     .concat();
     assert_eq!(Message::decode(&Bytes::from(encoded.clone())), Some(message(1, 2)));
     let checksum = |bytes: &[u8]| crc32fast::hash(bytes).to_le_bytes();
-    let (head, length) = (b"shoalq\x01\0markmark", (encoded.len() as u32).to_le_bytes());
+    let head = b"shoalq\x01\0markmark";
+    let length = (encoded.len() as u32).to_le_bytes();
     let mut content = [&head[..], &checksum(head), b"markmark", &length, &checksum(&encoded), b"\0\x03", &encoded].concat();
     let folder = tempfile::tempdir().expect("a folder");
     let path = waiting_file(folder.path(), 1);
@@ -82,7 +84,8 @@ fn damage_costs_only_the_message_in_which_it_is() {
     let folder = tempfile::tempdir().expect("a folder");
     store(&mut open(folder.path()).expect("it opens"), (1..=3).map(|id| message(id, 5)));
     let path = waiting_file(folder.path(), 1);
-    let (whole, record) = (fs::read(&path).expect("a file"), segment::RECORD_HEAD + message(1, 5).encode().len());
+    let whole = fs::read(&path).expect("a file");
+    let record = segment::RECORD_HEAD + message(1, 5).encode().len();
     let ids_with = |content: &[u8]| {
         fs::write(&path, content).expect("a file");
         waiting(&mut open(folder.path()).expect("it opens")).into_iter().map(|(_, id)| id).collect::<Vec<_>>()
@@ -118,7 +121,9 @@ fn a_full_queue_has_room_again_once_its_messages_are_finished() {
 #[test]
 fn a_few_messages_that_wait_for_a_retry_do_not_fill_the_queue_and_are_not_read_twice() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (mut files, mut from, mut retried) = (open(folder.path()).expect("it opens"), Position::default(), Vec::new());
+    let mut files = open(folder.path()).expect("it opens");
+    let mut from = Position::default();
+    let mut retried = Vec::new();
     for round in 0..60 {
         let ids = round * 50..(round + 1) * 50;
         assert!(store(&mut files, ids.clone().map(|id| message(id, 1_500))).iter().all(Result::is_ok), "round {round}");

@@ -6,9 +6,12 @@
 
 use super::ReplicatedRecords;
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
-use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
+use cluster::{
+    lock,
+    replica::{Record, RecordEdit, RecordId, RecordKind},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 /// The content of one group, as JSON.
 pub(crate) trait AcmeGroup: Serialize + DeserializeOwned {
@@ -138,12 +141,12 @@ pub(crate) fn name_id(directory: &str, name: &str) -> RecordId {
 impl ReplicatedRecords {
     /// Does not wait for other work on records.
     pub(crate) fn acme_group<G: AcmeGroup>(&self, id: RecordId) -> Option<G> {
-        G::of(self.acme.lock().unwrap_or_else(PoisonError::into_inner).get(&id)?)
+        G::of(lock(&self.acme).get(&id)?)
     }
 
     /// The certificates of all names and authorities.
     pub(crate) fn acme_certificates(&self) -> Vec<StoredCertificate> {
-        let all: Vec<Record> = self.acme.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        let all: Vec<Record> = lock(&self.acme).values().cloned().collect();
         all.iter().filter_map(StoredCertificate::of).collect()
     }
 

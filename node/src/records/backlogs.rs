@@ -3,9 +3,12 @@
 //! Only a node that has had a backlog has a record. It never expires, because releases that do not know its kind pass it on.
 
 use super::{RecordWriteError, ReplicatedRecords};
-use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
+use cluster::{
+    lock,
+    replica::{Record, RecordEdit, RecordId, RecordKind},
+};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::PoisonError};
+use std::collections::BTreeMap;
 
 /// Not a number that clients and keys use, so that no release shows a conflict as one of theirs.
 const GROUP: u32 = 21;
@@ -29,7 +32,7 @@ impl NodeBacklog {
 impl ReplicatedRecords {
     /// Of the nodes that have any. Does not wait for other work on records.
     pub(crate) fn backlogs(&self) -> Vec<NodeBacklog> {
-        self.backlogs.lock().unwrap_or_else(PoisonError::into_inner).values().filter(|it| !it.queues.is_empty()).cloned().collect()
+        lock(&self.backlogs).values().filter(|it| !it.queues.is_empty()).cloned().collect()
     }
 
     pub(crate) fn backlog_of(&self, node: &str) -> NodeBacklog {
@@ -47,7 +50,8 @@ impl ReplicatedRecords {
         if backlog == self.backlog_of(&backlog.node) {
             return Ok(Vec::new());
         }
-        let (id, content) = (RecordId::of(RecordKind::BACKLOG, backlog.node.as_bytes()), serde_json::json!(backlog).to_string());
+        let id = RecordId::of(RecordKind::BACKLOG, backlog.node.as_bytes());
+        let content = serde_json::json!(backlog).to_string();
         let groups = vec![(GROUP, content.into())];
         self.write(vec![RecordEdit { id, kind: RecordKind::BACKLOG, author: self.origin.clone(), groups, end: false }])
     }

@@ -17,7 +17,7 @@ use actors::credentials::{
     login_throttle::LoginThrottle,
 };
 use argon2id::{STAND_IN, is_right, is_usable};
-use cluster::{World, offload, replica::RecordId};
+use cluster::{World, lock, offload, replica::RecordId};
 use siphasher::sip128::{Hasher128, SipHasher24};
 use std::{
     collections::HashMap,
@@ -25,7 +25,7 @@ use std::{
     hash::Hasher,
     net::IpAddr,
     num::NonZero,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     thread,
     time::{Duration, Instant},
 };
@@ -164,12 +164,12 @@ impl PasswordChecks {
     }
 
     fn is_remembered(&self, fingerprint: u128, now: Instant) -> bool {
-        let remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let remembered = lock(&self.remembered);
         remembered.get(&fingerprint).is_some_and(|hashed| is_fresh(*hashed, now))
     }
 
     fn remember(&self, fingerprint: u128, now: Instant) {
-        let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remembered = lock(&self.remembered);
         if remembered.len() >= REMEMBERED_MAX {
             remembered.retain(|_, hashed| is_fresh(*hashed, now));
         }

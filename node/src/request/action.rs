@@ -73,7 +73,9 @@ pub(super) fn resolve<'a>(
     arrival: &Arrival<'_, '_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<ResolvedAction<'a>, Rejection> {
-    let (route, uri, declared_length) = (&live.route, arrival.uri, arrival.declared_length);
+    let route = &live.route;
+    let uri = arrival.uri;
+    let declared_length = arrival.declared_length;
     Ok(match &live.action {
         LiveAction::Respond(respond) => match route.object_rules().and_then(|rules| rules.refusal.as_ref()) {
             None => ResolvedAction::Respond(respond),

@@ -14,7 +14,8 @@ pub(super) fn check(checked: &CheckedRequest<'_>, caller: Option<&Identity>, hoo
         return Ok(());
     }
     let passes = |it: &Identity| matches!(it.credential, Credential::ApiKey(_) | Credential::Token(_) | Credential::Certificate(_));
-    let (is_address_judged, client) = (!caller.is_some_and(passes), caller.map(|identity| &identity.client.name));
+    let is_address_judged = !caller.is_some_and(passes);
+    let client = caller.map(|identity| &identity.client.name);
     refuse(BanCaller { address: checked.origin.client_ip, is_address_judged, client }, hooks)
 }
 

@@ -98,7 +98,8 @@ async fn check_and_change(
     context: &RequestContext,
 ) -> Result<Option<String>, Rejection> {
     let incoming = incoming_request(forward, admitted, context);
-    let (mut shadow, rules) = (incoming.check_head(&|_| true)?, incoming.rules());
+    let mut shadow = incoming.check_head(&|_| true)?;
+    let rules = incoming.rules();
     let reading = if matches!(forward.request.body, AttemptBody::Empty) { BodyReading::Whole } else { rules.reading() };
     let target = incoming.without_hidden_parameters();
     let transcoder = forward.to.service.methods.as_ref().and_then(GrpcMethods::transcoder);
@@ -112,7 +113,8 @@ async fn check_and_change(
     let memory = &context.connection.environment.bodies.memory;
     let body = read_request(&mut forward.request, size_max, too_large, context).await?;
     let work = incoming_request(forward, admitted, context).work(rules, body.clone(), memory, false);
-    let (worked, request) = (run(work, context).await?, &mut forward.request);
+    let worked = run(work, context).await?;
+    let request = &mut forward.request;
     shadow = shadow.or(worked.shadow.map(|fault| fault.operator_text()));
     if let Some(changed) = &worked.body {
         content_head::describe(&mut request.headers, Some(changed.len()), worked.content_type);
@@ -223,7 +225,8 @@ async fn read<B: Body<Data = Bytes> + Unpin>(mut body: B, max: usize, budget: &M
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }
-    let (mut whole, mut memory) = (Vec::new(), budget.reserve(0).ok_or(ReadError::NoMemory)?);
+    let mut whole = Vec::new();
+    let mut memory = budget.reserve(0).ok_or(ReadError::NoMemory)?;
     while let Some(frame) = body.frame().await {
         let data = frame.map_err(ReadError::Broken)?.into_data().unwrap_or_default();
         let length = whole.len() + data.len();

@@ -75,7 +75,8 @@ async fn find_or_fetch(
     parts: &Parts,
     context: &mut RequestContext,
 ) -> Result<Option<Response<ResponseBody>>, Rejection> {
-    let (request, environment) = (&forward.request, &context.connection.environment);
+    let request = &forward.request;
+    let environment = &context.connection.environment;
     let keyed = KeyedRequest {
         admitted,
         service: forward.to.service,
@@ -92,7 +93,8 @@ async fn find_or_fetch(
         Ok(key) => key,
         Err(why) => return bypass(why, forward, admitted, route, context),
     };
-    let (asked, conditions) = (RequestDirectives::of(&request.headers), Conditions::of(&request.headers));
+    let asked = RequestDirectives::of(&request.headers);
+    let conditions = Conditions::of(&request.headers);
     let now = context.started();
     let found = Lookup::new(&environment.cache, route, key).find(&request.headers, || miss::sent_headers(forward, admitted, context), now);
     if let Some(usable) = &found.usable
@@ -150,7 +152,8 @@ fn finish_write(response: &Response<ResponseBody>, admitted: &AdmittedRequest<'_
         begin(admitted, context);
     }
     let (Some(write), environment) = (context.write.take(), &context.connection.environment) else { return };
-    let (is_success, is_in_doubt) = ((200..400).contains(&response.status().as_u16()), context.attempts.is_in_doubt());
+    let is_success = (200..400).contains(&response.status().as_u16());
+    let is_in_doubt = context.attempts.is_in_doubt();
     if is_success || is_in_doubt {
         let headers = is_success.then(|| (response.headers(), LinkMap::of(admitted)));
         write.purge(headers, is_in_doubt, &environment.snapshot.load(), &environment.cache);

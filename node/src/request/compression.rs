@@ -99,7 +99,8 @@ impl ResponseCompression {
             return response;
         }
         // The compressed forms of a stored body are stored beside it.
-        let (store, stored) = (&environment.cache.store, response.extensions().get::<StoredBodyId>().copied());
+        let store = &environment.cache.store;
+        let stored = response.extensions().get::<StoredBodyId>().copied();
         let key = stored.map(|body| compressed_key(body.id, coding));
         if let Some(Item::Compressed(body, _)) = key.and_then(|key| store.get(key)) {
             describe_coding(coding, response.headers_mut());
@@ -159,7 +160,9 @@ impl ResponseCompression {
 
 /// Changes the head to that of the compressed response.
 fn describe_coding(coding: ContentCoding, headers: &mut HeaderMap) {
-    OF_ORIGINAL_BYTES.iter().for_each(|name| _ = headers.remove(name));
+    for name in OF_ORIGINAL_BYTES.iter() {
+        headers.remove(name);
+    }
     headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding.name()));
     if let Some(tag) = headers.get(header::ETAG).and_then(|tag| with_suffix(tag, coding)) {
         headers.insert(header::ETAG, tag);

@@ -70,7 +70,8 @@ fn evaluate_all(
     {
         *caller = Identification::Decided(Err(Rejection::Condition));
     }
-    let (request, mut evaluated) = (Request { live, checked, parts, identity: caller.identity() }, Evaluated::default());
+    let request = Request { live, checked, parts, identity: caller.identity() };
+    let mut evaluated = Evaluated::default();
     for (limit, when) in live.route.limits.iter().filter_map(|limit| Some((&limit.name, limit.when.as_ref()?))) {
         // That a refused caller has no claims is no failure to report.
         let holds = if caller.is_refused() {

@@ -10,12 +10,12 @@ use crate::{
     protocol::{incoming_body::TrailerCheck, message_splitter::BodyLength},
     telemetry::metrics::ConnectionEnd,
 };
-use cluster::{World, planted};
+use cluster::{World, lock, planted};
 use config::ListenerBounds;
 use std::{
     pin::{Pin, pin},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     task::Context,
@@ -207,7 +207,7 @@ impl ConnectionTimer {
 
     /// Stores the target as the caller sent it, because hyper reads a changed one.
     pub(crate) fn set_sent_target(&self, target: Vec<u8>) {
-        *self.target.lock().unwrap_or_else(PoisonError::into_inner) = target;
+        *lock(&self.target) = target;
         self.target_changed.store(true, Relaxed);
     }
 
@@ -217,7 +217,7 @@ impl ConnectionTimer {
             return None;
         }
         self.target_changed.store(false, Relaxed);
-        Some(std::mem::take(&mut *self.target.lock().unwrap_or_else(PoisonError::into_inner)))
+        Some(std::mem::take(&mut *lock(&self.target)))
     }
 
     pub(crate) fn completed_requests(&self) -> u64 {
@@ -310,11 +310,11 @@ impl ConnectionTimer {
     }
 
     fn watched_responses(&self) -> MutexGuard<'_, (Vec<Weak<dyn StalledResponse>>, usize)> {
-        self.watched_responses.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.watched_responses)
     }
 
     pub(crate) fn streams(&self) -> MutexGuard<'_, OpenStreams> {
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.streams)
     }
 
     /// The number of HTTP/2 requests that the codec has refused since the last call.
@@ -429,7 +429,8 @@ impl ConnectionTimer {
 
     /// Whether all responses wait for the caller, and none has made progress for `write_stall`.
     fn is_stalled(&self, now: Instant, bounds: &ListenerBounds, stall: &mut ResponseStall) -> bool {
-        let (moved, held) = (self.released_pieces.load(Relaxed), self.held_responses.load(Relaxed));
+        let moved = self.released_pieces.load(Relaxed);
+        let held = self.held_responses.load(Relaxed);
         if held == 0 || held < self.active.load(Relaxed) || moved != stall.moved {
             *stall = ResponseStall { moved, since: None };
         }
@@ -448,7 +449,8 @@ impl ConnectionTimer {
             return Some((self.at(blocked) + bounds.write_stall, ConnectionTimeout::Write));
         }
         if self.active.load(Relaxed) > 0 {
-            let (due, half_closed) = (self.response_due.load(Relaxed), self.half_closed.load(Relaxed));
+            let due = self.response_due.load(Relaxed);
+            let half_closed = self.half_closed.load(Relaxed);
             if half_closed != 0 && (due == 0 || self.at(half_closed) + bounds.half_closed < self.at(due)) {
                 return Some((self.at(half_closed) + bounds.half_closed, ConnectionTimeout::HalfClosed));
             }

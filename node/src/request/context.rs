@@ -204,7 +204,8 @@ impl Drop for RequestContext {
         let failure = attempts.broken_off.flatten().filter(|failure| !connection.excuses(*failure));
         // Does nothing if the attempt has ended already.
         attempts.end(now, status.is_server_error() || attempts.broken_off.is_some(), failure);
-        let (settings, duration) = (snapshot.report_settings(), now.saturating_duration_since(report.started));
+        let settings = snapshot.report_settings();
+        let duration = now.saturating_duration_since(report.started);
         report.submit(&EndedRequest { connection, settings, attempts, now, duration }, status);
         connection.timer.request_ended(now);
     }

@@ -13,11 +13,12 @@ use crate::{
 };
 use actors::limiter::{KeyHash, LimitCheck, LimitPolicy};
 use bytes::Bytes;
+use cluster::lock;
 use config::CostSource;
 use http::{Response, request::Parts};
 use http_body::Frame;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Instant,
 };
 
@@ -140,6 +141,6 @@ impl BodyWatcher for SharedMeter {
 
 impl SharedMeter {
     fn lock(&self) -> MutexGuard<'_, CostMeter> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

@@ -43,9 +43,12 @@ struct QueueTask {
 
 /// Adds an actor to `branch` for each queue of the configuration or the disk, until the node ends.
 pub(crate) async fn add_actors(environment: Arc<RequestEnvironment>, outbound: Arc<Outbound>, branch: Arc<SupervisorHandle>) {
-    let (queues, mut revisions) = (&environment.queues, environment.snapshot.changes());
+    let queues = &environment.queues;
+    let mut revisions = environment.snapshot.changes();
     loop {
-        environment.snapshot.load().queues.iter().for_each(|live| drop(queues.get_or_add(&live.config.name)));
+        for live in environment.snapshot.load().queues.iter() {
+            queues.get_or_add(&live.config.name);
+        }
         for queue in queues.all() {
             queue.changed.notify_one();
             let task = QueueTask { queue: Arc::downgrade(&queue), environment: Arc::downgrade(&environment), outbound: outbound.clone() };
@@ -81,12 +84,15 @@ async fn serve(queue: Arc<Queue>, environment: Arc<RequestEnvironment>, outbound
     let in_broker = || environment.snapshot.load().queue(&queue.name).map(|live| live.config.clone()).filter(|it| it.store.is_broker());
     let connection_of = |config: &Option<Arc<QueueConfig>>| config.as_ref().map(|it| (it.store.clone(), it.wait, it.deliver.is_some()));
     loop {
-        let (mut revisions, config) = (environment.snapshot.changes(), in_broker());
+        let mut revisions = environment.snapshot.changes();
+        let config = in_broker();
         queue.status().broker = config.as_ref().map(|_| BrokerStatus::default());
         queue.broker.inbox().give_all_back();
         let working = async {
-            let (deliverer, config) = (Deliverer::new(queue.clone(), environment.clone(), config.is_some()), config.as_deref());
-            let (connecting, watching) = (connect(&queue, config, &environment, outbound), watch_stream(&queue, config, &environment));
+            let deliverer = Deliverer::new(queue.clone(), environment.clone(), config.is_some());
+            let config = config.as_deref();
+            let connecting = connect(&queue, config, &environment, outbound);
+            let watching = watch_stream(&queue, config, &environment);
             tokio::join!(biased; queue.write_pending(), deliverer.run(), connecting, watching)
         };
         let replaced = async { while revisions.changed().await.is_ok() && connection_of(&in_broker()) == connection_of(&config) {} };
@@ -112,7 +118,8 @@ async fn connect(queue: &Arc<Queue>, config: Option<&QueueConfig>, environment: 
             ));
         }
     }
-    let (node, receives) = (environment.snapshot.load().gateway.node.name.clone(), config.deliver.is_some());
+    let node = environment.snapshot.load().gateway.node.name.clone();
+    let receives = config.deliver.is_some();
     match (AmqpClient::new(outbound, queue, config, &node), &config.store) {
         (Some(client), _) => client.run(receives).await,
         (None, QueueStore::Redis { .. }) => {

@@ -28,7 +28,8 @@ pub(super) fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
 #[cold]
 pub(crate) fn marked_endpoint(service: &LiveService, headers: &HeaderMap, secret: impl FnOnce() -> KeyWriter) -> Option<u64> {
     let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return None };
-    let ((_, wanted), secret) = (read(headers, name)?, secret());
+    let (_, wanted) = read(headers, name)?;
+    let secret = secret();
     service.endpoints.load().ids.iter().copied().find(|id| mark(&secret, service, *id) == wanted)
 }
 

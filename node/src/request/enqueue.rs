@@ -76,7 +76,8 @@ async fn store_request(
         return Ok(with_body(Response::builder(), format!("{}\n", serde_json::json!({ "challenge": challenge }))));
     }
     let environment = &context.connection.environment;
-    let (id, queue) = (message.envelope.id, environment.queues.get_or_add(&enqueue.queue.name));
+    let id = message.envelope.id;
+    let queue = environment.queues.get_or_add(&enqueue.queue.name);
     let open_page = |id| enqueue.status_path.as_ref().map(|path| status_page::open(path, id, &queue, admitted, context));
     let page = open_page(id);
     message.headers.extend(page.as_ref().map(|_| (X_SHOAL_HAS_PAGE, HeaderValue::from_static("1"))));
@@ -132,7 +133,8 @@ async fn message_of(
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Result<(Message, Option<FormerKey>, Option<Vec<u8>>), Rejection> {
-    let (route, request) = (&admitted.live_route.route, &mut forward.request);
+    let route = &admitted.live_route.route;
+    let request = &mut forward.request;
     if context.is_grpc {
         return Err(BodyFault::MediaType("anything but gRPC, which has no answer that says `accepted`".into()).into());
     }
@@ -144,7 +146,9 @@ async fn message_of(
     let random = || MessageId(u128::from(context.world().random_u64()) << 64 | u128::from(context.world().random_u64()));
     let keys = admitted.checked.key_inputs(&request.headers, route, admitted.identity.as_deref());
     let mut group = None;
-    enqueue.group.iter().for_each(|part| _ = keys.read_part(part, &mut |value| group = Some(value.to_vec())));
+    for part in enqueue.group.iter() {
+        keys.read_part(part, &mut |value| group = Some(value.to_vec()));
+    }
     let envelope = Envelope {
         id: key.as_ref().map_or_else(random, |key| key.id),
         stored: context.wall_time(),
@@ -153,9 +157,13 @@ async fn message_of(
         fingerprint: key.as_ref().map(|key| key.fingerprint),
     };
     let mut headers = kept_headers(&request.headers, enqueue, changed, admitted, context);
-    request.identity.iter().flat_map(|identity| identity.header_fields()).for_each(|(name, value)| _ = headers.append(name, value.clone()));
+    for (name, value) in request.identity.iter().flat_map(|identity| identity.header_fields()) {
+        headers.append(name, value.clone());
+    }
     headers.extend(cache::Write::note(admitted, context).map(|note| (cache::X_SHOAL_PURGE, note)));
-    let (method, target, raw_query) = (request.method.clone(), request.path.clone(), request.query.clone());
+    let method = request.method.clone();
+    let target = request.path.clone();
+    let raw_query = request.query.clone();
     Ok((Message { envelope, failure: String::new(), method, target, raw_query, headers, body }, key.map(|key| key.former), group))
 }
 
@@ -167,7 +175,8 @@ fn kept_headers(
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> HeaderMap {
-    let (live, gateway) = (admitted.live_route, &context.snapshot.gateway);
+    let live = admitted.live_route;
+    let gateway = &context.snapshot.gateway;
     let edits = &live.route.request.headers;
     let is_named = |name: &HeaderName| {
         KEPT.split(' ').any(|kept| name == kept)
@@ -182,7 +191,9 @@ fn kept_headers(
     let mut headers: HeaderMap = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
     if !live.names_added_header {
         let added = context.added_headers(&admitted.checked);
-        added.host.iter().for_each(|host| _ = headers.insert(header::HOST, HeaderValue::clone(host)));
+        if let Some(host) = &added.host {
+            headers.insert(header::HOST, HeaderValue::clone(host));
+        }
         added.insert_into(&mut headers);
     }
     headers

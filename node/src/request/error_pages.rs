@@ -14,8 +14,9 @@ pub(super) fn rejection_response(rejection: Rejection, context: &RequestContext)
         None => context.snapshot.routing_table().default_errors(),
     };
     let Some(pages) = pages else { return rejection.into_response(context, false) };
-    let (code, title, is_foreign) =
-        (rejection.code(), rejection.title(), matches!(rejection, Rejection::External(_) | Rejection::Processor(_)));
+    let code = rejection.code();
+    let title = rejection.title();
+    let is_foreign = matches!(rejection, Rejection::External(_) | Rejection::Processor(_));
     let mut response = rejection.into_response(context, false);
     if is_foreign {
         replace_foreign(&mut response, pages, context);
@@ -50,7 +51,9 @@ pub(super) fn edit_headers(headers: &mut HeaderMap, context: &RequestContext) {
     });
     // A lifetime that is meant for the route's responses would have browsers and CDNs keep an outage.
     if is_unstorable {
-        [CDN_CACHE_CONTROL, SURROGATE_CONTROL].iter().for_each(|name| _ = headers.remove(name));
+        for name in [CDN_CACHE_CONTROL, SURROGATE_CONTROL] {
+            headers.remove(name);
+        }
         if !forbids_storing(headers) {
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
@@ -73,7 +76,9 @@ fn replace(response: &mut Response<ResponseBody>, page: &ErrorPage, code: &str, 
     let body = body.replace("{request_id}", &request_id);
     let headers = response.headers_mut();
     let outdated: Vec<HeaderName> = headers.keys().filter(|name| describes_body(name)).cloned().collect();
-    outdated.iter().for_each(|name| _ = headers.remove(name));
+    for name in outdated.iter() {
+        headers.remove(name);
+    }
     headers.insert(header::CONTENT_TYPE, page.content_type.clone());
     headers.insert(header::CONTENT_LENGTH, body.len().into());
     response.extensions_mut().remove::<super::cache::StoredBodyId>();

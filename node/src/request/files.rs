@@ -79,7 +79,9 @@ pub(crate) fn wanted_file(admitted: &AdmittedRequest<'_>) -> Option<PathBuf> {
 }
 
 async fn respond(admitted: &AdmittedRequest<'_>, asked: &HeaderMap, context: &RequestContext) -> Result<Response<ResponseBody>, Rejection> {
-    let (route, checked, snapshot) = (&admitted.live_route.route, &admitted.checked, &context.snapshot);
+    let route = &admitted.live_route.route;
+    let checked = &admitted.checked;
+    let snapshot = &context.snapshot;
     let is_precompressed = route.files.as_ref().is_some_and(|files| files.precompressed);
     let search = FileSearch {
         codings: if is_precompressed { compression::accepted_codings(asked) } else { Vec::new() },
@@ -127,7 +129,8 @@ fn file_response(
     if open.content_type.starts_with("text/html") {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     }
-    let (length, is_head) = (open.stamp.length, context.method() == Method::HEAD);
+    let length = open.stamp.length;
+    let is_head = context.method() == Method::HEAD;
     let (status, part) = match Conditions::of(asked).select(StatusCode::OK, &headers, usize::try_from(length).ok().filter(|_| !is_head)) {
         Selection::Unsatisfiable => return Err(Rejection::Range(length)),
         Selection::NotModified => (StatusCode::NOT_MODIFIED, 0..0),

@@ -141,7 +141,8 @@ pub(crate) async fn forward(
     let policy = live.route.retry.as_deref().unwrap_or(&service.service.retry);
     let mut retries = Retries { policy, service, tried: TriedEndpoints::default() };
     // Whether a closed connection to this endpoint was replaced already, and whether the next attempt has to open a new one.
-    let (mut has_replaced, mut needs_new) = (false, false);
+    let mut has_replaced = false;
+    let mut needs_new = false;
     loop {
         let mut attempt = Attempt::start(request, service, &deadlines, affinity, retries.tried, context)?;
         if is_call {

@@ -106,7 +106,8 @@ pub(super) async fn begin_request(
     let request = &*call.request;
     let by_name = || transcoder.as_ref().and_then(|transcoder| transcoder.method(request.path.path()));
     if transcoding::is_grpc_content(&request.headers) {
-        let (form, method) = (WebForm::of(&request.headers), by_name());
+        let form = WebForm::of(&request.headers);
+        let method = by_name();
         if let Some(method) = method.filter(|method| form != Some(WebForm::Text) && method.takes_stream()) {
             call.bound_each_message(method.message_max());
         }
@@ -136,10 +137,13 @@ impl CallRequest<'_> {
                 methods.ask_again();
             }
         })?;
-        let (target, headers) = (self.request.path.clone(), &self.request.headers);
-        let (query, content_type) = (target.query().unwrap_or_default(), headers.get(header::CONTENT_TYPE).cloned());
+        let target = self.request.path.clone();
+        let headers = &self.request.headers;
+        let query = target.query().unwrap_or_default();
+        let content_type = headers.get(header::CONTENT_TYPE).cloned();
         let call = if query.is_empty() { call } else { call.with_route_parameters(self.version_parameters()) };
-        let (stream, is_head) = (call.stream_form(headers), self.request.method == Method::HEAD);
+        let stream = call.stream_form(headers);
+        let is_head = self.request.method == Method::HEAD;
         if headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
             return Err(CallRefusal::Content("the body has a Content-Encoding; send it without one".to_string()).into());
         }

@@ -198,7 +198,8 @@ pub(super) fn identify_by_any(
     checked: &CheckedRequest<'_>,
     hooks: &mut impl AdmitHooks,
 ) -> Identification {
-    let (mut pending, access) = (PendingIdentity::new(AuthRule::Any), &AccessRules::default());
+    let mut pending = PendingIdentity::new(AuthRule::Any);
+    let access = &AccessRules::default();
     pending.ask_from_memory(&Inquiry { providers, access, route: None, request: ShownRequest { parts, checked, cors: None } }, hooks);
     if pending.waiting.is_empty() {
         Identification::Decided(pending.tally.outcome(providers, access))
@@ -273,7 +274,8 @@ impl PendingIdentity {
         body: &mut IncomingBody,
         context: &mut RequestContext,
     ) -> Result<Option<Arc<Identity>>, Rejection> {
-        let (live, mut edits) = (request.live_route, Vec::new());
+        let live = request.live_route;
+        let mut edits = Vec::new();
         let inquiry = Inquiry::of_route(live, parts, request.checked);
         for (place, reason) in std::mem::take(&mut self.waiting) {
             let provider = &live.providers[place];
@@ -331,7 +333,8 @@ impl PendingIdentity {
 }
 
 fn try_provider(provider: &LiveProvider, inquiry: &Inquiry<'_>, hooks: &mut impl AdmitHooks) -> Attempt {
-    let (request, route) = (&inquiry.request, inquiry.route.map(|live| &*live.route));
+    let request = &inquiry.request;
+    let route = inquiry.route.map(|live| &*live.route);
     if let Some(answer) = hooks.recorded_answer(provider) {
         return recorded::replay(answer, provider, route, hooks);
     }

@@ -163,7 +163,8 @@ impl KeyInputs<'_> {
         }
         let mut several = Vec::new();
         for combination in (0..combinations).filter(|_| combinations > 1) {
-            let (mut rest, mut hasher) = (combination, limited.policy.key_hasher());
+            let mut rest = combination;
+            let mut hasher = limited.policy.key_hasher();
             let complete = parts.iter().all(|part| {
                 let count = sent(part);
                 let nth = rest % count;

@@ -19,10 +19,12 @@ pub(crate) struct LinkMap<'a> {
 impl<'a> LinkMap<'a> {
     /// `None` if the route keeps links.
     pub(crate) fn of(admitted: &'a AdmittedRequest<'a>) -> Option<Self> {
-        let (route, checked) = (&admitted.live_route.route, &admitted.checked);
+        let route = &admitted.live_route.route;
+        let checked = &admitted.checked;
         let rule = route.response.links.filter(|rule| *rule != LinkRewrite::Keep)?;
         let ResolvedAction::Forward(target) = &admitted.action else { return None };
-        let (sent, rewritten) = (&*checked.path.text, transform::rewritten_path(route, checked).ok()?);
+        let sent = &*checked.path.text;
+        let rewritten = transform::rewritten_path(route, checked).ok()?;
         // The end of the path that the route passes on unchanged.
         let rest = match &route.request.path {
             None | Some(PathRewrite::StripPrefix(_)) => &*rewritten,
@@ -69,7 +71,8 @@ impl<'a> LinkMap<'a> {
         };
         let (written, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let authority: Authority = written.parse().ok().filter(|_| !written.contains('@'))?;
-        let (head, origin) = (&self.checked.head, &self.checked.origin);
+        let head = &self.checked.head;
+        let origin = &self.checked.origin;
         let own = origin.host.as_ref().or(head.authority.as_ref()).and_then(|own| own.to_str().ok());
         let is_callers = [own, head.authority.as_ref().and_then(|it| it.to_str().ok())].iter().flatten().any(|it| authority == **it);
         if !is_callers && !self.is_endpoint(&authority, authority.port_u16().unwrap_or(default_port)) {

@@ -37,13 +37,13 @@ use actors::{
     limiter::{KeyHash, LimitCheck},
 };
 use bytes::Bytes;
-use cluster::offload;
+use cluster::{lock, offload};
 use config::{ACME_CHALLENGE_PATH, KeyPart, LimitMode, LimitScope, ListenerConfig, TokensConfig};
 use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use serde_json::{Value, json};
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -279,12 +279,12 @@ struct LimitStatusCache(Mutex<CachedResponses>);
 
 impl LimitStatusCache {
     fn get(&self, caller: &LimitStatusKey, now: Instant) -> Option<Bytes> {
-        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = lock(&self.0);
         cached.get(caller).filter(|(at, _)| now.saturating_duration_since(*at) < FRESH).map(|(_, shown)| shown.clone())
     }
 
     fn insert(&self, caller: LimitStatusKey, shown: Bytes, now: Instant) {
-        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = lock(&self.0);
         if cached.len() >= CACHED_MAX {
             cached.retain(|_, (at, _)| now.saturating_duration_since(*at) < FRESH);
         }

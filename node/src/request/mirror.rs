@@ -73,7 +73,8 @@ impl Copies {
         admitted: &AdmittedRequest<'_>,
         context: &RequestContext,
     ) -> Option<Box<Self>> {
-        let (request, present) = (&forward.request, forward.to.service);
+        let request = &forward.request;
+        let present = forward.to.service;
         let is_drawn = |mirror: &&Arc<LiveMirror>| {
             mirror.config.takes(&request.method)
                 && request.upgrade.is_none()
@@ -83,7 +84,8 @@ impl Copies {
         let fields: usize = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         // A head is kept, cloned and written.
         let size = COPY_OVERHEAD + 3 * (fields + request.path.as_str().len());
-        let (mut skipped, mut targets) = (Vec::new(), Vec::new());
+        let mut skipped = Vec::new();
+        let mut targets = Vec::new();
         for mirror in mirrors.iter().filter(is_drawn) {
             match target(mirror, present, size, context) {
                 Ok(target) => targets.push(target),
@@ -134,15 +136,23 @@ fn copied_request(
     context: &RequestContext,
 ) -> Option<(CopiedRequest, Option<oneshot::Receiver<Copied>>)> {
     let ResolvedAction::Forward(target) = &admitted.action else { return None };
-    let (mut headers, request, environment) = (forward.request.headers.clone(), &mut forward.request, &context.connection.environment);
-    request.identity.iter().flat_map(|identity| identity.header_fields()).for_each(|(name, value)| _ = headers.append(name, value.clone()));
+    let mut headers = forward.request.headers.clone();
+    let request = &mut forward.request;
+    let environment = &context.connection.environment;
+    for (name, value) in request.identity.iter().flat_map(|identity| identity.header_fields()) {
+        headers.append(name, value.clone());
+    }
     if !admitted.live_route.names_added_header {
         let added = context.added_headers(&admitted.checked);
-        added.host.iter().for_each(|host| _ = headers.insert(header::HOST, (*host).clone()));
+        if let Some(host) = &added.host {
+            headers.insert(header::HOST, (*host).clone());
+        }
         added.insert_into(&mut headers);
     }
     // The body is sent as a whole.
-    [header::EXPECT, header::TRANSFER_ENCODING, header::TRAILER].iter().for_each(|name| _ = headers.remove(name));
+    for name in [header::EXPECT, header::TRANSFER_ENCODING, header::TRAILER] {
+        headers.remove(name);
+    }
     let client = admitted.identity.as_ref().map(|identity| identity.client.name.clone());
     let caller = client.as_deref().map_or_else(|| admitted.checked.origin.client_ip.to_string(), str::to_string);
     let (copy, body) = body_copy(&environment.copies.memory);

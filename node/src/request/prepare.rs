@@ -117,7 +117,9 @@ fn upstream_request(
     }
     // The caller's own headers of these names were removed before. Edits may change them, and so need them among the others.
     if let Some(identity) = identity.filter(|_| !edits.is_empty()) {
-        identity.header_fields().for_each(|(name, value)| _ = headers.append(name, value.clone()));
+        for (name, value) in identity.header_fields() {
+            headers.append(name, value.clone());
+        }
     }
     if let Some(credentials) = &target.to.service.credentials {
         credentials.replace(headers);

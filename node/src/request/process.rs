@@ -51,7 +51,8 @@ pub(super) async fn request(
     body: &mut IncomingBody,
     context: &mut RequestContext,
 ) -> Result<(), Rejection> {
-    let (mut shown, mut streams) = (shown_request(admitted, parts, context), Vec::new());
+    let mut shown = shown_request(admitted, parts, context);
+    let mut streams = Vec::new();
     for name in admitted.live_route.route.processors() {
         let processor = context.snapshot.processor(name).cloned().ok_or(Rejection::ProcessorFailed)?;
         let asked = Asked { admitted, shown: &mut shown, body };
@@ -115,7 +116,8 @@ fn conclude(
 }
 
 fn shown_request(admitted: &AdmittedRequest<'_>, parts: &Parts, context: &RequestContext) -> ShownRequest {
-    let (checked, mut headers) = (&admitted.checked, parts.headers.clone());
+    let checked = &admitted.checked;
+    let mut headers = parts.headers.clone();
     head_checks::strip_request(&mut headers, &checked.head);
     remove_credentials(&mut headers, admitted.live_route, context.accepted_by, &context.connection.environment.keys);
     headers.remove(header::EXPECT);

@@ -134,7 +134,8 @@ pub(super) fn check_route<'a>(
     arrival: &Arrival<'a, '_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
-    let (route, listener) = (&live.route, arrival.connection.listener);
+    let route = &live.route;
+    let listener = arrival.connection.listener;
     if checked.head.was_forwarded() && live.loop_marks.are_in(&parts.headers, &listener.name) {
         return Err(Rejection::Loop);
     }

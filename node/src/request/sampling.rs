@@ -54,7 +54,9 @@ pub(super) fn keep(context: &mut RequestContext, slot: SampleSlot, weight: u32, 
 impl Sampled {
     /// Gives the request the shape of the body that it is shown. Only the first reader of a body gets one.
     pub(super) fn shape_taker(&mut self, environment: &RequestEnvironment) -> Option<Box<BodyCopy>> {
-        let (head, request, telemetry) = (self.body.take()?, self.request.clone(), environment.telemetry.clone());
+        let head = self.body.take()?;
+        let request = self.request.clone();
+        let telemetry = environment.telemetry.clone();
         Some(Box::new(BodyCopy::new(shape::SIZE_MAX, &environment.copies.memory, move |body| {
             if let Some(shape) = body.ok().and_then(|body| shape::of(body, &head, request.chance)) {
                 telemetry.request_sample.add_shape(&request, shape);

@@ -122,7 +122,9 @@ pub(super) fn keep_listed_headers(headers: &mut HeaderMap, live: &LiveRoute, of_
             || live.route.enqueue.as_ref().is_some_and(|it| it.headers.contains(name) || name == "prefer" || name == "idempotency-key")
     };
     let others: Vec<HeaderName> = headers.keys().filter(|name| !is_kept(name)).cloned().collect();
-    others.iter().for_each(|name| _ = headers.remove(name));
+    for name in others.iter() {
+        headers.remove(name);
+    }
 }
 
 /// Prepares the endpoint's response for the caller.

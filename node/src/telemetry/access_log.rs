@@ -21,13 +21,13 @@ use super::{
     metrics::Counter,
     otlp::{ExportQueue, encode_audit_line, encode_line, encode_unreadable_line},
 };
-use cluster::{Disk, WorkQueue, World, offload_in_order, per_worker::WORKER_SLOTS};
+use cluster::{Disk, WorkQueue, World, lock, offload_in_order, per_worker::WORKER_SLOTS};
 use config::AccessLogTarget;
 use std::{
     cell::RefCell,
     io::{self, Write},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
@@ -265,11 +265,6 @@ impl LogDestination {
             }
         }
     }
-}
-
-/// Code under these locks cannot panic half-way, so a poisoned lock is still consistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Logs once that file descriptors for connections have run out, and how to get more.
 
 use super::log;
+use cluster::lock;
 use rustix::io::Errno;
 use std::{
     fmt, io,
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -39,7 +40,7 @@ impl DescriptorShortage {
     }
 
     fn begins(&self, now: Instant) -> bool {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).replace(now);
+        let last = lock(&self.last).replace(now);
         last.is_none_or(|last| now.saturating_duration_since(last) >= OVER_AFTER)
     }
 }
@@ -64,7 +65,8 @@ mod tests {
 
     #[test]
     fn each_shortage_is_logged_once() {
-        let (shortage, start) = (DescriptorShortage::default(), Instant::now());
+        let shortage = DescriptorShortage::default();
+        let start = Instant::now();
         let logged =
             [0, 50, 100, 9_000, 18_000, 28_000, 28_050, 60_000].map(|millis| shortage.begins(start + Duration::from_millis(millis)));
         assert_eq!(logged, [true, false, false, false, false, true, false, true]);

@@ -154,7 +154,8 @@ impl ImpactReport {
                 let clients = example.client.iter().cloned().collect();
                 let has_other_callers = example.client.is_none();
                 let habit = habits.iter().find(|(of, _)| *of == detail).map(|(_, habit)| habit.clone()).unwrap_or_default();
-                let (examples, by_client) = (vec![example.clone()], [(example.client.clone().unwrap_or_default(), count)].into());
+                let examples = vec![example.clone()];
+                let by_client = [(example.client.clone().unwrap_or_default(), count)].into();
                 join(&mut findings, Finding { kind, detail, requests: count, clients, has_other_callers, examples, habit, by_client });
             }
         }
@@ -225,7 +226,8 @@ impl ImpactReport {
 type FindingMap = BTreeMap<(FindingKind, String), Finding>;
 
 fn join(findings: &mut FindingMap, more: Finding) {
-    let (kind, detail) = (more.kind, clipped(&more.detail));
+    let kind = more.kind;
+    let detail = clipped(&more.detail);
     let finding = findings.entry((kind, detail.clone())).or_insert_with(|| Finding { kind, detail, ..Finding::default() });
     finding.requests.add(more.requests);
     finding.has_other_callers |= more.has_other_callers;

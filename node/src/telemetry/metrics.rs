@@ -13,6 +13,7 @@ mod exposition;
 mod families;
 mod family_series;
 mod handles;
+mod listener_handles;
 mod overload;
 mod process;
 
@@ -22,16 +23,18 @@ pub use cost::RouteCostMetrics;
 pub use exposition::CONTENT_TYPE;
 pub use families::*;
 pub use handles::*;
+pub use listener_handles::*;
 pub use overload::OverloadMetrics;
 pub use process::*;
 
 use self::{cells::MetricCell, family_series::FamilySeries};
 use crate::telemetry::histogram::Histogram;
+use cluster::lock;
 use std::{
     collections::BTreeSet,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -209,11 +212,6 @@ impl fmt::Debug for Metrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} series", self.series.load(Relaxed))
     }
-}
-
-/// Code under these locks cannot panic half-way, so a poisoned lock is still consistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

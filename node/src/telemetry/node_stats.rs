@@ -9,7 +9,7 @@ use crate::{
         unreadable_requests::UnreadableRequests,
     },
 };
-use cluster::World;
+use cluster::{World, lock};
 use std::{
     collections::{BTreeMap, HashSet},
     sync::{Arc, Mutex},
@@ -52,10 +52,10 @@ impl NodeStats {
             *first = not_after.min(*first);
         }
         ends.iter().for_each(|(name, not_after)| self.node.set_certificate_expiry(name, *not_after));
-        *self.certificates.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = ends.into_keys().collect();
+        *lock(&self.certificates) = ends.into_keys().collect();
     }
 
     pub(crate) fn certificates(&self) -> HashSet<String> {
-        self.certificates.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
+        lock(&self.certificates).clone()
     }
 }

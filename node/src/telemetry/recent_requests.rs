@@ -4,11 +4,12 @@
 //! is the request's line of the access log with some more fields, and has no secrets either. Requests never wait: while another thread uses
 //! a part, a record is left out and counted.
 
+use cluster::lock;
 use config::RecentRequestsConfig;
 use std::{
     collections::VecDeque,
     sync::{
-        Mutex, PoisonError, TryLockError,
+        Mutex, TryLockError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -117,7 +118,7 @@ impl RecentRequests {
     /// All records with their kind. Those of one kind are in the order in which they came.
     pub(crate) fn all(&self) -> Vec<(RequestKind, Box<[u8]>)> {
         let of = |kind: RequestKind| {
-            let part = self.parts[kind as usize].lock().unwrap_or_else(PoisonError::into_inner);
+            let part = lock(&self.parts[kind as usize]);
             part.records.iter().map(|record| (kind, record.clone())).collect::<Vec<_>>()
         };
         KINDS.into_iter().flat_map(of).collect()
@@ -125,7 +126,7 @@ impl RecentRequests {
 
     /// The kinds of which older records had to make room.
     pub(crate) fn forgotten(&self) -> impl Iterator<Item = RequestKind> {
-        KINDS.into_iter().filter(|kind| self.parts[*kind as usize].lock().unwrap_or_else(PoisonError::into_inner).has_forgotten)
+        KINDS.into_iter().filter(|kind| lock(&self.parts[*kind as usize]).has_forgotten)
     }
 }
 

@@ -3,6 +3,7 @@
 //! Only refusals are counted, in bounded memory. Counting never waits for the lock, so that one of two simultaneous refusals may not be
 //! counted.
 
+use cluster::lock;
 use config::LimitName;
 use std::{
     collections::BTreeMap,
@@ -59,7 +60,7 @@ impl RefusedCallers {
 
     /// Returns the callers that were refused most often in the last one to two minutes.
     pub(crate) fn top(&self, limit: &LimitName, count: usize, now: Instant) -> Vec<(Vec<String>, RefusalCount)> {
-        let mut limits = self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut limits = lock(&self.0);
         let Some(recent) = limits.get_mut(limit) else { return Vec::new() };
         recent.advance(now);
         let mut all: BTreeMap<&Vec<String>, RefusalCount> = BTreeMap::new();
@@ -113,7 +114,9 @@ mod tests {
 
     #[test]
     fn the_most_refused_callers_are_found_among_thousands() {
-        let (refused, limit, now) = (RefusedCallers::default(), LimitName::from("a"), Instant::now());
+        let refused = RefusedCallers::default();
+        let limit = LimitName::from("a");
+        let now = Instant::now();
         for caller in 0..5_000 {
             refused.count(&limit, || named(100 + caller), now);
             for often in 0..3 {
@@ -134,7 +137,9 @@ mod tests {
 
     #[test]
     fn refusals_expire_after_two_minutes() {
-        let (refused, limit, start) = (RefusedCallers::default(), LimitName::from("a"), Instant::now());
+        let refused = RefusedCallers::default();
+        let limit = LimitName::from("a");
+        let start = Instant::now();
         let at = |second| start + Duration::from_secs(second);
         refused.count(&limit, || named(1), at(0));
         refused.count(&limit, || named(2), at(70));

@@ -11,12 +11,12 @@ pub(crate) use rates::SampleSlot;
 pub(crate) use sampled_request::{HIDDEN_PARAMETER, HiddenMatch, KeptHeaders, ProviderAnswer, SampledRequest};
 pub(crate) use shape::{BodyShape, FieldHash, Shape};
 
-use cluster::World;
+use cluster::{World, lock};
 use rates::SamplingRates;
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -62,7 +62,8 @@ impl RequestSample {
 
     /// To be called for each request that was drawn. `None` keeps nothing, and lowers the rates all the same.
     pub(crate) fn add(&self, slot: SampleSlot, request: Option<SampledRequest>) -> Option<Arc<SampledRequest>> {
-        let (size, request) = (request.as_ref().map_or(0, SampledRequest::size), request.map(Arc::new));
+        let size = request.as_ref().map_or(0, SampledRequest::size);
+        let request = request.map(Arc::new);
         let mut kept = self.lock();
         let level = kept.rates.charge(slot, 1 + (size / BYTES_PER_COST) as u32);
         self.route_masks[slot.index()].store(mask(level), Relaxed);
@@ -105,7 +106,7 @@ impl RequestSample {
     }
 
     fn lock(&self) -> MutexGuard<'_, KeptRequests> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.kept)
     }
 }
 

@@ -4,11 +4,12 @@
 //! a flood does not fill the disk. Memory is bounded: beyond [`KINDS_MAX`] pairs of address and cause, requests are counted by cause
 //! only.
 
+use cluster::lock;
 use http::StatusCode;
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -104,7 +105,7 @@ impl UnreadableRequests {
 
     /// Code under this lock cannot panic half-way, so a poisoned lock is still consistent.
     fn lock_counts(&self) -> MutexGuard<'_, UnreadableCounts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.counts)
     }
 }
 

@@ -5,13 +5,13 @@
 
 use super::histogram::REQUEST_BOUNDS;
 use actors::credentials::identity::{Credential, Identity};
-use cluster::per_worker::PerWorker;
+use cluster::{lock, per_worker::PerWorker};
 use config::RouteId;
 use std::{
     collections::{HashMap, HashSet},
     hash::{BuildHasherDefault, Hasher},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -197,10 +197,6 @@ impl PairCounts {
     }
 }
 
-fn lock(table: &Mutex<WorkerTable>) -> MutexGuard<'_, WorkerTable> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Callers cannot choose addresses, so one multiplication will do.
 #[derive(Default)]
 struct AddressHasher(u64);
@@ -225,7 +221,9 @@ mod tests {
 
     #[test]
     fn invented_clients_beyond_the_bound_are_counted_together_and_leave_room_for_real_ones() {
-        let (counts, route, acme) = (UsageCounts::default(), RouteId::from("orders"), Arc::from("acme"));
+        let counts = UsageCounts::default();
+        let route = RouteId::from("orders");
+        let acme = Arc::from("acme");
         let used = UsedRequest { outcome: UsageOutcome::Served, bytes_in: 0, bytes_out: 0, cost: 2, latency: Duration::ZERO };
         (0..PAIRS_MAX + 10).for_each(|number| counts.record_named(&number.to_string(), &route, &used));
         counts.record_named("0", &route, &used);

@@ -1,8 +1,9 @@
 //! Counts the callers of each version of an API, until `usage` takes the counts a few seconds later.
 
+use cluster::lock;
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::SystemTime,
 };
 
@@ -28,7 +29,7 @@ pub(crate) struct VersionCalls(Mutex<BTreeMap<VersionName, Callers>>);
 
 impl VersionCalls {
     fn versions(&self) -> MutexGuard<'_, BTreeMap<VersionName, Callers>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(crate) fn record(&self, version: &VersionName, caller: Arc<str>, now: SystemTime) {
@@ -58,7 +59,8 @@ mod tests {
 
     #[test]
     fn callers_are_counted_by_version_and_the_others_together() {
-        let (calls, at) = (VersionCalls::default(), |seconds| UNIX_EPOCH + Duration::from_secs(seconds));
+        let calls = VersionCalls::default();
+        let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
         let version = |name: &str| (Arc::from("orders"), Arc::from(name));
         for second in 1..=3 {
             calls.record(&version("v1"), "acme".into(), at(second));

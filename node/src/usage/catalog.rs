@@ -58,7 +58,8 @@ fn begin_of([_, a, b, c, ..]: &[u8; 12]) -> u64 {
 
 impl Catalog {
     pub(super) fn new(folder: Option<&Path>) -> Self {
-        let (files, path) = (GreatestValues::new(folder.map(|it| it.join("files.v1"))), folder.map(|it| it.join(HISTORY_FILE)));
+        let files = GreatestValues::new(folder.map(|it| it.join("files.v1")));
+        let path = folder.map(|it| it.join(HISTORY_FILE));
         Self { files, history: History::default(), path, saved: History::default() }
     }
 
@@ -117,7 +118,8 @@ impl Usage {
             let (position, asked) = (self.state.lock().await.catalog.files.position_at(member), self.now());
             let asking = timeout(FETCH_TIMEOUT, self.ask_peer::<ChangedValues>(member, Question::Catalog(position)));
             let changes = asking.await.unwrap_or_else(|_| Err(AskFailure::Unreachable("it does not respond in time".into())))?;
-            let (member, has_more) = (Arc::<str>::from(member), changes.has_more);
+            let member = Arc::<str>::from(member);
+            let has_more = changes.has_more;
             self.with_state(move |usage, UsageState { catalog, recorder, .. }| {
                 catalog.files.take_changes(member.clone(), &changes);
                 let own_name = &usage.environment.node;
@@ -164,7 +166,9 @@ impl Usage {
                 return;
             }
             let present = peers.linked();
-            present.iter().for_each(|(name, generation)| _ = met.entry(name.clone()).or_insert(Some((self.now(), *generation))));
+            for (name, generation) in present.iter() {
+                met.entry(name.clone()).or_insert(Some((self.now(), *generation)));
+            }
             for (name, waiting) in &mut met {
                 let Some((seen, generation)) = *waiting else { continue };
                 if present.get(name) != Some(&generation) {

@@ -18,7 +18,8 @@ const UNKNOWN_MAX: usize = 100_000;
 impl Usage {
     /// Learns the uses at this node, and tells its keys those at others.
     pub(super) fn exchange_key_uses(&self, UsageState { key_uses, .. }: &mut UsageState) {
-        let (keys, mut count) = (&self.environment.keys, 0);
+        let keys = &self.environment.keys;
+        let mut count = 0;
         keys.exchange_last_uses(|id, minute| {
             count += 1;
             key_uses.add(*id.bytes(), minute)
@@ -38,7 +39,8 @@ impl Usage {
         for _ in 0..ANSWERS_MAX {
             let position = self.state.lock().await.key_uses.position_at(member);
             let Ok(changes) = self.ask_peer::<ChangedValues>(member, Question::KeyUses(position)).await else { return };
-            let (member, has_more) = (member.into(), changes.has_more);
+            let member = member.into();
+            let has_more = changes.has_more;
             self.with_state(move |usage, state| {
                 state.key_uses.take_changes(member, &changes);
                 if !changes.entries.is_empty() {

@@ -76,7 +76,8 @@ impl Recorder {
         self.close(store, |file| file.name.begins != file.name.resolution.file_at(at) || damaged.contains(&file.name.id), now);
         let mut routes = BTreeMap::<String, [u64; ROUTE_NUMBERS]>::new();
         for pair in pairs {
-            let (route, numbers) = (rows::stored_name(pair.route.as_ref().map_or("", |route| route.as_str())), numbers(&pair));
+            let route = rows::stored_name(pair.route.as_ref().map_or("", |route| route.as_str()));
+            let numbers = numbers(&pair);
             let own = client_key(&pair.client, &route);
             for resolution in [Resolution::Day, Resolution::Hour] {
                 let is_together = self.file(resolution, at, &random).add_client(own.as_ref(), &route, &numbers[..CLIENT_NUMBERS]);
@@ -103,7 +104,9 @@ impl Recorder {
         self.close(store, |file| is_last || file.name.begins != file.name.resolution.file_at(now), now);
         if goes_on {
             // Only a file without an end tells a report that its node was killed, so the next ones begin at once.
-            Resolution::ALL.into_iter().for_each(|resolution| _ = self.file(resolution, now, &random));
+            for resolution in Resolution::ALL {
+                self.file(resolution, now, &random);
+            }
         }
         let changed = self.open.iter_mut().flatten().filter(|file| file.version == 0 || !file.rows.is_empty());
         changed.for_each(|file| file.write(store, now, false));
@@ -149,7 +152,8 @@ impl OpenFile {
 
     /// Takes the room if the key is new.
     fn has_room(&mut self, kind: usize, key: &[u8]) -> bool {
-        let (hash, (rows, bytes)) = (self.hasher.hash_one(key), &mut self.used[kind]);
+        let hash = self.hasher.hash_one(key);
+        let (rows, bytes) = &mut self.used[kind];
         if *rows >= ROOM[kind].0 || *bytes >= ROOM[kind].1 {
             return self.keys.contains(&hash);
         }

@@ -80,9 +80,12 @@ struct Reading {
 impl Usage {
     pub(crate) async fn report(self: &Arc<Self>, query: &UsageQuery) -> UsageReport {
         let list = List { resolution: query.resolution.into(), from: query.time.start, until: query.time.end, may_lag: query.may_lag };
-        let (mut reading, mut report) = (self.begin_reading(list, true).await, UsageReport::default());
+        let mut reading = self.begin_reading(list, true).await;
+        let mut report = UsageReport::default();
         if let Some(column) = query.ranked_by {
-            let (mut best, mut count, mut total) = (BinaryHeap::new(), 0, [0_u64; CLIENT_NUMBERS]);
+            let mut best = BinaryHeap::new();
+            let mut count = 0;
+            let mut total = [0_u64; CLIENT_NUMBERS];
             self.read_all(&mut reading, query.scan(), |key, numbers| {
                 count += 1;
                 total.iter_mut().zip(numbers).for_each(|(sum, more)| *sum = sum.saturating_add(*more));
@@ -165,7 +168,8 @@ impl Usage {
     }
 
     async fn begin_reading(self: &Arc<Self>, list: List, is_for_cluster: bool) -> Reading {
-        let (mut members, mut silent) = (vec![self.environment.node.clone()], Vec::new());
+        let mut members = vec![self.environment.node.clone()];
+        let mut silent = Vec::new();
         if let Some(peers) = self.environment.peers.as_ref().filter(|_| is_for_cluster) {
             members.extend(peers.members().into_iter().map(|member| member.name).filter(|name| *name != self.environment.node));
             silent.extend(peers.gone().into_iter().map(|(name, why)| (name, AskFailure::Unreachable(why))));

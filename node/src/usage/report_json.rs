@@ -58,7 +58,8 @@ fn row_json(row: &UsageRow, by: &[Dimension]) -> Value {
 
 /// The upper bound of the bucket that has this share of the requests, in milliseconds. `None` beyond the last bound.
 fn percentile(buckets: &[u64], share: f64) -> Option<u64> {
-    let (wanted, mut counted) = (buckets.iter().map(|count| *count as f64).sum::<f64>() * share, 0.0);
+    let wanted = buckets.iter().map(|count| *count as f64).sum::<f64>() * share;
+    let mut counted = 0.0;
     let bucket = buckets.iter().position(|count| {
         counted += *count as f64;
         counted >= wanted

@@ -58,11 +58,12 @@ pub(super) struct ReportPlan {
 
 /// What the members' lists lack of the files that there have been, and what speaks against their times.
 pub(super) fn doubts(asked: &List, lists: &[(Arc<str>, ListReply)], known: &[KnownFile], now: u64) -> Vec<MissingUsage> {
-    let (mut missing, mut held) = (Vec::new(), BTreeMap::<u64, u64>::new());
+    let mut missing = Vec::new();
+    let mut held = BTreeMap::<u64, u64>::new();
     for (node, list) in lists {
-        list.files
-            .iter()
-            .for_each(|file| _ = held.insert(file.id, file.version.number.max(held.get(&file.id).copied().unwrap_or_default())));
+        for file in list.files.iter() {
+            held.insert(file.id, file.version.number.max(held.get(&file.id).copied().unwrap_or_default()));
+        }
         missing.extend(list.unopened.clone().map(|why| MissingUsage::Unopened { node: node.clone(), why }));
         missing.extend(list.doubts.iter().filter_map(|doubt| serde_json::from_str(doubt).ok()).map(MissingUsage::Doubted));
         let times = list.now.filter(|own| own.abs_diff(now) > CLOCKS_APART_MAX).into_iter().flat_map(|own| [own, now]);
@@ -81,7 +82,8 @@ pub(super) fn doubts(asked: &List, lists: &[(Arc<str>, ListReply)], known: &[Kno
 
 /// Each file is read once: where its newest intact copy is, and among such members by the one with the fewest to read.
 pub(super) fn plan(asked: &List, lists: Vec<(Arc<str>, ListReply)>) -> ReportPlan {
-    let (mut plan, mut copies) = (ReportPlan::default(), BTreeMap::<u64, Vec<(Arc<str>, ListedFile)>>::new());
+    let mut plan = ReportPlan::default();
+    let mut copies = BTreeMap::<u64, Vec<(Arc<str>, ListedFile)>>::new();
     for (member, list) in lists {
         if list.dropped_before > asked.from {
             plan.missing.push(MissingUsage::Dropped { node: member.clone(), before: list.dropped_before });

@@ -152,7 +152,8 @@ impl UsageStore {
     /// do not follow what the file has.
     pub(super) fn add(&mut self, name: &FileName, bytes: Vec<u8>) -> bool {
         let Some(versions) = whole_versions(&bytes) else { return false };
-        let (first, last) = (versions[0].0, versions[versions.len() - 1].0);
+        let first = versions[0].0;
+        let last = versions[versions.len() - 1].0;
         let known = self.files.get(&name.id);
         let follows = match known {
             Some(file) if file.name != *name => false,
@@ -272,9 +273,12 @@ impl UsageStore {
     /// Makes all versions one base.
     fn compact(&mut self, id: u64) {
         let Some(file) = self.files.get(&id) else { return };
-        let (name, version) = (file.name.clone(), FileVersion { is_base: true, ..file.version });
+        let name = file.name.clone();
+        let version = FileVersion { is_base: true, ..file.version };
         let Ok(content) = self.content(file) else { return };
-        let (mut rows, mut end, mut unpacker) = (Vec::new(), 0, Unpacker::default());
+        let mut rows = Vec::new();
+        let mut end = 0;
+        let mut unpacker = Unpacker::default();
         for block in content.blocks() {
             let Some(more) = unpacker.rows(&content, &block) else { break };
             rows.extend_from_slice(more);
@@ -304,7 +308,8 @@ impl UsageStore {
 
     fn drop_oldest(&mut self, size: u64, count: usize, is_meant: impl Fn(&StoredFile) -> bool) {
         let meant = || self.files.values().filter(|file| is_meant(file));
-        let (mut used, mut files) = (meant().map(StoredFile::size).sum::<u64>(), meant().count());
+        let mut used = meant().map(StoredFile::size).sum::<u64>();
+        let mut files = meant().count();
         if used <= size && files <= count {
             return;
         }
@@ -331,7 +336,8 @@ impl UsageStore {
 
 /// Each with its end. `None` unless the bytes are one or more intact versions in a row.
 fn whole_versions(bytes: &[u8]) -> Option<Vec<(FileVersion, u64)>> {
-    let (content, mut versions) = (FileContent::Memory(bytes), Vec::<(FileVersion, u64)>::new());
+    let content = FileContent::Memory(bytes);
+    let mut versions = Vec::<(FileVersion, u64)>::new();
     for block in content.blocks() {
         content.packed_rows(&block)?;
         let Some(version) = block.head.completes else { continue };

@@ -95,9 +95,12 @@ impl Usage {
 
     /// Moves what the workers have counted into the files. Blocks.
     pub(super) fn record(&self, state: &mut UsageState, is_last: bool) {
-        let (telemetry, world) = (&self.environment.telemetry, &self.environment.world);
-        let ((_, is_on), now) = ((self.environment.settings)(), self.now());
-        let (pairs, calls) = (telemetry.usage.take().filter(|_| is_on), Some(telemetry.version_calls.take()).filter(|_| is_on));
+        let telemetry = &self.environment.telemetry;
+        let world = &self.environment.world;
+        let (_, is_on) = (self.environment.settings)();
+        let now = self.now();
+        let pairs = telemetry.usage.take().filter(|_| is_on);
+        let calls = Some(telemetry.version_calls.take()).filter(|_| is_on);
         let counted = Counted { pairs, calls: calls.unwrap_or_default(), now, is_last: is_last || !is_on };
         state.recorder.record(counted, &mut state.store, || world.random_u64());
         if !is_on {
@@ -107,7 +110,8 @@ impl Usage {
 
     /// Saves the catalog and the last uses of keys, as far as they have changed. Blocks.
     fn save_lists(&self, state: &mut UsageState, is_whole: bool) {
-        let (world, keys) = (&*self.environment.world, &self.environment.keys);
+        let world = &*self.environment.world;
+        let keys = &self.environment.keys;
         // They would replace what could not be read.
         if state.store.unopened.is_some() {
             return;

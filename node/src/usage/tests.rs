@@ -67,12 +67,14 @@ impl CountingNode {
         let query = query(written, now).expect("a query");
         let is_meant =
             |name: &FileName| name.resolution == query.resolution && name.ends() > query.time.start && name.begins < query.time.end;
-        let (mut asked, mut found) = (query.scan(), Vec::new());
+        let mut asked = query.scan();
+        let mut found = Vec::new();
         asked.files = self.store.files.values().filter(|file| is_meant(&file.name)).map(|file| file.name.id).collect();
         loop {
             let reply = scan::scan(&mut self.store, &asked);
             for (key, numbers) in rows::each(&zstd::bulk::decompress(&reply.rows, 4 << 20).expect("rows")) {
-                let (mut requests, parts) = ([0], key.splitn(4, |byte| *byte == 0).collect::<Vec<_>>());
+                let mut requests = [0];
+                let parts = key.splitn(4, |byte| *byte == 0).collect::<Vec<_>>();
                 rows::add(rows::CLIENTS, &mut requests, numbers);
                 let time = parts[3].try_into().ok().map(|time| (u64::from_be_bytes(time) as i64 - TODAY as i64).to_string());
                 let texts = parts[..3].iter().filter(|text| !text.is_empty()).map(|text| String::from_utf8_lossy(text).into_owned());
@@ -182,7 +184,8 @@ fn a_version_that_a_crash_has_cut_short_is_left_out_and_all_before_it_stay() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut node = CountingNode::new(Some(folder.path()));
     (0..3).for_each(|step| node.count(TODAY + 5 * step, [("acme", "r")]));
-    let (disk, path) = (RealWorld::new().disk(), folder.path().join("usage").join(node.file(Resolution::Day).to_string()));
+    let disk = RealWorld::new().disk();
+    let path = folder.path().join("usage").join(node.file(Resolution::Day).to_string());
     let whole = disk.read(&path).expect("the file");
     for (cut, requests) in [(0, 3), (1, 2), (whole.len() / 3 + 9, 1)] {
         disk.replace(&path, &whole[..whole.len() - cut]).expect("a shorter file");
@@ -197,11 +200,13 @@ fn a_version_that_a_crash_has_cut_short_is_left_out_and_all_before_it_stay() {
 #[test]
 fn a_damaged_copy_is_found_and_replaced_by_an_intact_one() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (mut source, mut keeper) = (CountingNode::new(None), CountingNode::new(Some(folder.path())));
+    let mut source = CountingNode::new(None);
+    let mut keeper = CountingNode::new(Some(folder.path()));
     source.count(TODAY, [("acme", "r")]);
     let name = source.file(Resolution::Day);
     assert!(keeper.fetch_from(&source, &name));
-    let (disk, path) = (RealWorld::new().disk(), folder.path().join("usage").join(name.to_string()));
+    let disk = RealWorld::new().disk();
+    let path = folder.path().join("usage").join(name.to_string());
     let mut bytes = disk.read(&path).expect("the file");
     *bytes.last_mut().expect("a byte") ^= 1;
     disk.replace(&path, &bytes).expect("another file");
@@ -213,7 +218,8 @@ fn a_damaged_copy_is_found_and_replaced_by_an_intact_one() {
 #[test]
 fn counts_that_the_disk_does_not_take_wait_in_memory_until_it_does() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (disk, in_the_way) = (RealWorld::new().disk(), folder.path().join("usage"));
+    let disk = RealWorld::new().disk();
+    let in_the_way = folder.path().join("usage");
     disk.replace(&in_the_way, b"").expect("a file");
     let mut node = CountingNode::new(Some(folder.path()));
     (0..2).for_each(|step| node.count(TODAY + 5 * step, [("acme", "r")]));
@@ -268,7 +274,8 @@ proptest! {
         page in 1..12_usize,
     ) {
         let mut nodes = [(); 3].map(|()| CountingNode::new(None));
-        let (mut sums, mut by_version) = (BTreeMap::<String, u64>::new(), vec![Vec::new()]);
+        let mut sums = BTreeMap::<String, u64>::new();
+        let mut by_version = vec![Vec::new()];
         for (to, from, clients) in [(0, 0, vec![0])].into_iter().chain(steps) {
             if to == 0 {
                 nodes[0].count(TODAY + by_version.len() as u64, clients.iter().map(|client| (client.to_string(), "r")));

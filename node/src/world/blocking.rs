@@ -1,10 +1,10 @@
 //! The threads that do blocking work: tokio's pool, one for each [`WorkQueue`], and a spare one for when the system starts no more.
 
 use arc_swap::ArcSwapOption;
-use cluster::WorkQueue;
+use cluster::{WorkQueue, lock};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     thread,
     time::{Duration, Instant},
 };
@@ -100,7 +100,7 @@ impl SerialThread {
 /// Of two such jobs the first does the work. The lock is held meanwhile, so that the second does not end before it.
 fn unless_taken(work: Arc<Mutex<Option<BlockingJob>>>) -> impl FnOnce() + Send {
     move || {
-        let mut left = work.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut left = lock(&work);
         if let Some(work) = left.take() {
             work();
         }

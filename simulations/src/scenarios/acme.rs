@@ -15,11 +15,12 @@ use super::{
 };
 use crate::{history::History, invariants::Violation, rng::SeededRng, shim, trace::Trace, world::HostNames};
 use authority::{ADDRESS, ADVISED_AGE, LIFETIME, NAME, PORT, RETRY_AFTER, SimAuthority};
+use cluster::lock;
 use std::{
     collections::HashMap,
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
@@ -55,10 +56,12 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     let mut rng = SeededRng::of(seed, "acme");
     let plan = Arc::new(plan(&mut rng));
     let latencies = Latencies { near: (Duration::from_millis(1), Duration::from_millis(2)), far: (LONG_TICK, 2 * LONG_TICK) };
-    let (mut sim, authority) = (new_simulation(seed, LONG_TICK, latencies), SimAuthority::new(seed, trace));
+    let mut sim = new_simulation(seed, LONG_TICK, latencies);
+    let authority = SimAuthority::new(seed, trace);
     let served = authority.clone();
     sim.host(AUTHORITY, move || served.clone().serve());
-    let (findings, register) = (Arc::default(), Arc::default());
+    let findings = Arc::default();
+    let register = Arc::default();
     let setup = ClusterSetup {
         seed,
         file: PathBuf::from(FILE),
@@ -91,7 +94,8 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         }
     };
 
-    let (authority, seen) = (authority.lock(), seen.lock().unwrap_or_else(PoisonError::into_inner));
+    let authority = authority.lock();
+    let seen = lock(&seen);
     let asked_between = |from: Duration, to: Duration| authority.asked.iter().filter(|at| **at > from && **at < to).count();
     let summary = format!(
         "orders at {:?} s, refused at {:?} s, issued at {:?} s, {} accounts; {} handshakes, failed: {:?}",
@@ -166,7 +170,7 @@ async fn call(authority: SimAuthority, seen: Arc<Mutex<Handshakes>>) -> turmoil:
         for node in NODES {
             let Ok(Ok(stream)) = timeout(Duration::from_secs(1), TcpStream::connect((node, TLS_PORT))).await else { continue };
             let shaken = timeout(Duration::from_secs(2), connector.connect(NAME.try_into()?, stream)).await;
-            let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = lock(&seen);
             match shaken {
                 Ok(Ok(stream)) => {
                     seen.good += 1;
@@ -184,7 +188,7 @@ async fn call(authority: SimAuthority, seen: Arc<Mutex<Handshakes>>) -> turmoil:
             authority.issued.last().filter(|(at, _)| authority.refused_at.is_some_and(|refused| *at > refused)).cloned()
         };
         if last.is_some_and(|(_, last)| shown.iter().filter(|shown| **shown == last).count() == NODES.len()) {
-            seen.lock().unwrap_or_else(PoisonError::into_inner).is_renewed_twice = true;
+            lock(&seen).is_renewed_twice = true;
             break;
         }
         sleep(Duration::from_secs(10)).await;

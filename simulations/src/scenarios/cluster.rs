@@ -17,6 +17,7 @@ use crate::{
     trace::Trace,
     world::{HostNames, SimWorld},
 };
+use ::cluster::lock;
 use cluster::World;
 use config::{Rate, Revision};
 use node::{
@@ -31,7 +32,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{
             AtomicBool, AtomicU32,
             Ordering::{Relaxed, SeqCst},
@@ -185,7 +186,7 @@ impl NodeHost {
         if restarts == 0 {
             sleep(self.starts).await;
         }
-        let ahead = self.clock.lock().unwrap_or_else(PoisonError::into_inner).between(0..=2 * CLOCK);
+        let ahead = lock(&self.clock).between(0..=2 * CLOCK);
         let of_all = if let NodeOperator::Usage(operator) = &self.operator { operator.clock_ahead().as_micros() as i64 } else { 0 };
         self.world.set_clock(of_all + ahead.cast_signed() - CLOCK.cast_signed());
         let files = ConfigFiles { path: self.file.clone(), environment: Arc::clone(&self.environment) };
@@ -234,11 +235,11 @@ impl NodeHost {
     }
 
     pub(super) fn starts(&self) -> MutexGuard<'_, Vec<NodeStart>> {
-        self.began.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.began)
     }
 
     pub(super) fn reads(&self) -> MutexGuard<'_, Vec<FileRead>> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.reads)
     }
 }
 

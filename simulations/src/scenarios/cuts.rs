@@ -30,6 +30,7 @@ use crate::{
     world::HostNames,
 };
 use caller::CutsCaller;
+use cluster::lock;
 use endpoint::CutsEndpoint;
 use promises::{CutsRecords, LOGGED_WITHIN};
 use std::{
@@ -37,7 +38,7 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -168,10 +169,10 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
     if let Err(error) = history.count_threads() {
         trace.line("network", format_args!("the threads cannot be counted: {error}"));
     }
-    let findings = findings.lock().unwrap_or_else(PoisonError::into_inner);
+    let findings = lock(&findings);
     let mut violations = CutsRecords { record: &history.record(), findings: &findings, plan: &plan }.violations();
     violations.extend(findings.violations(&plan.nodes));
-    violations.extend(register.lock().unwrap_or_else(PoisonError::into_inner).violations(&plan.nodes));
+    violations.extend(lock(&register).violations(&plan.nodes));
     (LinkFaults::none(), GatewayPromises { nodes: count, ..PROMISES }, violations)
 }
 

@@ -1,7 +1,7 @@
 //! One limit in clusters of limiters: a table of promised and measured values.
 //!
 //! Each group of rows is a [`LimitCluster`], which runs the production types on a simulated network without nodes. The
-//! table is the trace. `docs/limits.md` gives the reasons for the bounds.
+//! table is the trace. `docs/how/limits.md` gives the reasons for the bounds.
 
 mod costs;
 mod weeks;
@@ -126,7 +126,8 @@ impl MeasurementTable<'_> {
     fn overload(&mut self, what: &str, nodes: usize, regions: usize, network: LimitNetworkOptions) {
         // With fewer than 20 tokens per second for each node, random variation is larger than the error of the limit.
         let rate = 1_000_u64.max(20 * nodes as u64);
-        let (burst, asked) = (rate / 10, 4.0 * rate as f64);
+        let burst = rate / 10;
+        let asked = 4.0 * rate as f64;
         let mut cluster = LimitCluster::new(LimitClusterSetup {
             rate: per_second(rate),
             burst,
@@ -190,7 +191,9 @@ impl MeasurementTable<'_> {
                 LimitCluster::new(LimitClusterSetup { rate: per_second(10), burst: 10, ..LimitClusterSetup::new(self.seed, 5, 2) });
             for volley in 0..20 {
                 cluster.run(seconds(f64::from(volley * every)), &evenly(0.0, 5));
-                (0..150).for_each(|asked| _ = cluster.ask(asked % 5));
+                for asked in 0..150 {
+                    cluster.ask(asked % 5);
+                }
             }
             let until = f64::from(20 * every);
             cluster.run(seconds(until), &evenly(0.0, 5));
@@ -204,7 +207,8 @@ impl MeasurementTable<'_> {
         let rate = Rate { count: 5, per: Duration::from_secs(60) };
         let mut cluster = LimitCluster::new(LimitClusterSetup { rate, burst: 5, ..LimitClusterSetup::new(self.seed, nodes, regions) });
         let mut rng = SeededRng::of(self.seed, "caller");
-        let (mut wrong, mut next) = (0, Duration::ZERO);
+        let mut wrong = 0;
+        let mut next = Duration::ZERO;
         while cluster.now < seconds(300.0) {
             cluster.tick();
             if cluster.now >= next {
@@ -231,10 +235,13 @@ impl MeasurementTable<'_> {
         let mut cluster =
             LimitCluster::new(LimitClusterSetup { rate, burst: 5, network: loopback, ..LimitClusterSetup::new(self.seed, 5, 2) });
         let no_requests = evenly(0.0, 5);
-        let (mut requests, mut wrong) = (0, 0);
+        let mut requests = 0;
+        let mut wrong = 0;
         for line in RECORDED.lines().filter(|line| !line.starts_with('#')) {
             let mut words = line.split(' ');
-            let (millis, name, status) = (words.next(), words.next().unwrap_or_default(), words.next());
+            let millis = words.next();
+            let name = words.next().unwrap_or_default();
+            let status = words.next();
             let millis: u64 = millis.and_then(|millis| millis.parse().ok()).expect("a line begins with a time");
             let node = ["eu-1", "us-1", "eu-2", "us-2", "eu-3"].iter().position(|known| *known == name).expect("it is one of the five");
             // The first request must not come before the first millisecond has passed.
@@ -457,7 +464,8 @@ impl MeasurementTable<'_> {
 
     /// Each caller has its own bucket and sends twice its rate, spread over all nodes.
     fn many_callers(&mut self) {
-        let (callers, rate) = (300, per_second(10));
+        let callers = 300;
+        let rate = per_second(10);
         let mut cluster = LimitCluster::new(LimitClusterSetup { callers, rate, burst: 10, ..LimitClusterSetup::new(self.seed, 10, 2) });
         cluster.run(seconds(15.0), &evenly(20.0 * callers as f64, 10));
         let what = "300 callers at 10 nodes, each at twice its rate";
@@ -469,12 +477,15 @@ impl MeasurementTable<'_> {
     fn strict(&mut self, network: LimitNetworkOptions, least: f64) {
         let strict = Some(StrictMode { within: StrictScope::Cluster, wait: Duration::from_millis(300) });
         let lost = network.lost / 10;
-        let (rate, nodes) = (Rate { count: 60, per: Duration::from_secs(60) }, 30);
+        let rate = Rate { count: 60, per: Duration::from_secs(60) };
+        let nodes = 30;
         let mut cluster =
             LimitCluster::new(LimitClusterSetup { rate, burst: 10, network, strict, ..LimitClusterSetup::new(self.seed, nodes, 3) });
         for round in 0..15 {
             cluster.run(seconds(10.0 * f64::from(round)), &evenly(0.0, nodes));
-            (0..2 * nodes).for_each(|asked| _ = cluster.ask(asked % nodes));
+            for asked in 0..2 * nodes {
+                cluster.ask(asked % nodes);
+            }
         }
         cluster.run(seconds(151.0), &evenly(0.0, nodes));
         let admitted = cluster.log.admitted(0.0, 151.0) / cluster.log.ideal(0.0, 151.0);
@@ -511,7 +522,8 @@ impl MeasurementTable<'_> {
             roaming.ask(turn % 30);
         }
         rows.push(("50 a day, at one node after the other".into(), "of the quota", 1.0..=1.0, roaming.log.admitted(0.0, 41.0) / 50.0));
-        let (mut cluster, load) = (cluster(5_000, RELIABLE), evenly(500.0, 30));
+        let mut cluster = cluster(5_000, RELIABLE);
+        let load = evenly(500.0, 30);
         cluster.run(seconds(5.0), &load);
         [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(one, other)| cluster.cut(one, other));
         cluster.run(seconds(30.0), &load);

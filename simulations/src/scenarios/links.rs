@@ -13,6 +13,7 @@ use bytes::Bytes;
 use cluster::{
     BoxFuture, World,
     keyring::KeyringFingerprint,
+    lock,
     peer_authenticator::{InsecureAuthenticator, PeerIdentity},
     peers::{
         AskReply, AskRequest, DialTarget, EnrolReply, EnrolRequest, Frame, LinkEndReason, LinkRefusal, LocalPeer, PeerHandler, PeerInfo,
@@ -22,7 +23,7 @@ use cluster::{
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::sleep;
@@ -37,7 +38,7 @@ struct EventLog(Mutex<Vec<String>>);
 
 impl EventLog {
     fn note(&self, event: String) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+        lock(&self.0).push(event);
     }
 }
 
@@ -127,7 +128,10 @@ fn run(seed: u64, until: Duration) -> LinkRun {
         nodes.push((peers.clone(), events, Arc::clone(&answers)));
         let all_targets = targets.clone();
         sim.host(name, move || {
-            let (peers, world, all_targets, answers) = (peers.clone(), world.clone(), all_targets.clone(), Arc::clone(&answers));
+            let peers = peers.clone();
+            let world = world.clone();
+            let all_targets = all_targets.clone();
+            let answers = Arc::clone(&answers);
             async move {
                 let listener = world.listen(SocketAddr::from(([0, 0, 0, 0], PORT))).await?;
                 let talk = async {
@@ -138,7 +142,7 @@ fn run(seed: u64, until: Duration) -> LinkRun {
                         let ask =
                             AskRequest { to: target.name.to_string(), path: "/v1/members".into(), query: String::new(), hops_left: 1 };
                         let reply = peers.ask(&target.name, ask).await.expect("it answers");
-                        answers.lock().unwrap_or_else(PoisonError::into_inner).push(String::from_utf8_lossy(&reply.body).into_owned());
+                        lock(&answers).push(String::from_utf8_lossy(&reply.body).into_owned());
                     }
                     std::future::pending().await
                 };
@@ -156,9 +160,11 @@ fn run(seed: u64, until: Duration) -> LinkRun {
         sim.step().expect("nothing ends early");
         shim::advance_to(sim.elapsed());
     }
-    let (mut events, mut links, mut answers) = (Vec::new(), Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut links = Vec::new();
+    let mut answers = Vec::new();
     for (node, (peers, inbox, asked)) in NODES.into_iter().zip(nodes) {
-        events.push(inbox.0.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        events.push(lock(&inbox.0).clone());
         let views = peers.links();
         let dialed = views.iter().map(|link| {
             let pair = (node.to_owned(), link.peer.node.to_string());
@@ -166,7 +172,7 @@ fn run(seed: u64, until: Duration) -> LinkRun {
         });
         let ways = views.iter().filter_map(|link| link.round_trip).collect();
         links.push((dialed.collect(), ways));
-        answers.extend(asked.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        answers.extend(lock(&asked).clone());
     }
     drop(sim);
     LinkRun { trace: trace.take(), events, links, answers }
@@ -200,7 +206,9 @@ fn the_seed_determines_every_byte_between_peers() {
         // The order in which a stopped host drops its connections does not depend on the code under test.
         whole.split("   3000.000").next().unwrap_or_default().to_owned()
     };
-    let (one, again, other) = (trace(1), trace(1), trace(2));
+    let one = trace(1);
+    let again = trace(1);
+    let other = trace(2);
     assert!(one.contains("accepted from"));
     assert_eq!(one, again);
     assert_ne!(one, other);

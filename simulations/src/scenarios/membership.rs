@@ -17,6 +17,7 @@ use crate::{
 };
 use cluster::{
     gossip::{Gossip, GossipEndReason, GossipIdentity, GossipRejections, GossipSender, GossipTraffic, Membership},
+    lock,
     member::{MemberInfo, MemberState},
     topology,
     visibility::VisibilityMatrix,
@@ -126,11 +127,11 @@ impl GossipEndCounts {
             GossipEndReason::Superseded { alive, .. } => format!("superseded, alive {alive}"),
             GossipEndReason::Forgotten { .. } => "forgotten".to_owned(),
         };
-        *self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).entry(kind).or_default() += 1;
+        *lock(&self.0).entry(kind).or_default() += 1;
     }
 
     fn all(&self) -> BTreeMap<String, u64> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 
     fn total(&self) -> u64 {
@@ -142,8 +143,10 @@ impl GossipCluster {
     fn new(seed: u64, size: ClusterSize, trace: Trace) -> Self {
         let options = GossipNetworkOptions { lost_one_in: 50, near: 200..=2_000, far: 30_000..=60_000 };
         let slot = |number: u16| {
-            let (region, place) = (number % u16::from(size.regions), number / u16::from(size.regions));
-            let ([_, region], [high, low]) = (region.to_be_bytes(), place.to_be_bytes());
+            let region = number % u16::from(size.regions);
+            let place = number / u16::from(size.regions);
+            let [_, region] = region.to_be_bytes();
+            let [high, low] = place.to_be_bytes();
             let address = SocketAddr::from(([10, region, high, low], 7400));
             let sender = GossipSender { node: format!("r{region}-node-{place:03}").into(), region: format!("r{region}").into(), address };
             MemberSlot { sender, zone: format!("z{}", place % 3).into(), process: None, before: GossipTraffic::default() }
@@ -277,7 +280,8 @@ impl GossipCluster {
         let me = GossipIdentity { cluster: "sim".into(), node, generation };
         let gossip = Arc::new(Gossip::new(Arc::clone(&self.world) as _, self.net.transport(slot.sender.clone()), me, member_info.clone()));
         self.net.add_member(&slot.sender, Arc::clone(&gossip), seed);
-        let (runs, endings) = (Arc::clone(&gossip), self.ended.clone());
+        let runs = Arc::clone(&gossip);
+        let endings = self.ended.clone();
         let task = tokio::spawn(async move {
             loop {
                 let ended = runs.run().await;
@@ -391,9 +395,11 @@ impl GossipCluster {
         let started = self.slots.iter().zip(&sent).filter(|(slot, _)| slot.process.is_some() || slot.sent() > 0);
         let mut rates: Vec<u64> = started.map(rate).collect();
         rates.sort_unstable();
-        let (mean, p99) = (rates.iter().sum::<u64>() / rates.len() as u64, rates[(rates.len() - 1) * 99 / 100]);
+        let mean = rates.iter().sum::<u64>() / rates.len() as u64;
+        let p99 = rates[(rates.len() - 1) * 99 / 100];
         let most = rates[rates.len() - 1];
-        let (lasted, took) = (lasted.as_secs_f64(), converged.as_secs_f64());
+        let lasted = lasted.as_secs_f64();
+        let took = converged.as_secs_f64();
         self.write_line(&format!("{what:<28} {lasted:>9.1} {mean:>10} {p99:>10} {most:>10} {took:>11.2}"));
         if let Some(wrong_view) = &wrong_view {
             self.write_line(&format!("still, {wrong_view}"));

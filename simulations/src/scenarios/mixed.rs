@@ -74,7 +74,8 @@ fn play(seed: u64, plan: &Rc<Plan>, ledger: &SharedLedger, history: &History) ->
     let for_store = ledger.clone();
     sim.host("store", move || endpoint::serve(seed, for_store.clone()));
     sim.lookup("office");
-    let (for_street, habits) = (ledger.clone(), plan.habits.clone());
+    let for_street = ledger.clone();
+    let habits = plan.habits.clone();
     sim.host("street", move || caller::keep_calling(for_street.clone(), SeededRng::of(seed, "street"), Place::Street, habits.clone()));
     let cluster_plan = Arc::new(ClusterPlan {
         nodes: NODES.to_vec(),
@@ -128,7 +129,8 @@ fn play(seed: u64, plan: &Rc<Plan>, ledger: &SharedLedger, history: &History) ->
 
 /// Of each symptom that is not known, the first finding is a broken invariant.
 fn judge(ledger: &Ledger) -> (String, Vec<Violation>) {
-    let (mut known, mut new) = (BTreeSet::new(), BTreeMap::<(Promise, &str), Finding>::new());
+    let mut known = BTreeSet::new();
+    let mut new = BTreeMap::<(Promise, &str), Finding>::new();
     for finding in promises::findings(ledger) {
         match known::known_as(&finding) {
             Some(failure) => _ = known.insert(failure.what),

@@ -21,12 +21,13 @@ use crate::{
     trace::Trace,
     world::HostNames,
 };
+use ::cluster::lock;
 use config::Importance;
 use hyper::{HeaderMap, Method, header};
 use std::{
     collections::HashMap,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::Duration,
 };
 use tokio::time::sleep;
@@ -99,7 +100,8 @@ pub(super) fn run(
     let mut rng = SeededRng::of(seed, "overload");
     let (usual_nodes, fault) = CASES[(seed.wrapping_sub(1) % CASES.len() as u64) as usize];
     let plan = draw(nodes.unwrap_or(usual_nodes), fault, &mut rng);
-    let (cluster, times) = (&plan.cluster, plan.times);
+    let cluster = &plan.cluster;
+    let times = plan.times;
     let mut sim = turmoil::Builder::new()
         .epoch(std::time::SystemTime::UNIX_EPOCH + shim::EPOCH)
         .simulation_duration(2 * PATIENCE)
@@ -112,7 +114,8 @@ pub(super) fn run(
     let stay = vec![(ENDPOINT_PORT, false)];
     let endpoints = RegionEndpoints { stay, leave: Vec::new(), moved: Arc::default(), places: ServicePlaces::default() };
     sim.host(SERVICE, move || endpoints.clone().serve());
-    let (findings, register) = (Arc::<Mutex<ClusterFindings>>::default(), Arc::default());
+    let findings = Arc::<Mutex<ClusterFindings>>::default();
+    let register = Arc::default();
     let setup = ClusterSetup {
         seed,
         file: PathBuf::from(FILE),
@@ -152,7 +155,7 @@ pub(super) fn run(
         sim_cluster.advance(&mut sim);
         // Which node is the oldest depends on the clocks of the nodes, so the plan cannot name it.
         if kill_at.take_if(|at| *at <= sim.elapsed()).is_some() {
-            let node = decider(cluster, &findings.lock().unwrap_or_else(PoisonError::into_inner));
+            let node = decider(cluster, &lock(&findings));
             trace.line("network", format_args!("crash of {}, which decides", cluster.nodes[node]));
             sim_cluster.machines[node].up.store(false, Relaxed);
             sim.crash(cluster.nodes[node]);
@@ -169,7 +172,7 @@ pub(super) fn run(
     if let Err(error) = history.count_threads() {
         trace.line("network", format_args!("the threads cannot be counted: {error}"));
     }
-    let figures = SpikeFigures::of(&asked.lock().unwrap_or_else(PoisonError::into_inner), &times, times.ends - JUDGED);
+    let figures = SpikeFigures::of(&lock(&asked), &times, times.ends - JUDGED);
     let violations = if fault.is_some() { figures.violations_with_fault(SERVICE) } else { figures.violations(SERVICE) };
     let fault = fault.map_or_else(String::new, |fault| format!(" with {fault:?}"));
     let summary = format!("to {} callers at {} nodes{fault}: {figures}", plan.callers, cluster.nodes.len());

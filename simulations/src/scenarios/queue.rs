@@ -20,6 +20,7 @@ use crate::{
     world::{DiskFault, HostNames},
 };
 use bytes::Bytes;
+use cluster::lock;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{Request, Response, StatusCode, body::Incoming, header, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -27,7 +28,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
@@ -62,7 +63,7 @@ struct SharedFindings(Arc<Mutex<Findings>>);
 
 impl SharedFindings {
     fn lock(&self) -> MutexGuard<'_, Findings> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -77,10 +78,13 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     let mut rng = SeededRng::of(seed, "queue");
     let plan = Arc::new(plan(&mut rng));
     let latencies = Latencies { near: (Duration::from_millis(1), Duration::from_millis(2)), far: (TICK, 2 * TICK) };
-    let (mut sim, found) = (new_simulation(seed, TICK, latencies), SharedFindings::default());
+    let mut sim = new_simulation(seed, TICK, latencies);
+    let found = SharedFindings::default();
     let of_endpoint = found.clone();
     sim.host(ENDPOINT.0, move || serve(of_endpoint.clone()));
-    let (endpoint, findings, register) = (sim.lookup(ENDPOINT.0), Arc::default(), Arc::default());
+    let endpoint = sim.lookup(ENDPOINT.0);
+    let findings = Arc::default();
+    let register = Arc::default();
     let setup = ClusterSetup {
         seed,
         file: PathBuf::from(FILE),
@@ -93,7 +97,8 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         files: &|node| vec![(PathBuf::from(FILE), file(&plan, node, endpoint).into_bytes())],
     };
     let mut sim_cluster = SimCluster::build(&mut sim, &plan, latencies, setup, trace, history);
-    let (nodes, of_callers) = (NODES.map(|name| SocketAddr::new(sim.lookup(name), NODE_PORT)), found.clone());
+    let nodes = NODES.map(|name| SocketAddr::new(sim.lookup(name), NODE_PORT));
+    let of_callers = found.clone();
     sim.client("caller", async move {
         sleep(BEGINS).await;
         for caller in 0..CALLERS {
@@ -114,8 +119,9 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         }
     };
     let found = found.lock();
-    let (accepted, missing, twice) =
-        (found.accepted.len(), found.missing().count(), found.answered.values().filter(|times| **times > 1).count());
+    let accepted = found.accepted.len();
+    let missing = found.missing().count();
+    let twice = found.answered.values().filter(|times| **times > 1).count();
     let Findings { refused, altered, overtaking, .. } = *found;
     let summary = format!(
         "202: {accepted}, 503: {refused}; {missing} missing, {twice} delivered again, {altered} altered, {overtaking} out of order"
@@ -181,7 +187,8 @@ async fn call(caller: u64, node: SocketAddr, mut rng: SeededRng, found: SharedFi
 async fn serve(found: SharedFindings) -> turmoil::Result {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, ENDPOINT.1)).await?;
     loop {
-        let ((stream, _), found) = (listener.accept().await?, found.clone());
+        let (stream, _) = listener.accept().await?;
+        let found = found.clone();
         let service = service_fn(move |request| answer(request, found.clone()));
         tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
     }

@@ -8,11 +8,12 @@ mod figures;
 
 use crate::shim;
 pub(super) use callers::{SpikeCallers, SpikeOutcome, SpikeRequest, SpikeRoute};
+use cluster::lock;
 pub(super) use figures::{SpikeFigures, percent};
 use hyper::HeaderMap;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::sleep;
@@ -69,7 +70,7 @@ impl ServicePlaces {
 
     /// Returns when the work is done.
     fn take(&self, service: &[u8], now: Duration) -> Duration {
-        let mut services = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut services = lock(&self.0);
         let free_at = services.entry(service.to_vec()).or_default().iter_mut().min().expect("a service has places");
         *free_at = now.max(*free_at) + WORK;
         *free_at

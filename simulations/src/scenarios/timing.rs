@@ -110,7 +110,8 @@ fn an_actor_that_hangs_is_shown_within_150_ms() {
 #[test]
 fn idle_connections_do_not_delay_a_drain() {
     play(1, forwarding(""), async |site| {
-        let (mut used, _unused) = (site.connect(0).await, site.connect(0).await);
+        let mut used = site.connect(0).await;
+        let _unused = site.connect(0).await;
         used.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(used.answer().await.0, 200);
         let took = site.drain(0).await;

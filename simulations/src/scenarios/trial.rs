@@ -39,6 +39,7 @@ use crate::{
     trace::Trace,
 };
 use caller::{TrialCaller, TrialNode, TrialRequest};
+use cluster::lock;
 use demand::RequestFlow;
 use invalid_client::InvalidClient;
 use new_key_client::NewKeyClient;
@@ -52,7 +53,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -287,7 +288,8 @@ pub(super) fn run(
     };
     let mut sim_cluster = SimCluster::build(&mut sim, &plan, LATENCIES, setup, trace, history);
 
-    let (asked, over) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
+    let asked = Arc::new(Mutex::new(Vec::new()));
+    let over = Arc::new(AtomicBool::new(false));
     let nodes: Vec<TrialNode> = (0..plan.nodes.len())
         .map(|number| TrialNode { number, address: sim.lookup(plan.nodes[number]), up: Arc::clone(&sim_cluster.machines[number].up) })
         .collect();
@@ -322,7 +324,8 @@ pub(super) fn run(
     let addresses = |region| plan.nodes_of(region).map(|node| SocketAddr::new(nodes[node].address, port)).collect();
     let regions: Vec<_> = sim_config.regions.iter().enumerate().map(|(region, name)| (&**name, addresses(region))).collect();
     let guessers = guessers::for_rules(&sim_config.gateway.bans, &regions);
-    let (enough, guessing) = (Arc::clone(&over), guessers.clone());
+    let enough = Arc::clone(&over);
+    let guessing = guessers.clone();
     sim.client("callers", async move {
         // Gives the nodes time to find each other. Until then each counts limits alone.
         sleep(Duration::from_secs(3)).await;
@@ -342,7 +345,8 @@ pub(super) fn run(
 
     for ExtraClient { by, from, to } in script.extra_clients.iter().copied() {
         let addresses: Vec<IpAddr> = nodes.iter().map(|node| node.address).collect();
-        let (from, to) = (Duration::from_secs(from), Duration::from_secs(to));
+        let from = Duration::from_secs(from);
+        let to = Duration::from_secs(to);
         // Connections that these clients leave open need their host's runtime until they end.
         match by {
             ExtraClientKind::InvalidClient => {
@@ -369,7 +373,8 @@ pub(super) fn run(
 
     let restarts = plan.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Restart { .. })).count();
     let expected = plan.nodes.len() + restarts;
-    let (mut is_draining, mut broke_off) = (false, None);
+    let mut is_draining = false;
+    let mut broke_off = None;
     while sim.elapsed() < patience && sim_cluster.left() < expected {
         sim_cluster.advance(&mut sim);
         let left = plan.faults.iter().any(|fault| fault.kind == FaultKind::Move && fault.ends <= sim.elapsed());
@@ -394,9 +399,9 @@ pub(super) fn run(
     let lasted = sim.elapsed();
     let near: Vec<IpAddr> = plan.nodes_of(0).map(|node| sim.lookup(plan.nodes[node])).collect();
     drop(sim);
-    let asked = std::mem::take(&mut *asked.lock().unwrap_or_else(PoisonError::into_inner));
-    let findings = std::mem::take(&mut *findings.lock().unwrap_or_else(PoisonError::into_inner));
-    let stored = std::mem::take(&mut *stored.lock().unwrap_or_else(PoisonError::into_inner));
+    let asked = std::mem::take(&mut *lock(&asked));
+    let findings = std::mem::take(&mut *lock(&findings));
+    let stored = std::mem::take(&mut *lock(&stored));
     // Nodes in other regions may not get the reply of the store in time.
     let stored = stored.into_iter().filter(|(_, from)| near.contains(from)).map(|(at, _)| at).collect();
     let left_within = history.record().left.iter().map(|left| left.drained_in).collect();
@@ -421,7 +426,7 @@ pub(super) fn run(
     violations.extend(run.spiked.iter().flat_map(SpikedService::violations));
     violations.extend(guessers::violations(&run.guessers));
     violations.extend(run.findings.violations(&plan.nodes));
-    violations.extend(register.lock().unwrap_or_else(PoisonError::into_inner).violations(&plan.nodes));
+    violations.extend(lock(&register).violations(&plan.nodes));
     (LinkFaults::none(), GatewayPromises { nodes: expected, ..PROMISES }, violations, run)
 }
 

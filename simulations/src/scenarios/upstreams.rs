@@ -21,6 +21,7 @@ use crate::{
     world::{HostNames, SimWorld},
 };
 use caller::UpstreamsCaller;
+use cluster::lock;
 use config::GatewayConfig;
 use endpoint::UpstreamsEndpoint;
 use node::start;
@@ -31,7 +32,7 @@ use std::{
     net::SocketAddr,
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -95,7 +96,8 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
     }
     let mut sim = builder.build();
 
-    let (mut names, mut open) = (HostNames::new(), Vec::new());
+    let mut names = HostNames::new();
+    let mut open = Vec::new();
     for (at, host) in ENDPOINTS.into_iter().enumerate() {
         let endpoint = UpstreamsEndpoint::new(seed, host, plan.own_faults(at), history.clone());
         open.push(endpoint.open());
@@ -104,17 +106,21 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
     }
 
     let world = SimWorld::new("node", seed, usize::MAX, names, trace.clone());
-    let (stop, findings) = (Arc::new(Notify::new()), Arc::new(Mutex::new(UpstreamsFindings::default())));
+    let stop = Arc::new(Notify::new());
+    let findings = Arc::new(Mutex::new(UpstreamsFindings::default()));
     {
         let operator = UpstreamsOperator::new(open, plan.drills(), Arc::clone(&findings), trace.clone());
-        let (stop, history) = (Arc::clone(&stop), history.clone());
+        let stop = Arc::clone(&stop);
+        let history = history.clone();
         let probes = plan.probes;
         sim.host("node", move || node(world.clone(), probes, operator.clone(), Arc::clone(&stop), history.clone()));
     }
 
-    let (node, stop_callers) = (SocketAddr::new(sim.lookup("node"), NODE_PORT), Arc::new(AtomicBool::new(false)));
+    let node = SocketAddr::new(sim.lookup("node"), NODE_PORT);
+    let stop_callers = Arc::new(AtomicBool::new(false));
     sim.client("caller", {
-        let (history, stop_callers) = (history.clone(), Arc::clone(&stop_callers));
+        let history = history.clone();
+        let stop_callers = Arc::clone(&stop_callers);
         async move {
             for number in 0..callers {
                 tokio::spawn(UpstreamsCaller::new(seed, number, node, history.clone()).ask(Arc::clone(&stop_callers)));
@@ -150,7 +156,7 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
     if let Err(error) = history.count_threads() {
         trace.line("network", format_args!("the threads cannot be counted: {error}"));
     }
-    let findings = findings.lock().unwrap_or_else(PoisonError::into_inner);
+    let findings = lock(&findings);
     let violations = UpstreamsRecords { record: &history.record(), findings: &findings, plan: &plan }.violations();
     (LinkFaults::none(), PROMISES, violations)
 }
@@ -158,7 +164,8 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
 /// The configuration of the node.
 fn gateway(world: &SimWorld, probes: bool) -> GatewayConfig {
     let health = if probes {
-        let (every, within) = (PROBE_EVERY.as_millis(), PROBE_WITHIN.as_millis());
+        let every = PROBE_EVERY.as_millis();
+        let within = PROBE_WITHIN.as_millis();
         format!(
             "[service.{SERVICE}.health]\npath = \"/health\"\ninterval = \"{every}ms\"\ntimeout = \"{within}ms\"\nunhealthy = {PROBES_FAIL}\nhealthy = 2"
         )

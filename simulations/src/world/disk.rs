@@ -5,13 +5,13 @@ use crate::{
     shim,
     trace::{Trace, content_hash},
 };
-use cluster::{Disk, DiskFile, FileStamp};
+use cluster::{Disk, DiskFile, FileStamp, lock};
 use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -141,7 +141,7 @@ impl MemoryDisk {
     }
 
     fn at_crash(&self) -> MutexGuard<'_, Option<DiskFiles>> {
-        self.at_crash.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.at_crash)
     }
 
     pub(super) fn set(&self, fault: DiskFault, begins: bool) {
@@ -187,10 +187,6 @@ impl MemoryDisk {
     fn trace(&self, path: &Path, done: &str, content: &[u8]) {
         self.trace.line(self.host, format_args!("{} {done} {} {:016x}", path.display(), content.len(), content_hash(content)));
     }
-}
-
-fn lock(files: &Mutex<DiskFiles>) -> MutexGuard<'_, DiskFiles> {
-    files.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl DiskFiles {
@@ -257,7 +253,10 @@ impl Disk for MemoryDisk {
         self.trace(path, "opened at", &file.content);
         let identity = file.identity;
         drop(files);
-        let (host, trace, files, faults) = (self.host, self.trace.clone(), Arc::clone(&self.files), Arc::clone(&self.faults));
+        let host = self.host;
+        let trace = self.trace.clone();
+        let files = Arc::clone(&self.files);
+        let faults = Arc::clone(&self.faults);
         Ok(Box::new(MemoryFile { host, trace, files, faults, path: path.to_owned(), identity, is_ours: AtomicBool::new(true) }))
     }
 
@@ -266,7 +265,10 @@ impl Disk for MemoryDisk {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         let stamp = self.stamp(path)?;
-        let (host, trace, files, faults) = (self.host, self.trace.clone(), Arc::clone(&self.files), Arc::clone(&self.faults));
+        let host = self.host;
+        let trace = self.trace.clone();
+        let files = Arc::clone(&self.files);
+        let faults = Arc::clone(&self.faults);
         let file =
             MemoryFile { host, trace, files, faults, path: path.to_owned(), identity: stamp.identity, is_ours: AtomicBool::new(false) };
         Ok((Box::new(file), stamp))
@@ -378,7 +380,8 @@ impl DiskFile for MemoryFile {
                 file.unsynced = None;
             }
             file.modified = shim::wall();
-            let (length, hash) = (file.content.len(), content_hash(&file.content));
+            let length = file.content.len();
+            let hash = content_hash(&file.content);
             self.trace.line(self.host, format_args!("{} synced {length} {hash:016x}", self.path.display()));
             Ok(())
         })
@@ -445,7 +448,8 @@ mod tests {
         let disk = MemoryDisk::new("host", Trace::default());
         let path = Path::new("/var/lib/shoal/node.redb");
         let file = disk.open(path).expect("opening a file on the simulated disk cannot fail");
-        let (old, new) = ([1; 4 * SECTOR], [2; 4 * SECTOR]);
+        let old = [1; 4 * SECTOR];
+        let new = [2; 4 * SECTOR];
         file.write_at(0, &old).expect("writing to the simulated disk cannot fail");
         file.sync().expect("syncing the simulated disk cannot fail");
         file.write_at(0, &new).expect("writing to the simulated disk cannot fail");

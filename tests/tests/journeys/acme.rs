@@ -61,7 +61,8 @@ async fn until_failed(gateway: &Gateway, position: usize) -> Value {
 async fn three_nodes_place_one_order_whose_challenge_others_answer_and_all_show_the_certificate() {
     let balancer = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let Some(pebble) = Pebble::start(&[API], balancer.local_addr().expect("it is bound").port(), false).await else { return };
-    let (cluster, rest) = (Cluster::new(), listeners("127.0.0.1:0", &format!("acme = [{API:?}]")) + &pebble.section() + GUARDED);
+    let cluster = Cluster::new();
+    let rest = listeners("127.0.0.1:0", &format!("acme = [{API:?}]")) + &pebble.section() + GUARDED;
     let (seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
 
     let mut answered_by = Vec::new();
@@ -98,9 +99,12 @@ async fn three_nodes_place_one_order_whose_challenge_others_answer_and_all_show_
 
 #[tokio::test]
 async fn a_node_alone_moves_from_a_file_to_acme_and_a_name_that_fails_holds_up_no_other() {
-    let (http, folder, own) = (unused_address(), tempfile::tempdir().expect("a folder"), Authority::new());
+    let http = unused_address();
+    let folder = tempfile::tempdir().expect("a folder");
+    let own = Authority::new();
     let Some(pebble) = Pebble::start(&[API], http.port(), true).await else { return };
-    let (old, key) = (own.issue("old", &[API, "a-gone.shop.test"]), folder.path().join("external"));
+    let old = own.issue("old", &[API, "a-gone.shop.test"]);
+    let key = folder.path().join("external");
     std::fs::write(&key, EXTERNAL_KEY).expect("a file");
     let text = |more: &str| {
         let tls = format!("cert = {:?}, key = {:?}{more}", old.cert, old.key);
@@ -132,7 +136,8 @@ async fn a_node_alone_moves_from_a_file_to_acme_and_a_name_that_fails_holds_up_n
 
 #[tokio::test]
 async fn an_authority_that_asks_to_wait_is_left_alone_after_a_restart_and_on_request() {
-    let (authority, asked) = (TcpListener::bind("127.0.0.1:0").await.expect("a free port"), Arc::new(AtomicUsize::new(0)));
+    let authority = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let asked = Arc::new(AtomicUsize::new(0));
     let acme = format!("[acme]\ndirectory = \"http://{}/\"\naccept_terms = true\n", authority.local_addr().expect("it is bound"));
     let counted = asked.clone();
     tokio::spawn(async move {

@@ -99,11 +99,13 @@ struct Trickle {
 
 impl Trickle {
     fn start(gateway: &Gateway) -> Self {
-        let (stop, address) = (Arc::new(AtomicBool::new(false)), gateway.main());
+        let stop = Arc::new(AtomicBool::new(false));
+        let address = gateway.main();
         let task = tokio::spawn({
             let stop = stop.clone();
             async move {
-                let (mut served, mut failed) = (0, Vec::new());
+                let mut served = 0;
+                let mut failed = Vec::new();
                 while !stop.load(Relaxed) {
                     let answer = get(address, "/").await;
                     served += 1;
@@ -127,7 +129,8 @@ impl Trickle {
 
 #[tokio::test]
 async fn killing_every_actor_costs_no_request() {
-    let (one, other) = (Origin::ok().await, Origin::ok().await);
+    let one = Origin::ok().await;
+    let other = Origin::ok().await;
     let text = format!(
         "{ADMIN}{DRILLS}[service.up]\nendpoints = [\"{}\", \"{}\"]\n[[route]]\nid = \"all\"\nmatch = \"/**\"\nservice = \"up\"\n\
          limit = \"1000000/s per client_ip\"\n",
@@ -175,7 +178,8 @@ async fn killing_every_actor_costs_no_request() {
 
 #[tokio::test]
 async fn the_tasks_of_the_node_are_restarted_and_the_access_log_goes_on() {
-    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let log = folder.path().join("access.log");
     let text = format!("{ADMIN}{DRILLS}[telemetry]\naccess_log.to.file = {log:?}\n") + &in_front_of(&origin.url(), "");
     let gateway = Gateway::start(&text).await;
@@ -272,7 +276,8 @@ async fn places_follow_the_configuration_and_keep_their_ids() {
 
 #[tokio::test]
 async fn an_ejection_by_the_first_requests_of_a_service_is_counted() {
-    let (origin, dead) = (Origin::ok().await, shoal_tests::ports::unused_address());
+    let origin = Origin::ok().await;
+    let dead = shoal_tests::ports::unused_address();
     let service = format!("[service.a]\nendpoints = ['{}', 'http://{dead}']\n[[route]]\nmatch = '/'\nservice = 'a'\n", origin.url());
     let gateway = Gateway::start(&(ADMIN.to_string() + &service)).await;
     assert_eq!(actors(&gateway).await["root/services/a/service"]["last"], "rest");
@@ -296,7 +301,8 @@ async fn connections_that_should_be_warm_are_there_before_a_request() {
 
 #[tokio::test]
 async fn what_an_endpoint_that_has_left_still_carries_may_end_and_does_not_stay_for_ever() {
-    let (origin, other) = (websocket::echoing().await, Origin::ok().await);
+    let origin = websocket::echoing().await;
+    let other = Origin::ok().await;
     let text = |url: &str| ADMIN.to_string() + &in_front_of(url, "").replace("\n\n[[route]]", "\npool = { drain = \"1s\" }\n\n[[route]]");
     let gateway = Gateway::start(&text(&origin.url())).await;
     let mut caller = websocket::open(&gateway, "/chat").await;

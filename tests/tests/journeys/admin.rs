@@ -23,7 +23,8 @@ async fn gateway(more: &str) -> (Gateway, Origin) {
 
 #[tokio::test]
 async fn a_parameter_from_a_variable_reaches_the_endpoint_and_no_operator() {
-    let (origin, secret) = (Origin::ok().await, shoal_tests::gateway::TOKEN);
+    let origin = Origin::ok().await;
+    let secret = shoal_tests::gateway::TOKEN;
     let route = in_front_of(&origin.url(), "request.query.set = { key = { env = \"TOKEN\" }, plain = \"visible\" }");
     let gateway = Gateway::start(&(ADMIN.to_string() + &route)).await;
     get(gateway.main(), "/a").await;
@@ -108,8 +109,8 @@ async fn the_configuration_is_shown_without_its_secrets() {
 
 #[tokio::test]
 async fn a_token_is_made_where_none_is_given() {
-    let (one, other) =
-        (Gateway::start("[admin]\nbind = \"127.0.0.1:0\"\n").await, Gateway::start("[admin]\nbind = \"127.0.0.1:0\"\n").await);
+    let one = Gateway::start("[admin]\nbind = \"127.0.0.1:0\"\n").await;
+    let other = Gateway::start("[admin]\nbind = \"127.0.0.1:0\"\n").await;
     assert_ne!(one.admin_token(), other.admin_token());
     assert!(one.admin_token().len() >= 32);
     let bearer = format!("authorization: Bearer {}", one.admin_token());

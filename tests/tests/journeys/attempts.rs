@@ -24,7 +24,8 @@ fn two(first: &str, second: &str, keys: &str) -> String {
 
 #[tokio::test]
 async fn a_request_that_was_tried_again_names_the_endpoint_that_failed() {
-    let (down, origin) = (unused_address().to_string(), Origin::ok().await);
+    let down = unused_address().to_string();
+    let origin = Origin::ok().await;
     let up = origin.address.to_string();
     let logging = Logging::start("", &two(&down, &up, "")).await;
     for _ in 0..2 {
@@ -38,8 +39,10 @@ async fn a_request_that_was_tried_again_names_the_endpoint_that_failed() {
 
 #[tokio::test]
 async fn an_answer_that_was_not_wanted_is_an_attempt_with_its_status() {
-    let (bad, good) = (Origin::saying("503 Service Unavailable", "no").await, Origin::ok().await);
-    let (first, second) = (bad.address.to_string(), good.address.to_string());
+    let bad = Origin::saying("503 Service Unavailable", "no").await;
+    let good = Origin::ok().await;
+    let first = bad.address.to_string();
+    let second = good.address.to_string();
     let logging = Logging::start("", &two(&first, &second, "retry = { statuses = [503] }")).await;
     for _ in 0..2 {
         assert_eq!(get(logging.gateway.main(), "/").await.status, 200);

@@ -53,7 +53,8 @@ fn seat(cluster: &Cluster, name: &str, region: &str) -> shoal_tests::cluster::Se
 }
 
 async fn send(node: &Node, from: &str, path: &str, key: &str) -> Answer {
-    let (from, key) = (format!("x-forwarded-for: {from}"), format!("{}: {key}", if key.is_empty() { "x-none" } else { "x-api-key" }));
+    let from = format!("x-forwarded-for: {from}");
+    let key = format!("{}: {key}", if key.is_empty() { "x-none" } else { "x-api-key" });
     ask(node.main(), request(&format!("GET {path}"), &[&from, &key], "")).await
 }
 
@@ -115,7 +116,9 @@ async fn an_address_is_banned_at_its_threshold_and_only_valid_keys_pass() {
 async fn a_client_is_banned_everywhere_for_its_own_requests_and_not_for_those_with_its_revoked_key() {
     let cluster = Cluster::new();
     let node = seat(&cluster, "a", "eu").start().await;
-    let (revoked, valid, other) = (key_of(&node, "acme").await, key_of(&node, "acme").await, key_of(&node, "other").await);
+    let revoked = key_of(&node, "acme").await;
+    let valid = key_of(&node, "acme").await;
+    let other = key_of(&node, "other").await;
     assert!(node.call(&format!("DELETE /v1/apikeys/{}", revoked["id"].as_str().expect("an id")), "").await.status < 300);
     let with = async |key: &Value, path: &str| send(&node, "10.0.0.1", path, key["key"].as_str().expect("a key")).await.status;
     for _ in 0..5 {
@@ -159,13 +162,19 @@ async fn an_operator_bans_a_network_and_is_told_what_is_wrong_with_an_order() {
 
 #[tokio::test]
 async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afterwards() {
-    let (cluster, link) = (Cluster::new(), RegionLink::new());
+    let cluster = Cluster::new();
+    let link = RegionLink::new();
     let a = seat(&cluster, "a", "eu").start_on(link.world(US)).await;
     let in_eu = async |name: &str| seat(&cluster, name, "eu").joins(&a).start_on(link.world(US)).await;
     let in_us =
         async |name: &str| seat(&cluster, name, "us").joins(&a).with_keys(&format!("bind = \"{US}:0\"")).start_on(link.world(EU)).await;
-    let (b, c, d, e) = (in_eu("b").await, in_eu("c").await, in_us("d").await, in_us("e").await);
-    let (all, eu, us) = ([&a, &b, &c, &d, &e], [&a, &b, &c], [&d, &e]);
+    let b = in_eu("b").await;
+    let c = in_eu("c").await;
+    let d = in_us("d").await;
+    let e = in_us("e").await;
+    let all = [&a, &b, &c, &d, &e];
+    let eu = [&a, &b, &c];
+    let us = [&d, &e];
     all_see_all(&all).await;
     for node in all {
         node.until_metric("shoal_cluster_links{state=\"up\"}", |links| links == 4.0).await;

@@ -29,7 +29,8 @@ const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" 
 async fn mirror() -> Origin {
     Origin::start(|exchange| {
         Box::pin(async move {
-            let (asked, sent) = (exchange.request.fields.clone(), exchange.body().await?);
+            let asked = exchange.request.fields.clone();
+            let sent = exchange.body().await?;
             let fields: String = asked.all("say").iter().map(|line| format!("{line}\r\n")).collect();
             let body = asked.get("body").map_or(sent, |body| body.into());
             exchange.answer(&format!("{} Said", asked.get("status").unwrap_or("200")), &fields, body).await
@@ -40,21 +41,24 @@ async fn mirror() -> Origin {
 
 /// Writes these files into a folder, which stands for `DIR` in the keys of the only route.
 async fn serving(keys: &str, files: &[(&str, &str)]) -> (Gateway, Origin, TempDir) {
-    let (origin, folder) = (mirror().await, tempfile::tempdir().expect("a folder"));
+    let origin = mirror().await;
+    let folder = tempfile::tempdir().expect("a folder");
     files.iter().for_each(|(name, text)| std::fs::write(folder.path().join(name), text).expect("a file"));
     let keys = keys.replace("DIR", &folder.path().display().to_string());
     (Gateway::start(&format!("{ADMIN}{}", in_front_of(&origin.url(), &keys))).await, origin, folder)
 }
 
 async fn send(address: SocketAddr, line: &str, fields: &[&str], body: impl AsRef<[u8]>) -> Answer {
-    let (mut caller, length) = (Caller::connect(address).await, format!("content-length: {}", body.as_ref().len()));
+    let mut caller = Caller::connect(address).await;
+    let length = format!("content-length: {}", body.as_ref().len());
     // A body that is refused by its head may not be read.
     let _ = caller.try_send([request(line, &[fields, &[&length]].concat(), "").as_bytes(), body.as_ref()].concat()).await;
     caller.answer_to(line.split(' ').next().expect("a method")).await
 }
 
 async fn admin(gateway: &Gateway, line: &str, body: &str) -> Answer {
-    let (address, token) = (gateway.admin(), gateway.admin_token());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
     let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", body.len());
     ask(address, format!("{head}{JSON}\r\n\r\n{body}")).await
 }
@@ -98,7 +102,8 @@ async fn the_endpoint_gets_the_changed_request_and_the_caller_the_changed_respon
 #[tokio::test]
 async fn a_request_in_which_a_field_could_hide_is_refused() {
     let (gateway, origin, _) = serving("max_body = '2KiB'\nrequest.json.remove = 'role'", &[]).await;
-    let (main, body) = (gateway.main(), r#"{"role":"admin","a":1}"#);
+    let main = gateway.main();
+    let body = r#"{"role":"admin","a":1}"#;
     for fields in [
         &["content-type: text/plain"][..],
         &[],
@@ -130,7 +135,8 @@ async fn a_request_in_which_a_field_could_hide_is_refused() {
 #[tokio::test]
 async fn a_response_in_which_a_field_could_hide_is_not_passed_on_and_its_endpoint_stays_in_use() {
     let (gateway, origin, _) = serving("response = { json.remove = 'secret', max_body = '1KiB' }", &[]).await;
-    let (main, body) = (gateway.main(), r#"{"secret":"hunter2","a":1}"#);
+    let main = gateway.main();
+    let body = r#"{"secret":"hunter2","a":1}"#;
     let large = format!(r#"{{"secret":"hunter2","a":"{}"}}"#, "a".repeat(1024));
     for (fields, body) in [
         (&["say: content-type: text/html"][..], body),
@@ -179,9 +185,11 @@ async fn a_response_in_which_a_field_could_hide_is_not_passed_on_and_its_endpoin
 async fn a_stored_response_is_changed_for_each_caller_and_has_a_tag_of_its_own() {
     let keys = "cache.ttl = '1m'\ncompress = true\nresponse.json.remove = 'secret'\n[[route]]\nmatch = 'PUT /**'\nservice = 'up'";
     let (gateway, origin, _) = serving(keys, &[]).await;
-    let (main, pad) = (gateway.main(), "a".repeat(2000));
+    let main = gateway.main();
+    let pad = "a".repeat(2000);
     let first = send(main, "GET /", &[SAYS_JSON, "say: etag: \"v1\"", &format!(r#"body: {{"secret":1,"a":"{pad}"}}"#)], "").await;
-    let (tag, expected) = (first.fields.get("etag").expect("a tag"), format!(r#"{{"a":"{pad}"}}"#));
+    let tag = first.fields.get("etag").expect("a tag");
+    let expected = format!(r#"{{"a":"{pad}"}}"#);
     assert!(tag.starts_with("\"v1~e") && first.text() == expected, "{first:?}");
     for fields in [&["range: bytes=0-11"], &["if-none-match: \"v1\""]] {
         assert_eq!(send(main, "GET /", fields, "").await.text(), expected);

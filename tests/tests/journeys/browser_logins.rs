@@ -15,7 +15,9 @@ use std::net::{IpAddr, Ipv4Addr};
 const SESSION: &str = "shoal-login-staff";
 
 fn provider(name: &str, issuer: &Issuer<'_>, authority: &Authority, keys: &str) -> String {
-    let (url, ca, secret) = (issuer.url(), authority.file(), authority.folder().join("secret"));
+    let url = issuer.url();
+    let ca = authority.file();
+    let secret = authority.folder().join("secret");
     std::fs::write(&secret, "secret: of the shop+").expect("a file");
     format!("[auth.{name}]\ntype = 'oidc'\nissuer = '{url}'\nca = {ca:?}\nclient_id = 'shop'\nclient_secret.file = {secret:?}\n{keys}\n")
 }
@@ -53,7 +55,9 @@ async fn failure(page: &Answer, node: &Node) -> (u16, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chromium_signs_in_and_out_across_three_nodes() {
-    let (authority, cluster, (_origin, shop)) = (Authority::new(), Cluster::new(), shop().await);
+    let authority = Authority::new();
+    let cluster = Cluster::new();
+    let (_origin, shop) = shop().await;
     let Some(mut issuer) = Issuer::start(&authority).await else { return };
     let text = [
         shop,
@@ -100,7 +104,8 @@ async fn chromium_signs_in_and_out_across_three_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
-    let (authority, (origin, shop)) = (Authority::new(), shop().await);
+    let authority = Authority::new();
+    let (origin, shop) = shop().await;
     let Some(mut issuer) = Issuer::start(&authority).await else { return };
     let copies = format!("request.set = {{ x-name = '{{cookie.{SESSION}}}', x-all = '{{header.cookie}}' }}");
     let mut text = [
@@ -141,7 +146,8 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
     gateway.reload(&text).await.expect("it is valid");
     assert_eq!((ann.get("/cart").await.status, issuer.refreshes().await), (200, 0));
     bob.get("/cached").await.refuses(403, "E4038");
-    let (first, second) = (ann.get("/cached").await, ann.get("/cached").await);
+    let first = ann.get("/cached").await;
+    let second = ann.get("/cached").await;
     assert_eq!((first.fields.has("set-cookie"), first.fields.get("cache-control")), (true, Some("no-store")));
     assert!(!second.fields.has("set-cookie") && second.fields.get("cache-status").is_some_and(|it| it.contains("hit")));
     assert_eq!((guest.get("/cached").await.text(), issuer.refreshes().await), ("guest".into(), 3));
@@ -149,7 +155,9 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_that_goes_wrong_ends_at_a_page_and_never_in_a_loop() {
-    let (authority, cluster, (_origin, shop)) = (Authority::new(), Cluster::new(), shop().await);
+    let authority = Authority::new();
+    let cluster = Cluster::new();
+    let (_origin, shop) = shop().await;
     let Some(mut issuer) = Issuer::start(&authority).await else { return };
     let text = [shop, provider("staff", &issuer, &authority, ""), greeting("shop.test/**", "require = 'size(claim.groups) > 0'")].concat();
     let node = cluster.enrolled("a", "eu").with(&text).start().await;
@@ -200,7 +208,9 @@ async fn a_login_that_goes_wrong_ends_at_a_page_and_never_in_a_loop() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_issuer_and_an_operator_end_sessions_on_all_nodes_and_another_site_does_not() {
-    let (authority, cluster, (_origin, shop)) = (Authority::new(), Cluster::new(), shop().await);
+    let authority = Authority::new();
+    let cluster = Cluster::new();
+    let (_origin, shop) = shop().await;
     let Some(mut issuer) = Issuer::start(&authority).await else { return };
     let text = [shop, provider("staff", &issuer, &authority, ""), greeting("/**", "")].concat();
     let (_seats, [a, b]) = together(["a", "b"].map(|name| cluster.enrolled(name, "eu").with(&text))).await;
@@ -230,7 +240,9 @@ async fn the_issuer_and_an_operator_end_sessions_on_all_nodes_and_another_site_d
 async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_is_over() {
     const EU: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
     const US: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
-    let (authority, cluster, link) = (Authority::new(), Cluster::new(), RegionLink::new());
+    let authority = Authority::new();
+    let cluster = Cluster::new();
+    let link = RegionLink::new();
     let Some(mut issuer) = Issuer::start(&authority).await else { return };
     let providers = [provider("staff", &issuer, &authority, ""), provider("strict", &issuer, &authority, "stale_ok = '1s'")].concat();
     let routes =

@@ -25,7 +25,8 @@ async fn counter() -> Origin {
         Box::pin(async move {
             let asked = exchange.request.fields.clone();
             let fields: String = asked.all("say").iter().map(|line| format!("{line}\r\n")).collect();
-            let (status, pad) = (asked.get("status").unwrap_or("200"), asked.get("pad").map_or(0, |pad| pad.parse().expect("a number")));
+            let status = asked.get("status").unwrap_or("200");
+            let pad = asked.get("pad").map_or(0, |pad| pad.parse().expect("a number"));
             let body = if status == "304" { String::new() } else { format!("{number}{}", ".".repeat(pad)) };
             exchange.answer(&format!("{status} Said"), &fields, body).await
         })
@@ -63,7 +64,9 @@ fn status(answer: &Answer) -> String {
 }
 
 async fn order(gateway: &Gateway, line: &str, content: Value) -> Answer {
-    let (address, token, content) = (gateway.admin(), gateway.admin_token(), content.to_string());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
+    let content = content.to_string();
     let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", content.len());
     ask(address, format!("{head}content-type: application/json\r\n\r\n{content}")).await
 }
@@ -103,7 +106,8 @@ async fn what_may_not_be_stored_is_fetched_again_and_the_response_says_why() {
         ("x-api-key: mine", "credentials"),
     ] {
         let line = format!("GET /{why}");
-        let (first, second) = (send(gateway.main(), &line, &[field]).await, send(gateway.main(), &line, &[field]).await);
+        let first = send(gateway.main(), &line, &[field]).await;
+        let second = send(gateway.main(), &line, &[field]).await;
         assert_ne!(first.text(), second.text(), "{field}");
         assert_eq!(status(&second), format!("shoal; fwd=uri-miss; detail={why}"));
     }
@@ -179,7 +183,8 @@ async fn a_stored_response_is_compressed_once_and_served_over_both_protocols() {
     let (gateway, origin) = cached("cache = true\ncompress = true").await;
     let gzip = "accept-encoding: gzip";
     let fields = [MINUTE, "say: content-type: text/plain", "say: etag: \"v1\"", "pad: 4999", gzip];
-    let (first, second) = (send(gateway.main(), "GET /", &fields).await, send(gateway.main(), "GET /", &fields).await);
+    let first = send(gateway.main(), "GET /", &fields).await;
+    let second = send(gateway.main(), "GET /", &fields).await;
     assert!(first.body == second.body && first.body.len() < 100 && second.fields.get("content-encoding") == Some("gzip"), "{second:?}");
     assert_eq!(send(gateway.main(), "GET /", &[gzip, "if-none-match: \"v1~gzip\""]).await.status, 304);
     let metrics = order(&gateway, "GET /metrics", json!({})).await.text();
@@ -198,7 +203,8 @@ async fn operators_see_what_is_stored_and_why_not() {
     for (path, field) in [("/a", MINUTE), ("/a", MINUTE), ("/b", "say: set-cookie: a=b")] {
         body(gateway.main(), path, &[field]).await;
     }
-    let (admin, token) = (gateway.admin().to_string(), gateway.admin_token());
+    let admin = gateway.admin().to_string();
+    let token = gateway.admin_token();
     let run = async |arguments: &[&str]| {
         let output = peers::shoal(arguments, &[("SHOAL_ADMIN", &admin), ("SHOAL_TOKEN", &token)], "").await?;
         Some(peers::printed(&output).split_whitespace().collect::<Vec<_>>().join(" "))
@@ -206,7 +212,8 @@ async fn operators_see_what_is_stored_and_why_not() {
     let Some(shown) = run(&["cache"]).await else { return };
     assert!(shown.contains("all anonymous 1 2 KiB 33 % 1 0 0 0 0 2 0") && shown.contains("all 1 set_cookie the response has"), "{shown}");
     let explain = async |url| run(&["explain", "GET", url]).await.expect("it has run before");
-    let (stored, unstored) = (explain("http://shop.test/a").await, explain("http://shop.test/b").await);
+    let stored = explain("http://shop.test/a").await;
+    let unstored = explain("http://shop.test/b").await;
     assert!(stored.contains("cache hit per anonymous fresh for") && stored.contains("tags at:shop.test"), "{stored}");
     assert!(unstored.contains("the last response was not stored: the response has Set-Cookie"), "{unstored}");
     let requests = order(&gateway, "GET /v1/requests", json!({})).await.json();

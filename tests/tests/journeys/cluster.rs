@@ -39,7 +39,8 @@ async fn nodes_may_be_started_in_any_order() {
     let cluster = Cluster::new();
     let [first, b, c] = cluster.three();
     let address = unused_address();
-    let (b, c) = (b.joins_at(address).start().await, c.joins_at(address).start().await);
+    let b = b.joins_at(address).start().await;
+    let c = c.joins_at(address).start().await;
     for alone in [&b, &c] {
         alone.until_sees(&[(&alone.name, "alive")]).await;
         get(alone.main(), "/").await.refuses(404, "E4040");
@@ -265,7 +266,8 @@ async fn whatever_fails_below_the_cluster_costs_no_request_and_comes_back() {
     let cluster = Cluster::new();
     let seats = cluster.three().map(|seat| seat.with(&in_front_of(&origin.url(), "")));
     let (_seats, [a, b, c]) = together(seats).await;
-    let (stop, address) = (std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false)), a.main());
+    let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let address = a.main();
     let calling = tokio::spawn({
         let stop = stop.clone();
         async move {
@@ -328,7 +330,8 @@ async fn orders_about_the_cluster_are_checked() {
 async fn a_node_is_told_where_the_cluster_is_while_it_runs() {
     let cluster = Cluster::new();
     let [a, b, _] = cluster.three();
-    let (a, b) = (a.start().await, b.start().await);
+    let a = a.start().await;
+    let b = b.start().await;
     // A name will do as well.
     let asked = a.post("/v1/members/join", json!({ "address": format!("localhost:{}", b.peers().port()) })).await;
     assert_eq!(asked.status, 202, "{}", asked.text());
@@ -338,7 +341,8 @@ async fn a_node_is_told_where_the_cluster_is_while_it_runs() {
 #[tokio::test]
 async fn a_node_without_a_cluster_says_so() {
     let gateway = shoal_tests::Gateway::start("[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n").await;
-    let (address, token) = (gateway.admin(), gateway.admin_token());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
     for path in ["/v1/members", "/v1/views", "/v1/sees", "/v1/members/a", "/v1/members/a/config"] {
         let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\r\n");
         shoal_tests::ask(address, request).await.refuses(404, "E9030");

@@ -50,8 +50,11 @@ async fn asked(node: &Node, origins: [&Origin; 2]) -> [bool; 2] {
 
 #[tokio::test]
 async fn another_region_is_chosen_by_what_regions_say_and_never_against_what_was_met() {
-    let (own, doubtful, flaky) = (unused_address(), unused_address(), unused_address());
-    let (us, ap) = (Origin::ok().await, Origin::at(flaky).await);
+    let own = unused_address();
+    let doubtful = unused_address();
+    let flaky = unused_address();
+    let us = Origin::ok().await;
+    let ap = Origin::at(flaky).await;
     let cluster = Cluster::new();
     // The region `eu` has its own endpoint down. The one of `us` answers `eu`, and does not answer the nodes of `us`.
     let a = serving(cluster.enrolled("a", "eu"), &[("eu", own), ("us", address(&us)), ("ap", flaky)]);

@@ -33,7 +33,8 @@ async fn is_not_let_in(member: &Node, stranger: &Seat, reason: &str, [to_member,
 
 #[tokio::test]
 async fn a_node_of_another_authority_is_refused_on_both_sides() {
-    let (ours, theirs) = (Cluster::new(), Cluster::new());
+    let ours = Cluster::new();
+    let theirs = Cluster::new();
     let member = ours.enrolled("a", "eu").start().await;
     is_not_let_in(&member, &theirs.enrolled("b", "eu"), "untrusted", ["there", "here"]).await;
 }
@@ -47,7 +48,8 @@ async fn a_node_with_other_secrets_is_refused_on_both_sides() {
 
 #[tokio::test]
 async fn a_node_of_another_cluster_is_refused_even_without_certificates() {
-    let (ours, theirs) = (Cluster::called("shop", HOUR, 1), Cluster::called("shed", HOUR, 1));
+    let ours = Cluster::called("shop", HOUR, 1);
+    let theirs = Cluster::called("shed", HOUR, 1);
     let member = ours.seat("a", "eu").insecure().start().await;
     is_not_let_in(&member, &theirs.seat("b", "eu").insecure(), "cluster", ["here", "there"]).await;
 }
@@ -56,7 +58,8 @@ async fn a_node_of_another_cluster_is_refused_even_without_certificates() {
 async fn a_node_whose_certificate_has_expired_is_refused_on_both_sides() {
     let life = Duration::from_secs(3);
     let cluster = Cluster::new();
-    let (member, brief) = (cluster.enrolled("a", "eu").start().await, cluster.lasting(life).enrolled("b", "eu").start().await);
+    let member = cluster.enrolled("a", "eu").start().await;
+    let brief = cluster.lasting(life).enrolled("b", "eu").start().await;
     let ends = brief.metric(ENDS).await;
     until("the end of the certificate", || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs_f64() > ends + 1.0)
         .await;

@@ -7,7 +7,8 @@ const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" 
 
 /// What a command prints to standard output and to standard error.
 async fn command(gateway: &Gateway, arguments: &[&str]) -> Option<(String, String)> {
-    let (address, token) = (gateway.admin().to_string(), gateway.admin_token());
+    let address = gateway.admin().to_string();
+    let token = gateway.admin_token();
     let output = peers::shoal(arguments, &[("SHOAL_ADMIN", &*address), ("SHOAL_TOKEN", &*token)], "").await?;
     let [out, err] = [output.stdout, output.stderr].map(|printed| String::from_utf8(printed).expect("text"));
     assert!(output.status.success(), "{err}");

@@ -54,7 +54,8 @@ async fn until_admitted(address: SocketAddr) {
 #[tokio::test]
 async fn a_response_holds_its_place_until_its_caller_disconnects() {
     let (gateway, origin) = limited("concurrent = 2").await;
-    let (first, _second) = (streaming(gateway.main(), &[]).await, streaming(gateway.main(), &[]).await);
+    let first = streaming(gateway.main(), &[]).await;
+    let _second = streaming(gateway.main(), &[]).await;
     let refused = get(gateway.main(), "/").await;
     refused.refuses(429, "E4293");
     assert_eq!((refused.fields.get("retry-after"), &refused.json()["violated-policies"]), (Some("1"), &json!(["busy"])));
@@ -77,7 +78,8 @@ async fn a_caller_that_disconnects_before_the_response_gives_its_place_back() {
 #[tokio::test]
 async fn requests_one_after_the_other_need_one_place() {
     let (gateway, _origin) = limited("concurrent = 1").await;
-    let (mut h1, mut h2) = (Caller::connect(gateway.main()).await, H2Caller::connect(gateway.main()).await);
+    let mut h1 = Caller::connect(gateway.main()).await;
+    let mut h2 = H2Caller::connect(gateway.main()).await;
     for _ in 0..50 {
         assert_eq!((h1.get("/").await.status, h2.get("/").await.status.as_u16()), (200, 200));
     }
@@ -150,7 +152,8 @@ async fn places_stay_taken_when_a_reload_changes_the_limit() {
 
 #[tokio::test]
 async fn nodes_of_all_regions_count_together_and_get_the_places_of_a_killed_node() {
-    let (cluster, origin) = (Cluster::new(), slow_origin().await);
+    let cluster = Cluster::new();
+    let origin = slow_origin().await;
     let (_seats, [a, b, c]) = together(cluster.three().map(|seat| seat.with(&file(&origin, "concurrent = 3")))).await;
     let _held = [streaming(a.main(), &[]).await, streaming(a.main(), &[]).await, streaming(a.main(), &[]).await];
     for node in [&b, &c] {

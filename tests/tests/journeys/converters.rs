@@ -9,7 +9,8 @@ const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/nginx");
 
 async fn compared_with_nginx(arguments: &[&str]) {
     let (Some(program), Some(_)) = (shoal_program(), run("nginx", &["-v"]).await) else { return };
-    let (script, program) = (format!("{FOLDER}/compare.py"), program.display().to_string());
+    let script = format!("{FOLDER}/compare.py");
+    let program = program.display().to_string();
     let Some(output) = run_long("python3", &[&["-B", &script, &program], arguments].concat()).await else { return };
     assert!(output.status.success(), "{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
 }
@@ -67,7 +68,8 @@ async fn convert(files: &[(&str, &str)], flags: &[&str]) -> Option<Converted> {
 #[tokio::test]
 async fn includes_are_read_from_a_copy_of_the_folder_or_from_what_nginx_prints() {
     let main = "events {}\r\nhttp {\r\n  include mime.types;\r\n  include /etc/nginx/conf.d/*.conf;\r\n}\r\n";
-    let (site, part) = ("server {\n  location /a/ {\n    include parts/a;\n  }\n}\n", "deny 10.0.0.0/8;\nproxy_pass http://a:1;\n");
+    let site = "server {\n  location /a/ {\n    include parts/a;\n  }\n}\n";
+    let part = "deny 10.0.0.0/8;\nproxy_pass http://a:1;\n";
     let files = [("nginx.conf", &*format!("\u{feff}{main}")), ("conf.d/site.conf", site), ("conf.d/old.conf~", "{"), ("parts/a", part)];
     let Some(from_disk) = convert(&files, &[]).await else { return };
     let sections = [("nginx.conf", main), ("conf.d/site.conf", site), ("parts/a", part)];

@@ -135,7 +135,8 @@ async fn all_nodes_refuse_a_caller_that_has_used_up_a_rate_or_a_quota_at_one() {
 
 #[tokio::test]
 async fn a_redis_keeps_the_debt_for_all_nodes() {
-    let (origin, store) = (mirror().await, unused_address());
+    let origin = mirror().await;
+    let store = unused_address();
     let port = store.port().to_string();
     let Some(_redis) = start("redis-server", &["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"]).await else {
         return;
@@ -186,7 +187,8 @@ async fn usage_has_the_reported_cost() {
 
 #[tokio::test]
 async fn work_in_the_background_is_charged_once_whichever_node_is_asked_for_it() {
-    let (cluster, origin) = (Cluster::new(), mirror().await);
+    let cluster = Cluster::new();
+    let origin = mirror().await;
     let rest = format!("[listen.main]\nbind = '127.0.0.1:0'\n{}", in_front_of(&origin.url(), "cost.tokens = 'openai'"));
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     let mut round = 0;

@@ -82,9 +82,12 @@ async fn all_nodes_refuse_a_token_that_one_has_revoked() {
 
 #[tokio::test]
 async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
-    let (cluster, link) = (Cluster::new(), RegionLink::new());
+    let cluster = Cluster::new();
+    let link = RegionLink::new();
     let [a, b, c] = two_regions(&cluster, &link).await;
-    let (eu, us, all) = ([&a, &b], [&c], [&a, &b, &c]);
+    let eu = [&a, &b];
+    let us = [&c];
+    let all = [&a, &b, &c];
     all_see_all(&all).await;
     let secret = secret(&a).await;
     let before = [token(&a, &secret).await, token(&c, &secret).await];
@@ -94,7 +97,8 @@ async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
 
     link.cut();
     c.until_metric("shoal_cluster_links{state=\"up\"}", |links| links == 0.0).await;
-    let (of_eu, of_us) = (token(&b, &secret).await, token(&c, &secret).await);
+    let of_eu = token(&b, &secret).await;
+    let of_us = token(&c, &secret).await;
     answer(&eu, &of_eu, 200).await;
     answer(&us, &of_us, 200).await;
     for token in &before {
@@ -115,10 +119,12 @@ async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
 /// Each side makes its own keys, and the same client.
 #[tokio::test]
 async fn regions_that_have_never_met_accept_each_others_tokens_once_they_do() {
-    let (cluster, link) = (Cluster::new(), RegionLink::new());
+    let cluster = Cluster::new();
+    let link = RegionLink::new();
     link.cut();
     let [a, b, c] = two_regions(&cluster, &link).await;
-    let (of_eu, of_us) = (token(&a, &secret(&a).await).await, token(&c, &secret(&c).await).await);
+    let of_eu = token(&a, &secret(&a).await).await;
+    let of_us = token(&c, &secret(&c).await).await;
     answer(&[&a], &of_us, 401).await;
     answer(&[&c], &of_eu, 401).await;
 

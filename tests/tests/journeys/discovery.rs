@@ -35,7 +35,9 @@ fn named(names: &NameServer, origins: &[Origin], keys: &str) -> String {
 }
 
 async fn call(gateway: &Gateway, line: &str, body: &str) -> Value {
-    let (address, token, length) = (gateway.admin(), gateway.admin_token(), body.len());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
+    let length = body.len();
     let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {length}\r\n");
     ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await.json()
 }
@@ -96,7 +98,8 @@ async fn addresses_change_under_load_and_no_request_fails() {
     names.set(NAME, Says::addresses(1, &["127.0.0.1", "127.0.0.2"]));
     let gateway = Gateway::start(&named(&names, &origins, "")).await;
     has(&gateway, &["127.0.0.1", "127.0.0.2"]).await;
-    let (stop, address) = (Arc::new(AtomicBool::new(false)), gateway.main());
+    let stop = Arc::new(AtomicBool::new(false));
+    let address = gateway.main();
     let trickle = tokio::spawn({
         let stop = stop.clone();
         async move {
@@ -158,7 +161,8 @@ async fn a_name_that_stays_gone_stands_for_itself_again() {
 
 #[tokio::test]
 async fn srv_records_bring_ports_and_weights_and_there_is_no_endpoint_before_them() {
-    let (near, far) = (Origin::ok().await, Origin::ok().await);
+    let near = Origin::ok().await;
+    let far = Origin::ok().await;
     let names = NameServer::start().await;
     names.set("node.test", Says::addresses(60, &["127.0.0.1"]));
     let text = service(&names, "discovery = { kind = \"srv\", name = \"_http._tcp.orders.test\", ttl_max = \"1s\" }");

@@ -81,7 +81,9 @@ async fn under_load<T>(nodes: &[Node; 3], path: &str, work: impl Future<Output =
 
 #[tokio::test]
 async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_request() {
-    let (cluster, old, new) = (Cluster::new(), Origin::saying("200 OK", "old").await, Origin::saying("200 OK", "new").await);
+    let cluster = Cluster::new();
+    let old = Origin::saying("200 OK", "old").await;
+    let new = Origin::saying("200 OK", "new").await;
     let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
     assert_eq!(get(nodes[0].main(), "/readyz").await.status, 503, "a node without a configuration is not ready");
     let first = applied(&nodes[0], "shop", &forwarding(&old.url())).await;
@@ -117,7 +119,9 @@ async fn changes_go_on_while_links_end_with_their_certificates() {
 
 #[tokio::test]
 async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
-    let (cluster, good, bad) = (Cluster::new(), Origin::ok().await, Origin::saying("500 Internal Server Error", "no").await);
+    let cluster = Cluster::new();
+    let good = Origin::ok().await;
+    let bad = Origin::saying("500 Internal Server Error", "no").await;
     let nodes = three(&cluster, "trial = [\"node 10s\"]").await;
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
     let dead = forwarding(&format!("http://127.0.0.9:{}", unused_address().port()));
@@ -141,7 +145,9 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
 async fn under_open_load<T>(nodes: &[Node], path: &'static str, work: impl Future<Output = T>) -> T {
     let load = async {
         for _ in 0..1_500 {
-            nodes.iter().map(Node::main).for_each(|address| drop(tokio::spawn(async move { get(address, path).await.status })));
+            for address in nodes.iter().map(Node::main) {
+                tokio::spawn(async move { get(address, path).await.status });
+            }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -157,7 +163,9 @@ fn forwarding_within(endpoint: &str, first_byte: &str) -> String {
 
 #[tokio::test]
 async fn an_endpoint_that_hangs_fails_the_trial_and_its_timeouts_do_not_fail_the_next_one() {
-    let (cluster, good, hanging) = (Cluster::new(), Origin::ok().await, Origin::start(|exchange| Box::pin(exchange.silence())).await);
+    let cluster = Cluster::new();
+    let good = Origin::ok().await;
+    let hanging = Origin::start(|exchange| Box::pin(exchange.silence())).await;
     let nodes = [cluster.three()[0].clone().with(&own_file("trial = [\"node 2s\"]")).start().await];
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
     let changes = async {
@@ -175,7 +183,9 @@ async fn an_endpoint_that_hangs_fails_the_trial_and_its_timeouts_do_not_fail_the
 
 #[tokio::test]
 async fn a_change_that_replaces_a_hanging_endpoint_passes_while_its_requests_time_out() {
-    let (cluster, good, hanging) = (Cluster::new(), Origin::ok().await, Origin::start(|exchange| Box::pin(exchange.silence())).await);
+    let cluster = Cluster::new();
+    let good = Origin::ok().await;
+    let hanging = Origin::start(|exchange| Box::pin(exchange.silence())).await;
     let nodes = [cluster.three()[0].clone().with(&own_file("trial = [\"node 2s\"]")).start().await];
     applied(&nodes[0], "shop?now", &forwarding_within(&hanging.url(), "2s")).await;
     let mended = async {
@@ -187,7 +197,9 @@ async fn a_change_that_replaces_a_hanging_endpoint_passes_while_its_requests_tim
 
 #[tokio::test]
 async fn a_trial_goes_on_at_the_node_that_has_the_requests_and_fails_there_for_answers_400() {
-    let (cluster, good, bad) = (Cluster::new(), Origin::ok().await, Origin::saying("400 Bad Request", "no").await);
+    let cluster = Cluster::new();
+    let good = Origin::ok().await;
+    let bad = Origin::saying("400 Bad Request", "no").await;
     let nodes = three(&cluster, "trial = [\"node 2s\"]").await;
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
     let refused = under_open_load(&nodes[..1], "/shop/a", put(&nodes[0], "shop", &forwarding(&bad.url()))).await;
@@ -256,7 +268,9 @@ async fn of_two_operators_who_change_a_document_at_once_one_is_told() {
 
 #[tokio::test]
 async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_list_the_rest() {
-    let (cluster, link, origin) = (Cluster::new(), RegionLink::new(), Origin::ok().await);
+    let cluster = Cluster::new();
+    let link = RegionLink::new();
+    let origin = Origin::ok().await;
     let nodes = start(&cluster.three().map(|seat| seat.with(&own_file("trial = []"))), &link).await;
     let service = format!("[service.shop]\nendpoints = [\"{}\"]\n", origin.url());
     applied(&nodes[0], "shop", &service).await;
@@ -291,7 +305,8 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test plays the operator who provides a secret")]
 async fn a_node_without_a_secret_stops_the_change_or_holds_that_document_alone_until_it_has_the_secret() {
-    let (cluster, folder) = (Cluster::new(), tempfile::tempdir().expect("a folder"));
+    let cluster = Cluster::new();
+    let folder = tempfile::tempdir().expect("a folder");
     let allowed = own_file(&format!("trial = []\n[[config.allow]]\nfiles = [{:?}]\nenv = [\"SHOP_*\"]", folder.path()));
     let mut seats = cluster.three().map(|seat| seat.with(&allowed));
     for (at, seat) in seats.iter_mut().enumerate() {
@@ -318,7 +333,8 @@ async fn a_node_without_a_secret_stops_the_change_or_holds_that_document_alone_u
     eventually("the older, open version to close", async || get(nodes[2].main(), "/a").await.status == 503).await;
 
     let secret = folder.path().join("key");
-    let (for_nobody, target) = (with(&format!("{{ file = {secret:?} }}")), "a?allow_open&skip=a&skip=b&skip=c");
+    let for_nobody = with(&format!("{{ file = {secret:?} }}"));
+    let target = "a?allow_open&skip=a&skip=b&skip=c";
     put(&nodes[0], target, &for_nobody).await.refuses(409, "E9059");
     std::fs::write(secret, "from the file").expect("a file");
     applied(&nodes[0], target, &for_nobody).await;

@@ -180,12 +180,17 @@ async fn a_listener_that_is_closed_just_after_it_was_announced_ends_all_the_same
 
 /// Callers that keep their connections and go to `next` as soon as they are told to.
 async fn leave_under_load(first: Gateway, next: Gateway, workers: usize) {
-    let (first, next_address) = (Arc::new(first), next.main());
-    let (first_address, over) = (first.main(), Arc::new(AtomicBool::new(false)));
-    let (answered, moved) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let first = Arc::new(first);
+    let next_address = next.main();
+    let first_address = first.main();
+    let over = Arc::new(AtomicBool::new(false));
+    let answered = Arc::new(AtomicUsize::new(0));
+    let moved = Arc::new(AtomicUsize::new(0));
     let mut asking = tokio::task::JoinSet::new();
     for number in 0..workers {
-        let (over, answered, moved) = (over.clone(), answered.clone(), moved.clone());
+        let over = over.clone();
+        let answered = answered.clone();
+        let moved = moved.clone();
         asking.spawn(async move {
             let mut caller = Caller::connect(first_address).await;
             let mut told = false;
@@ -222,12 +227,16 @@ async fn no_caller_that_heeds_connection_close_notices_a_drain() {
 async fn no_caller_that_heeds_goaway_notices_a_drain() {
     let origin = Origin::echo().await;
     let text = in_front_of(&origin.url(), "");
-    let (first, next) = (Arc::new(Gateway::start(&text).await), Gateway::start(&text).await);
-    let (first_address, next_address) = (first.main(), next.main());
-    let (over, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let first = Arc::new(Gateway::start(&text).await);
+    let next = Gateway::start(&text).await;
+    let first_address = first.main();
+    let next_address = next.main();
+    let over = Arc::new(AtomicBool::new(false));
+    let answered = Arc::new(AtomicUsize::new(0));
     let mut asking = tokio::task::JoinSet::new();
     for _ in 0..4 {
-        let (over, answered) = (over.clone(), answered.clone());
+        let over = over.clone();
+        let answered = answered.clone();
         asking.spawn(async move {
             let mut caller = H2Caller::connect(first_address).await;
             while !over.load(SeqCst) {
@@ -259,10 +268,13 @@ async fn a_connection_that_was_let_in_is_answered() {
     let origin = Origin::echo().await;
     let text = in_front_of(&origin.url(), "");
     let first = Arc::new(Gateway::start(&text).await);
-    let (address, closed, answered) = (first.main(), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let address = first.main();
+    let closed = Arc::new(AtomicUsize::new(0));
+    let answered = Arc::new(AtomicUsize::new(0));
     let mut asking = tokio::task::JoinSet::new();
     for _ in 0..4 {
-        let (closed, answered) = (closed.clone(), answered.clone());
+        let closed = closed.clone();
+        let answered = answered.clone();
         asking.spawn(async move {
             // One connection for each request, until the listener is closed.
             while let Some(mut caller) = Caller::try_connect(address).await {

@@ -28,7 +28,9 @@ fn urls(origins: &[Origin]) -> Vec<String> {
 }
 
 async fn call(gateway: &Gateway, line: &str, body: &str) -> Answer {
-    let (address, token, length) = (gateway.admin(), gateway.admin_token(), body.len());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
+    let length = body.len();
     let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {length}\r\n");
     ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await
 }
@@ -202,13 +204,15 @@ async fn endpoints_are_exchanged_one_after_the_other_and_no_post_fails() {
     let mut origins = [Origin::at(addresses[0]).await, Origin::at(addresses[1]).await, Origin::at(addresses[2]).await];
     let keys = "retry = { max = 0 }\nslow_start = { window = \"0s\" }\npool = { warm = 2 }";
     let gateway = Gateway::start(&service(&urls(&origins), keys)).await;
-    let (stop, main) = (Arc::new(AtomicBool::new(false)), gateway.main());
+    let stop = Arc::new(AtomicBool::new(false));
+    let main = gateway.main();
     let mut callers = JoinSet::new();
     for _ in 0..4 {
         let stop = stop.clone();
         callers.spawn(async move {
             let mut caller = Caller::connect(main).await;
-            let (mut served, mut failed) = (0, 0);
+            let mut served = 0;
+            let mut failed = 0;
             while !stop.load(Relaxed) {
                 failed += usize::from(caller.ask(request("POST /", &["content-length: 5"], "hello")).await.status != 200);
                 served += 1;

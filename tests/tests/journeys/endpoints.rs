@@ -276,7 +276,8 @@ async fn idle_connections_to_an_endpoint_are_closed_in_time() {
 
 #[tokio::test]
 async fn one_endpoint_that_hangs_does_not_slow_the_others() {
-    let (hanging, good) = (Origin::start(|exchange| Box::pin(exchange.silence())).await, Origin::ok().await);
+    let hanging = Origin::start(|exchange| Box::pin(exchange.silence())).await;
+    let good = Origin::ok().await;
     let text = listener("")
         + &format!(
             "[service.hanging]\nendpoints = [\"{}\"]\n[service.good]\nendpoints = [\"{}\"]\n\
@@ -339,11 +340,17 @@ const MANY: usize = 300;
 
 #[tokio::test]
 async fn bytes_that_an_endpoint_sends_unasked_are_no_response() {
-    let (together, told, said) = (Arc::new(Barrier::new(MANY)), Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
+    let together = Arc::new(Barrier::new(MANY));
+    let told = Arc::new(Semaphore::new(0));
+    let said = Arc::new(AtomicUsize::new(0));
     let origin = Origin::start({
-        let (together, told, said) = (together.clone(), told.clone(), said.clone());
+        let together = together.clone();
+        let told = told.clone();
+        let said = said.clone();
         move |exchange| {
-            let (together, told, said) = (together.clone(), told.clone(), said.clone());
+            let together = together.clone();
+            let told = told.clone();
+            let said = said.clone();
             Box::pin(async move {
                 if exchange.request.method == "POST" {
                     exchange.body().await?;

@@ -169,8 +169,10 @@ async fn nodes_count_a_quota_together_and_operators_see_no_value_that_may_be_a_c
         serving(&[limit("daily", "quota = '2/day'", "descriptor = ['tenant', 'token', 'x_api_key'], show = ['tenant', 'x_api_key']")]);
     let cluster = Cluster::new();
     let (_seats, [first, second]) = together(["a", "b"].map(|name| cluster.enrolled(name, "eu").with(&text))).await;
-    let (mut at_first, mut at_second) = (H2Caller::connect(first.main()).await, H2Caller::connect(second.main()).await);
-    let (sent, status) = ("tenant=acme,token=s3cret,x_api_key=s3cret2", "/ratelimit/status?limit=daily&key=acme&key=s3cret&key=s3cret2");
+    let mut at_first = H2Caller::connect(first.main()).await;
+    let mut at_second = H2Caller::connect(second.main()).await;
+    let sent = "tenant=acme,token=s3cret,x_api_key=s3cret2";
+    let status = "/ratelimit/status?limit=daily&key=acme&key=s3cret&key=s3cret2";
     check(&mut at_first, &[(sent, "1"), (sent, "0"), (sent, "over")]).await;
     let seen = second.until_page(status, |page| page["cluster"]["admitted"] == 2).await;
     eventually("the other node to refuse", async || left(&mut at_second, vec![descriptor(sent)]).await == "over").await;
@@ -187,7 +189,8 @@ async fn nodes_count_a_quota_together_and_operators_see_no_value_that_may_be_a_c
 async fn envoy_enforces_the_limit_of_the_manual() {
     const PAGE: &str = "envoy-rate-limits.md";
     let gateway = Gateway::start(&recipe(PAGE, "[limit.per-user]").replace(":8081", ":0").replace("100/min", "2/h")).await;
-    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let socket = folder.path().join("envoy");
     let yaml = recipe(PAGE, "static_resources")
         .replace("socket_address: { address: 127.0.0.1, port_value: 10000 }", &format!("pipe: {{ path: {socket:?} }}"))
@@ -215,7 +218,8 @@ async fn usage_has_each_descriptor_with_its_hits_and_only_the_values_that_may_be
     for sent in [hits("a=ann", 6), hits("a=ann", 6), hits("b=secret", 1)] {
         ask(&mut caller, call_of(vec![sent])).await;
     }
-    let (admin, token) = (gateway.admin(), gateway.admin_token());
+    let admin = gateway.admin();
+    let token = gateway.admin_token();
     let head = format!("GET /v1/usage?since=9d&by=client,route HTTP/1.1\r\nhost: {admin}\r\nauthorization: Bearer {token}\r\n\r\n");
     let page = shoal_tests::ask(admin, head).await.json();
     let shown = ["client", "route", "requests", "refused", "cost"].map(|name| page["items"][1][name].to_string());

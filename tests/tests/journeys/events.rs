@@ -70,7 +70,8 @@ async fn any_node_tells_what_happened_in_the_cluster_in_order() {
         assert_eq!(page["silent"][0]["name"], "c", "what only it has seen is missing: {page:#}");
     }
 
-    let (admin, token) = (b.running().admin_address().expect("it has one").to_string(), b.running().admin_token().reveal().to_string());
+    let admin = b.running().admin_address().expect("it has one").to_string();
+    let token = b.running().admin_token().reveal().to_string();
     let environment = [("SHOAL_ADMIN", &*admin), ("SHOAL_TOKEN", &*token)];
     let Some(output) = peers::shoal(&["events", "--kind", "member", "--since", "10m"], &environment, "").await else { return };
     let [listed, notes] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("text"));

@@ -44,7 +44,8 @@ async fn a_path_gets_its_file_the_index_of_its_folder_or_the_fallback() {
 
 #[tokio::test]
 async fn a_large_file_has_validators_and_ranges() {
-    let (top, content) = (site(&["big.bin"]), (0..300_000_u32).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+    let top = site(&["big.bin"]);
+    let content = (0..300_000_u32).map(|at| (at % 251) as u8).collect::<Vec<_>>();
     fs::write(top.path().join("public/big.bin"), &content).expect("it can be written");
     let gateway = Gateway::start(&route(top.path(), "")).await;
     let with = async |fields: &[&str]| ask(gateway.main(), request("GET /app/big.bin", fields, "")).await;
@@ -83,7 +84,8 @@ async fn nothing_is_served_from_outside_the_folder_or_of_the_node_itself() {
 
 #[tokio::test]
 async fn the_service_gets_what_no_file_answers_and_the_folder_may_be_switched() {
-    let (top, origin) = (site(&["1/a.txt", "2/a.txt"]), Origin::ok().await);
+    let top = site(&["1/a.txt", "2/a.txt"]);
+    let origin = Origin::ok().await;
     let current = top.path().join("current");
     let gateway = Gateway::start(&in_front_of(&origin.url(), &format!("files = {current:?}"))).await;
     for version in ["1", "2"] {
@@ -117,7 +119,8 @@ async fn a_secret_is_not_served_after_its_link_has_been_switched_or_where_the_no
 #[tokio::test]
 async fn the_tag_of_a_file_follows_its_content_and_not_its_time() {
     let top = site(&["a.bin"]);
-    let (gateway, file) = (Gateway::start(&route(top.path(), "")).await, top.path().join("public/a.bin"));
+    let gateway = Gateway::start(&route(top.path(), "")).await;
+    let file = top.path().join("public/a.bin");
     let tag_of = async |byte: u8, length: usize, seconds: u64| {
         let new = top.path().join("new");
         fs::write(&new, vec![byte; length]).expect("it can be written");

@@ -205,7 +205,8 @@ async fn the_paths_of_a_service_are_listed_and_described_for_generators() {
 #[tokio::test]
 async fn a_mistake_in_a_proto_file_is_shown_with_its_line() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (file, proto) = (folder.path().join("shoal.toml"), folder.path().join("orders.proto"));
+    let file = folder.path().join("shoal.toml");
+    let proto = folder.path().join("orders.proto");
     std::fs::write(&proto, "syntax = \"proto3\";\nmessage Order {\n  strin id = 1;\n}\n").expect("a file");
     let service = "[service.up]\nendpoints = [\"http://127.0.0.1:1\"]\ngrpc = { proto = \"orders.proto\" }\n";
     std::fs::write(&file, whole(&format!("{service}[[route]]\nmatch = \"/**\"\nservice = \"up\"\n"))).expect("a file");
@@ -270,7 +271,8 @@ async fn a_reload_brings_new_methods() {
 async fn a_path_that_cannot_be_mapped_is_a_warning_of_check_and_a_line_of_the_log() {
     let Some(program) = shoal_program() else { return };
     let folder = tempfile::tempdir().expect("a folder");
-    let (file, proto) = (folder.path().join("shoal.toml"), folder.path().join("orders.proto"));
+    let file = folder.path().join("shoal.toml");
+    let proto = folder.path().join("orders.proto");
     let text = "syntax = \"proto3\";\nimport \"google/api/annotations.proto\";\nmessage Order {}\nservice Orders {\n  \
                 rpc Get(Order) returns (Order) { option (google.api.http) = { get: \"/v1/{id}\" }; }\n}\n";
     std::fs::write(&proto, text).expect("a file");

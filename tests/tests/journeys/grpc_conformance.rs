@@ -15,7 +15,8 @@ const SUCCESSES_MIN: usize = 1390;
 #[tokio::test]
 async fn json_is_read_and_written_as_the_conformance_suite_of_protobuf_demands() {
     let (Some(program), Some(suite)) = (shoal_program(), Suite::start().await) else { return };
-    let (folder, address) = (tempfile::tempdir().expect("a folder"), unused_address());
+    let folder = tempfile::tempdir().expect("a folder");
+    let address = unused_address();
     let file = folder.path().join("shoal.toml");
     let node = format!("[node]\nstate_dir = {:?}\nworkers = 2\n[listen.main]\nbind = \"{address}\"\n", folder.path());
     std::fs::write(&file, whole(&(node + &suite.routes()))).expect("a file");

@@ -181,8 +181,10 @@ struct Callers {
 
 impl Callers {
     fn start(place: Arc<Place>) -> Self {
-        let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (stopped, count) = (stop.clone(), answered.clone());
+        let stop = Arc::new(AtomicBool::new(false));
+        let answered = Arc::new(AtomicU64::new(0));
+        let stopped = stop.clone();
+        let count = answered.clone();
         let calling = tokio::spawn(async move {
             let mut failures = Vec::new();
             while !stopped.load(Relaxed) {

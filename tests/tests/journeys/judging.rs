@@ -268,7 +268,8 @@ async fn a_probe_may_only_want_a_connection() {
 #[tokio::test]
 async fn a_probe_may_ask_for_a_service_of_grpc() {
     let serving = Arc::new(AtomicBool::new(true));
-    let (grpc, other) = (health_v1(serving.clone()).await, health_v1(Arc::new(AtomicBool::new(true))).await);
+    let grpc = health_v1(serving.clone()).await;
+    let other = health_v1(Arc::new(AtomicBool::new(true))).await;
     let keys = |name: &str| format!("protocol = \"h2\"\nhealth = {{ kind = \"grpc\", grpc_service = \"{name}\", {PROBED} }}");
     let names = [grpc.to_string(), other.to_string()];
     let gateway = Gateway::start(&service(&names, &keys("shop.Stock"))).await;

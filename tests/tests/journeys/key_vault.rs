@@ -81,7 +81,8 @@ async fn a_rotated_secret_is_used_without_a_reload_and_a_node_starts_while_the_v
 #[tokio::test]
 async fn a_certificate_in_pkcs12_is_served_and_a_reload_asks_the_vault_at_once() {
     let (Some(release), Some(vault)) = (Release::current(), KeyVault::start().await) else { return };
-    let (folder, authority) = (tempfile::tempdir().expect("a folder"), Authority::new());
+    let folder = tempfile::tempdir().expect("a folder");
+    let authority = Authority::new();
     let archive = async |name: &str, ciphers: &[&str]| {
         let files = authority.issue("shop", &[name]);
         let [cert, key, ca, out] = [files.cert, files.key, authority.file(), vault.file("shop.pfx")].map(|path| path.display().to_string());
@@ -91,7 +92,8 @@ async fn a_certificate_in_pkcs12_is_served_and_a_reload_asks_the_vault_at_once()
     // With the ciphers of Windows, which Key Vault uses.
     let Some(_) = archive("old.test", &["-keypbe", "PBE-SHA1-3DES", "-certpbe", "PBE-SHA1-3DES", "-macalg", "sha1"]).await else { return };
     let ip = ProcessNode::new(folder.path(), 221, "a", "").main().ip();
-    let (secure, reference) = (SocketAddr::new(ip, 8443), vault.reference("shop").replace("/secrets/", "/certificates/"));
+    let secure = SocketAddr::new(ip, 8443);
+    let reference = vault.reference("shop").replace("/secrets/", "/certificates/");
     let listener = format!("[listen.secure]\nbind = \"{secure}\"\ntls = {{ cert = {reference}, key = {reference} }}\n");
     let mut node =
         started(&release, folder.path(), 221, &format!("{}{listener}[[route]]\nmatch = \"/\"\nrespond = {{}}\n", vault.section("1h")))

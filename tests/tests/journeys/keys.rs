@@ -29,7 +29,9 @@ impl Lone {
     }
 
     async fn order(&self, line: &str, fields: &str, body: Value) -> Answer {
-        let (address, token, body) = (self.0.admin(), self.0.admin_token(), body.to_string());
+        let address = self.0.admin();
+        let token = self.0.admin_token();
+        let body = body.to_string();
         let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", body.len());
         ask(address, format!("{head}content-type: application/json\r\n{fields}\r\n{body}")).await
     }
@@ -148,9 +150,11 @@ async fn a_key_that_is_rotated_twice_by_one_order_is_rotated_once() {
     let lone = Lone::new("", "").await;
     let (id, _) = lone.make(json!({ "client": "acme" })).await;
     let rotate = async |body: Value| lone.order(&format!("POST /v1/apikeys/{id}/rotate"), "idempotency-key: once\r\n", body).await;
-    let (first, again) = (rotate(json!({ "overlap": "1h" })).await, rotate(json!({ "overlap": "1h" })).await);
+    let first = rotate(json!({ "overlap": "1h" })).await;
+    let again = rotate(json!({ "overlap": "1h" })).await;
     assert_eq!((first.status, again.status), (201, 200), "{}", again.text());
-    let (first, again) = (first.json(), again.json());
+    let first = first.json();
+    let again = again.json();
     assert_eq!((&first["id"], &first["replaces"], first["key"].is_string()), (&again["id"], &again["replaces"], true));
     assert_eq!(again["key"], Value::Null, "it was shown once");
     rotate(json!({ "overlap": "2h" })).await.refuses(422, "E9043");
@@ -197,7 +201,8 @@ async fn a_token_of_an_operator_is_good_from_his_networks_alone() {
         made.json()["key"].as_str().expect("it is shown once").to_string()
     };
     for (networks, status) in [(json!(["127.0.0.0/8"]), 200), (json!(["192.0.2.0/24"]), 401)] {
-        let (token, address) = (made(networks).await, lone.0.admin());
+        let token = made(networks).await;
+        let address = lone.0.admin();
         let asked = format!("GET /v1/config HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\r\n");
         assert_eq!(ask(address, asked).await.status, status);
     }
@@ -308,7 +313,8 @@ async fn what_one_node_is_told_all_nodes_know() {
     let (_cluster, _seats, nodes, _origin) = three().await;
     let made = nodes[0].post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await.json();
     assert_eq!((&made["held_by"]["nodes"], &made["held_by"]["of"]), (&json!(3), &json!(3)), "{made}");
-    let (id, key) = (made["id"].as_str().expect("an id"), made["key"].as_str().expect("a key"));
+    let id = made["id"].as_str().expect("an id");
+    let key = made["key"].as_str().expect("a key");
     for node in &nodes {
         assert_eq!(show(node.main(), "GET /", &format!("x-api-key: {key}\r\n")).await.status, 200, "{}", node.name);
     }
@@ -321,7 +327,8 @@ async fn what_one_node_is_told_all_nodes_know() {
 
 #[tokio::test]
 async fn a_disk_that_hangs_holds_up_nothing_that_others_tell() {
-    let (cluster, origin) = (Cluster::new(), Origin::ok().await);
+    let cluster = Cluster::new();
+    let origin = Origin::ok().await;
     let rest = format!("{CALLED}{}", in_front_of(&origin.url(), ""));
     let [first, second, _] = cluster.three().map(|seat| seat.with(&rest));
     let world = HangingWorld::new();
@@ -354,7 +361,8 @@ async fn a_disk_that_hangs_holds_up_nothing_that_others_tell() {
 
 #[tokio::test]
 async fn where_a_key_may_not_be_stale_an_isolated_node_does_not_take_it() {
-    let (cluster, origin) = (Cluster::new(), Origin::ok().await);
+    let cluster = Cluster::new();
+    let origin = Origin::ok().await;
     let rest = format!("{CALLED}stale_ok = \"1s\"\n{}", in_front_of(&origin.url(), ""));
     let seats = [("a", "eu"), ("b", "us"), ("c", "us")].map(|(name, region)| cluster.enrolled(name, region).with(&rest));
     let (_seats, [a, b, c]) = together(seats).await;
@@ -375,7 +383,8 @@ async fn where_a_key_may_not_be_stale_an_isolated_node_does_not_take_it() {
 async fn a_node_that_was_away_learns_of_revocations_and_undoes_none() {
     let (_cluster, seats, [a, b, c], _origin) = three().await;
     let made = a.post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await.json();
-    let (id, key) = (made["id"].as_str().expect("an id"), made["key"].as_str().expect("a key"));
+    let id = made["id"].as_str().expect("an id");
+    let key = made["key"].as_str().expect("a key");
     b.kill().await;
     let gone = a.call(&format!("DELETE /v1/apikeys/{id}?wait=cluster&timeout=3s"), "").await;
     assert_eq!((gone.status, gone.json()["held_by"]["missing"].clone()), (202, json!(["b"])));
@@ -451,7 +460,8 @@ async fn others_get_tokens_for_what_they_do_and_all_that_was_done_is_on_a_list()
         let made = nodes[0].post("/v1/tokens?wait=cluster", json!({ "name": "ann", "roles": roles })).await.json();
         made["key"].as_str().expect("it is shown once").to_string()
     };
-    let (reads, keys) = (token(json!(["viewer"])).await, token(json!(["client-admin"])).await);
+    let reads = token(json!(["viewer"])).await;
+    let keys = token(json!(["client-admin"])).await;
     let asks = async |node: &Node, token: &str, line: &str, body: &str| {
         let address = node.running().admin_address().expect("there is one");
         let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", body.len());

@@ -81,7 +81,8 @@ fn text(cluster: &KubernetesCluster, token: &Path, service: &str) -> String {
 
 /// What `shoal upstreams` shows of the Service.
 async fn state(gateway: &Gateway) -> Value {
-    let (address, token) = (gateway.admin(), gateway.admin_token());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
     let request = format!("GET /v1/upstreams HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\r\n");
     ask(address, request).await.json()[0]["names"][0].clone()
 }
@@ -127,7 +128,8 @@ async fn no_request_fails_while_pods_come_and_go_and_the_api_server_is_away() {
     cluster.send("POST", SLICES, &orders(&[1, 2])).await;
     let gateway = start(&cluster, &cluster.token_file("shop", "gateway").await, "orders").await;
 
-    let (address, ends) = (gateway.main(), Arc::new(AtomicBool::new(false)));
+    let address = gateway.main();
+    let ends = Arc::new(AtomicBool::new(false));
     let callers = [0; 4].map(|_| {
         let ends = ends.clone();
         tokio::spawn(async move {
@@ -212,8 +214,8 @@ async fn a_service_whose_port_changes_is_followed_with_or_without_the_right_to_w
         cluster.send("PATCH", "/api/v1/namespaces/shop/services/orders", &ports).await;
     };
     let token = cluster.token_file("shop", "gateway").await;
-    let (reader, watcher) =
-        (start(&cluster, &token, "orders").await, start(&cluster, &cluster.token_file("shop", "watcher").await, "orders").await);
+    let reader = start(&cluster, &token, "orders").await;
+    let watcher = start(&cluster, &cluster.token_file("shop", "watcher").await, "orders").await;
     let reload = async |port: u16| {
         reader.reload(&text(&cluster, &token, "orders").replace("shop:80", &format!("shop:{port}"))).await.expect("it is sound")
     };
@@ -240,7 +242,8 @@ async fn restored_api_server(pod: watch::Receiver<u16>, is_orderly: bool) -> Ori
     Origin::start(move |exchange| {
         let mut pod = pod.clone();
         Box::pin(async move {
-            let (target, port) = (exchange.request.target.clone(), *pod.borrow_and_update());
+            let target = exchange.request.target.clone();
+            let port = *pod.borrow_and_update();
             if target.contains("watch=1") {
                 exchange.say("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await?;
                 let _ = pod.changed().await;
@@ -262,7 +265,8 @@ async fn pods_are_listed_again_after_the_api_server_was_away() {
     let token = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&token, "a-token").expect("a file");
     for is_orderly in [false, true] {
-        let (old, new) = (Origin::ok().await, Origin::ok().await);
+        let old = Origin::ok().await;
+        let new = Origin::ok().await;
         let (pod, port) = watch::channel(old.address.port());
         let api = restored_api_server(port, is_orderly).await;
         let table = format!("[kubernetes]\nserver = {:?}\ntoken = {:?}\n", api.url(), token.path());

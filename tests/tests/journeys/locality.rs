@@ -65,7 +65,8 @@ fn service(endpoints: &[String], keys: &str) -> String {
 }
 
 async fn shown(gateway: &Gateway) -> Value {
-    let (address, token) = (gateway.admin(), gateway.admin_token());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
     let asked = format!("GET /v1/upstreams HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\r\n");
     ask(address, asked).await.json()[0].take()
 }

@@ -17,7 +17,8 @@ async fn a_request_that_comes_back_to_its_route_is_refused() {
 
 #[tokio::test]
 async fn a_request_may_pass_the_node_again_by_another_route_or_listener() {
-    let (here, side) = (unused_address(), unused_address());
+    let here = unused_address();
+    let side = unused_address();
     let origin = Origin::ok().await;
     let service = |name: &str, url: &str| format!("[service.{name}]\nendpoints = [\"{url}\"]\n");
     let text = format!("[listen.main]\nbind = \"{here}\"\n[listen.side]\nbind = \"{side}\"\n")

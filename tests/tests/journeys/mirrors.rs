@@ -57,7 +57,8 @@ async fn answering(make: fn(&str) -> (&'static str, Value)) -> Origin {
 
 #[tokio::test]
 async fn a_copy_is_the_request_as_the_service_gets_it_with_the_credentials_and_the_host_of_the_mirror() {
-    let (present, next) = (Origin::ok().await, Origin::saying("503 Busy", "no").await);
+    let present = Origin::ok().await;
+    let next = Origin::saying("503 Busy", "no").await;
     let text = format!(
         "[service.up]\nendpoints = ['{}']\ncredentials = {{ type = 'header', name = 'x-old', value.env = 'TOKEN' }}\n\
          [service.next]\nendpoints = ['{1}', '{2}']\nhost = 'next.test'\nbase_path = '/v2'\n\
@@ -74,7 +75,8 @@ async fn a_copy_is_the_request_as_the_service_gets_it_with_the_credentials_and_t
     }
     assert_eq!(get(gateway.main(), "/api/refused").await.status, 429);
     next.until("the last copy", |heard| heard.target == "/v2/last").await;
-    let (copy, original) = (next.until("the first copy", |heard| heard.target == "/v2/a?b=c").await, &present.requests()[1]);
+    let copy = next.until("the first copy", |heard| heard.target == "/v2/a?b=c").await;
+    let original = &present.requests()[1];
     assert_eq!(["host", "x-old", "x-shoal-copy"].map(|name| copy.fields.get(name)), [Some("next.test"), None, Some("mirror")]);
     assert!(copy.fields.get("x-new").is_some() && original.fields.get("x-shoal-copy").is_none());
     for name in ["x-request-id", "x-forwarded-for"] {
@@ -85,7 +87,8 @@ async fn a_copy_is_the_request_as_the_service_gets_it_with_the_credentials_and_t
 
 #[tokio::test]
 async fn bodies_are_copied_however_they_come_and_one_that_is_too_large_only_reaches_the_service() {
-    let (present, next) = (Origin::echo().await, Origin::ok().await);
+    let present = Origin::echo().await;
+    let next = Origin::ok().await;
     let route = "max_body = '2MiB'\nmirror = { service = 'next', methods = ['POST', 'PUT'] }";
     let (node, _cluster) = start(&mirrored(&present.url(), &next.url(), route)).await;
     let chunked = request("PUT /chunked", &["transfer-encoding: chunked"], "2\r\nab\r\n1\r\nc\r\n0\r\n\r\n");
@@ -101,11 +104,13 @@ async fn bodies_are_copied_however_they_come_and_one_that_is_too_large_only_reac
 
 #[tokio::test]
 async fn mirrors_that_hang_or_are_dead_change_no_answer_and_their_copies_stay_within_their_memory() {
-    let (present, hanging) = (Origin::ok().await, Origin::start(|exchange| Box::pin(exchange.silence())).await);
+    let present = Origin::ok().await;
+    let hanging = Origin::start(|exchange| Box::pin(exchange.silence())).await;
     let mirrors = "mirror = [{ service = 'next', methods = 'POST', compare = true }, { service = 'stopped', methods = 'POST' }]";
     let dead = format!("[service.stopped]\nendpoints = ['http://{}']\n", unused_address());
     let (node, _cluster) = start(&(dead + &mirrored(&present.url(), &hanging.url(), mirrors))).await;
-    let (mut caller, body) = (Caller::connect(node.main()).await, "x".repeat(600_000));
+    let mut caller = Caller::connect(node.main()).await;
+    let body = "x".repeat(600_000);
     for number in 0..400 {
         assert_eq!(caller.ask(post("/", if number < 120 { &body } else { "small" })).await.text(), "ok");
     }
@@ -120,7 +125,8 @@ async fn mirrors_that_hang_or_are_dead_change_no_answer_and_their_copies_stay_wi
 
 #[tokio::test]
 async fn only_what_the_service_answers_is_copied_beside_a_cache_and_a_queue() {
-    let (present, next) = (Origin::ok().await, Origin::ok().await);
+    let present = Origin::ok().await;
+    let next = Origin::ok().await;
     let route = "cache.ttl = '1h'\nenqueue = 'jobs'\nmirror = { service = 'next', methods = ['GET', 'POST'] }\n[queue.jobs]\ndeliver.service = 'up'";
     let (node, _cluster) = start(&mirrored(&present.url(), &next.url(), route)).await;
     assert_eq!(ask(node.main(), request("POST /later", &["prefer: respond-async", "content-length: 0"], "")).await.status, 202);
@@ -142,12 +148,14 @@ async fn stock(arguments: &[&str]) -> Option<(Peer, String)> {
 async fn two_instances_of_a_real_server_differ_only_by_noise_and_a_changed_field_is_named_by_all_nodes_together() {
     let (Some(present), Some(same), Some(changed)) = (stock(&[]).await, stock(&[]).await, stock(&["changed"]).await) else { return };
     for (next, expected) in [(&same.1, &[][..]), (&changed.1, &["offers[].price.tax: other value"])] {
-        let (cluster, text) = (Cluster::new(), mirrored(&present.1, next, "mirror = { service = 'next', compare = true }"));
+        let cluster = Cluster::new();
+        let text = mirrored(&present.1, next, "mirror = { service = 'next', compare = true }");
         let a = cluster.founder("a", "eu").with(&text).start().await;
         let b = cluster.enrolled("b", "eu").with(&text).joins(&a).start().await;
         all_see_all(&[&a, &b]).await;
         for item in 0..20 {
-            let (node, coding) = ([&a, &b][item % 2], ["accept-encoding: gzip", "accept-encoding: identity"][item / 10]);
+            let node = [&a, &b][item % 2];
+            let coding = ["accept-encoding: gzip", "accept-encoding: identity"][item / 10];
             assert_eq!(ask(node.main(), request(&format!("GET /stock/{item}"), &[coding], "")).await.status, 200);
         }
         let report = report(&b, "compared", 20, is_checked).await;

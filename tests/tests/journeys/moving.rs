@@ -51,9 +51,11 @@ async fn a_cookie_keeps_a_caller_at_its_endpoint_while_others_are_added_and_show
 
 #[tokio::test]
 async fn an_endpoint_on_a_unix_socket_gets_requests_and_probes() {
-    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.sock");
-    let (socket, address) = (UnixListener::bind(&path).expect("a socket"), origin.address);
+    let socket = UnixListener::bind(&path).expect("a socket");
+    let address = origin.address;
     let relay = tokio::spawn(async move {
         while let Ok((mut near, _)) = socket.accept().await {
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut TcpStream::connect(address).await?).await });
@@ -117,7 +119,8 @@ async fn a_header_for_successes_is_not_on_errors_and_redirects_are_rewritten_wit
     .await;
     let keys = "request.strip_prefix = '/app'\nresponse = { set.x-all = '1', on_success.set.x-good = '1', links = 'redirects' }";
     let gateway = Gateway::start(&in_front_of(&origin.url(), keys).replace("/**", "/app/**")).await;
-    let (good, bad) = (get(gateway.main(), "/app/").await.fields, get(gateway.main(), "/app/gone").await.fields);
+    let good = get(gateway.main(), "/app/").await.fields;
+    let bad = get(gateway.main(), "/app/gone").await.fields;
     assert_eq!([good.has("x-all"), good.has("x-good"), bad.has("x-all"), bad.has("x-good")], [true, true, true, false]);
     assert_eq!((good.get("location"), good.get("set-cookie")), (Some("/app/login"), Some("s=1; Path=/")));
 }
@@ -159,7 +162,8 @@ async fn callers_of_kong_get_its_headers_for_a_window_of_the_clock() {
 async fn a_token_without_an_end_passes_only_by_choice_and_an_ended_one_never() {
     let key = SigningKey::new("one");
     let issuer = Issuer::start(&[&key]).await;
-    let (ended, mut endless) = (issuer.claims(json!({ "exp": 1_000 })), issuer.claims(json!({})));
+    let ended = issuer.claims(json!({ "exp": 1_000 }));
+    let mut endless = issuer.claims(json!({}));
     endless.as_object_mut().expect("an object").remove("exp");
     for (keys, expected) in [("", [401, 401]), ("require_exp = false", [200, 401])] {
         let provider = format!("[auth.a]\ntype = 'jwt'\nissuer = '{}'\naudiences = {}\n{keys}\n", issuer.url(), ended["aud"]);

@@ -77,7 +77,8 @@ async fn a_server_that_is_down_leaves_it_to_the_next() {
 #[tokio::test]
 async fn a_reload_may_name_other_servers() {
     let origin = Origin::ok().await;
-    let (before, after) = (NameServer::start().await, NameServer::start().await);
+    let before = NameServer::start().await;
+    let after = NameServer::start().await;
     after.set(NAME, Says::addresses(30, &["127.0.0.1"]));
     let gateway = Gateway::start(&named(&before.keys(), &origin)).await;
     get(gateway.main(), "/").await.refuses(502, "E5020");

@@ -143,7 +143,8 @@ async fn a_stalled_caller_makes_room_and_a_request_that_waits_for_its_endpoint_g
     let origin = answering_at(go.clone(), 2).await;
     let (machine, gateway) =
         Machine::start(&file(BOUND, &route_to(&origin)).replace("serve = ", "bounds = { head_timeout = \"1h\" }\nserve = ")).await;
-    let (mut stalled, mut waiting) = (Caller::connect(gateway.main()).await, Caller::connect(gateway.main()).await);
+    let mut stalled = Caller::connect(gateway.main()).await;
+    let mut waiting = Caller::connect(gateway.main()).await;
     stalled.send("GET /normal HTTP/1.1\r\nHost: a").await;
     waiting.send(request("GET /up", &[], "")).await;
     until("the endpoint has the request", || origin.count() == 1).await;
@@ -321,7 +322,8 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_1_leave() {
     let check = async |cgroup, mounts: &str, files: &[(&str, &str)], expected| {
         check_cgroup(&machine, &gateway, cgroup, mounts, files, expected).await;
     };
-    let (root, own) = ("memory/memory.limit_in_bytes", "memory/a/memory.limit_in_bytes");
+    let root = "memory/memory.limit_in_bytes";
+    let own = "memory/a/memory.limit_in_bytes";
     check("4:memory:/a\n", V1, &[(root, "9223372036854771712"), (own, "9223372036854710272")], [0, 0]).await;
     check("4:memory:/a\n", V1, &[(own, "512M"), ("memory/a/memory.stat", "total_cache 400M\ntotal_rss 100M")], [100, 512]).await;
     check("4:memory:/a\n", V1, &[(own, "512M"), (root, "256M")], [100, 256]).await;

@@ -126,7 +126,10 @@ async fn call_until(is_over: Arc<AtomicBool>, authority: Arc<Authority>, address
 async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_of_another() {
     let changes: usize = std::env::var("SHOAL_CHANGES").map_or(100, |number| number.parse().expect("a number"));
     let Some((api, text)) = shop().await else { return };
-    let (authority, cluster, origins, chat) = (Arc::new(Authority::new()), Cluster::new(), Origin::siblings::<3>().await, echoing().await);
+    let authority = Arc::new(Authority::new());
+    let cluster = Cluster::new();
+    let origins = Origin::siblings::<3>().await;
+    let chat = echoing().await;
     add_service(&api, "web", &[&origins[0]]).await;
     add_service(&api, "chat", &[&chat]).await;
     api.send("POST", SECRETS, &secret(&authority.issue("shop", &["shop.test"]))).await;
@@ -187,7 +190,9 @@ async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_server() {
     let Some((mut api, text)) = shop().await else { return };
-    let (authority, cluster, origin) = (Authority::new(), Cluster::new(), Origin::ok().await);
+    let authority = Authority::new();
+    let cluster = Cluster::new();
+    let origin = Origin::ok().await;
     add_service(&api, "web", &[&origin]).await;
     api.send("POST", SECRETS, &secret(&authority.issue("shop", &["shop.test"]))).await;
     let ingress = |name: &str, path: &str, (annotation, value): (&str, &str)| {

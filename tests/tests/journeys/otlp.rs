@@ -82,7 +82,8 @@ async fn a_caller_the_gateway_and_a_service_make_one_tree_of_spans() {
         let Some((mut shop, gateway)) = in_the_middle(protocol, "").await else { return };
         let spans = shop.call(&format!("http://{}/items/7?token=secret", gateway.main()), "").await;
         assert_one_tree(&spans);
-        let (server, attempt) = (of(&spans, "shoal", "GET /items/{id}")[0], of(&spans, "shoal", "GET")[0]);
+        let server = of(&spans, "shoal", "GET /items/{id}")[0];
+        let attempt = of(&spans, "shoal", "GET")[0];
         assert_eq!((spans.len(), &server["kind"], &attempt["kind"]), (4, &2.into(), &3.into()), "{spans:#?}");
         assert_eq!((&server["parent"], &attempt["parent"]), (&of(&spans, "caller", "call")[0]["id"], &server["id"]));
         assert_eq!(of(&spans, "service", "serve")[0]["parent"], attempt["id"]);
@@ -115,7 +116,8 @@ async fn every_attempt_has_a_span_of_its_own_that_its_endpoint_knows() {
     let Some((mut shop, gateway)) = in_the_middle("http", "").await else { return };
     let spans = shop.call(&format!("http://{}/flaky", gateway.main()), "").await;
     assert_one_tree(&spans);
-    let (attempts, served) = (of(&spans, "shoal", "GET"), of(&spans, "service", "serve"));
+    let attempts = of(&spans, "shoal", "GET");
+    let served = of(&spans, "service", "serve");
     assert_eq!((attempts.len(), served.len()), (2, 2), "{spans:#?}");
     let attribute = |at: usize, name: &str| attempts[at]["attributes"][name].as_str();
     assert_eq!((attribute(0, "error.type"), attribute(0, "http.request.resend_count")), (Some("503"), None));
@@ -149,7 +151,8 @@ async fn the_access_log_goes_to_the_collector_though_no_file_has_it() {
         let Some((mut shop, gateway)) = in_the_middle(protocol, "logs = true").await else { return };
         let received = shop.call(&format!("http://{}/items/7?token=secret", gateway.main()), "").await;
         let (records, spans): (Vec<_>, Vec<_>) = received.into_iter().partition(|item| item.get("body").is_some());
-        let (record, server) = (&records[0], of(&spans, "shoal", "GET /items/{id}")[0]);
+        let record = &records[0];
+        let server = of(&spans, "shoal", "GET /items/{id}")[0];
         assert_eq!((&record["trace"], &record["id"], &record["resource"]), (&server["trace"], &server["id"], &server["resource"]));
         assert_eq!((records.len(), &record["body"], &record["severity"]), (1, &"GET /items/7 200".into(), &json!([9, "info"])));
         assert!(record["time"].as_u64() >= server["begin"].as_u64());
@@ -281,7 +284,8 @@ async fn told(gateway: &Gateway, origin: &Origin, fields: &[&str]) -> Vec<String
 
 #[tokio::test]
 async fn only_a_trusted_caller_decides_what_is_traced() {
-    let (collector, origin) = (collector().await, Origin::ok().await);
+    let collector = collector().await;
+    let origin = Origin::ok().await;
     let asked = format!("traceparent: 00-{TRACE}-{CALLER}-01");
     let not_asked = format!("traceparent: 00-{TRACE}-{CALLER}-00");
     for (node, keys, is_kept) in [
@@ -306,7 +310,8 @@ async fn only_a_trusted_caller_decides_what_is_traced() {
 
 #[tokio::test]
 async fn a_route_decides_last_what_its_endpoints_are_told() {
-    let (collector, origin) = (collector().await, Origin::ok().await);
+    let collector = collector().await;
+    let origin = Origin::ok().await;
     let keys = "request = { remove = [\"traceparent\"] }";
     let gateway = Gateway::start(&(traces_to(&collector.url(), "") + &in_front_of(&origin.url(), keys))).await;
     assert_eq!(told(&gateway, &origin, &[]).await, Vec::<String>::new());
@@ -387,7 +392,8 @@ async fn a_collector_that_is_away_is_not_flooded_and_the_events_say_when_it_is_b
     let gateway = Gateway::start(&format!("{ADMIN}{}{NO_CONTENT}", traces_to(&collector.url(), ""))).await;
     assert_eq!(get(gateway.main(), "/").await.status, 204);
     until("a second attempt", || collector.count() > 1).await;
-    let (admin, token) = (gateway.admin(), gateway.admin_token());
+    let admin = gateway.admin();
+    let token = gateway.admin_token();
     let question = format!("GET /v1/events HTTP/1.1\r\nhost: {admin}\r\nauthorization: Bearer {token}\r\n\r\n");
     let events = eventually_some("the end of the outage", async || {
         let events = ask(admin, question.clone()).await.json()["items"].take();

@@ -48,7 +48,8 @@ fn shop(origin: &Origin, overload: &str) -> String {
 /// Callers that each send a request every 50 ms at most, until the set is dropped.
 fn crowd(address: SocketAddr, callers: usize) -> JoinSet<()> {
     let call = move |_| async move {
-        let (mut caller, mut pace) = (Caller::connect(address).await, tokio::time::interval(Duration::from_millis(50)));
+        let mut caller = Caller::connect(address).await;
+        let mut pace = tokio::time::interval(Duration::from_millis(50));
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for _ in 0..2_000 {
             pace.tick().await;
@@ -68,7 +69,8 @@ async fn checkout(node: &Node, importance: &str) -> Answer {
 
 async fn command(node: &Node, arguments: &[&str]) -> Option<String> {
     let running = node.running();
-    let (address, token) = (running.admin_address().expect("it has one").to_string(), running.admin_token().reveal().to_string());
+    let address = running.admin_address().expect("it has one").to_string();
+    let token = running.admin_token().reveal().to_string();
     let output = peers::shoal(arguments, &[("SHOAL_ADMIN", &*address), ("SHOAL_TOKEN", &*token)], "").await?;
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -76,7 +78,8 @@ async fn command(node: &Node, arguments: &[&str]) -> Option<String> {
 #[tokio::test]
 async fn a_node_refuses_the_least_important_for_load_that_came_through_another() {
     let origin = narrow_endpoint().await;
-    let (rest, cluster) = (shop(&origin, "overload = { latency = \"100ms\" }"), Cluster::new());
+    let rest = shop(&origin, "overload = { latency = \"100ms\" }");
+    let cluster = Cluster::new();
     let (_seats, [a, b]) = together([cluster.founder("a", "eu").with(&rest), cluster.enrolled("b", "eu").with(&rest)]).await;
     let crowd = crowd(a.main(), 40);
     let shown = until_overload(&b, |overload| overload["limit"]["nodes"] == 2 && overload["limit"]["importance"] == "normal").await;
@@ -161,7 +164,9 @@ async fn an_overloaded_service_refuses_fetches_and_neither_hits_nor_what_may_be_
     }
     let _crowd = crowd(node.main(), 40);
     let is_refused = async || {
-        let (fresh, stale, expired) = (get("/fresh").await, get("/stale").await, get("/expired").await);
+        let fresh = get("/fresh").await;
+        let stale = get("/stale").await;
+        let expired = get("/expired").await;
         assert_eq!((fresh.status, stale.status), (200, 200));
         expired.status == 503 && stale.fields.get("cache-status").is_some_and(|status| status.ends_with("detail=stale"))
     };

@@ -22,7 +22,8 @@ async fn both(authority: &Authority, origin: &Origin) -> Gateway {
 
 #[tokio::test]
 async fn curl_is_served_over_every_protocol() {
-    let (authority, origin) = (Authority::new(), Origin::echo().await);
+    let authority = Authority::new();
+    let origin = Origin::echo().await;
     let gateway = both(&authority, &origin).await;
     let plain = format!("http://{}/p", gateway.main());
     let secure = format!("https://{}/p", gateway.listener("secure"));
@@ -41,15 +42,19 @@ async fn curl_is_served_over_every_protocol() {
 
 #[tokio::test]
 async fn curl_uploads_and_downloads_without_a_byte_lost() {
-    let (authority, origin) = (Authority::new(), Origin::echo().await);
+    let authority = Authority::new();
+    let origin = Origin::echo().await;
     let gateway = both(&authority, &origin).await;
     let folder = tempfile::tempdir().expect("a folder");
-    let (up, down) = (folder.path().join("up"), folder.path().join("down"));
+    let up = folder.path().join("up");
+    let down = folder.path().join("down");
     let content: Vec<u8> = (0..5_000_000_usize).map(|at| (at * 131 + at / 257) as u8).collect();
     std::fs::write(&up, &content).expect("a file");
-    let (secure, ca) = (format!("https://{}/f", gateway.listener("secure")), authority.file().display().to_string());
+    let secure = format!("https://{}/f", gateway.listener("secure"));
+    let ca = authority.file().display().to_string();
     for protocol in ["--http1.1", "--http2"] {
-        let (up, down) = (up.display().to_string(), down.display().to_string());
+        let up = up.display().to_string();
+        let down = down.display().to_string();
         let Some(output) = run("curl", &["-sS", "-m", "30", protocol, "--cacert", &ca, "-T", &up, "-o", &down, &secure]).await else {
             return;
         };
@@ -104,9 +109,11 @@ async fn nghttp_is_served() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn h2load_meets_no_failure() {
-    let (authority, origin) = (Authority::new(), Origin::ok().await);
+    let authority = Authority::new();
+    let origin = Origin::ok().await;
     let gateway = both(&authority, &origin).await;
-    let (plain, secure) = (format!("http://{}/", gateway.main()), format!("https://{}/", gateway.listener("secure")));
+    let plain = format!("http://{}/", gateway.main());
+    let secure = format!("https://{}/", gateway.listener("secure"));
     for arguments in [
         &["-n", "1000", "-c", "10", "-m", "20", &plain][..],
         &["--h1", "-n", "1000", "-c", "10", &plain],
@@ -126,7 +133,8 @@ const EACH: usize = 64;
 /// nginx ends an HTTP/2 connection after `keepalive_requests`, by a GOAWAY that leaves the streams before it alone.
 #[tokio::test]
 async fn no_request_fails_where_nginx_ends_its_http_2_connections_all_the_time() {
-    let (folder, address) = (tempfile::tempdir().expect("a folder"), unused_address());
+    let folder = tempfile::tempdir().expect("a folder");
+    let address = unused_address();
     let path = folder.path().display();
     let temporary: String =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].iter().map(|kind| format!("{kind}_temp_path {path}/{kind};\n")).collect();
@@ -142,10 +150,12 @@ async fn no_request_fails_where_nginx_ends_its_http_2_connections_all_the_time()
 
     let service = format!("[service.up]\nendpoints = [\"http://{address}\"]\nprotocol = \"h2\"\n");
     let gateway = Gateway::start(&(service + "[[route]]\nmatch = \"/**\"\nservice = \"up\"\n")).await;
-    let (main, mut callers) = (gateway.main(), JoinSet::new());
+    let main = gateway.main();
+    let mut callers = JoinSet::new();
     for _ in 0..CALLERS {
         callers.spawn(async move {
-            let (mut caller, mut failed) = (Caller::connect(main).await, Vec::new());
+            let mut caller = Caller::connect(main).await;
+            let mut failed = Vec::new();
             for number in 0..EACH {
                 let answer = if number % 2 == 0 {
                     caller.ask(request("GET /", &[], "")).await

@@ -38,7 +38,8 @@ async fn checker() -> Origin {
 
 #[tokio::test]
 async fn a_processor_sees_the_whole_request_and_the_caller_gets_its_refusal() {
-    let (origin, checker) = (Origin::echo().await, checker().await);
+    let origin = Origin::echo().await;
+    let checker = checker().await;
     let gateway = Gateway::start(&with_processor(&checker.url(), "timeout = \"1m\"", &origin, "max_body = \"1KiB\"")).await;
     assert_eq!(ask(gateway.main(), post("/a/../b?c=d", &["x-shoal-client: root"], "good")).await.text(), "good");
     let shown = checker.request();
@@ -55,7 +56,8 @@ async fn a_processor_sees_the_whole_request_and_the_caller_gets_its_refusal() {
 
 #[tokio::test]
 async fn a_processor_that_fails_has_the_written_outcome_and_ejects_no_endpoint_of_the_route() {
-    let (origin, checker) = (Origin::echo().await, checker().await);
+    let origin = Origin::echo().await;
+    let checker = checker().await;
     let dead = format!("http://{}", unused_address());
     for (endpoint, path, times) in [(checker.url(), "/hang", 2), (checker.url(), "/fail", 12), (dead, "/", 12)] {
         let gateway = Gateway::start(&with_processor(&endpoint, "timeout = \"100ms\"", &origin, "")).await;
@@ -73,7 +75,8 @@ async fn a_processor_that_fails_has_the_written_outcome_and_ejects_no_endpoint_o
 
 #[tokio::test]
 async fn a_body_that_is_too_large_to_show_does_not_pass_with_failure_pass() {
-    let (origin, checker) = (Origin::echo().await, checker().await);
+    let origin = Origin::echo().await;
+    let checker = checker().await;
     let gateway = Gateway::start(&with_processor(&checker.url(), "failure = \"pass\"", &origin, "max_body = \"unlimited\"")).await;
     ask(gateway.main(), request("POST /", &["content-length: 100000000"], "")).await.refuses(413, "E4130");
     assert_eq!(origin.count(), 0);
@@ -81,7 +84,9 @@ async fn a_body_that_is_too_large_to_show_does_not_pass_with_failure_pass() {
 
 #[tokio::test]
 async fn hits_of_the_cache_and_requests_for_a_queue_are_shown_too() {
-    let (origin, checker, folder) = (Origin::ok().await, checker().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let checker = checker().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let queue = format!(
         "[node]\nstate_dir = {:?}\n[queue.jobs]\ndeliver = {{ service = \"up\" }}\n\
          [[route]]\nmatch = \"POST /jobs\"\nenqueue = \"jobs\"\nprocess = [\"check\"]\n",
@@ -165,7 +170,8 @@ async fn processor_endpoint_and_caller_get_the_same_behind_shoal_as_behind_envoy
     for case in ["plain", "heads", "bodies", "emptied", "heads only"].map(String::from).into_iter().chain(at_parts) {
         let fields = [&format!("x-case: {case}"), "x-tag: one", "x-tag: two", "x-old: 1", "x-gone: 1", "content-type: text/plain"];
         for sent in [request("GET /a?b=1", &fields, ""), post("/a", &fields, "hello"), post("/a", &fields, &"large".repeat(20_000))] {
-            let (own, of_envoy) = (outcome(gateway.main(), &sent, &origin).await, outcome(envoy, &sent, &origin).await);
+            let own = outcome(gateway.main(), &sent, &origin).await;
+            let of_envoy = outcome(envoy, &sent, &origin).await;
             assert!(
                 own == of_envoy,
                 "{case}, {} bytes:\nshoal {:.1500}\nEnvoy {:.1500}",
@@ -209,7 +215,9 @@ async fn modsecurity_of_the_example_gives_the_same_verdicts_through_shoal_as_dir
     if let Err(error) = std::fs::metadata(MODULE) {
         return shoal_tests::skipped::note(MODULE, &error);
     }
-    let (origin, firewall, folder) = (Origin::ok().await, unused_address(), tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let firewall = unused_address();
+    let folder = tempfile::tempdir().expect("a folder");
     let example = |name: &str| {
         let text = std::fs::read_to_string(format!("{}/../examples/{name}", env!("CARGO_MANIFEST_DIR"))).expect("the example is there");
         text.replace("127.0.0.1:8090", &firewall.to_string())
@@ -222,7 +230,8 @@ async fn modsecurity_of_the_example_gives_the_same_verdicts_through_shoal_as_dir
     let gateway = Gateway::start(&text.replace("service = \"modsecurity\"", "service = \"modsecurity\"\ntimeout = \"1m\"")).await;
 
     for (word, is_harmless) in [("blue", true), ("blocked-word", false), ("blocked%2Dword", false)] {
-        let (form, json) = (["content-type: application/x-www-form-urlencoded"], ["content-type: application/json"]);
+        let form = ["content-type: application/x-www-form-urlencoded"];
+        let json = ["content-type: application/json"];
         let document = format!("{{\"order\":{{\"note\":\"{}\"}}}}", word.replace("%2D", "\\u002d"));
         let chunks = format!("3\r\nq=b\r\n{:x}\r\n{}\r\n0\r\n\r\n", word.len() - 1, &word[1..]);
         for sent in [
@@ -232,7 +241,9 @@ async fn modsecurity_of_the_example_gives_the_same_verdicts_through_shoal_as_dir
             post("/orders", &json, &document),
             request("POST /orders", &[form[0], "transfer-encoding: chunked"], &chunks),
         ] {
-            let (before, directly, through) = (origin.count(), ask(firewall, &sent).await.status, ask(gateway.main(), &sent).await.status);
+            let before = origin.count();
+            let directly = ask(firewall, &sent).await.status;
+            let through = ask(gateway.main(), &sent).await.status;
             let expected = if is_harmless { (204, 200, 1) } else { (403, 403, 0) };
             assert_eq!((directly, through, origin.count() - before), expected, "{sent}");
         }

@@ -57,8 +57,10 @@ async fn a_probe_names_no_caller() {
 
 #[tokio::test]
 async fn nginx_learns_the_address_and_port_of_each_caller() {
-    let (folder, address) = (tempfile::tempdir().expect("a folder"), unused_address());
-    let (path, file) = (folder.path().display().to_string(), folder.path().join("nginx.conf"));
+    let folder = tempfile::tempdir().expect("a folder");
+    let address = unused_address();
+    let path = folder.path().display().to_string();
+    let file = folder.path().join("nginx.conf");
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {path}/{kind};")).concat();
     let server = format!("server {{ listen {address} proxy_protocol; return 200 \"$proxy_protocol_addr $proxy_protocol_port\"; }}");
     let text = format!(

@@ -46,7 +46,9 @@ async fn post_to(node: SocketAddr, target: &str, fields: &[&str], body: &str) ->
 }
 
 async fn admin(gateway: &Gateway, line: &str, body: Value) -> Answer {
-    let (address, token, body) = (gateway.admin(), gateway.admin_token(), body.to_string());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
+    let body = body.to_string();
     let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", body.len());
     ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await
 }
@@ -66,7 +68,8 @@ async fn scripted() -> Origin {
     Origin::start(move |exchange| {
         let seen = seen.clone();
         Box::pin(async move {
-            let (target, body) = (exchange.request.target.clone(), String::from_utf8(exchange.body().await?).expect("text"));
+            let target = exchange.request.target.clone();
+            let body = String::from_utf8(exchange.body().await?).expect("text");
             seen.lock().expect("no panic").push(target.clone());
             let times = seen.lock().expect("no panic").iter().filter(|it| **it == target).count();
             exchange.answer(&format!("{} Said", body.split_whitespace().nth(times - 1).unwrap_or("200")), "", "why\nnot").await
@@ -77,7 +80,8 @@ async fn scripted() -> Origin {
 
 #[tokio::test]
 async fn a_message_has_its_body_and_its_caller_and_no_credential_and_a_key_counts_by_caller() {
-    let (origin, key) = (scripted().await, SigningKey::new("k"));
+    let origin = scripted().await;
+    let key = SigningKey::new("k");
     let issuer = Issuer::start(&[&key]).await;
     let route = format!(
         "enqueue = {{ queue = 'q', headers = ['X-Signature'] }}\n[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'\nforward = true",
@@ -88,7 +92,8 @@ async fn a_message_has_its_body_and_its_caller_and_no_credential_and_a_key_count
     let sent = async |caller: &str, body| {
         post(&gateway, "/a?b=c", &[caller, "idempotency-key: 1", "x-signature: s", "x-other: o", "cookie: a=b"], body).await
     };
-    let (first, again) = (sent(&ana, " 200\n").await, sent(&ana, " 200\n").await);
+    let first = sent(&ana, " 200\n").await;
+    let again = sent(&ana, " 200\n").await;
     assert_eq!((first.status, again.json(), again.fields.get("idempotent-replayed")), (202, first.json(), Some("true")));
     sent(&ana, "201").await.refuses(422, "E4220");
     assert_ne!(sent(&bo, " 200\n").await.json(), first.json());
@@ -163,7 +168,8 @@ async fn a_paused_queue_fills_up_and_keeps_its_messages_through_a_restart_and_wi
 
 #[tokio::test]
 async fn callers_do_not_wait_for_an_endpoint_which_never_has_more_than_at_once_from_all_nodes() {
-    let (gate, counts) = (Arc::new(tokio::sync::Semaphore::new(0)), Arc::new([0, 0].map(AtomicUsize::new)));
+    let gate = Arc::new(tokio::sync::Semaphore::new(0));
+    let counts = Arc::new([0, 0].map(AtomicUsize::new));
     let shared = (gate.clone(), counts.clone());
     let origin = Origin::start(move |exchange| {
         let (gate, counts) = shared.clone();

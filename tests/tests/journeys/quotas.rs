@@ -34,7 +34,8 @@ async fn a_quota_says_what_is_left_of_it_and_when_it_is_there_again() {
 
 #[tokio::test]
 async fn a_node_that_is_started_again_goes_on_counting() {
-    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let text = format!(
         "[node]\nstate_dir = {:?}\n[limit.monthly]\nquota = \"3/month\"\ntime_zone = \"Europe/Berlin\"\n{}",
         folder.path(),
@@ -86,7 +87,8 @@ async fn a_quota_is_one_for_all_nodes_until_an_operator_gives_a_key_a_new_start(
 
 /// Three nodes with a quota of six a month that a caller has used up, and the endpoint.
 async fn used_up() -> (Cluster, [Seat; 3], [Node; 3], Origin) {
-    let (cluster, origin) = (Cluster::new(), Origin::ok().await);
+    let cluster = Cluster::new();
+    let origin = Origin::ok().await;
     let rest = format!("{}\n[limit.few]\nquota = \"6/month\"\n", in_front_of(&origin.url(), "limit = \"few\""));
     let (mut seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     // Each start is at another address: where the others are is said anew.

@@ -54,7 +54,8 @@ async fn until_store(gateway: &Gateway, answers: bool) {
 
 #[tokio::test]
 async fn nodes_without_a_cluster_share_a_limit_to_the_token() {
-    let (origin, store) = (Origin::ok().await, unused_address());
+    let origin = Origin::ok().await;
+    let store = unused_address();
     let Some(_redis) = redis(store).await else { return };
     let limit = "rate = \"5/h\"\nburst = 5";
     let nodes = [counted(&origin, store, limit, "1s").await, counted(&origin, store, limit, "1s").await];
@@ -83,11 +84,14 @@ async fn tell(store: SocketAddr, command: &str) -> String {
 
 #[tokio::test]
 async fn a_redis_cluster_counts_wherever_it_is_asked_and_another_server_takes_the_place_of_one_that_is_gone() {
-    let (origin, gone, folder) = (Origin::ok().await, unused_address(), tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let gone = unused_address();
+    let folder = tempfile::tempdir().expect("a folder");
     let stores = [unused_address(), unused_address()];
     let mut peers = Vec::new();
     for store in stores {
-        let (file, bus) = (folder.path().join(format!("{}.conf", store.port())), unused_address().port().to_string());
+        let file = folder.path().join(format!("{}.conf", store.port()));
+        let bus = unused_address().port().to_string();
         let file = file.to_str().expect("it is text");
         let arguments = ["--cluster-enabled", "yes", "--cluster-config-file", file, "--cluster-port", &bus];
         let Some(peer) = redis_with(store, &arguments).await else { return };
@@ -112,8 +116,11 @@ async fn a_redis_cluster_counts_wherever_it_is_asked_and_another_server_takes_th
 
 #[tokio::test]
 async fn a_redis_that_asks_for_a_certificate_counts_for_nodes_that_have_one() {
-    let (origin, store, authority) = (Origin::ok().await, unused_address(), Authority::new());
-    let (server, client) = (authority.issue("redis", &["127.0.0.1"]), authority.issue("gateway", &["gateway"]));
+    let origin = Origin::ok().await;
+    let store = unused_address();
+    let authority = Authority::new();
+    let server = authority.issue("redis", &["127.0.0.1"]);
+    let client = authority.issue("gateway", &["gateway"]);
     let [ca, cert, key] = [authority.file(), server.cert, server.key].map(|file| file.to_str().expect("it is text").to_string());
     let port = store.port().to_string();
     let arguments = ["--tls-port", &port, "--tls-ca-cert-file", &ca, "--tls-cert-file", &cert, "--tls-key-file", &key];
@@ -136,7 +143,8 @@ async fn a_redis_that_asks_for_a_certificate_counts_for_nodes_that_have_one() {
 
 #[tokio::test]
 async fn a_store_that_comes_with_a_reload_is_shared_as_well() {
-    let (origin, store) = (Origin::ok().await, unused_address());
+    let origin = Origin::ok().await;
+    let store = unused_address();
     let Some(_redis) = redis(store).await else { return };
     let text = counting(&origin, store, "rate = \"5/h\"\nburst = 5", "1s");
     let late = Gateway::start(&format!("{}{ADMIN}", in_front_of(&origin.url(), ""))).await;
@@ -161,7 +169,8 @@ async fn a_store_that_comes_with_a_reload_is_shared_as_well() {
 
 #[tokio::test]
 async fn a_node_goes_on_from_what_the_store_said_last_when_it_falls_silent() {
-    let (origin, store) = (Origin::ok().await, unused_address());
+    let origin = Origin::ok().await;
+    let store = unused_address();
     let Some(server) = redis(store).await else { return };
     let limit = "rate = \"1/h\"\nburst = 2";
     let nodes = [counted(&origin, store, limit, "1s").await, counted(&origin, store, limit, "1s").await];
@@ -181,7 +190,8 @@ async fn a_node_goes_on_from_what_the_store_said_last_when_it_falls_silent() {
 
 #[tokio::test]
 async fn a_request_refused_by_the_node_takes_nothing_from_the_store() {
-    let (origin, store) = (Origin::ok().await, unused_address());
+    let origin = Origin::ok().await;
+    let store = unused_address();
     let Some(_redis) = redis(store).await else { return };
     let limits = "[limit.whole]\nrate = \"1/h\"\nburst = 90\nkey = \"host\"\nbackend = \"redis\"\n";
     let text = format!("{}\n{limits}{ADMIN}", in_front_of(&origin.url(), "limit = [\"whole\", \"1/h burst 2 per client_ip\"]"));
@@ -200,7 +210,8 @@ async fn a_request_refused_by_the_node_takes_nothing_from_the_store() {
 
 #[tokio::test]
 async fn a_node_without_its_store_refuses_what_is_too_much() {
-    let (origin, store) = (Origin::ok().await, unused_address());
+    let origin = Origin::ok().await;
+    let store = unused_address();
     let gateway = counted(&origin, store, "rate = \"1/h\"\nburst = 2", "1s").await;
     for expected in [200, 200, 429, 429, 429, 429] {
         assert_eq!(get(gateway.main(), "/").await.status, expected);
@@ -209,7 +220,8 @@ async fn a_node_without_its_store_refuses_what_is_too_much() {
 
 #[tokio::test]
 async fn a_request_refused_by_the_store_takes_nothing_from_the_node() {
-    let (origin, store) = (Origin::ok().await, unused_address());
+    let origin = Origin::ok().await;
+    let store = unused_address();
     let Some(_redis) = redis(store).await else { return };
     let limit = "[limit.few]\nrate = \"1/h\"\nbackend = \"redis\"\n[limit.all]\nrate = \"3/h\"\nburst = 3\n";
     let text =
@@ -227,7 +239,8 @@ async fn a_request_refused_by_the_store_takes_nothing_from_the_node() {
 
 #[tokio::test]
 async fn a_store_that_dies_hangs_or_babbles_costs_no_request_and_a_moment_at_most() {
-    let (origin, store) = (Origin::ok().await, unused_address());
+    let origin = Origin::ok().await;
+    let store = unused_address();
     let Some(redis_server) = redis(store).await else { return };
     let gateway = counted(&origin, store, "rate = \"1000/s\"\nburst = 1000", "5ms").await;
     until_store(&gateway, true).await;
@@ -268,12 +281,17 @@ async fn a_store_that_dies_hangs_or_babbles_costs_no_request_and_a_moment_at_mos
 
 #[tokio::test]
 async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_for_the_configured_name() {
-    let (origin, authority) = (Origin::ok().await, Authority::new());
+    let origin = Origin::ok().await;
+    let authority = Authority::new();
     let text = |file: &std::path::Path| file.to_str().expect("it is text").to_string();
-    let (ca, files) = (text(&authority.file()), authority.issue("redis", &["localhost"]));
-    let (store, port) = (unused_address(), unused_address().port().to_string());
-    let (state, bus) = (text(&authority.folder().join("nodes.conf")), unused_address().port().to_string());
-    let (cert, key) = (text(&files.cert), text(&files.key));
+    let ca = text(&authority.file());
+    let files = authority.issue("redis", &["localhost"]);
+    let store = unused_address();
+    let port = unused_address().port().to_string();
+    let state = text(&authority.folder().join("nodes.conf"));
+    let bus = unused_address().port().to_string();
+    let cert = text(&files.cert);
+    let key = text(&files.key);
     // The plain port is for this test.
     let tls =
         ["--tls-port", &port, "--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-auth-clients", "no", "--tls-ca-cert-file", &ca];
@@ -283,8 +301,10 @@ async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_fo
     eventually("a cluster", async || tell(store, "CLUSTER INFO").await.contains("cluster_state:ok")).await;
 
     // The node in `address` has no keys. It counts its connections.
-    let (entry, acceptor) = (TcpListener::bind("127.0.0.1:0").await.expect("a port"), authority.acceptor(&files, &[]));
-    let (address, moved) = (entry.local_addr().expect("an address"), format!("-MOVED 1 127.0.0.1:{port}\r\n"));
+    let entry = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let acceptor = authority.acceptor(&files, &[]);
+    let address = entry.local_addr().expect("an address");
+    let moved = format!("-MOVED 1 127.0.0.1:{port}\r\n");
     let (asked, mut times_asked) = tokio::sync::watch::channel(0);
     tokio::spawn(async move {
         while let Ok((stream, _)) = entry.accept().await {
@@ -330,7 +350,9 @@ async fn metadata_service() -> (Origin, String) {
 
 #[tokio::test]
 async fn a_node_signs_in_as_the_object_id_of_its_token_and_again_with_each_new_one() {
-    let (origin, store, (_tokens, credentials)) = (Origin::ok().await, unused_address(), metadata_service().await);
+    let origin = Origin::ok().await;
+    let store = unused_address();
+    let (_tokens, credentials) = metadata_service().await;
     let Some(_redis) = redis(store).await else { return };
     // The default user is for this test, and cannot count. The second token is refused.
     let user = format!("ACL SETUSER 1-2 on >{} >{} ~{{shoal}}:* +@all", entra_token(1), entra_token(3));
@@ -357,7 +379,9 @@ async fn a_node_signs_in_as_the_object_id_of_its_token_and_again_with_each_new_o
 
 #[tokio::test]
 async fn a_node_whose_token_is_refused_counts_by_itself_until_its_user_has_access() {
-    let (origin, store, (_tokens, credentials)) = (Origin::ok().await, unused_address(), metadata_service().await);
+    let origin = Origin::ok().await;
+    let store = unused_address();
+    let (_tokens, credentials) = metadata_service().await;
     let Some(_redis) = redis(store).await else { return };
     let text =
         counting(&origin, store, "rate = \"5/h\"\nburst = 5", "1s").replace("[redis]", &format!("{credentials}\nuser = \"gateway\""));

@@ -60,7 +60,8 @@ async fn check_format_2(data: &ReleasedData, node: &Gateway) {
         assert_eq!(call(node.admin(), "GET /v1/members", &basic(user, &data.credential(password))).await.status, status, "{password}");
     }
     for (client, secret, status) in [("acme", "SECRET", 200), ("acme", "SECRET_OLD", 401), ("initech", "SECRET_REVOKED", 401)] {
-        let (form, kind) = ("grant_type=client_credentials", "content-type: application/x-www-form-urlencoded");
+        let form = "grant_type=client_credentials";
+        let kind = "content-type: application/x-www-form-urlencoded";
         let fields = [&basic(client, &data.credential(secret)), kind, &format!("content-length: {}", form.len())];
         assert_eq!(ask(node.main(), request("POST /auth", &fields, form)).await.status, status, "{secret}");
     }
@@ -95,7 +96,8 @@ async fn a_state_directory_of_format_2_opens_whole() {
 
 #[tokio::test]
 async fn backups_of_formats_1_and_2_are_restored() {
-    let (first, second) = (ReleasedData::of_format(1), ReleasedData::of_format(2));
+    let first = ReleasedData::of_format(1);
+    let second = ReleasedData::of_format(2);
     let (Some(one), Some(two)) = tokio::join!(first.start_restored(), second.start_restored()) else { return };
     check_format_1(&first, &one).await;
     check_format_2(&second, &two).await;

@@ -164,7 +164,8 @@ async fn a_request_on_a_removed_listener_is_answered() {
         }
     })
     .await;
-    let (main, side) = ("[listen.main]\nbind = \"127.0.0.1:0\"\n", "[listen.side]\nbind = \"127.0.0.1:0\"\n");
+    let main = "[listen.main]\nbind = \"127.0.0.1:0\"\n";
+    let side = "[listen.side]\nbind = \"127.0.0.1:0\"\n";
     let gateway = Gateway::start(&format!("{main}{side}{}", in_front_of(&origin.url(), ""))).await;
     let mut caller = Caller::connect(gateway.listener("side")).await;
     caller.send(shoal_tests::request("GET /", &[], "")).await;
@@ -221,10 +222,13 @@ async fn no_request_fails_while_revisions_change() {
     };
     let gateway = Arc::new(Gateway::start(&text(0)).await);
     let mut socket = websocket::open(&gateway, "/chat").await;
-    let (over, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let over = Arc::new(AtomicBool::new(false));
+    let answered = Arc::new(AtomicUsize::new(0));
     let mut asking = tokio::task::JoinSet::new();
     for number in 0..4 {
-        let (over, answered, address) = (over.clone(), answered.clone(), gateway.main());
+        let over = over.clone();
+        let answered = answered.clone();
+        let address = gateway.main();
         asking.spawn(async move {
             let mut caller = Caller::connect(address).await;
             while !over.load(SeqCst) {
@@ -294,7 +298,8 @@ impl Watched {
         let (ask, asked) = mpsc::channel(1);
         let told = Arc::new(std::sync::Mutex::new(Vec::new()));
         let watching = tokio::spawn({
-            let (running, told) = (gateway.running(), told.clone());
+            let running = gateway.running();
+            let told = told.clone();
             async move {
                 files
                     .watch(&running, asked, |reloaded| {
@@ -378,7 +383,8 @@ async fn a_file_that_comes_into_an_included_folder_is_found() {
 
 #[tokio::test]
 async fn a_renewed_certificate_is_noticed_by_itself() {
-    let (authority, successor) = (shoal_tests::certificates::Authority::new(), shoal_tests::certificates::Authority::new());
+    let authority = shoal_tests::certificates::Authority::new();
+    let successor = shoal_tests::certificates::Authority::new();
     let files = authority.issue("gateway", &["shop.test"]);
     let text = shoal_tests::listener(&format!("tls = {}", files.toml())) + &answering("one");
     let watched = Watched::start(&text).await;

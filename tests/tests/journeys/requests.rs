@@ -11,7 +11,8 @@ use shoal_tests::{
 /// Runs `shoal requests` at a node. `None` if `shoal` was not built.
 async fn requests(node: &Node, arguments: &[&str]) -> Option<(bool, String)> {
     let running = node.running();
-    let (address, token) = (running.admin_address().expect("it has one").to_string(), running.admin_token().reveal().to_string());
+    let address = running.admin_address().expect("it has one").to_string();
+    let token = running.admin_token().reveal().to_string();
     let arguments: Vec<&str> = ["requests"].iter().chain(arguments).copied().collect();
     let output = peers::shoal(&arguments, &[("SHOAL_ADMIN", &*address), ("SHOAL_TOKEN", &*token)], "").await?;
     let text = if output.status.success() { output.stdout } else { output.stderr };
@@ -20,7 +21,8 @@ async fn requests(node: &Node, arguments: &[&str]) -> Option<(bool, String)> {
 
 #[tokio::test]
 async fn the_id_in_an_error_leads_to_the_whole_story_at_any_of_five_nodes() {
-    let (good, mut bad) = (Origin::ok().await, unused_address());
+    let good = Origin::ok().await;
+    let mut bad = unused_address();
     // On 127.0.0.1, one of the five nodes may get the port that was free.
     bad.set_ip([127, 0, 0, 9].into());
     let rest = format!(

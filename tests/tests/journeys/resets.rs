@@ -19,7 +19,8 @@ const STATUS: &str = "/ratelimit/status?limit=few&key=127.0.0.1";
 
 /// Three nodes in two regions that serve the same, with this limit.
 async fn limited(limit: &str) -> (Cluster, [Seat; 3], [Node; 3], Origin) {
-    let (cluster, origin) = (Cluster::new(), Origin::ok().await);
+    let cluster = Cluster::new();
+    let origin = Origin::ok().await;
     let rest = format!("{}\n[limit.few]\n{limit}\n", in_front_of(&origin.url(), "limit = \"few\""));
     let (seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     (cluster, seats, nodes, origin)
@@ -64,9 +65,12 @@ struct Caller {
 
 impl Caller {
     fn new(nodes: &[Node; 3]) -> Self {
-        let (ends, admitted) = (Arc::new(AtomicBool::new(false)), [(); 3].map(|()| Arc::new(AtomicUsize::new(0))));
+        let ends = Arc::new(AtomicBool::new(false));
+        let admitted = [(); 3].map(|()| Arc::new(AtomicUsize::new(0)));
         let ask = |(node, admitted): (&Node, &Arc<AtomicUsize>)| {
-            let (ends, admitted, address) = (ends.clone(), admitted.clone(), node.main());
+            let ends = ends.clone();
+            let admitted = admitted.clone();
+            let address = node.main();
             tokio::spawn(async move {
                 while !ends.load(SeqCst) {
                     if get(address, "/").await.status == 200 {

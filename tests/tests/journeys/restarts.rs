@@ -162,7 +162,8 @@ async fn the_first_node_back_after_an_outage_admits_the_whole_limit_and_shows_th
     // A third of the limit and the burst would be 18 in two seconds.
     within("two seconds with more than 33 of 40 requests", async {
         loop {
-            let (began, mut admitted) = (Instant::now(), 0);
+            let began = Instant::now();
+            let mut admitted = 0;
             while began.elapsed() < Duration::from_secs(2) {
                 admitted += usize::from(get(a.main(), "/").await.status == 200);
                 tokio::time::sleep(Duration::from_millis(10)).await;

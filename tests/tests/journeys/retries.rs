@@ -22,7 +22,8 @@ fn two(first: &str, second: &str, keys: &str) -> String {
 
 #[tokio::test]
 async fn an_endpoint_that_refuses_connections_is_passed_over() {
-    let (unused, origin) = (unused_address(), Origin::echo().await);
+    let unused = unused_address();
+    let origin = Origin::echo().await;
     let gateway = Gateway::start(&two(&format!("http://{unused}"), &origin.url(), "")).await;
     for _ in 0..6 {
         // Nothing was sent to the other one, so that any method may go on.
@@ -34,7 +35,8 @@ async fn an_endpoint_that_refuses_connections_is_passed_over() {
 
 #[tokio::test]
 async fn a_post_is_never_sent_twice() {
-    let (one, two_) = (Origin::start(hangs_up).await, Origin::start(hangs_up).await);
+    let one = Origin::start(hangs_up).await;
+    let two_ = Origin::start(hangs_up).await;
     let gateway = Gateway::start(&two(&one.url(), &two_.url(), "retry = { max = 5 }")).await;
     for count in 1..=6 {
         ask(gateway.main(), request("POST /", &["content-length: 5"], "hello")).await.refuses(502, "E5021");
@@ -55,7 +57,8 @@ async fn a_post_is_never_sent_twice() {
 
 #[tokio::test]
 async fn a_get_that_broke_off_is_tried_elsewhere() {
-    let (bad, good) = (Origin::start(hangs_up).await, Origin::ok().await);
+    let bad = Origin::start(hangs_up).await;
+    let good = Origin::ok().await;
     let gateway = Gateway::start(&two(&bad.url(), &good.url(), "")).await;
     for _ in 0..4 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
@@ -66,7 +69,8 @@ async fn a_get_that_broke_off_is_tried_elsewhere() {
 
 #[tokio::test]
 async fn a_put_is_tried_elsewhere_with_its_whole_body() {
-    let (bad, good) = (Origin::start(hangs_up).await, Origin::echo().await);
+    let bad = Origin::start(hangs_up).await;
+    let good = Origin::echo().await;
     let gateway = Gateway::start(&two(&bad.url(), &good.url(), "")).await;
     for (field, sent) in [("content-length: 5", "hello"), ("transfer-encoding: chunked", "2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n")] {
         for _ in 0..2 {
@@ -79,7 +83,8 @@ async fn a_put_is_tried_elsewhere_with_its_whole_body() {
 
 #[tokio::test]
 async fn a_body_too_large_to_keep_is_not_tried_again() {
-    let (bad, good) = (Origin::start(hangs_up).await, Origin::ok().await);
+    let bad = Origin::start(hangs_up).await;
+    let good = Origin::ok().await;
     let gateway = Gateway::start(&two(&bad.url(), &good.url(), "")).await;
     let body = "x".repeat(200_000);
     let put = request("PUT /", &[&format!("content-length: {}", body.len())], &body);
@@ -114,7 +119,8 @@ async fn a_connection_that_was_closed_while_idle_costs_nothing() {
 #[tokio::test]
 async fn statuses_that_a_service_names_are_tried_elsewhere() {
     for (line, tried_again) in [("GET /", true), ("PUT /", true), ("DELETE /", true), ("POST /", false), ("PATCH /", false)] {
-        let (bad, good) = (Origin::saying("503 Service Unavailable", "no").await, Origin::ok().await);
+        let bad = Origin::saying("503 Service Unavailable", "no").await;
+        let good = Origin::ok().await;
         let gateway = Gateway::start(&two(&bad.url(), &good.url(), "retry = { statuses = [503] }")).await;
         let mut caller = Caller::connect(gateway.main()).await;
         let mut statuses = vec![caller.ask(request(line, &[], "")).await.status, caller.ask(request(line, &[], "")).await.status];
@@ -125,7 +131,8 @@ async fn statuses_that_a_service_names_are_tried_elsewhere() {
 
 #[tokio::test]
 async fn an_unknown_status_is_passed_on() {
-    let (bad, good) = (Origin::saying("503 Service Unavailable", "no").await, Origin::ok().await);
+    let bad = Origin::saying("503 Service Unavailable", "no").await;
+    let good = Origin::ok().await;
     let gateway = Gateway::start(&two(&bad.url(), &good.url(), "retry = { statuses = [] }")).await;
     let mut statuses = vec![get(gateway.main(), "/").await.status, get(gateway.main(), "/").await.status];
     statuses.sort();
@@ -134,7 +141,8 @@ async fn an_unknown_status_is_passed_on() {
 
 #[tokio::test]
 async fn the_last_answer_is_passed_on_where_all_are_bad() {
-    let (one, other) = (Origin::saying("503 Service Unavailable", "no").await, Origin::saying("503 Service Unavailable", "no").await);
+    let one = Origin::saying("503 Service Unavailable", "no").await;
+    let other = Origin::saying("503 Service Unavailable", "no").await;
     let gateway = Gateway::start(&two(&one.url(), &other.url(), "retry = { statuses = [503] }")).await;
     let answer = get(gateway.main(), "/").await;
     assert_eq!((answer.status, answer.text().as_str()), (503, "no"));
@@ -143,7 +151,8 @@ async fn the_last_answer_is_passed_on_where_all_are_bad() {
 
 #[tokio::test]
 async fn retries_stay_within_their_budget() {
-    let (bad, good) = (Origin::saying("503 Service Unavailable", "no").await, Origin::saying("503 Service Unavailable", "no").await);
+    let bad = Origin::saying("503 Service Unavailable", "no").await;
+    let good = Origin::saying("503 Service Unavailable", "no").await;
     let gateway = Gateway::start(&two(
         &bad.url(),
         &good.url(),
@@ -162,7 +171,8 @@ async fn retries_stay_within_their_budget() {
 
 #[tokio::test]
 async fn a_route_may_turn_retries_off() {
-    let (unused, origin) = (unused_address(), Origin::ok().await);
+    let unused = unused_address();
+    let origin = Origin::ok().await;
     let text = two(&format!("http://{unused}"), &origin.url(), "") + "retry = { max = 0 }\n";
     let gateway = Gateway::start(&text).await;
     let mut statuses = vec![get(gateway.main(), "/").await.status, get(gateway.main(), "/").await.status];

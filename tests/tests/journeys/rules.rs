@@ -17,14 +17,17 @@ fn shop(origin: &Origin) -> String {
 }
 
 async fn order(gateway: &Gateway, line: &str, body: Value) -> Answer {
-    let (address, token, body) = (gateway.admin(), gateway.admin_token(), body.to_string());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
+    let body = body.to_string();
     let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", body.len());
     ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await
 }
 
 #[tokio::test]
 async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_condition_has_refused() {
-    let (origin, key) = (Origin::ok().await, SigningKey::new("one"));
+    let origin = Origin::ok().await;
+    let key = SigningKey::new("one");
     let issuer = Issuer::start(&[&key]).await;
     let provider =
         format!("[auth.staff]\ntype = \"jwt\"\nissuer = \"{}\"\naudiences = {}\n", issuer.url(), issuer.claims(json!({}))["aud"]);

@@ -23,7 +23,8 @@ async fn a_port_in_use_is_named() {
 #[tokio::test]
 async fn files_that_do_not_fit_are_named() {
     let authority = Authority::new();
-    let (one, other) = (authority.issue("one", &["a.test"]), authority.issue("other", &["a.test"]));
+    let one = authority.issue("one", &["a.test"]);
+    let other = authority.issue("other", &["a.test"]);
     std::fs::write(authority.folder().join("noise"), "noise").expect("a file");
     let noise = authority.folder().join("noise");
     for (cert, key, part) in [(&one.cert, &other.key, "other.key"), (&noise, &one.key, "noise"), (&one.cert, &noise, "noise")] {

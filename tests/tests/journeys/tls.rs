@@ -104,7 +104,8 @@ async fn a_misdirected_request_of_http_2_does_not_end_the_connection() {
 
 #[tokio::test]
 async fn a_caller_shows_a_certificate_where_one_is_required() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let shown = authority.issue("caller", &["caller.test"]);
     let foreign = other.issue("caller", &["caller.test"]);
     for (auth, without, with_foreign) in [("required", false, false), ("optional", true, false)] {
@@ -158,7 +159,8 @@ async fn a_handshake_that_takes_too_long_is_ended() {
 
 #[tokio::test]
 async fn a_changed_certificate_is_shown_from_the_next_connection_on() {
-    let (authority, successor) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let successor = Authority::new();
     let origin = Origin::ok().await;
     let files = authority.issue("gateway", &["shop.test"]);
     let text = listener(&format!("tls = {}", files.toml())) + &in_front_of(&origin.url(), "");
@@ -187,7 +189,8 @@ async fn to_endpoint(url: String, table: &str) -> Gateway {
 
 #[tokio::test]
 async fn an_endpoint_is_believed_only_with_the_right_certificate() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let files = authority.issue("endpoint", &["inside.test", "127.0.0.1"]);
     let origin = Origin::start_tls(authority.acceptor(&files, &["http/1.1"]), |exchange| {
         Box::pin(async move { exchange.answer("200 OK", "", "ok").await })
@@ -237,7 +240,9 @@ async fn operators_see_why_an_endpoint_is_not_connected() {
         Origin::start_tls(authority.acceptor(files, &[]), |exchange| Box::pin(async move { exchange.answer("200 OK", "", "ok").await }))
     };
     let itself = authority.issue_by_itself("itself", &["127.0.0.1"]);
-    let (misnamed, expired, itself) = (serve(&files).await, serve(&expired).await, serve(&itself).await);
+    let misnamed = serve(&files).await;
+    let expired = serve(&expired).await;
+    let itself = serve(&itself).await;
     for (address, ca, expected) in [
         (misnamed.address, authority.file(), "not valid for 127.0.0.1: it is for billing.test"),
         (misnamed.address, Authority::new().file(), "signed by another authority than the one of that name"),
@@ -329,7 +334,8 @@ async fn a_listener_speaks_the_versions_that_it_is_told_to() {
 #[tokio::test]
 async fn an_endpoint_is_shown_the_certificate_of_its_service() {
     let authority = Authority::new();
-    let (endpoint, gateway_files) = (authority.issue("endpoint", &["127.0.0.1"]), authority.issue("client", &["gateway.test"]));
+    let endpoint = authority.issue("endpoint", &["127.0.0.1"]);
+    let gateway_files = authority.issue("client", &["gateway.test"]);
     let origin =
         Origin::start_tls(authority.demanding(&endpoint), |exchange| Box::pin(async move { exchange.answer("200 OK", "", "ok").await }))
             .await;
@@ -364,11 +370,13 @@ async fn a_chain_in_any_order_is_shown_to_callers_and_endpoints_from_its_own_cer
 
 #[tokio::test]
 async fn nodes_form_a_cluster_with_chains_in_any_order() {
-    let (authority, cluster) = (Authority::new(), Cluster::new());
+    let authority = Authority::new();
+    let cluster = Cluster::new();
     let secrets = authority.folder().join("secrets");
     std::fs::write(&secrets, Keyring::new([1, 2, 3].map(|byte| SecretKey::new([byte; 32]))).reveal().reveal()).expect("a file");
     let seat = |name, order| {
-        let (files, ca) = (authority.issue_chain(name, order), authority.file());
+        let files = authority.issue_chain(name, order);
+        let ca = authority.file();
         let keys = format!("tls = {{ cert = {:?}, key = {:?}, ca = {ca:?} }}\nsecrets = {{ file = {secrets:?} }}", files.cert, files.key);
         cluster.seat(name, "eu").with_keys(&keys)
     };

@@ -31,7 +31,8 @@ fn route(origin: &Origin, rest: &str) -> String {
 #[tokio::test]
 async fn endpoints_learn_what_the_issuer_says_and_nothing_that_the_caller_claims() {
     let key = SigningKey::new("a");
-    let (issuer, origin) = (Issuer::start(&[&key]).await, Origin::ok().await);
+    let issuer = Issuer::start(&[&key]).await;
+    let origin = Origin::ok().await;
     let set = "request.set = { x-tenant = \"{claim.tenant.id}\", x-name = \"{claim.name}\" }";
     let gateway = Gateway::start(&[provider(&issuer, ""), route(&origin, set)].concat()).await;
 
@@ -59,7 +60,8 @@ async fn endpoints_learn_what_the_issuer_says_and_nothing_that_the_caller_claims
 #[tokio::test]
 async fn new_keys_are_fetched_when_a_token_needs_them_and_unknown_ones_not_again_and_again() {
     let (old, new, never) = (SigningKey::new("old"), SigningKey::new("new"), SigningKey::new("never"));
-    let (issuer, origin) = (Issuer::start(&[&old]).await, Origin::ok().await);
+    let issuer = Issuer::start(&[&old]).await;
+    let origin = Origin::ok().await;
     let gateway = Gateway::start(&[provider(&issuer, ""), route(&origin, "")].concat()).await;
     assert_eq!(bearer(&gateway, &old.sign(&issuer.claims(json!({})))).await.status, 200);
 
@@ -81,10 +83,12 @@ async fn new_keys_are_fetched_when_a_token_needs_them_and_unknown_ones_not_again
 #[tokio::test]
 async fn tokens_are_accepted_while_the_issuer_is_away() {
     let key = SigningKey::new("a");
-    let (issuer, origin) = (Issuer::start(&[&key]).await, Origin::ok().await);
+    let issuer = Issuer::start(&[&key]).await;
+    let origin = Origin::ok().await;
     let text = [provider(&issuer, ""), route(&origin, "")].concat();
     let gateway = Gateway::start(&text).await;
-    let (first, second) = (key.sign(&issuer.claims(json!({}))), key.sign(&issuer.claims(json!({ "sub": "bob" }))));
+    let first = key.sign(&issuer.claims(json!({})));
+    let second = key.sign(&issuer.claims(json!({ "sub": "bob" })));
     assert_eq!(bearer(&gateway, &first).await.status, 200);
     drop(issuer);
     assert_eq!(bearer(&gateway, &second).await.status, 200);
@@ -97,7 +101,8 @@ async fn tokens_are_accepted_while_the_issuer_is_away() {
 #[tokio::test]
 async fn each_provider_says_what_it_expects_and_any_of_them_suffices() {
     let key = SigningKey::new("a");
-    let (issuer, origin) = (Issuer::start(&[&key]).await, Origin::ok().await);
+    let issuer = Issuer::start(&[&key]).await;
+    let origin = Origin::ok().await;
     let open = "[[route]]\nmatch = \"/open/**\"\nservice = \"origin\"\nauth = \"none\"\n";
     let keys = "[auth.partner]\ntype = \"api_key\"\nquery = \"api_key\"\n[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
     let gateway = Gateway::start(
@@ -109,7 +114,8 @@ async fn each_provider_says_what_it_expects_and_any_of_them_suffices() {
     assert_eq!(nothing.fields.all("www-authenticate"), ["ApiKey realm=\"shoal\", header=\"x-api-key\"", "Bearer realm=\"shoal\""]);
     assert_eq!(bearer(&gateway, &key.sign(&issuer.claims(json!({})))).await.status, 200);
 
-    let (address, token) = (gateway.admin(), gateway.admin_token());
+    let address = gateway.admin();
+    let token = gateway.admin_token();
     let body = json!({ "client": "acme" }).to_string();
     let head = format!("POST /apikeys HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-type: application/json\r\n");
     let made = ask(address, format!("{head}content-length: {}\r\n\r\n{body}", body.len())).await.json();
@@ -131,7 +137,8 @@ async fn each_provider_says_what_it_expects_and_any_of_them_suffices() {
 #[tokio::test]
 async fn limits_count_by_a_claim() {
     let key = SigningKey::new("a");
-    let (issuer, origin) = (Issuer::start(&[&key]).await, Origin::ok().await);
+    let issuer = Issuer::start(&[&key]).await;
+    let origin = Origin::ok().await;
     let gateway = Gateway::start(&[provider(&issuer, ""), route(&origin, "limit = \"1/h per claim:tenant_id\"")].concat()).await;
     let token = |tenant: &str, sub: &str| key.sign(&issuer.claims(json!({ "tenant_id": tenant, "sub": sub })));
     assert_eq!(bearer(&gateway, &token("a", "ann")).await.status, 200);
@@ -150,8 +157,10 @@ async fn one_node_asks_an_issuer_for_all() {
 }
 
 async fn fetches_after_a_rotation() -> usize {
-    let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
-    let (issuer, origin) = (Issuer::start(&[&old]).await, Origin::ok().await);
+    let old = SigningKey::new("old");
+    let new = SigningKey::new("new");
+    let issuer = Issuer::start(&[&old]).await;
+    let origin = Origin::ok().await;
     let cluster = Cluster::new();
     let rest = [provider(&issuer, ""), route(&origin, ""), "[listen.main]\nbind = \"127.0.0.1:0\"\n".to_string()].concat();
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;

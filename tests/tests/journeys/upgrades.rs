@@ -130,7 +130,8 @@ async fn until_counted(nodes: &[ProcessNode], used: u64) {
 #[tokio::test]
 async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
     let (Some(previous), Some(current)) = (Release::previous(), Release::current()) else { return };
-    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let rest = routes(&origin.url());
     let mut nodes = [(1, "a"), (2, "b"), (3, "c")].map(|(number, name)| ProcessNode::new(folder.path(), number, name, &rest));
     nodes[0].run(&previous, &["cluster", "init"]).await;

@@ -54,7 +54,8 @@ fn authorization(request: &Recorded) -> &str {
 
 #[tokio::test]
 async fn a_token_replaces_what_the_caller_has_sent() {
-    let (origin, tokens) = (Origin::ok().await, issuing(3_600).await);
+    let origin = Origin::ok().await;
+    let tokens = issuing(3_600).await;
     let gateway = Gateway::start(&with_credentials(&origin, &format!("{}, scopes = [\"a\", \"b\"]", oauth(&tokens)))).await;
     let request = "GET / HTTP/1.1\r\nhost: a.test\r\nauthorization: Bearer the-callers-own\r\n\r\n";
     for _ in 0..2 {
@@ -111,7 +112,8 @@ async fn a_token_is_renewed_without_a_refused_request() {
 
 #[tokio::test]
 async fn azures_services_are_asked_as_documented() {
-    let (origin, tokens) = (Origin::ok().await, issuing(3_600).await);
+    let origin = Origin::ok().await;
+    let tokens = issuing(3_600).await;
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("token");
     std::fs::write(&file, "a.b.c\n").expect("a file");
@@ -141,7 +143,9 @@ const POD: &str = "type = \"azure_workload_identity\", tenant = \"contoso\", cli
 
 #[tokio::test]
 async fn a_workload_identity_takes_from_azures_variables_what_the_file_leaves_out() {
-    let (origin, of_variable, of_file) = (Origin::ok().await, issuing(3_600).await, issuing(3_600).await);
+    let origin = Origin::ok().await;
+    let of_variable = issuing(3_600).await;
+    let of_file = issuing(3_600).await;
     let folder = tempfile::tempdir().expect("a folder");
     let [mounted, written] = ["mounted", "written"].map(|name| {
         std::fs::write(folder.path().join(name), name).expect("a file");
@@ -163,7 +167,8 @@ async fn a_workload_identity_takes_from_azures_variables_what_the_file_leaves_ou
 async fn azures_variables_are_checked_and_shown_and_change_no_revision() {
     let text = with_credentials(&Origin::ok().await, POD);
     let with = |file, host| read_with(&text, &[("AZURE_FEDERATED_TOKEN_FILE", file), ("AZURE_AUTHORITY_HOST", host)]);
-    let (unset, pod) = (with("", "").expect("it is sound"), with("/wi/a17/token", "login.test").expect("it is sound"));
+    let unset = with("", "").expect("it is sound");
+    let pod = with("/wi/a17/token", "login.test").expect("it is sound");
     let shown = |config: &config::GatewayConfig| config.describe()["services"][0]["credentials"]["from_environment"].clone();
     assert_eq!(shown(&pod), serde_json::json!({ "authority": "https://login.test", "token_file": "/wi/a17/token" }));
     assert!(shown(&unset).is_null());
@@ -202,7 +207,8 @@ async fn a_fixed_credential_needs_no_server() {
 
 #[tokio::test]
 async fn a_header_that_a_route_sets_comes_first() {
-    let (origin, tokens) = (Origin::ok().await, issuing(3_600).await);
+    let origin = Origin::ok().await;
+    let tokens = issuing(3_600).await;
     let text = with_credentials(&origin, &oauth(&tokens)) + "request = { set = { authorization = \"Bearer of-the-route\" } }\n";
     let gateway = Gateway::start(&text).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
@@ -219,7 +225,8 @@ async fn without_a_token_callers_get_503_and_operators_the_reason() {
     let refused = get(gateway.main(), "/").await;
     refused.refuses(503, "E5036");
     assert_eq!(refused.fields.get("retry-after"), Some("1"));
-    let (admin, token) = (gateway.admin(), gateway.admin_token());
+    let admin = gateway.admin();
+    let token = gateway.admin_token();
     let shown = ask(admin, format!("GET /v1/upstreams HTTP/1.1\r\nhost: {admin}\r\nauthorization: Bearer {token}\r\n\r\n")).await;
     let state = &shown.json()[0]["credentials"];
     assert_eq!(state["token"], "missing");
@@ -246,7 +253,8 @@ async fn an_endpoint_that_refuses_the_token_has_it_renewed_once() {
 
 #[tokio::test]
 async fn a_reload_keeps_the_token_unless_its_settings_change() {
-    let (origin, tokens) = (Origin::ok().await, issuing(3_600).await);
+    let origin = Origin::ok().await;
+    let tokens = issuing(3_600).await;
     let text = with_credentials(&origin, &oauth(&tokens));
     let gateway = Gateway::start(&text).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
@@ -262,7 +270,8 @@ async fn a_reload_keeps_the_token_unless_its_settings_change() {
 async fn proxy(server: &Origin) -> (String, Arc<Mutex<Vec<String>>>) {
     let listening = shoal_tests::ports::listen();
     let url = format!("http://me:secret@{}", listening.local_addr().expect("a bound listener has an address"));
-    let (asked, server) = (Arc::new(Mutex::new(Vec::new())), server.address);
+    let asked = Arc::new(Mutex::new(Vec::new()));
+    let server = server.address;
     let record = asked.clone();
     tokio::spawn(async move {
         while let Ok((mut caller, _)) = listening.accept().await {

@@ -67,7 +67,8 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
     let cluster = Cluster::new();
     let seat = cluster.founder("a", "eu").with(TEXT);
     let node = seat.start().await;
-    let (acme, globex) = (key_of(&node, "acme").await, key_of(&node, "globex").await);
+    let acme = key_of(&node, "acme").await;
+    let globex = key_of(&node, "globex").await;
     for (path, key, status) in [
         ("/orders", &acme, 200),
         ("/orders", &acme, 200),
@@ -150,7 +151,8 @@ async fn pages_and_rankings_add_up_the_rows_of_all_nodes() {
     for node in &nodes {
         until_requests(node, 15).await;
     }
-    let (mut rows, mut cursor) = (Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut cursor = String::new();
     for node in &nodes {
         let page = node.get(&format!("{PAGE}&limit=2{cursor}")).await.json();
         rows.push(columns(&page, &["client", "requests"]));
@@ -180,7 +182,8 @@ async fn a_report_names_a_folder_that_cannot_be_read_and_a_file_that_no_member_h
     until_requests(&node, 1).await;
     stop(node).await;
 
-    let (folder, aside) = (seat.state_dir().join("usage"), seat.state_dir().join("aside"));
+    let folder = seat.state_dir().join("usage");
+    let aside = seat.state_dir().join("aside");
     std::fs::rename(&folder, &aside).and_then(|()| std::fs::write(&folder, "")).expect("a file in its place");
     let node = seat.start().await;
     assert_eq!(kinds(&node.get(PAGE).await.json()), ["unreadable"]);

@@ -83,7 +83,8 @@ async fn the_service_gets_the_body_and_the_signature_of_each_sender_as_they_came
 #[tokio::test]
 async fn a_body_is_verified_however_it_is_framed() {
     let (gateway, origin) = serving("github", "").await;
-    let (long, mut caller) = ("x".repeat(500_000), Caller::connect(gateway.main()).await);
+    let long = "x".repeat(500_000);
+    let mut caller = Caller::connect(gateway.main()).await;
     caller.ask(posting("/", &[&by_github(BODY)], &long)).await.refuses(401, "E4014");
     caller.ask(posting("/", &[&by_github(BODY)], "")).await.refuses(401, "E4014");
     assert_eq!(caller.ask(posting("/", &[&by_github(&long)], &long)).await.status, 200);
@@ -166,7 +167,8 @@ async fn forged_requests_use_up_no_limit_but_that_of_their_address() {
 
 #[tokio::test]
 async fn only_verified_requests_are_stored_and_one_that_comes_again_is_stored_once() {
-    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let rest = format!(
         "[node]\nstate_dir = {:?}\n[service.up]\nendpoints = ['{}']\n[queue.q]\nsize = '1MiB'\ndeliver = {{ service = 'up' }}\n\
          [[route]]\nmatch = '/'\nenqueue = {{ queue = 'q', id = 'header:webhook-id', headers = 'webhook-signature' }}\n",
@@ -187,7 +189,8 @@ async fn only_verified_requests_are_stored_and_one_that_comes_again_is_stored_on
 
 #[tokio::test]
 async fn beside_other_providers_a_signature_counts_and_is_passed_on_only_if_it_is_right() {
-    let (origin, key) = (Origin::ok().await, SigningKey::new("k"));
+    let origin = Origin::ok().await;
+    let key = SigningKey::new("k");
     let issuer = Issuer::start(&[&key]).await;
     let providers =
         format!("[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = '*'\n", issuer.url()) + &provider("hook", "standard", "");
@@ -217,7 +220,8 @@ async fn in_shadow_mode_a_forged_request_passes_whole_and_without_a_client() {
 #[tokio::test]
 async fn while_a_secret_is_changed_both_are_accepted() {
     let (gateway, origin) = serving("github", "").await;
-    let (old, new) = (by_github(BODY), format!("x-hub-signature-256: sha256={}", hex_hmac(SCRAPER, BODY)));
+    let old = by_github(BODY);
+    let new = format!("x-hub-signature-256: sha256={}", hex_hmac(SCRAPER, BODY));
     for (secret, expected) in [("[{ env = 'TOKEN' }, { env = 'SCRAPER' }]", [200, 200]), ("{ env = 'SCRAPER' }", [401, 200])] {
         let text = provider("hook", "github", "").replace("{ env = 'TOKEN' }", secret) + &in_front_of(&origin.url(), "");
         gateway.reload(&text).await.expect("a good file");
@@ -249,7 +253,8 @@ fn what_cannot_work_is_an_error_that_does_not_show_the_secret() {
 
 #[tokio::test]
 async fn slack_gets_its_challenge_and_200_and_an_event_that_it_sends_again_is_stored_once() {
-    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let rest = format!(
         "[node]\nstate_dir = {:?}\n[service.up]\nendpoints = ['{}']\n[queue.q]\ndeliver.service = 'up'\n\
          [[route]]\nmatch = '/'\nenqueue = {{ queue = 'q', id = 'body:event.id', status = 200 }}",

@@ -167,7 +167,8 @@ async fn usage_has_the_bytes_of_a_websocket() {
     let mut caller = open(&gateway, "/chat").await;
     echo(&mut caller, "0123456789").await;
     drop(caller);
-    let (admin, token) = (gateway.admin(), gateway.admin_token());
+    let admin = gateway.admin();
+    let token = gateway.admin_token();
     let head = format!("GET /v1/usage?since=9d HTTP/1.1\r\nhost: {admin}\r\nauthorization: Bearer {token}\r\n\r\n");
     let counted = async || {
         let row = ask(admin, &head).await.json()["items"][0].clone();

@@ -63,7 +63,8 @@ fn a_session_holds_only_what_is_read_and_knows_what_it_has_left_out() {
 #[test]
 fn a_session_is_due_before_its_token_ends_and_over_when_its_time_is() {
     use Standing::{Due, Good, NeedsRefresh};
-    let (over, minute) = (Standing::Over(SessionFault::Expired), Some(Duration::from_secs(60)));
+    let over = Standing::Over(SessionFault::Expired);
+    let minute = Some(Duration::from_secs(60));
     for (forward, can_refresh, stale_ok, expected) in [
         (false, true, None, [Good, Due, Due, Due, over]),
         (false, true, minute, [Good, Due, Due, NeedsRefresh, over]),
@@ -79,7 +80,8 @@ fn a_session_is_due_before_its_token_ends_and_over_when_its_time_is() {
 
 #[test]
 fn a_seal_opens_only_for_its_host_and_purpose_and_outlasts_the_change_to_another_pepper() {
-    let (keys, policy) = (ApiKeyRegistry::default(), policy(false));
+    let keys = ApiKeyRegistry::default();
+    let policy = policy(false);
     let mut keyring = Keyring::new([1, 2, 3].map(|bits| SecretKey::new([bits; 32])));
     keys.set_peppers(&keyring);
     let seal = |purpose, provider, host| SessionSeal::new(&keys, purpose, (provider, &policy), host);
@@ -92,7 +94,8 @@ fn a_seal_opens_only_for_its_host_and_purpose_and_outlasts_the_change_to_another
     }
     assert!((0..sealed.len()).all(|length| open(&own, &sealed[..length]).is_none()));
 
-    let (old, new) = (keyring.active_key_id(KeyPurpose::Pepper), keyring.add(KeyPurpose::Pepper, SecretKey::new([4; 32])));
+    let old = keyring.active_key_id(KeyPurpose::Pepper);
+    let new = keyring.add(KeyPurpose::Pepper, SecretKey::new([4; 32]));
     keyring.activate(KeyPurpose::Pepper, new.expect("there is room")).expect("it is held");
     keys.set_peppers(&keyring);
     assert_eq!(open(&own, &sealed), Some(false));
@@ -103,7 +106,8 @@ fn a_seal_opens_only_for_its_host_and_purpose_and_outlasts_the_change_to_another
 
 #[test]
 fn a_code_is_exchanged_only_for_the_browser_that_has_begun_and_only_once() {
-    let (own, other) = (Browser::new(&"a".repeat(43)), Browser::new(&"b".repeat(43)));
+    let own = Browser::new(&"a".repeat(43));
+    let other = Browser::new(&"b".repeat(43));
     let pending = PendingLogin::new("/cart", "secret".into(), (&own, Some(1)), false, NOW);
     assert_eq!(pending.at_callback(Some(&own), None, NOW), CallbackStep::Exchange);
     assert_eq!(pending.at_callback(Some(&own), Some(1), NOW), CallbackStep::Exchange);

@@ -50,7 +50,8 @@ impl TestNode {
         let names: Vec<String> = (0..nodes).map(|node| format!("n{node}")).collect();
         let view = ClusterView::of(&names[number], &names.iter().map(|name| ("eu", name.as_str())).collect::<Vec<_>>());
         let limiter = Limiter::new(LimiterOptions { capacity: 1, seed: [0; 16], epoch: now });
-        let (policy, sync) = (limiter.policy(&limit(places)), PlaceSync::new(&limiter, &view.me, remembered, now));
+        let policy = limiter.policy(&limit(places));
+        let sync = PlaceSync::new(&limiter, &view.me, remembered, now);
         Self { name: view.me.clone(), limiter, policy, sync, view, side: 0 }
     }
 
@@ -298,13 +299,18 @@ const COUNTERS_KEPT_MAX: usize = 2 * 64 * 64;
 #[test]
 fn threads_never_hold_more_places_than_there_are() {
     use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
-    let (node, held) = (TestNode::new(0, 1, 2, 0, Instant::now()), AtomicU32::new(0));
+    let node = TestNode::new(0, 1, 2, 0, Instant::now());
+    let held = AtomicU32::new(0);
     let work = || {
         for _place in (0..20_000).filter_map(|_| node.take(0)) {
             assert!(held.fetch_add(1, SeqCst) < 2);
             held.fetch_sub(1, SeqCst);
         }
     };
-    std::thread::scope(|scope| (0..4).for_each(|_| _ = scope.spawn(work)));
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(work);
+        }
+    });
     assert_eq!(node.take_all().len(), 2);
 }

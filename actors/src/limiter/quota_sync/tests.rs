@@ -148,7 +148,8 @@ impl Scene {
     /// Stops these nodes, and has all others see them as gone.
     fn stop_nodes(&mut self, stopped: &[usize]) {
         for at in 0..self.nodes.len() {
-            let (now, node) = (self.now, &mut self.nodes[at]);
+            let now = self.now;
+            let node = &mut self.nodes[at];
             node.up = !stopped.contains(&at);
             node.view.version += 1;
             for (other, member) in node.view.members.values_mut().enumerate() {
@@ -246,7 +247,8 @@ fn a_clock_set_back_by_less_than_an_hour_reopens_no_window() {
 fn requests_that_something_else_refuses_use_no_quota() {
     let mut scene = Scene::new(3, 100);
     assert_eq!(scene.send_requests(0, 10), 10);
-    let (limiter, policy) = (Arc::clone(&scene.nodes[0].limiter), Arc::clone(&scene.nodes[0].policy));
+    let limiter = Arc::clone(&scene.nodes[0].limiter);
+    let policy = Arc::clone(&scene.nodes[0].policy);
     for _ in 0..300 {
         let reservation = limiter.reserve(&[LimitCheck { policy: &policy, key: scene.key, cost: 1 }], scene.now);
         scene.run_for(40, nothing);
@@ -379,11 +381,14 @@ fn usage_of_a_stopped_node_is_not_forgotten() {
 #[test]
 fn usage_on_both_sides_of_a_partition_is_added_up_afterwards() {
     let mut scene = Scene::new(4, 1_000);
-    (0..4).for_each(|at| _ = scene.send_requests(at, 50));
+    for at in 0..4 {
+        scene.send_requests(at, 50);
+    }
     scene.run_for(12_000, nothing);
     let partition = |scene: &mut Scene, cut: bool| {
         for at in 0..4 {
-            let (now, view) = (scene.now, &mut scene.nodes[at].view);
+            let now = scene.now;
+            let view = &mut scene.nodes[at].view;
             view.version += 1;
             for (other, member) in view.members.values_mut().enumerate() {
                 member.liveness = if cut && other % 2 != at % 2 { MemberLiveness::Gone { since: now } } else { MemberLiveness::Alive };
@@ -395,7 +400,9 @@ fn usage_on_both_sides_of_a_partition_is_added_up_afterwards() {
     };
     partition(&mut scene, true);
     scene.wire.clear();
-    (0..4).for_each(|at| _ = scene.send_requests(at, 100));
+    for at in 0..4 {
+        scene.send_requests(at, 100);
+    }
     scene.run_for(3_000, nothing);
     assert_eq!([scene.left(0), scene.left(1)], [600; 2], "each side knows its own usage");
     partition(&mut scene, false);
@@ -515,7 +522,8 @@ fn a_new_node_passes_on_the_counts_that_it_has_fetched() {
     assert_eq!(scene.send_requests(0, 40), 40);
     scene.run_for(12_000, nothing);
     for (new, peer) in [(0, 1), (1, 0), (0, 1)] {
-        let (node, mut owners) = (scene.node(new, 2, 2), KeyOwners::new(name(new).into(), "eu".into()));
+        let node = scene.node(new, 2, 2);
+        let mut owners = KeyOwners::new(name(new).into(), "eu".into());
         owners.apply_view(&node.view, scene.now);
         let rows = scene.nodes[peer].limiter.quota_rows_for_peer(&name(peer), scene.key.upper_bits(SHARD_BITS));
         node.limiter.merge_peer_quotas(&mut owners, &rows, scene.now);

@@ -212,7 +212,9 @@ fn a_lease_that_ends_leaves_no_more_than_the_owners_level() {
     scene.send_requests(1);
     scene.run_for(0);
     scene.receive_grant(lease(0.0, 0.1, 1));
-    (0..1_000).for_each(|_| drop(scene.run_for(10)));
+    for _ in 0..1_000 {
+        scene.run_for(10);
+    }
     assert_eq!(scene.reporter.due(), None);
     // The level was zero ten seconds ago. It is not known what other nodes have taken since.
     assert_eq!(scene.send_requests(60), 50);

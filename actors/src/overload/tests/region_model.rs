@@ -120,18 +120,23 @@ struct ModelNode {
 impl Model {
     #[expect(clippy::disallowed_methods, reason = "an instant to count from")]
     pub(super) fn run(&self) -> Run {
-        let (start, mut random) = (Instant::now(), Random(self.seed));
+        let start = Instant::now();
+        let mut random = Random(self.seed);
         let mut nodes: Vec<_> = (0..self.nodes).map(|number| self.node(number, &mut random)).collect();
         let mut free_at: BinaryHeap<_> = (0..self.places).map(|_| Reverse(0u64)).collect();
-        let (mut answers, mut messages) =
-            (BinaryHeap::<Reverse<(u64, usize, usize)>>::new(), VecDeque::<(usize, usize, LoadMessage)>::new());
-        let (mut outcomes, mut next_arrival) = (Vec::<Outcome>::new(), 0.0);
-        let (mut delivering, mut next_delivery) = (0, 0.0);
+        let mut answers = BinaryHeap::<Reverse<(u64, usize, usize)>>::new();
+        let mut messages = VecDeque::<(usize, usize, LoadMessage)>::new();
+        let mut outcomes = Vec::<Outcome>::new();
+        let mut next_arrival = 0.0;
+        let mut delivering = 0;
+        let mut next_delivery = 0.0;
         for milli in 0..(self.seconds * 1e3) as u64 {
-            let (at, now) = (milli as f64 / 1e3, start + Duration::from_millis(milli));
+            let at = milli as f64 / 1e3;
+            let now = start + Duration::from_millis(milli);
             while let Some(Reverse((_, node, outcome))) = answers.peek().copied().filter(|Reverse((due, ..))| *due <= milli * 1_000) {
                 answers.pop();
-                let (Outcome { request, latency, .. }, ModelNode { load, routes, .. }) = (&outcomes[outcome], &nodes[node]);
+                let Outcome { request, latency, .. } = &outcomes[outcome];
+                let ModelNode { load, routes, .. } = &nodes[node];
                 load.end();
                 delivering -= usize::from(request.caller >= DELIVERIES);
                 match latency.unwrap_or_default() {
@@ -144,11 +149,13 @@ impl Model {
                     next_arrival -= random.share().ln() / (self.rate)(at);
                     ((self.request)(at, &mut random), random.below(self.nodes as u64) as usize)
                 } else {
-                    let (usual, caller) = (Request::usual((self.backlog)(at).1, &mut random), DELIVERIES | random.next());
+                    let usual = Request::usual((self.backlog)(at).1, &mut random);
+                    let caller = DELIVERIES | random.next();
                     (Request { importance: Importance::Background, caller, route: 1, ..usual }, 0)
                 };
                 let node = (chosen..).map(|node| node % self.nodes).find(|node| (self.side)(*node, at).is_some()).expect("a node is up");
-                let (load, caller) = (&nodes[node].load, stable_hash(&[&request.caller.to_le_bytes()]));
+                let load = &nodes[node].load;
+                let caller = stable_hash(&[&request.caller.to_le_bytes()]);
                 let verdict = self.policy.map_or(Verdict::Pass, |_| load.admit(request.importance, caller, || random.next()));
                 let is_refused = verdict != Verdict::Pass && self.policy.is_some_and(|policy| policy.mode == LimitMode::Enforce);
                 if request.caller >= DELIVERIES {
@@ -188,7 +195,8 @@ impl Model {
     }
 
     fn node(&self, number: usize, random: &mut Random) -> ModelNode {
-        let (load, mut region) = (ServiceLoad::new("shop"), RegionLoad::default());
+        let load = ServiceLoad::new("shop");
+        let mut region = RegionLoad::default();
         let routes = ["first", "second"].map(|route| load.route(route));
         region.set_service(&load, self.policy);
         ModelNode { name: number.to_string().into(), load, routes, region, phase: random.below(TICK.as_millis() as u64) }

@@ -3,8 +3,9 @@
 //! A killed actor ends in the same way as after a bug, and a stalled actor really leaves its mailbox unread. A drill
 //! ends with the incarnation that it was ordered for.
 
+use cluster::lock;
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     task::Waker,
     time::Instant,
 };
@@ -86,7 +87,7 @@ impl DrillState {
     }
 
     fn locked(&self) -> MutexGuard<'_, OrderedDrills> {
-        self.ordered.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.ordered)
     }
 }
 

@@ -1,9 +1,10 @@
 //! All actors of one node by path. The tree belongs to the node, because a process may contain several nodes.
 
 use super::{ActorPath, ActorSlot, ActorStatus};
+use cluster::lock;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 /// Removed actors that are remembered.
@@ -54,12 +55,12 @@ impl ActorTree {
 
     /// Number of restarts by the kind of actor and by how the previous incarnation ended. Includes removed actors.
     pub fn restarts(&self) -> Vec<(&'static str, &'static str, u64)> {
-        let restarts = self.restarts.lock().unwrap_or_else(PoisonError::into_inner);
+        let restarts = lock(&self.restarts);
         restarts.iter().map(|((kind, reason), count)| (*kind, *reason, *count)).collect()
     }
 
     pub(crate) fn count_restart(&self, kind: &'static str, reason: &'static str) {
-        *self.restarts.lock().unwrap_or_else(PoisonError::into_inner).entry((kind, reason)).or_default() += 1;
+        *lock(&self.restarts).entry((kind, reason)).or_default() += 1;
     }
 
     /// Adds an actor. It takes over the history of the previous actor with the same path.
@@ -100,7 +101,7 @@ impl ActorTree {
     }
 
     fn locked(&self) -> MutexGuard<'_, TreeSlots> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.slots)
     }
 }
 

@@ -4,7 +4,8 @@
 //! however much is sent to the actor. A wake while the actor is not running may be lost, because an actor looks for
 //! work when it starts.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use cluster::lock;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 type WakeCallback = Arc<dyn Fn() + Send + Sync>;
 
@@ -43,7 +44,7 @@ impl ActorWaker {
     }
 
     fn locked(&self) -> MutexGuard<'_, WakerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::runtime::{
     logic::{ActorContext, ActorLogic},
     mailbox::{ActorMessage, Mailbox},
 };
-use cluster::{BoxFuture, World};
+use cluster::{BoxFuture, World, lock};
 use config::panic_text;
 use futures_util::FutureExt;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
@@ -18,7 +18,7 @@ use std::{
     collections::VecDeque,
     future::{Future, poll_fn},
     panic::AssertUnwindSafe,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     task::Poll,
     time::{Duration, Instant},
 };
@@ -334,7 +334,7 @@ impl<B: ActorLogic> MailboxActor<B> {
             let results = Arc::clone(&self.results);
             self.running.spawn(async move {
                 let result = AssertUnwindSafe(task).catch_unwind().await.map_err(|panic| panic_text(&*panic).to_string());
-                results.arrived.lock().unwrap_or_else(PoisonError::into_inner).push_back(result);
+                lock(&results.arrived).push_back(result);
                 results.slot.waker.wake();
             });
         }
@@ -354,7 +354,7 @@ impl<B: ActorLogic> HostedActor for MailboxActor<B> {
             self.logic.stop(now);
             return StepResult::Ended(ExitReason::Stopped);
         }
-        let result = self.results.arrived.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+        let result = lock(&self.results.arrived).pop_front();
         if let Some(result) = result {
             self.tasks -= 1;
             return match result {

@@ -6,9 +6,10 @@
 
 use super::{Child, ChildSpec, RestartPolicy, SupervisorPolicy};
 use crate::runtime::inspect::{ActorPath, ActorSlot};
+use cluster::lock;
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 /// A supervisor's slot in the tree with the list of its children.
@@ -133,7 +134,7 @@ impl SupervisorHandle {
     }
 
     fn locked(&self) -> MutexGuard<'_, ChildList> {
-        self.list.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.list)
     }
 }
 

@@ -280,7 +280,8 @@ impl EndpointLevel {
             return Some(preferred);
         }
         let none_usable = !self.candidates.iter().any(|candidate| candidate.is_usable(context));
-        let (mut in_flight, mut shares) = (1.0, 0.0);
+        let mut in_flight = 1.0;
+        let mut shares = 0.0;
         for candidate in self.candidates.iter().filter(|candidate| none_usable || candidate.is_usable(context)) {
             in_flight += f64::from(candidate.load.in_flight());
             shares += candidate.effective_share(context);

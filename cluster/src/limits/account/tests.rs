@@ -31,7 +31,10 @@ impl Scene {
             other_region_starts: 0,
             lost_nodes: 0,
         };
-        let (reported, held, region_reports, hints) = (BTreeMap::new(), BTreeMap::new(), Vec::new(), Vec::new());
+        let reported = BTreeMap::new();
+        let held = BTreeMap::new();
+        let region_reports = Vec::new();
+        let hints = Vec::new();
         Self { start, now: start, account: Account::new(terms, start), context, number: 0, reported, held, region_reports, hints }
     }
 
@@ -234,7 +237,8 @@ fn old_usage_of_a_region_is_not_charged_again_for_a_new_owner() {
         scene.report_region(1, f64::from(second) * 50.0, 100.0);
         (0..10).for_each(|_| scene.step(100));
     }
-    let (before, stranger) = (scene.level(), ItemStamp { sender: 7, incarnation: 1, number: 1 });
+    let before = scene.level();
+    let stranger = ItemStamp { sender: 7, incarnation: 1, number: 1 };
     let report = RegionReport { admitted: 2_000.0, demand: 100.0, level: before as f32 - 3.0, age: 39_000 };
     scene.account.apply_region_report(1, stranger, report, scene.now);
     assert_eq!(scene.level(), before - 3.0);
@@ -307,7 +311,8 @@ fn the_usage_of_nodes_with_late_reports_is_predicted() {
         scene.step(100);
         admitted += scene.total_lease_rate() / 2.0 / 10.0;
     }
-    let (total_lease_rate, region_reports) = (scene.total_lease_rate(), scene.region_reports[scene.region_reports.len() - 1].admitted);
+    let total_lease_rate = scene.total_lease_rate();
+    let region_reports = scene.region_reports[scene.region_reports.len() - 1].admitted;
     (0..7).for_each(|_| scene.step(100));
     assert!(
         (scene.total_lease_rate() - total_lease_rate).abs() <= 0.02 * total_lease_rate,
@@ -335,7 +340,7 @@ fn an_account_without_reports_is_closed_once_its_bucket_is_full() {
 }
 
 /// One state of a model with two nodes, their owners, and messages that arrive late, twice or never. The bucket has one
-/// or two tokens and gains none. The test visits every reachable state, and so checks the argument of `docs/limits.md`
+/// or two tokens and gains none. The test visits every reachable state, and so checks the argument of `docs/how/limits.md`
 /// on the account itself.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct ModelState {
@@ -363,7 +368,8 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
         account.level().max(0.0).round() as u32
     };
     let first = ModelState { nodes: [(0, tokens, [0; 2]); 2], reports: BTreeSet::new(), grants: BTreeSet::new(), owners: [[None; 2]; 2] };
-    let (mut seen, mut queue) = (HashSet::from([first.clone()]), VecDeque::from([first]));
+    let mut seen = HashSet::from([first.clone()]);
+    let mut queue = VecDeque::from([first]);
     let mut most = 0;
     while let Some(state) = queue.pop_front() {
         let mut next = Vec::new();

@@ -7,8 +7,11 @@ use std::time::Duration;
 /// Members are written as `region/name`, with a `-` in front if they are gone, `~` if they drain, and `!` if they have
 /// left.
 fn view(version: u64, members: &str, now: Instant) -> ClusterView {
-    let (me, region): (Arc<str>, Arc<str>) = ("e1".into(), "eu".into());
-    let (members_of, regions, rows) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let me: Arc<str> = "e1".into();
+    let region: Arc<str> = "eu".into();
+    let members_of = BTreeMap::new();
+    let regions = BTreeMap::new();
+    let rows = BTreeMap::new();
     let mut view = ClusterView { version, me, region, members: members_of, regions, rows };
     for word in members.split_whitespace() {
         let (seen, state, word) = match word.split_at(1) {
@@ -149,7 +152,8 @@ fn a_restarted_node_that_finds_no_other_takes_the_whole_limit() {
 fn numbers_are_given_once() {
     let now = Instant::now();
     let mut key_owners = key_owners();
-    let (e2, e3) = (Arc::from("e2"), Arc::from("e3"));
+    let e2 = Arc::from("e2");
+    let e3 = Arc::from("e3");
     key_owners.apply_view(&view(1, "eu/e1 eu/e2", now), now);
     let before = key_owners.node_number(&e2);
     key_owners.apply_view(&view(2, "eu/e1 eu/e3", now), now);
@@ -187,7 +191,8 @@ fn quota_accounts_have_holders_by_the_size_of_the_cluster() {
 
 #[test]
 fn a_restarted_node_knows_its_part_beside_the_members_that_it_misses() {
-    let (now, mut key_owners) = (Instant::now(), key_owners());
+    let now = Instant::now();
+    let mut key_owners = key_owners();
     key_owners.apply_view(&view(1, "eu/e1", now), now);
     for (in_region, regions, part) in [(0, 0, None), (0, 1, Some(0.5)), (3, 0, Some(0.25)), (3, 1, Some(0.125))] {
         key_owners.set_missed(MissedNodes { in_region, regions });

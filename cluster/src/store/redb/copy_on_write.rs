@@ -1,11 +1,11 @@
 //! A file for redb that is never modified: writes are kept in memory.
 
-use crate::DiskFile;
+use crate::{DiskFile, lock};
 use redb::StorageBackend;
 use std::{
     collections::BTreeMap,
     fmt, io,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
 /// The page size of redb.
@@ -31,7 +31,7 @@ impl CopyOnWriteFile {
     }
 
     fn over(&self) -> MutexGuard<'_, CopyOnWritePages> {
-        self.over.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.over)
     }
 
     /// Reads the visible part of the file.
@@ -46,7 +46,8 @@ impl CopyOnWriteFile {
 /// Splits a range into pages: the number of each page, the offset in it, and the number of bytes.
 fn pages(mut offset: u64, mut length: usize) -> impl Iterator<Item = (u64, usize, usize)> {
     std::iter::from_fn(move || {
-        let (page, from) = (offset / PAGE as u64, (offset % PAGE as u64) as usize);
+        let page = offset / PAGE as u64;
+        let from = (offset % PAGE as u64) as usize;
         let some = length.min(PAGE - from);
         (offset, length) = (offset + some as u64, length - some);
         (some > 0).then_some((page, from, some))

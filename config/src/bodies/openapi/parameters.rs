@@ -139,7 +139,8 @@ impl ParameterPlace {
 impl ValueShape {
     /// `definition` returns what a `$ref` names.
     pub(super) fn of<'s>(schema: &'s Value, is_form: bool, definition: &impl Fn(&str) -> Option<&'s Value>) -> Self {
-        let (mut shape, (depth, mut left)) = (Self::default(), if is_form { FORM_BOUNDS } else { PARAMETER_BOUNDS });
+        let mut shape = Self::default();
+        let (depth, mut left) = if is_form { FORM_BOUNDS } else { PARAMETER_BOUNDS };
         shape.add(schema, depth + 1, definition, &mut left);
         shape
     }

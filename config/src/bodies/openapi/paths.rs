@@ -78,7 +78,9 @@ impl ApiSegment {
 }
 
 fn segment(written: &str) -> ApiSegment {
-    let (mut texts, mut names, mut rest) = (Vec::new(), Vec::new(), written);
+    let mut texts = Vec::new();
+    let mut names = Vec::new();
+    let mut rest = written;
     while let Some((text, (name, after))) = rest.split_once('{').and_then(|(text, after)| Some((text, after.split_once('}')?))) {
         texts.push(decoded(text).into_owned());
         // Some frameworks leave their own notation in, as in `{id:int}`.

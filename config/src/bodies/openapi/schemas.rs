@@ -84,7 +84,8 @@ impl<'f> SchemaCompiler<'f> {
     }
 
     fn with_definitions(&mut self, mut schema: Value, mut waiting: Vec<usize>, is_form: bool) -> (CompiledSchema, Vec<String>) {
-        let (mut definitions, mut gaps) = (Map::new(), Vec::new());
+        let mut definitions = Map::new();
+        let mut gaps = Vec::new();
         while let Some(position) = waiting.pop() {
             if definitions.contains_key(&position.to_string()) {
                 continue;
@@ -160,7 +161,8 @@ impl<'f> SchemaCompiler<'f> {
         notes: &mut Converted,
     ) -> Option<(String, Value)> {
         let none = &BTreeSet::new();
-        let (mut name, value) = (keyword, written.value);
+        let mut name = keyword;
+        let value = written.value;
         let converted = match (keyword, value) {
             ("type", Value::String(name)) if name == "file" => return None,
             ("type", _) => {
@@ -221,7 +223,8 @@ impl<'f> SchemaCompiler<'f> {
     }
 
     fn require_pattern(&mut self, pattern: &'f str, schema: &mut Map<String, Value>, notes: &mut Converted) {
-        let (strict, name) = (strict_pattern(pattern), format!("{FORMAT_START}{pattern}"));
+        let strict = strict_pattern(pattern);
+        let name = format!("{FORMAT_START}{pattern}");
         if self.is_usable(pattern) {
             return drop(schema.insert("pattern".into(), strict.into()));
         }
@@ -265,7 +268,8 @@ impl<'f> SchemaCompiler<'f> {
         });
         let mut choices: Vec<_> = mapped.collect();
         for reference in written.get(keyword).items().filter_map(|alternative| alternative.text("$ref")) {
-            let (name, target) = (reference.rsplit('/').next().unwrap_or(reference), written.follow(reference).ok());
+            let name = reference.rsplit('/').next().unwrap_or(reference);
+            let target = written.follow(reference).ok();
             let is_new =
                 |target: &Located<'_>| !choices.iter().any(|(value, known)| *value == name || std::ptr::eq(known.value, target.value));
             choices.extend(target.filter(is_new).map(|target| (name, target)));

@@ -13,9 +13,11 @@ pub(in crate::check) fn unrouted_answers(defaults: Option<&DefaultsTable>, r: &m
     let Some(defaults) = defaults else { return UnroutedAnswers::default() };
     let response = &defaults.response;
     let headers = response.always.is_some_and(|always| always.value).then(|| {
-        let (none, no_names) = (SpannedMap(Vec::new()), Vec::new());
+        let none = SpannedMap(Vec::new());
+        let no_names = Vec::new();
         let [set, add] = [&response.set, &response.add].map(|values| values.as_ref().map_or(&none, |values| &values.value));
-        let (count, errors) = (r.problems.count(), r.problems.errors());
+        let count = r.problems.count();
+        let errors = r.problems.errors();
         let edits = header_edits(set, add, response.remove.as_deref().unwrap_or(&no_names), parse_path("/**").ok().as_ref(), r);
         // The values may name captures, which only routes have. These have warned of what else looks like a placeholder.
         if r.problems.errors() == errors {

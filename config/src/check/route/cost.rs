@@ -66,7 +66,8 @@ fn reported(
     checks_names: bool,
     r: &mut ConfigReader<'_>,
 ) -> Option<Arc<ReportedCost>> {
-    let (min, max): (u64, u64) = (table.min.get(), table.max.get());
+    let min: u64 = table.min.get();
+    let max: u64 = table.max.get();
     if min > max {
         r.problems
             .error(codes::CONTRADICTION, table.max.at, format!("`max` is below `min`, which is {min}"))

@@ -30,7 +30,8 @@ impl Converter<'_> {
     pub(super) fn access(&mut self, plugins: &mut Plugins, mut of_consumers: Vec<Plugin>, edits: &mut Edits) -> Keys {
         let logins: Vec<Plugin> = ["key-auth", "jwt", "basic-auth"].iter().filter_map(|name| plugins.remove(*name)).collect();
         let names: Vec<&str> = logins.iter().map(|login| login.origin.name.as_str()).collect();
-        let (has_keys, mut keys) = (names == ["key-auth"], Keys::new());
+        let has_keys = names == ["key-auth"];
+        let mut keys = Keys::new();
         let groups = plugins.remove("acl").map(|acl| {
             acl.config.classify(
                 "allow whitelist",
@@ -145,7 +146,8 @@ impl Converter<'_> {
     }
 
     fn token_provider(&mut self, config: &Entity, consumer: &Entity, secret: &Entity) -> Option<String> {
-        let (origin, algorithm) = (consumer.origin("jwt_secrets"), secret.text("algorithm").unwrap_or_else(|| "HS256".into()));
+        let origin = consumer.origin("jwt_secrets");
+        let algorithm = secret.text("algorithm").unwrap_or_else(|| "HS256".into());
         let mut keys: Keys = vec![("type", "jwt".into()), ("issuer", text(&secret.text("key")?))];
         if algorithm.starts_with("HS") {
             let written = secret.text("secret").unwrap_or_default();
@@ -183,7 +185,8 @@ impl Converter<'_> {
 
     /// A consumer's own limit takes the place of the general one.
     fn limits(&mut self, general: Option<Plugin>, of_consumers: Vec<Plugin>, logins: &[&str]) -> Keys {
-        let (mut limited, mut plugins) = (Vec::new(), Vec::new());
+        let mut limited = Vec::new();
+        let mut plugins = Vec::new();
         for plugin in of_consumers {
             let consumer = self.entities.consumers.iter().find(|it| plugin.consumer.as_deref().is_some_and(|name| it.is_called(name)));
             // Other clients get a name that only the import knows.

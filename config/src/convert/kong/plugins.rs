@@ -97,9 +97,11 @@ impl Converter<'_> {
         let applies = |plugin: &&Entity| is_for(plugin, "route", Some(route)) && is_for(plugin, "service", service);
         let mut all: Vec<&Entity> = self.entities.plugins.iter().filter(applies).collect();
         all.sort_by_key(|plugin| (plugin.owners.contains_key("route"), plugin.owners.contains_key("service")));
-        let (mut plugins, mut of_consumers) = (Plugins::new(), Vec::<Plugin>::new());
+        let mut plugins = Plugins::new();
+        let mut of_consumers = Vec::<Plugin>::new();
         for entity in all {
-            let (name, origin) = (entity.name(), entity.origin(&entity.name()));
+            let name = entity.name();
+            let origin = entity.origin(&entity.name());
             self.ledger.converted(&origin);
             let own = Entity { place: format!("{name}, {}", entity.place), ..entity.clone() };
             own.classify("", "config _config enabled protocols service route consumer consumer_group ordering", &mut self.ledger);

@@ -74,7 +74,8 @@ impl Converter<'_> {
         let headers = self.header_conditions(route);
         let has = |field: &&str| !route.texts(field).is_empty();
         let kinds = ["hosts", "methods", "paths", "snis"].iter().copied().filter(has).count() + usize::from(!headers.is_empty());
-        let (header_count, strips) = (headers.len(), route.get("strip_path") != false);
+        let header_count = headers.len();
+        let strips = route.get("strip_path") != false;
 
         let mut policies = self.policies(route, service);
         if !protocols.is_empty() && protocols.iter().all(|it| ["https", "grpcs", "wss"].contains(&it.as_str())) {

@@ -15,7 +15,8 @@ impl Converter<'_> {
     pub(super) fn service(&mut self, service: &Entity, keeps_host: bool, has_base_path: bool) -> (String, String) {
         service.classify(CONVERTED, NEEDLESS, &mut self.ledger);
         let url = service.text("url").unwrap_or_else(|| {
-            let (protocol, host) = (service.text("protocol").unwrap_or_else(|| "http".into()), service.text("host").unwrap_or_default());
+            let protocol = service.text("protocol").unwrap_or_else(|| "http".into());
+            let host = service.text("host").unwrap_or_default();
             format!(
                 "{protocol}://{host}:{}{}",
                 service.text("port").unwrap_or_else(|| "80".into()),

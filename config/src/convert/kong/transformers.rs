@@ -72,7 +72,8 @@ impl Converter<'_> {
 
     /// `keys` are those that remove, set and add.
     fn edits(&mut self, part: &Entity, action: &str, field: &str, keys: [&'static str; 3], edits: &mut Edits) {
-        let (origin, [remove, set, add]) = (part.origin(field), keys);
+        let origin = part.origin(field);
+        let [remove, set, add] = keys;
         for entry in part.texts(field) {
             let (name, written) = entry.split_once(':').map_or((&*entry, ""), |(name, value)| (name.trim(), value.trim()));
             let name = if field == "headers" { name.to_ascii_lowercase() } else { name.into() };

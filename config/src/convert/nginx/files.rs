@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 impl<'a> Converter<'a> {
     pub(super) fn files(&mut self, way: &Way<'a, '_>, try_files: Option<&Directive>, guards: &Keys) -> Keys {
-        let (location, mut keys) = (way.location, Keys::new());
+        let location = way.location;
+        let mut keys = Keys::new();
         let written = way.scope.all(&["root", "alias"]).first().copied();
         let last = try_files.map_or("", |it| it.arg(it.args.len() - 1));
         if let Some((try_files, named)) = try_files.zip(self.named.get(last).cloned()) {

@@ -56,7 +56,8 @@ impl<'a> Converter<'a> {
 
     /// For nginx the first line that fits counts, for shoal `deny`.
     fn networks(&mut self, way: &Way<'a, '_>, access: &[&Directive]) -> Option<Keys> {
-        let (mut allowed, mut denied) = (Vec::<IpNet>::new(), Vec::<IpNet>::new());
+        let mut allowed = Vec::<IpNet>::new();
+        let mut denied = Vec::<IpNet>::new();
         let texts = |list: &[IpNet]| -> Value {
             let text = |it: &IpNet| if it.prefix_len() == it.max_prefix_len() { it.addr().to_string() } else { it.to_string() };
             IpNet::aggregate(&list.to_vec()).iter().map(text).collect()
@@ -64,7 +65,8 @@ impl<'a> Converter<'a> {
         let mut variables = Vec::new();
         for line in access.iter().filter(|line| line.arg(0) != "unix:") {
             self.ledger.converted(&line.origin);
-            let (is_allow, written) = (line.name() == "allow", way.location.variables.resolve(line.arg(0)));
+            let is_allow = line.name() == "allow";
+            let written = way.location.variables.resolve(line.arg(0));
             if written == "all" && is_allow {
                 break;
             }

@@ -21,9 +21,12 @@ const OF_CONNECTION: [&str; 6] = ["connection", "upgrade", "keep-alive", "proxy-
 impl<'a> Converter<'a> {
     /// Also returns `host` of the service, if the location sets it.
     pub(super) fn request_headers(&mut self, way: &Way<'a, '_>, pass: &Directive) -> (Keys, Option<String>) {
-        let (mut set, mut removed, mut host) = (Map::new(), Vec::new(), None);
+        let mut set = Map::new();
+        let mut removed = Vec::new();
+        let mut host = None;
         for directive in way.scope.all(&[&pass.name().replace("pass", "set_header")]) {
-            let (name, value) = (directive.arg(0).to_ascii_lowercase(), way.location.variables.resolve(directive.arg(1)));
+            let name = directive.arg(0).to_ascii_lowercase();
+            let value = way.location.variables.resolve(directive.arg(1));
             let is_callers_own = value == format!("$(http_{})", name.replace('-', "_")) && name != "host";
             if OF_CONNECTION.contains(&&*name) || SENT_ANYWAY.contains(&(&name, &value)) || is_callers_own {
                 continue;
@@ -111,9 +114,11 @@ impl<'a> Converter<'a> {
     /// What holds for every answer of a location, beside the `keys` of its action.
     pub(super) fn response_keys(&mut self, way: &Way<'a, '_>, keys: &Keys) -> Keys {
         let responds = keys.iter().any(|(key, _)| *key == "respond");
-        let (mut always, mut on_success) = (Map::new(), Map::new());
+        let mut always = Map::new();
+        let mut on_success = Map::new();
         for directive in way.scope.all(&["add_header"]) {
-            let (name, value) = (directive.arg(0).to_ascii_lowercase(), way.location.variables.resolve(directive.arg(1)));
+            let name = directive.arg(0).to_ascii_lowercase();
+            let value = way.location.variables.resolve(directive.arg(1));
             self.ledger.converted(&directive.origin);
             if value.is_empty() || OF_CONNECTION.contains(&&*name) || name == "content-type" && responds {
                 continue;

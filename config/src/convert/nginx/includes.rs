@@ -17,7 +17,9 @@ const SECTION: &str = "# configuration file ";
 
 /// An `include` stays in the result only if its file is missing.
 pub(super) fn read(path: &Path, text: &str, source: &dyn ConfigSource) -> Result<Vec<Directive>, ConvertError> {
-    let (mut sections, mut first, mut current) = (BTreeMap::<PathBuf, String>::new(), None, None);
+    let mut sections = BTreeMap::<PathBuf, String>::new();
+    let mut first = None;
+    let mut current = None;
     for line in text.split_inclusive('\n') {
         if let Some(name) = line.trim_end().strip_prefix(SECTION).and_then(|rest| rest.strip_suffix(':')) {
             first = first.or(Some(Path::new(name)));
@@ -84,7 +86,8 @@ impl Reader<'_> {
 
     /// `None` if the file, or the folder of a pattern, is missing.
     fn files_of(&self, path: &Path) -> Option<Vec<(PathBuf, String)>> {
-        let (folder, name) = (path.parent()?, path.file_name()?.to_str()?);
+        let folder = path.parent()?;
+        let name = path.file_name()?.to_str()?;
         let mut paths = vec![path.to_path_buf()];
         if name.contains(['*', '?']) {
             let pattern = regex::escape(name).replace("\\*", ".*").replace("\\?", ".");

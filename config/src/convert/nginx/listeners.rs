@@ -33,7 +33,8 @@ impl<'a> Converter<'a> {
         // nginx tells the addresses of a port apart after it has accepted a connection.
         let wildcard_of = |address: &str| if address.starts_with('[') { "[::]" } else { "0.0.0.0" };
         for own in (0..sockets.len()).rev() {
-            let (address, port) = (&sockets[own].addresses[0], &sockets[own].port);
+            let address = &sockets[own].addresses[0];
+            let port = &sockets[own].port;
             let is_wider =
                 |other: &Socket<'_>| other.port == *port && other.addresses[0] == wildcard_of(address) && other.addresses[0] != *address;
             let Some(wide) = sockets.iter().position(is_wider) else { continue };

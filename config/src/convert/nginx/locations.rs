@@ -44,7 +44,9 @@ pub(super) struct Location<'a> {
 impl<'a> Location<'a> {
     pub(super) fn of_server(server: &Scope<'a>) -> Self {
         let variables = Variables::of(server, &BTreeMap::new());
-        let (modifier, paths, scope) = (Modifier::Server, Paths::prefix("/"), server.clone());
+        let modifier = Modifier::Server;
+        let paths = Paths::prefix("/");
+        let scope = server.clone();
         Self { directive: None, modifier, paths, variables, scope, comments: Vec::new(), closed: Vec::new() }
     }
 
@@ -157,7 +159,8 @@ impl<'a> Converter<'a> {
             "^~" => (Modifier::BeforeExpressions, Paths::prefix(&encode(text))),
             _ => (Modifier::Prefix, Paths::prefix(&encode(text))),
         };
-        let (comments, closed) = (self.ledger.take_comments(), self.ledger.take_reasons());
+        let comments = self.ledger.take_comments();
+        let closed = self.ledger.take_reasons();
         let variables = Variables::of(&scope, &captures);
         let location = Location { directive: Some(directive), modifier, paths, variables, scope, comments, closed };
         if text.starts_with('@') {

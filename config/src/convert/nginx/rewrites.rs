@@ -30,7 +30,8 @@ pub(super) fn is_redirect(rewrite: &Directive) -> bool {
 impl<'a> Converter<'a> {
     /// `None` if it changes none, or is ignored.
     pub(super) fn rewritten(&mut self, way: &Way<'a, '_>, rewrite: &Directive) -> Option<Rewritten> {
-        let (pattern, own) = (rewrite.arg(0), &way.paths);
+        let pattern = rewrite.arg(0);
+        let own = &way.paths;
         let expression = of_nginx(pattern, false);
         if !own.may_overlap(&expression.paths) || matches!(own, Paths::Exact(path) if !expression.paths.contains(path)) {
             return None;
@@ -81,7 +82,8 @@ impl<'a> Converter<'a> {
 
     /// The keys that send `target` in place of the path. It has captures as placeholders, and may have a query.
     pub(super) fn target_keys(&mut self, way: &Way<'a, '_>, directive: &Directive, target: &str, keeps_query: bool) -> Option<Keys> {
-        let (paths, variables) = (&way.paths, &way.location.variables);
+        let paths = &way.paths;
+        let variables = &way.location.variables;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let mut keys = match path.strip_suffix("{rest}").filter(|new| !new.contains(['{', '$'])) {
             Some(new) => paths.replace_start(new)?,

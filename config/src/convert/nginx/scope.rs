@@ -19,7 +19,8 @@ pub(super) struct Block<'a> {
 impl<'a> Block<'a> {
     /// Gives all other directives their class.
     pub(super) fn read(directives: &'a [Directive], kind: BlockKind, ledger: &mut Ledger) -> Self {
-        let (mut block, earlier) = (Self::default(), ledger.take_reasons());
+        let mut block = Self::default();
+        let earlier = ledger.take_reasons();
         for directive in directives {
             let origin = &directive.origin;
             ledger.needless(origin);

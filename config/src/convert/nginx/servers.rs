@@ -22,7 +22,10 @@ struct Audience {
 impl<'a> Converter<'a> {
     pub(super) fn servers(&mut self) -> Result<(), ConvertError> {
         let directives = self.http.own().all("server").to_vec();
-        let (mut servers, mut comments, mut names, mut unnamed) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut servers = Vec::new();
+        let mut comments = Vec::new();
+        let mut names = Vec::new();
+        let mut unnamed = Vec::new();
         for directive in &directives {
             self.ledger.converted(&directive.origin);
             let server = self.http.enter(Block::read(&directive.block, 's', &mut self.ledger));

@@ -108,7 +108,9 @@ pub(super) struct Way<'a, 'l> {
 
 impl<'a, 'l> Way<'a, 'l> {
     pub(super) fn new(location: &'l Location<'a>, methods: Vec<String>, closed: &[String]) -> Self {
-        let (scope, paths, closed) = (location.scope.clone(), location.paths.clone(), [closed, &location.closed].concat());
+        let scope = location.scope.clone();
+        let paths = location.paths.clone();
+        let closed = [closed, &location.closed].concat();
         Self { location, scope, paths, target: None, pass: location.pass(), is_within_condition: false, methods, closed }
     }
 
@@ -129,7 +131,8 @@ impl<'a> Converter<'a> {
             self.ledger.differs(&condition.origin, "`rewrite` and `return` of the server answer before it");
         }
         let host = hosts.first().filter(|_| hosts.len() == 1).map(String::as_str);
-        let (mut rules, mut closed) = (Vec::new(), Vec::new());
+        let mut rules = Vec::new();
+        let mut closed = Vec::new();
         for methods in method_groups(&steps) {
             let is_last = methods.is_empty();
             match self.follow(Way::new(&top, methods, &[]), &steps, host, &mut rules) {

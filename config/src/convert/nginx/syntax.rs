@@ -51,7 +51,9 @@ impl Parser<'_> {
             let message = format!("{}:{}: blocks and includes are nested more than {DEPTH_MAX} deep", self.file, self.line);
             return Err(ConvertError::too_large(message, "look for a file that includes itself"));
         }
-        let (mut directives, mut words, mut first_line) = (Vec::new(), Vec::<String>::new(), self.line);
+        let mut directives = Vec::new();
+        let mut words = Vec::<String>::new();
+        let mut first_line = self.line;
         loop {
             match self.rest.chars().next() {
                 None if is_inner => return Err(self.error("the file ends before `}`")),

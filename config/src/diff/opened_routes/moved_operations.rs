@@ -26,7 +26,8 @@ pub(super) fn moved_operations(old: &GatewayConfig, new: &GatewayConfig) -> Opti
         other.routes.with_id(route.id.as_str()).iter().all(|other| !other.is_copy_of(route) && !other.eq_ignoring_place(route))
     };
     let [before, after] = [old, new].map(|gateway| RouteIndex::new(&gateway.routes.iter().map(|route| &**route).collect::<Vec<_>>()));
-    let (mut moved, mut steps) = (Vec::new(), 0);
+    let mut moved = Vec::new();
+    let mut steps = 0;
     let gone = old_routes.iter().filter(|was| has_changed(was, new)).map(|was| (&**was, true));
     for (route, is_old) in gone.chain(new_routes.iter().filter(|is| has_changed(is, old)).map(|is| (&**is, false))) {
         let host = &route.matcher.host;
@@ -36,7 +37,8 @@ pub(super) fn moved_operations(old: &GatewayConfig, new: &GatewayConfig) -> Opti
             if !(is_exposed && is.has_content() && (is_mixed(was) || is_mixed(is))) {
                 continue;
             }
-            let (earlier, now) = (pieces(was), pieces(is));
+            let earlier = pieces(was);
+            let now = pieces(is);
             steps += earlier.len() * now.len();
             if steps > COMPARISONS_MAX {
                 return None;

@@ -30,9 +30,11 @@ pub(super) fn moved_requests<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig)
         return Some(Vec::new());
     }
     let changed: Vec<&Route> = narrowed.iter().chain(&widened).copied().collect();
-    let (before, after) = (RouteIndex::new(&near(old, &changed)), OnceCell::new());
+    let before = RouteIndex::new(&near(old, &changed));
+    let after = OnceCell::new();
     let after = || after.get_or_init(|| RouteIndex::new(&near(new, &changed)));
-    let (mut moves, mut steps) = (Vec::new(), 0);
+    let mut moves = Vec::new();
+    let mut steps = 0;
     // The index finds the routes whose host is the same or less specific. One with a more specific host wins for as long as it stays, so
     // it matters only if it has changed itself.
     for (route, is_narrowed) in narrowed.iter().map(|it| (*it, true)).chain(widened.iter().map(|it| (*it, false))) {

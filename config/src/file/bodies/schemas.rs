@@ -81,7 +81,8 @@ impl ConfigValue for FormatRules {
         if !node.value.is_table() {
             return Strictness::read(node, r).map(|default| Self { default, ..Self::default() });
         }
-        let (mut rules, known) = (Self::default(), BodySchema::formats());
+        let mut rules = Self::default();
+        let known = BodySchema::formats();
         for (name, strictness) in SpannedMap::<Strictness>::read(node, r)?.0 {
             if &*name.value == "default" {
                 rules.default = strictness.value;
@@ -175,8 +176,8 @@ impl ConfigValue for OpenApiChoice {
             DeValue::String(text) if text == "none" => return Some(Self(None)),
             DeValue::Table(_) => {
                 let OpenApiTable { file, mode, base_path, thorough, formats, multi_segment, meta } = OpenApiTable::read(node, r)?;
-                let (file, multi_segment) =
-                    (file.filter(|_| meta.is_valid())?, multi_segment.0.iter().map(|it| it.value.clone()).collect());
+                let file = file.filter(|_| meta.is_valid())?;
+                let multi_segment = multi_segment.0.iter().map(|it| it.value.clone()).collect();
                 let rules = DocumentRules { thorough: thorough.value, formats: formats.value, multi_segment };
                 (file.value, file.at, rules, mode.value, base_path.map(|it| it.value))
             }

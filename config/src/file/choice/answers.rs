@@ -169,7 +169,8 @@ impl ConfigValue for FilesChoice {
                         .help("write it as in \".html\"");
                 }
                 let endings = table.endings.0.iter().map(|ending| Arc::clone(ending)).collect();
-                let (fallback_for_all, precompressed) = (table.fallback_for.0, table.precompressed.value);
+                let fallback_for_all = table.fallback_for.0;
+                let precompressed = table.precompressed.value;
                 let refuses_other_methods = table.other_methods.0;
                 FileFolder {
                     folder: table.folder?.value.0,

@@ -90,7 +90,8 @@ impl ErrorPages {
 impl Serialize for ErrorPages {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let described = self.iter().map(|(key, ErrorPage { body, content_type, is_for_endpoints })| {
-            let (hash, content_type) = (Revision::from_texts(std::iter::once(&**body)), String::from_utf8_lossy(content_type.as_bytes()));
+            let hash = Revision::from_texts(std::iter::once(&**body));
+            let content_type = String::from_utf8_lossy(content_type.as_bytes());
             (key, json!({ "hash": hash, "content_type": content_type, "endpoint": is_for_endpoints }))
         });
         described.collect::<Map<_, _>>().serialize(serializer)

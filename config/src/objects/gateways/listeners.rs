@@ -187,7 +187,8 @@ pub(super) fn settle(gateway: &ObjectKey, groups: &mut [(&ObjectKey, Vec<Listene
             let by_protocol = earlier().find(|(_, other)| !is_compatible(other)).map(|other| conflict("ProtocolConflict", other));
             let by_host =
                 || earlier().find(|(_, other)| own.is_http() && other.hostname == own.hostname).map(|it| conflict("HostnameConflict", it));
-            let (conflict, port) = (by_protocol.or_else(by_host), own.port);
+            let conflict = by_protocol.or_else(by_host);
+            let port = own.port;
             let own = &mut groups[group].1[position];
             own.refused = conflict.or(own.refused.take());
             if own.refused.is_none() && is_served {
@@ -217,7 +218,8 @@ pub(in crate::objects) fn is_admitted(rule: &Value, default: &str, own: &str, na
         "Same" => own == namespace,
         "Selector" if rule["selector"].is_object() => {
             let Some(found) = cx.get(&ObjectKey::new(ObjectKind::Namespace, "", namespace)) else { return false };
-            let (labels, selector) = (&found["labels"], &rule["selector"]);
+            let labels = &found["labels"];
+            let selector = &rule["selector"];
             let holds = |it: &Value| {
                 let label = labels[text(&it["key"])].as_str();
                 let is_listed = texts(&it["values"]).any(|value| Some(value) == label);

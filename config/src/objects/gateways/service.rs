@@ -55,7 +55,8 @@ impl<'a> GatewayServices<'a> {
     pub(super) fn new(settings: &'a GatewayApiSettings, history: &mut PortHistory, store: &ObjectStore) -> Self {
         let mut all: Vec<_> = store.gateway_services().filter(|service| service.key.namespace == settings.service_namespace).collect();
         all.sort_by_key(|service| service.age());
-        let (mut unused, mut owners) = (BTreeMap::new(), BTreeMap::new());
+        let mut unused = BTreeMap::new();
+        let mut owners = BTreeMap::new();
         for (key, service) in all.iter().map(|it| (&it.key, it.value())).filter(|(_, it)| it["labels"][CLASS_LABEL] == *settings.class) {
             for target in items(&service["spec"]["ports"]).iter().filter_map(|port| port_number(&port["targetPort"])) {
                 owners.entry(target).or_insert_with(|| key.clone());
@@ -78,7 +79,8 @@ impl<'a> GatewayServices<'a> {
         if !is_allowed {
             return ServiceState::default();
         }
-        let (settings, hash) = (self.settings, stable_hash(&format!("{} {gateway}", self.settings.class)));
+        let settings = self.settings;
+        let hash = stable_hash(&format!("{} {gateway}", self.settings.class));
         let name = format!("gateway-{}-{:012x}", shortened(&gateway.name, 40).replace('.', "-"), hash >> 16);
         let key = ObjectKey::new(ObjectKind::Service, &settings.service_namespace, &name);
         let present = self.unused.remove(&key).unwrap_or_default();
@@ -127,7 +129,8 @@ impl<'a> GatewayServices<'a> {
     fn wish(&self, gateway: &ObjectKey, infrastructure: &Value, ports: Vec<Value>, address: Option<&str>) -> Value {
         let settings = self.settings;
         let own = |value: &Value| members(value).map(|(key, value)| (key.clone(), value.clone())).collect::<Map<_, _>>();
-        let (mut labels, mut annotations) = (own(&infrastructure["labels"]), own(&json!(settings.service_annotations)));
+        let mut labels = own(&infrastructure["labels"]);
+        let mut annotations = own(&json!(settings.service_annotations));
         annotations.extend(own(&infrastructure["annotations"]));
         labels.insert(CLASS_LABEL.into(), json!(settings.class));
         labels.insert("gateway.networking.k8s.io/gateway-name".into(), shortened(&gateway.name, 63).trim_end_matches(['-', '.']).into());

@@ -102,8 +102,10 @@ impl Access {
     }
 
     fn read_external(&mut self, annotations: &Annotations<'_>) -> Result<(), String> {
-        let (login, headers) = (annotations.get("auth-signin"), annotations.list("auth-response-headers"));
-        let (method, parameter) = (annotations.get("auth-method"), annotations.get("auth-signin-redirect-param").unwrap_or("rd"));
+        let login = annotations.get("auth-signin");
+        let headers = annotations.list("auth-response-headers");
+        let method = annotations.get("auth-method");
+        let parameter = annotations.get("auth-signin-redirect-param").unwrap_or("rd");
         // It only says where the service's own login returns to, which `login` says here.
         annotations.get("auth-request-redirect");
         let Some(url) = annotations.get("auth-url") else { return Ok(()) };

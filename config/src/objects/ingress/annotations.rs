@@ -233,8 +233,8 @@ impl Behaviour {
                 None => cx.note("NoEffect", format!("`upstream-hash-by` has no effect: shoal cannot read `{written}`")),
             }
         }
-        let (name, age) =
-            (annotations.get("session-cookie-name"), ["session-cookie-max-age", "session-cookie-expires"].map(|it| annotations.number(it)));
+        let name = annotations.get("session-cookie-name");
+        let age = ["session-cookie-max-age", "session-cookie-expires"].map(|it| annotations.number(it));
         if annotations.get("affinity") == Some("cookie") {
             self.hash_by = None;
             keys.set("balance", json!({ "cookie": name.unwrap_or("INGRESSCOOKIE") }));
@@ -280,8 +280,10 @@ impl Behaviour {
             "Range",
             "Authorization",
         ];
-        let (headers, exposed) = (list("cors-allow-headers", &usual), annotations.list("cors-expose-headers"));
-        let (has_credentials, age) = (annotations.switch("cors-allow-credentials").unwrap_or(true), annotations.number("cors-max-age"));
+        let headers = list("cors-allow-headers", &usual);
+        let exposed = annotations.list("cors-expose-headers");
+        let has_credentials = annotations.switch("cors-allow-credentials").unwrap_or(true);
+        let age = annotations.number("cors-max-age");
         if annotations.is_on("enable-cors") {
             // ingress-nginx answers a literal `*`, with which browsers send no cookies.
             let is_any = origins.contains(&"*");
@@ -316,7 +318,8 @@ impl Behaviour {
         table.overlay(&self.keys);
         part.files.extend(self.files.clone());
         if let Some(target) = self.rewrite.as_ref().filter(|target| **target != path.path) {
-            let (template, mut keys) = (found.template(target).map_err(|why| format!("`rewrite-target`: {why}"))?, Table::default());
+            let template = found.template(target).map_err(|why| format!("`rewrite-target`: {why}"))?;
+            let mut keys = Table::default();
             if template.starts_with("http://") || template.starts_with("https://") {
                 keys.set(
                     "redirect",

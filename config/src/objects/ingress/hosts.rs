@@ -109,7 +109,8 @@ impl Summary {
         if !is_of_class(ingress, settings) {
             return Self::default();
         }
-        let (annotations, paths) = (Annotations::of(ingress), paths_of(ingress));
+        let annotations = Annotations::of(ingress);
+        let paths = paths_of(ingress);
         let paths: Vec<_> = paths.into_iter().filter(|it| it.kind != PathType::Fallback).map(|it| (it.host, it.path)).collect();
         let rewrites = annotations.get("rewrite-target").is_some_and(|target| paths.iter().any(|(_, path)| path != target));
         let is_unclear = |text: &str| snippet::read(text, true, &mut Default::default()).is_err();

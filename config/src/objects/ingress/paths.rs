@@ -28,7 +28,9 @@ pub(super) struct PathMatch {
 impl PathMatch {
     pub(super) fn of(written: &IngressPath, is_regex: bool, cx: &Context<'_>) -> Self {
         let IngressPath { host, path, kind, .. } = written;
-        let (mut found, whole, length) = (Self::default(), literal(path), path.len().min(100_000));
+        let mut found = Self::default();
+        let whole = literal(path);
+        let length = path.len().min(100_000);
         if !is_regex && path.contains(['*', '(', '[', '|']) {
             cx.note("NoEffect", format!("the path `{path}` is plain text, as in ingress-nginx: no Ingress of its host has `use-regex`"));
         }

@@ -58,7 +58,8 @@ pub(super) fn new_path(modifier: &Value, of: &Match) -> Result<Option<String>, S
 
 pub(super) fn cors(filter: &Value, route: &mut RouteDraft) {
     let list = |key: &str| texts(&filter[key]).map(String::from).collect::<Vec<_>>();
-    let (origins, has_credentials) = (list("allowOrigins"), filter["allowCredentials"] == true);
+    let origins = list("allowOrigins");
+    let has_credentials = filter["allowCredentials"] == true;
     if origins.is_empty() {
         return;
     }
@@ -85,7 +86,8 @@ pub(super) fn cors(filter: &Value, route: &mut RouteDraft) {
 pub(super) fn timeouts(written: &Value, table: &mut Table) -> Result<(), String> {
     let read =
         |key: &str| written[key].as_str().map(|text| milliseconds(text).ok_or_else(|| format!("`{text}` is no duration"))).transpose();
-    let (request, attempt) = (read("request")?, read("backendRequest")?);
+    let request = read("request")?;
+    let attempt = read("backendRequest")?;
     if let Some(total) = request.filter(|total| *total > 0) {
         table.set("deadlines.total", duration(total));
     }

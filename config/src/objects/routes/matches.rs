@@ -31,7 +31,8 @@ impl Match {
             for (list, table) in [("headers", "headers"), ("queryParams", "query")] {
                 // Of two with one name, the first counts.
                 for condition in items(&written[list]).iter().rev() {
-                    let (name, value) = (text(&condition["name"]), text(&condition["value"]));
+                    let name = text(&condition["name"]);
+                    let value = text(&condition["value"]);
                     let name = if list == "headers" { name.to_ascii_lowercase() } else { name.into() };
                     one.conditions.set_in(
                         table,
@@ -47,7 +48,8 @@ impl Match {
 
     fn of_request(written: &Value, captures_rest: bool) -> Self {
         let method = written["method"].as_str().map(|method| format!("{method} ")).unwrap_or_default();
-        let (value, mut conditions) = (text_or(&written["path"]["value"], "/"), Table::default());
+        let value = text_or(&written["path"]["value"], "/");
+        let mut conditions = Table::default();
         let (path, prefix) = match text_or(&written["path"]["type"], "PathPrefix") {
             "Exact" => (literal_path(value), None),
             "PathPrefix" => {
@@ -63,7 +65,9 @@ impl Match {
     }
 
     fn of_call(written: &Value) -> Self {
-        let (service, method, mut conditions) = (written["service"].as_str(), written["method"].as_str(), Table::default());
+        let service = written["service"].as_str();
+        let method = written["method"].as_str();
+        let mut conditions = Table::default();
         let segment = |name: &str| literal_path(&name.replace('/', "%2F"));
         let path = match (service.map(|it| it.trim_start_matches('.')), method) {
             (None, None) => "/**".into(),

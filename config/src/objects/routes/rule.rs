@@ -115,7 +115,8 @@ impl RuleTranslation<'_, '_> {
         let named = gateway.settings.clone().map_err(|why| Closure::NoBackend(format!("{}: {why}", gateway.key)))?;
         let invalid = |why| Closure::Unresolved(Problem::new("InvalidSettings", why));
         let settings = named.map(|name| Settings::read(&gateway.key, &name, self.cx)).transpose().map_err(invalid)?.unwrap_or_default();
-        let (mut own, mut mirrors) = (Settings::default(), Vec::new());
+        let mut own = Settings::default();
+        let mut mirrors = Vec::new();
         // The filters of the only backend are those of the rule.
         let of_only = if let [only] = backends { items(&only["filters"]) } else { &[] };
         for (filter, is_of_backend) in items(&self.rule["filters"]).iter().map(|it| (it, false)).chain(of_only.iter().map(|it| (it, true)))
@@ -201,7 +202,8 @@ fn forward(
     mut mirrors: Vec<Value>,
     route: &mut RouteDraft,
 ) -> Result<(), Closure> {
-    let (mut shares, mut why) = (Vec::new(), None);
+    let mut shares = Vec::new();
+    let mut why = None;
     for (backend, service) in backends.iter().zip(services) {
         let weight = backend["weight"].as_u64().unwrap_or(1).min(1_000_000) as u32;
         let mut share = ShareDraft { weight, service: service.map_err(|invalid| why = Some(invalid)).ok(), ..ShareDraft::default() };

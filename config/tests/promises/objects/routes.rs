@@ -211,7 +211,8 @@ const TARGETS: [&str; 6] = ["a.test/", "a.test/admin", "b.test/admin", "http://a
 
 /// One of a few changes, each of which something else depends on.
 fn change(site: &mut Site, (what, is_shop, is_a, is_present): (u8, bool, bool, bool)) {
-    let (namespace, host) = (if is_shop { "shop" } else { "blog" }, if is_a { "a.test" } else { "b.test" });
+    let namespace = if is_shop { "shop" } else { "blog" };
+    let host = if is_a { "a.test" } else { "b.test" };
     let object = ["HTTPRoute NS/all", "ConfigMap NS/admin", "Service NS/api", "Ingress NS/plain", "Ingress NS/regex"][usize::from(what)];
     let object = object.replace("NS", namespace);
     let name = object.split_once(' ').expect("a kind").1;

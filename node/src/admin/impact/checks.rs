@@ -110,7 +110,8 @@ fn of_rejection(rejection: &Rejection) -> Vec<Refusal> {
 fn of_violation(Violation { part, pointer, detail }: &Violation) -> Refusal {
     // What follows the name of a parameter may be names of the caller's.
     let mut names = pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~"));
-    let (name, is_whole) = (names.next().unwrap_or_default(), names.next().is_none());
+    let name = names.next().unwrap_or_default();
+    let is_whole = names.next().is_none();
     match (&**part, &**detail) {
         ("body", "is required") if name.is_empty() => invalid("a body is required".into(), "sends no body".into()),
         ("body", _) => invalid("the body does not fit".into(), "sends no body".into()),

@@ -41,7 +41,8 @@ pub(super) fn compare(
     schemas: &Schemas,
     now: Instant,
 ) -> Option<JudgedRequest> {
-    let (before, after) = (served.replay(request)?, draft.replay(request));
+    let before = served.replay(request)?;
+    let after = draft.replay(request);
     let mut judged = JudgedRequest {
         weight: request.weight.into(),
         age_s: now.saturating_duration_since(request.at).as_secs(),
@@ -80,7 +81,8 @@ fn route_id(steps: &ReplaySteps) -> Option<&str> {
 
 impl Comparison<'_> {
     fn fill_in(&self, judged: &mut JudgedRequest) {
-        let (before, after) = (self.before, self.after);
+        let before = self.before;
+        let after = self.after;
         let route = route_id(&after.steps).unwrap_or_default().to_string();
         if let Some(why) = self.why_route_is_unknown() {
             judged.findings.push((FindingKind::NotJudged, why));
@@ -156,7 +158,8 @@ impl Comparison<'_> {
     }
 
     fn why_route_is_unknown(&self) -> Option<String> {
-        let (before, after) = (&self.before.steps, &self.after.steps);
+        let before = &self.before.steps;
+        let after = &self.after.steps;
         if before.path.is_empty() {
             return Some("the head cannot be read without a header that is redacted".into());
         }
@@ -174,7 +177,8 @@ impl Comparison<'_> {
 
     /// The difference that matters most.
     fn change(&self) -> Option<(FindingKind, String)> {
-        let (before, after) = (self.before, self.after);
+        let before = self.before;
+        let after = self.after;
         let [old_route, new_route] = [before, after].map(|replay| route_id(&replay.steps).unwrap_or("(none)"));
         let both = || format!("{} -> {}", outcome_text(before), outcome_text(after));
         Some(match (&before.outcome, &after.outcome) {
@@ -215,14 +219,16 @@ impl Comparison<'_> {
     fn caller_address(&self) -> Option<OpenQuestion> {
         let [served, draft] = [self.served, self.draft].map(|replayer| replayer.snapshot);
         let hop = self.request.connection.proxied.unwrap_or(self.request.connection.peer);
-        let (old, new) = (&served.gateway.node, &draft.gateway.node);
+        let old = &served.gateway.node;
+        let new = &draft.gateway.node;
         let is_open =
             (old.trusted_proxies != new.trusted_proxies || old.client_ip_headers != new.client_ip_headers) && draft.is_trusted(hop);
         is_open.then(|| OpenQuestion("`trusted_proxies` changes, and with it the caller's address".into(), &[403, 429]))
     }
 
     fn caller(&self, route: &Route) -> Option<OpenQuestion> {
-        let (before, after) = (&self.before.steps, &self.after.steps);
+        let before = &self.before.steps;
+        let after = &self.after.steps;
         let is_external = |provider: &&Arc<AuthProvider>| matches!(provider.method, AuthMethod::External(_));
         if !after.is_caller_assumed {
             // The draft decides by itself what an unknown answer has decided, so it is not known whom it newly admits.
@@ -281,7 +287,8 @@ impl Comparison<'_> {
 
     /// The conditions of `require` that only one side has, and that read what the sample lacks.
     fn conditions(&self, route: &Route) -> Vec<OpenQuestion> {
-        let (before, after) = (&self.before.steps, &self.after.steps);
+        let before = &self.before.steps;
+        let after = &self.after.steps;
         let old = before.route.as_deref().map_or(&[][..], Route::conditions);
         let only = |steps: &ReplaySteps, own: &[Arc<Expression>], other: &[Arc<Expression>], what: &str, statuses| {
             let open = steps.open_conditions.iter().filter(|(condition, _)| own.contains(condition) && !other.contains(condition));
@@ -305,7 +312,8 @@ impl Comparison<'_> {
 
     /// The enforced limits that would count the request, and do not count it in the same way today.
     fn limits(&self, route: &Route) -> Vec<OpenQuestion> {
-        let (before, after) = (&self.before.steps, &self.after.steps);
+        let before = &self.before.steps;
+        let after = &self.after.steps;
         let old = before.route.as_ref().filter(|old| old.cost == route.cost && old.reported_cost == route.reported_cost);
         let is_same = |limit: &Limit| {
             before.limits.contains(&limit.name) && old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)))

@@ -24,7 +24,8 @@ pub(super) struct PreparedDraft {
 impl PreparedDraft {
     /// Blocks on files.
     pub(super) fn new(node: &Node, served: &Snapshot, draft: Arc<GatewayConfig>) -> Result<Self, String> {
-        let (world, disk) = (&node.world, node.world.disk());
+        let world = &node.world;
+        let disk = node.world.disk();
         let shared = SharedState {
             upstreams: &Upstreams::default(),
             limiter: &Limiter::new(LimiterOptions { capacity: 1, seed: [0; 16], epoch: world.now() }),

@@ -126,7 +126,9 @@ impl Schema {
     /// Covers a part and all that it refers to, whatever the names of definitions are.
     fn digest(&self, part: &Value) -> u64 {
         *self.digests.borrow_mut().entry(std::ptr::from_ref(part).addr()).or_insert_with(|| {
-            let (mut hash, mut waiting, mut seen) = (FnvHasher::default(), vec![part, &self.root["$formats"]], HashMap::new());
+            let mut hash = FnvHasher::default();
+            let mut waiting = vec![part, &self.root["$formats"]];
+            let mut seen = HashMap::new();
             while let Some(value) = waiting.pop() {
                 match value {
                     Value::Object(members) => {
@@ -139,7 +141,8 @@ impl Schema {
                                 continue;
                             };
                             // A reference that is not understood may lead anywhere.
-                            let (target, count) = (target.unwrap_or(&self.root), seen.len());
+                            let target = target.unwrap_or(&self.root);
+                            let count = seen.len();
                             waiting.extend(Some(&self.root["$defs"]).filter(|_| std::ptr::eq(target, &self.root) && seen.is_empty()));
                             let number = seen.entry(std::ptr::from_ref(target).addr()).or_insert_with(|| {
                                 waiting.push(target);
@@ -201,7 +204,8 @@ fn fault(fault: Fault) -> Fit {
 
 impl Walk<'_> {
     fn fit(&mut self, schema: &Value, shape: &Shape, path: &str) -> Fit {
-        let (place, mut fit) = (Place { schema, shape, path }, Fit::default());
+        let place = Place { schema, shape, path };
+        let mut fit = Fit::default();
         self.steps = if self.depth == DEPTH_MAX { usize::MAX } else { self.steps.saturating_add(1) };
         let keywords = match schema {
             Value::Bool(false) => return place.not_allowed(),
@@ -223,7 +227,8 @@ impl Walk<'_> {
 
     fn keyword(&mut self, keyword: &str, value: &Value, place: Place<'_>) -> Fit {
         let Place { schema, shape, path } = place;
-        let (list, is_number) = (value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice), is_number(shape));
+        let list = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        let is_number = is_number(shape);
         match (keyword, shape) {
             ("$ref", _) if let Some(target) = self.schema.target(value) => self.fit(target, shape, path),
             ("$ref" | "$dynamicRef" | "$recursiveRef", _) => place.open(keyword, digest_of(self.schema.root.to_string()).into()),
@@ -253,7 +258,8 @@ impl Walk<'_> {
     }
 
     fn of_object(&mut self, keyword: &str, value: &Value, fields: &[(FieldHash, Shape)], place: Place<'_>) -> Fit {
-        let (mut fit, salt) = (Fit::default(), self.salt);
+        let mut fit = Fit::default();
+        let salt = self.salt;
         let find = |name: &str| fields.binary_search_by_key(&FieldHash::of(name, salt), |(hash, _)| *hash).ok();
         match keyword {
             "required" => {

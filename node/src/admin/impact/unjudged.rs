@@ -4,7 +4,8 @@ use config::{GatewayConfig, Route, ServiceConfig};
 use std::collections::{BTreeSet, HashMap};
 
 pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<String> {
-    let (diff, mut changes) = (config::diff(served, draft), Vec::new());
+    let diff = config::diff(served, draft);
+    let mut changes = Vec::new();
     let [before, after] =
         [served, draft].map(|gateway| gateway.services.iter().map(|it| (it.name.as_str(), &**it)).collect::<HashMap<_, _>>());
     for (was, is) in diff.services.changed.iter().filter_map(|name| Some((*before.get(&**name)?, *after.get(&**name)?))) {

@@ -1,4 +1,4 @@
-//! The most that a limit admits for one key while nodes or regions cannot reach each other. `docs/limits.md` explains the numbers.
+//! The most that a limit admits for one key while nodes or regions cannot reach each other. `docs/how/limits.md` explains the numbers.
 
 use cluster::member::{ClusterView, MemberLiveness};
 use config::{Limit, LimitScope, PartitionPolicy, Quota, Rate, StrictMode, StrictScope};
@@ -27,7 +27,9 @@ impl ClusterSize {
         if let Some(places) = limit.concurrent {
             return self.worst_case_at_once(places, limit.scope);
         }
-        let (once, each, each_region) = ((1, 1), (nodes, 1), (regions, 1));
+        let once = (1, 1);
+        let each = (nodes, 1);
+        let each_region = (regions, 1);
         let shared = (2 * regions - 1, regions);
         let (connected, regions_apart, regions_lost) = match (limit.scope, limit.partitioned) {
             (LimitScope::Node, _) => (each, each, each),

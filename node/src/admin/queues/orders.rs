@@ -7,12 +7,13 @@ use crate::{
     outbound::{amqp::AmqpClient, redis::RedisQueue},
     queues::{DeadLetterOrder, JobCount, Queue, QueueAction, QueueOrder},
 };
+use cluster::lock;
 use config::{AdminRole, GatewayConfig, QueueConfig, QueueStore};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 /// How often members are asked for the end of an order, each time for a second.
@@ -87,7 +88,8 @@ pub(in crate::admin) async fn order_all(node: &Arc<Node>, mut order: QueueOrder)
     let in_broker = snapshot.queue(&order.queue).map(|live| live.config.clone()).filter(|config| config.store.is_broker());
     let shared = order_broker(node, in_broker.clone(), &order).await;
     order.job = Some(node.world.random_u64());
-    let (mut nodes, mut silent) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut silent = Vec::new();
     let is_for_broker = in_broker.is_some() && shared.is_some();
     let pages = shared.map(|page| (own_name.clone(), Ok(page)));
     let of_files = order_members(node, own_name, &order).await.into_iter();
@@ -131,8 +133,10 @@ async fn order_members(node: &Node, own_name: Arc<str>, order: &QueueOrder) -> V
 
 /// All nodes have the same broker, so one does it. `None` if no broker is concerned.
 async fn order_broker(node: &Arc<Node>, config: Option<Arc<QueueConfig>>, order: &QueueOrder) -> Option<Value> {
-    let (queue, node) = (node.requests.queues.get(&order.queue)?, node.clone());
-    let (own, is_left_in_redis) = (queue.clone(), queue.status().left_in_redis.is_some());
+    let queue = node.requests.queues.get(&order.queue)?;
+    let node = node.clone();
+    let own = queue.clone();
+    let is_left_in_redis = queue.status().left_in_redis.is_some();
     let is_in_redis = is_left_in_redis || config.as_ref().is_some_and(|config| matches!(config.store, QueueStore::Redis { .. }));
     match order.action.clone() {
         QueueAction::Move(to) if is_left_in_redis => {
@@ -147,16 +151,17 @@ async fn order_broker(node: &Arc<Node>, config: Option<Arc<QueueConfig>>, order:
         }
         QueueAction::Remove => config.map(|_| json!({ "error": "the broker has the waiting messages of this queue; use its own tools" })),
         _ => {
-            let (order, listed) = (order.for_dead_letters().filter(|_| is_in_redis || config.is_some())?, Arc::new(Mutex::new(Vec::new())));
+            let order = order.for_dead_letters().filter(|_| is_in_redis || config.is_some())?;
+            let listed = Arc::new(Mutex::new(Vec::new()));
             let found = listed.clone();
             let visit = |count| async move {
                 let letters = visit_dead_letters(&node, &own, config.filter(|_| !is_in_redis), order, &count).await?;
-                *found.lock().unwrap_or_else(PoisonError::into_inner) = letters;
+                *lock(&found) = letters;
                 Ok(())
             };
             let mut page = queue.jobs.run(None, visit).await;
             if order == DeadLetterOrder::List {
-                page["dead"] = json!(*listed.lock().unwrap_or_else(PoisonError::into_inner));
+                page["dead"] = json!(*lock(&listed));
             }
             Some(page)
         }

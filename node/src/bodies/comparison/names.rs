@@ -46,7 +46,8 @@ fn hash(name: &[u8]) -> u64 {
 impl SeenNames {
     /// `sent` are the query, the headers and the body of the request.
     pub(crate) fn of<'a>(request: u64, sent: impl Iterator<Item = &'a [u8]>, answers: impl Iterator<Item = &'a Value>) -> Self {
-        let (mut names, mut waiting) = (BTreeSet::new(), Vec::from_iter(answers));
+        let mut names = BTreeSet::new();
+        let mut waiting = Vec::from_iter(answers);
         while let Some(value) = waiting.pop().filter(|_| names.len() < OF_ANSWER_MAX) {
             match value {
                 Value::Array(items) => waiting.extend(items),
@@ -58,7 +59,9 @@ impl SeenNames {
             }
         }
         let words = sent.flat_map(|text| text.split(|byte| !byte.is_ascii_alphanumeric() && !b"_-@$".contains(byte)));
-        words.filter(|word| !word.is_empty()).for_each(|word| _ = names.remove(&hash(word)));
+        for word in words.filter(|word| !word.is_empty()) {
+            names.remove(&hash(word));
+        }
         Self { request, names }
     }
 }

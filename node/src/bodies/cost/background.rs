@@ -1,8 +1,9 @@
 //! Remembers what has been charged for the work that models do in the background. Each request that asks for its result is told all tokens.
 
+use cluster::lock;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 /// Beyond it, the oldest are forgotten.
@@ -29,12 +30,12 @@ struct Charges {
 
 impl ChargedWork {
     pub(super) fn knows(&self, id: u64) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).tokens.contains_key(&id)
+        lock(&self.0).tokens.contains_key(&id)
     }
 
     /// Notes that at least so many tokens are charged. Returns how many were before, if the work was known.
     pub(crate) fn raise(&self, id: u64, tokens: u64) -> Option<u64> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         let before = all.tokens.get(&id).copied();
         all.tokens.insert(id, tokens.max(before.unwrap_or(0)));
         all.oldest_first.extend(before.is_none().then_some(id));

@@ -86,7 +86,8 @@ fn a_stream_without_its_last_count_is_estimated() {
 
 #[test]
 fn a_stored_response_is_free_and_work_in_the_background_is_charged_once() {
-    let (charged, result) = (ChargedWork::default(), r#"{"result":{"message":{"usage":{"input_tokens":30,"output_tokens":5}}}}"#);
+    let charged = ChargedWork::default();
+    let result = r#"{"result":{"message":{"usage":{"input_tokens":30,"output_tokens":5}}}}"#;
     for (api, is_read, body, expected) in [
         (ModelApi::OpenAi, false, r#"{"id":"a","background":false,"status":"completed","usage":{"total_tokens":50}}"#, 50),
         (ModelApi::OpenAi, true, r#"{"id":"a","background":false,"status":"completed","usage":{"total_tokens":50}}"#, 1),

@@ -52,8 +52,10 @@ impl Composer {
     }
 
     fn choose(&self, world: &dyn World, mut load: impl FnMut(&Version) -> Result<(), String>) -> ServingState {
-        let (now, choice) = (world.now(), self.library.guard(CrashGuard::start));
-        let (current, guard) = (self.current(now), self.library.guard(|guard| guard.clone()));
+        let now = world.now();
+        let choice = self.library.guard(CrashGuard::start);
+        let current = self.current(now);
+        let guard = self.library.guard(|guard| guard.clone());
         let stored = |list: Option<BlobId>| Some(self.earlier(self.library.list(list?)?, now));
         let mut why = None;
         if choice == StartChoice::Current && current.merged.heads.latest().is_some() {

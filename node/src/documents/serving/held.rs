@@ -63,12 +63,14 @@ pub(crate) fn held_sentence(document: &str, is_closed: bool, why: &str) -> Strin
 impl Documents {
     /// To be called whenever what is served or what is `wanted` may have changed.
     pub(super) async fn follow_held(self: &Arc<Self>, wanted: &Arc<Version>) {
-        let (snapshot, hold) = (self.node.snapshot.load_full(), self.serving.state().hold.clone());
+        let snapshot = self.node.snapshot.load_full();
+        let hold = self.serving.state().hold.clone();
         let is_behind = self.is_source() && (hold.is_some() || !snapshot.gateway.held.is_empty());
         let compared = is_behind.then(|| (snapshot.gateway.revision.clone(), wanted.id));
         if self.serving.state().compared != compared {
-            let (gateway, wanted, reads_current) =
-                (snapshot.gateway.without_objects().clone(), wanted.clone(), hold.as_ref().is_none_or(Hold::reads_current));
+            let gateway = snapshot.gateway.without_objects().clone();
+            let wanted = wanted.clone();
+            let reads_current = hold.as_ref().is_none_or(Hold::reads_current);
             let compare = move |it: &Self| it.composer.newer_protection(&gateway, &wanted.contents, reads_current);
             snapshot.closed.set_newer(if is_behind { self.offload(compare).await } else { None });
             self.serving.state().compared = compared;

@@ -5,19 +5,20 @@ use crate::{
         Outbound,
         http_client::{BodyLimit, FetchOptions, fetch},
     },
+    protocol::field_values::retry_after,
     protocol::tls::{SystemRoots, TlsError, UpstreamTls},
 };
 use bytes::Bytes;
-use cluster::{BoxFuture, World};
+use cluster::{BoxFuture, World, lock};
 use config::{AcmeConfig, EndpointProtocol, EndpointTls};
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use serde_json::Value;
 use std::{
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
-    time::{Duration, SystemTime},
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
 /// For each request.
@@ -53,7 +54,7 @@ impl Authority {
 
     /// `None` if the latest request got no answer.
     pub(super) fn latest(&self) -> Option<AnswerHead> {
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.latest)
     }
 
     /// The window in which the authority wants a certificate renewed (RFC 9773). `None` if it says nothing of that.
@@ -70,7 +71,7 @@ impl Authority {
     }
 
     async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.latest) = None;
         let url = request.uri().to_string();
         if !self.is_plain && !url.starts_with("https://") {
             return Err(format!("the authority names {url}, which is not https"));
@@ -86,8 +87,8 @@ impl Authority {
             body: BodyLimit::Whole(ANSWER_MAX),
         };
         let mut answer = fetch(&**world, request, options).await.map_err(|error| format!("{url}: {error}"))?;
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some((answer.status, retry_after(&answer.headers, world.wall_time())));
+        *lock(&self.latest) =
+            Some((answer.status, retry_after(&answer.headers, Some(world.wall_time())).map(|wait| wait.as_secs_f64().ceil() as u64)));
         // The library would add it to the system's clock, and panic at a large number.
         answer.headers.remove(header::RETRY_AFTER);
         let is_problem = || serde_json::from_slice::<Value>(&answer.body).is_ok_and(|problem| problem["type"].is_string());
@@ -117,9 +118,4 @@ impl HttpClient for Authority {
             Ok(BytesResponse { parts, body: Box::new(body) })
         })
     }
-}
-
-fn retry_after(headers: &HeaderMap, wall: SystemTime) -> Option<u64> {
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
-    text.parse().ok().or_else(|| Some(httpdate::parse_http_date(text).ok()?.duration_since(wall).ok()?.as_secs() + 1))
 }

@@ -55,7 +55,8 @@ pub(super) struct Ordering<'a> {
 impl Ordering<'_> {
     /// Goes on with the order of an earlier attempt, or places one.
     async fn begin(&mut self, repeats: &mut u32) -> Result<Order, Error> {
-        let (id, now) = (name_id(&self.config.directory, self.name), self.acme.wall_seconds());
+        let id = name_id(&self.config.directory, self.name);
+        let now = self.acme.wall_seconds();
         let (account, order) = match self.stored_account().await? {
             Some((account, replaced_at)) => {
                 let earlier = self.acme.records.acme_group::<OpenOrder>(id);
@@ -140,7 +141,9 @@ impl Ordering<'_> {
         let issued = IssuedCertificate::new(self.name, &chain, key.serialize_der());
         self.is_hopeless = issued.is_err();
         let issued = issued.map_err(|error| other(format!("what the authority has issued cannot be used: {error}")))?;
-        let (host, directory, ordered_by) = (self.name.clone(), self.config.directory.clone(), self.acme.records.origin.clone());
+        let host = self.name.clone();
+        let directory = self.config.directory.clone();
+        let ordered_by = self.acme.records.origin.clone();
         Ok((StoredCertificate { host, directory, ordered_by, chain, key: sealed }, issued))
     }
 
@@ -172,7 +175,8 @@ impl Ordering<'_> {
     /// For an attempt that has run out of time.
     pub(super) fn unfinished(&self) -> OrderFailure {
         let is_answering = self.authority.latest().is_some_and(|(status, _)| status.is_success());
-        let (is_counted, is_waiting) = (self.is_given_up(), self.open.is_some() && is_answering && !self.is_given_up());
+        let is_counted = self.is_given_up();
+        let is_waiting = self.open.is_some() && is_answering && !self.is_given_up();
         let text = match is_waiting {
             true => "the authority is still at work on the order".into(),
             false if is_counted => "the authority has not finished the order, which is given up".into(),
@@ -192,18 +196,21 @@ impl Ordering<'_> {
 
     /// With when it has replaced another. `None` if there is none of this `external_account` whose key this node can read.
     async fn stored_account(&self) -> Result<Option<(Account, u64)>, Error> {
-        let (records, id) = (&self.acme.records, account_id(&self.config.directory));
+        let records = &self.acme.records;
+        let id = account_id(&self.config.directory);
         // The account stays if `external_account` is taken away, because its key may be good for one use only.
         let is_wanted =
             |stored: &StoredAccount| self.external_id().is_empty() || stored.external.iter().all(|id| *id == self.external_id());
         let Some(stored) = records.acme_group::<StoredAccount>(id).filter(is_wanted) else { return Ok(None) };
         let Some(key) = records.unseal(&stored.key) else { return Ok(None) };
-        let (builder, contact) = (Account::builder_with_http(Box::new(self.authority.clone())), self.contact());
+        let builder = Account::builder_with_http(Box::new(self.authority.clone()));
+        let contact = self.contact();
         let account = builder.from_parts(stored.url.clone(), key.clone().into(), self.config.directory.to_string()).await?;
         // A refused address is no reason to let a certificate end.
         let is_told = stored.contact == contact || account.update_contacts(&texts(&contact)).await.is_ok();
         // Sealed anew, so that the account outlasts a change of the pepper.
-        let (contact, external) = (if is_told { contact } else { stored.contact }, stored.external.or_else(|| Some(self.external_id())));
+        let contact = if is_told { contact } else { stored.contact };
+        let external = stored.external.or_else(|| Some(self.external_id()));
         let stored = StoredAccount { contact, external, key: self.seal(&key)?, ..stored };
         self.acme.store(id, vec![stored.encoded()]).await.map_err(other)?;
         Ok(Some((account, stored.replaced_at)))

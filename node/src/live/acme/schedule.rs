@@ -114,7 +114,8 @@ mod tests {
 
     /// When the first attempts begin if each ends like this; `None` stands for a crash.
     fn attempts(failure: Option<&OrderFailure>) -> Vec<u64> {
-        let (mut attempt, mut paused_until) = (OrderAttempt::default(), None);
+        let mut attempt = OrderAttempt::default();
+        let mut paused_until = None;
         let one = |_| {
             let now = next_attempt(None, &attempt, paused_until.unwrap_or(0), 1);
             attempt = begun(&attempt, "a".into(), 1, now);

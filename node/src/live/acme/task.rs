@@ -78,7 +78,8 @@ impl Acme {
             sleep(INTERVAL).await;
             let Some(config) = self.config().filter(|_| self.may_order()) else { continue };
             // With hundreds of names this takes too long for a thread that serves.
-            let (acme, looked_at) = (self.clone(), config.clone());
+            let acme = self.clone();
+            let looked_at = config.clone();
             let find_due = move || looked_at.names.iter().filter(|name| acme.is_due(&looked_at, name)).cloned().collect();
             let due: Vec<Arc<str>> = offload(&*self.outbound.world, find_due).await;
             let now = self.outbound.world.now();
@@ -109,7 +110,8 @@ impl Acme {
     }
 
     async fn attempt(self: &Arc<Self>, config: &AcmeConfig, name: &Arc<str>) {
-        let (id, before) = (name_id(&config.directory, name), self.latest_attempt(config, name));
+        let id = name_id(&config.directory, name);
+        let before = self.latest_attempt(config, name);
         let begun = schedule::begun(&before, self.records.origin.clone(), settings_hash(config), self.wall_seconds());
         let stored = self.store(id, vec![begun.encoded()]).await;
         self.state().store_error = stored.as_ref().err().map(|why| format!("this node cannot store an attempt, and orders nothing: {why}"));
@@ -163,7 +165,8 @@ impl Acme {
     }
 
     async fn authority(&self, config: &AcmeConfig) -> Result<Authority, String> {
-        let (config, outbound) = (config.clone(), self.outbound.clone());
+        let config = config.clone();
+        let outbound = self.outbound.clone();
         offload(&*self.outbound.world, move || Authority::new(&config, outbound).map_err(|error| error.to_string())).await
     }
 
@@ -178,7 +181,8 @@ impl Acme {
                 if known.is_some_and(|(_, kept_until)| self.wall_seconds() < kept_until) {
                     continue;
                 }
-                let (mut window, mut kept) = (None, None);
+                let mut window = None;
+                let mut kept = None;
                 if let Ok(authority) = self.authority(&config).await {
                     window = authority.renewal_window(&config.directory, &id).await;
                     kept = authority.latest().and_then(|(_, seconds)| seconds);

@@ -26,7 +26,7 @@ use crate::{
 };
 use actors::credentials::identity::Identity;
 use bytes::Bytes;
-use cluster::World;
+use cluster::{World, lock};
 use config::{EndpointProtocol, ExternalAuthPolicy, ExternalAuthProtocol, ProviderName};
 use connections::ServiceConnections;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
@@ -34,7 +34,7 @@ use std::{
     collections::HashMap,
     net::IpAddr,
     sync::{
-        Arc, Mutex, Once, PoisonError,
+        Arc, Mutex, Once,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::SystemTime,
@@ -196,7 +196,8 @@ impl ExternalAuth {
     }
 
     fn log_undefined(&self) {
-        let (provider, path) = (&self.provider, &self.path);
+        let provider = &self.provider;
+        let path = &self.path;
         let help = "see whether that rule exists, and give it a default";
         self.has_logged_undefined
             .call_once(|| log::write_line(format_args!("auth: {provider}: OPA has no result at {path}, so the caller gets 403; {help}")));
@@ -208,8 +209,9 @@ impl ExternalAuth {
             return;
         }
         self.is_failing.store(failure.is_some(), Relaxed);
-        let mut outages = self.outages.lock().unwrap_or_else(PoisonError::into_inner);
-        let (provider, service) = (&self.provider, self.connections.service_name());
+        let mut outages = lock(&self.outages);
+        let provider = &self.provider;
+        let service = self.connections.service_name();
         match failure {
             Some(why) if outages.record_failure(why.as_str().into(), world.now()) => {
                 log::write_line(format_args!("auth: {provider}: {service} does not decide about callers, so they get 503: {why}"));

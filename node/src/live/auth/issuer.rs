@@ -10,12 +10,13 @@ use actors::credentials::{
         key_refresh::{KeyRefresh, UnknownKey},
     },
 };
+use cluster::lock;
 use config::{ProviderName, TokenIssuer, TokenKeySource, TokenPolicy};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant, SystemTime},
@@ -154,7 +155,8 @@ impl Issuer {
         let verifier = TokenVerifier::new(policy.clone());
         let take = |source: &[u8]| KeySet::parse(source).map(|set| verifier.set_keys(source, set)).is_ok();
         let file = setup.state_dir.map(|folder| SavedKeys::file(folder, name));
-        let (mut refresh, mut is_restored) = (KeyRefresh::new(setup.now), false);
+        let mut refresh = KeyRefresh::new(setup.now);
+        let mut is_restored = false;
         if let Some(before) = setup.before.filter(|before| before.verifier.policy().keys == policy.keys) {
             before.verifier.key_source().inspect(|source| _ = take(source));
             if let Some(state) = before.remote.as_ref().map(RemoteKeys::lock) {
@@ -307,7 +309,7 @@ impl FetchState {
 
 impl RemoteKeys {
     pub(super) fn lock(&self) -> MutexGuard<'_, FetchState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// A fetch begins. Returns its number, and the ids that tokens wait for.

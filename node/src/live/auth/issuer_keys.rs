@@ -115,7 +115,8 @@ async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys)
         let fetched = fetch_keys(task, issuer, remote, &wanted_ids).await;
         take_over(issuer, remote, wanted_ids, fetched, world.now());
         remote.end(number);
-        let (now, keys) = (world.now(), issuer.verifier().other_keys());
+        let now = world.now();
+        let keys = issuer.verifier().other_keys();
         let is_saved = saved.as_ref().is_some_and(|(at, which)| *which == keys && now.saturating_duration_since(*at) < SAVE_INTERVAL);
         if !is_saved && remote.lock().last_error.is_none() {
             saved = Some((now, keys));
@@ -127,7 +128,8 @@ async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys)
 async fn save(world: &dyn World, issuer: &Issuer, remote: &RemoteKeys) {
     let (TokenKeySource::Discovery(address) | TokenKeySource::Url(address)) = &issuer.verifier().policy().keys else { return };
     let (Some(file), Some(source)) = (remote.file.clone(), issuer.verifier().key_source()) else { return };
-    let (disk, content) = (world.disk(), SavedKeys::encode(address, &source, world.wall_time()));
+    let disk = world.disk();
+    let content = SavedKeys::encode(address, &source, world.wall_time());
     // A disk that hangs must not hold up the next fetch.
     if let Ok(Err(error)) = tokio::time::timeout(FETCH_INTERVAL, offload(world, move || disk.replace(&file, &content))).await {
         log::write_line(format_args!("auth: the keys of {} are used, and could not be kept for the next start: {error}", issuer.name()));

@@ -82,7 +82,8 @@ impl LiveLogin {
         for event in EVENTS {
             metrics.counter(&LOGINS, &[issuer.name().as_str(), event]);
         }
-        let (endpoints, exchanges) = (Mutex::new(None), Semaphore::new(EXCHANGES_MAX));
+        let endpoints = Mutex::new(None);
+        let exchanges = Semaphore::new(EXCHANGES_MAX);
         Self { policy, issuer, keys, metrics, endpoints, exchanges, refreshes: Refreshes::default() }
     }
 
@@ -116,7 +117,8 @@ impl LiveLogin {
 
     /// Verifies an ID token or a logout token. It waits for the issuer's keys if it has to.
     pub(crate) async fn verify(&self, token: &[u8], outbound: &Outbound) -> Result<Arc<Identity>, TokenRefusal> {
-        let (now, wall) = (outbound.world.now(), outbound.world.wall_time());
+        let now = outbound.world.now();
+        let wall = outbound.world.wall_time();
         match self.issuer.verify(token, wall) {
             Err(refusal) if self.issuer.may_have_new_keys(&refusal) => self.issuer.verify_with_new_keys(token, refusal, now, wall).await,
             verified => verified,
@@ -154,7 +156,8 @@ impl LiveLogin {
 
     /// Also returns the issuer's whole answer.
     async fn ask_for_tokens(&self, fields: &[(&str, &str)], outbound: &Outbound) -> Result<(Grant, Value), GrantError> {
-        let (endpoints, policy) = (self.endpoints(outbound).await?, &self.policy);
+        let endpoints = self.endpoints(outbound).await?;
+        let policy = &self.policy;
         let secret = policy.client_secret.as_ref().map(config::Secret::reveal);
         let in_header = secret.filter(|_| endpoints.takes_basic);
         let mut fields = fields.to_vec();
@@ -166,7 +169,8 @@ impl LiveLogin {
         if let Some(secret) = in_header {
             request.headers_mut().insert(header::AUTHORIZATION, basic_authorization(&encoded(&policy.client_id), &encoded(secret)));
         }
-        let (response, wall) = (self.send(request, outbound).await?, outbound.world.wall_time());
+        let response = self.send(request, outbound).await?;
+        let wall = outbound.world.wall_time();
         let answer: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let token = |name: &str| answer[name].as_str().filter(|token| !token.is_empty()).map(String::from);
         let Some(access_token) = token("access_token").filter(|_| response.status.is_success()) else {

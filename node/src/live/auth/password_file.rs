@@ -17,7 +17,7 @@ use actors::credentials::{
 };
 use arc_swap::ArcSwapOption;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use cluster::{World, offload};
+use cluster::{World, lock, offload};
 use password_hash::PasswordHash;
 use siphasher::sip128::{Hasher128, SipHasher24};
 use std::{
@@ -26,7 +26,7 @@ use std::{
     net::IpAddr,
     num::NonZero,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     thread,
@@ -99,7 +99,8 @@ pub(crate) enum PasswordRefusal {
 impl PasswordFile {
     /// `seed` is random, and keys the hashes of remembered passwords. An error names the line and quotes nothing of it.
     pub(crate) fn parse(content: &[u8], seed: [u64; 2]) -> Result<Self, String> {
-        let (mut users, mut warnings) = (BTreeMap::new(), Vec::new());
+        let mut users = BTreeMap::new();
+        let mut warnings = Vec::new();
         let mut weak = Vec::new();
         let text = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content);
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
@@ -154,7 +155,8 @@ impl PasswordFile {
 
     /// Decides from memory. `None` if the password has to be hashed first.
     pub(crate) fn check_remembered(&self, login: &LoginAttempt, wall: SystemTime) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
-        let (fingerprint, now) = (self.fingerprint(&login.text), seconds(wall));
+        let fingerprint = self.fingerprint(&login.text);
+        let now = seconds(wall);
         if let Some(user) = self.user(login.name())
             && let Some(verified) = &*user.verified.load()
             && verified.fingerprint == fingerprint
@@ -165,7 +167,7 @@ impl PasswordFile {
             }
             return is_remembered(used, now).then(|| Ok(user.identity.clone()));
         }
-        let wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
+        let wrong = lock(&self.wrong);
         wrong.get(&fingerprint).is_some_and(|checked| is_remembered(*checked, now)).then_some(Err(PasswordRefusal::Wrong))
     }
 
@@ -178,7 +180,8 @@ impl PasswordFile {
     ) -> Result<Arc<Identity>, PasswordRefusal> {
         let Ok(place) = self.places.clone().try_acquire_owned() else { return Err(PasswordRefusal::Busy) };
         let core = self.cores.clone().acquire_owned().await.expect("it is never closed");
-        let (wall, now) = (world.wall_time(), world.now());
+        let wall = world.wall_time();
+        let now = world.now();
         // Meanwhile others may have tried too many wrong ones, or the same one.
         throttle.check(&login.counted_name, login.from, now).map_err(PasswordRefusal::Throttled)?;
         if let Some(checked) = self.check_remembered(&login, wall) {
@@ -188,7 +191,8 @@ impl PasswordFile {
             }
             return checked;
         }
-        let (file, throttle) = (self.clone(), throttle.clone());
+        let file = self.clone();
+        let throttle = throttle.clone();
         offload(world, move || {
             // Hashing goes on if the caller leaves, and keeps its place for as long. The result is remembered, so it has to be counted, too.
             let _held = (place, core);
@@ -223,7 +227,7 @@ impl PasswordFile {
     }
 
     fn remember_wrong(&self, fingerprint: u128, now: u64) {
-        let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wrong = lock(&self.wrong);
         if wrong.len() >= WRONG_MAX {
             wrong.retain(|_, checked| is_remembered(*checked, now));
         }

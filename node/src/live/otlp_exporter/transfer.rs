@@ -2,11 +2,12 @@
 
 use crate::{
     outbound::http_client::{HttpClientError, HttpResponse},
+    protocol::field_values::retry_after,
     telemetry::otlp::GRPC_PREFIX,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD};
 use config::OtlpProtocol;
-use http::{HeaderMap, HeaderName, header};
+use http::header;
 use std::time::Duration;
 
 /// Statuses after which a collector expects the same items again.
@@ -40,11 +41,12 @@ impl TransferResult {
             Err(error @ (HttpClientError::Url(_) | HttpClientError::Request(_))) => return Self::Refused(error.to_string()),
             Err(error) => return Self::Again { why: error.to_string(), after: None },
         };
-        let (status, headers) = (answer.status.as_u16(), &answer.headers);
+        let status = answer.status.as_u16();
+        let headers = &answer.headers;
         if !answer.status.is_success() {
             let why = format!("it answers {status}{}", if answer.status.is_redirection() { "; redirects are not followed" } else { "" });
             let is_retryable = RETRYABLE.contains(&status);
-            return if is_retryable { Self::Again { why, after: retry_after(headers) } } else { Self::Refused(why) };
+            return if is_retryable { Self::Again { why, after: retry_after(headers, None) } } else { Self::Refused(why) };
         }
         let message = match protocol {
             OtlpProtocol::HttpProtobuf => &answer.body[..],
@@ -75,14 +77,6 @@ impl TransferResult {
     }
 }
 
-/// A date counts from the `Date` of the answer, because the clocks need not agree.
-fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    let text = |name: HeaderName| Some(headers.get(name)?.to_str().ok()?.trim());
-    let date = |name: HeaderName| httpdate::parse_http_date(text(name)?).ok();
-    let seconds = text(header::RETRY_AFTER)?.parse().ok().map(Duration::from_secs);
-    seconds.or_else(|| date(header::RETRY_AFTER)?.duration_since(date(header::DATE)?).ok())
-}
-
 /// The wait in the details of a gRPC status, whose base64 may have padding or not.
 fn retry_info(answer: &HttpResponse) -> Option<Duration> {
     let details = answer.trailers.iter().chain([&answer.headers]).find_map(|fields| fields.get("grpc-status-details-bin"))?;
@@ -92,6 +86,7 @@ fn retry_info(answer: &HttpResponse) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use http::{HeaderMap, HeaderName};
     use http::{HeaderValue, StatusCode};
 
     fn answer(status: u16, headers: &[(&'static str, &'static str)], body: &[u8]) -> HttpResponse {

@@ -21,12 +21,12 @@ use crate::{
     },
     world::workers::WorkerSet,
 };
-use cluster::World;
+use cluster::{World, lock};
 use futures_util::future::join_all;
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
@@ -72,13 +72,14 @@ impl PressureWatch {
         };
         let memory = OwnedMemoryWatch(Arc::new(Mutex::new(Some(memory))));
         let watched = memory.0.clone();
-        this.world
-            .repeat_on_thread(Box::new(move || watched.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(MemoryWatch::look)));
+        this.world.repeat_on_thread(Box::new(move || lock(&watched).as_mut().map(MemoryWatch::look)));
         this.watch_workers_and_report(&metrics, causes).await;
     }
 
     async fn watch_workers_and_report(&self, metrics: &PressureMetrics, mut memory_cause: watch::Receiver<Option<MemoryReading>>) {
-        let (mut workers, mut episodes, mut revisions) = (WorkerDelay::default(), Episodes::default(), self.snapshot.changes());
+        let mut workers = WorkerDelay::default();
+        let mut episodes = Episodes::default();
+        let mut revisions = self.snapshot.changes();
         loop {
             let (step, delay) = if self.snapshot.load().gateway.node.overload {
                 let delay = self.measure_workers().await;
@@ -155,7 +156,7 @@ struct OwnedMemoryWatch(Arc<Mutex<Option<MemoryWatch>>>);
 
 impl Drop for OwnedMemoryWatch {
     fn drop(&mut self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        lock(&self.0).take();
     }
 }
 
@@ -176,7 +177,8 @@ impl MemoryWatch {
     /// Returns the time until the next look.
     fn look(&mut self) -> Duration {
         let parts = &self.parts;
-        let (now, before) = (parts.world.now(), parts.pressure.load().memory);
+        let now = parts.world.now();
+        let before = parts.pressure.load().memory;
         let written = parts.snapshot.load().gateway.node.memory.map(|memory| memory.0);
         match self.files.read(written, &*parts.world.disk(), now) {
             Ok(reading) => self.reading = reading,

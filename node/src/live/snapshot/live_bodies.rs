@@ -29,7 +29,8 @@ pub(crate) enum BodyResult {
 impl LiveBodies {
     /// `None` if the route streams all bodies unchecked.
     pub(super) fn prepare(route: &Route, metrics: &Arc<Metrics>) -> Option<Self> {
-        let (request, response) = (&route.request.body, &route.response.body);
+        let request = &route.request.body;
+        let response = &route.response.body;
         let is_checked = route.validate.is_some() || route.operations.is_some() || route.operation.is_some();
         (matches!(route.action, RouteAction::Forward(_)) && (is_checked || !request.is_empty() || !response.is_empty())).then(|| Self {
             tag_suffix: (!response.is_empty()).then(|| entity_tags::suffix(response)),

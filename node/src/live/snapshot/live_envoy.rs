@@ -54,7 +54,9 @@ impl EnvoyLimit {
     /// `values` are those of the counted entries.
     pub(crate) fn key<'a>(&self, values: impl IntoIterator<Item = &'a [u8]>) -> KeyHash {
         let mut hasher = self.live.policy.key_hasher();
-        values.into_iter().for_each(|value| _ = hasher.value(value));
+        for value in values {
+            hasher.value(value);
+        }
         hasher.finish()
     }
 

@@ -32,12 +32,14 @@ impl LiveFiles {
     pub(super) fn prepare(gateway: &GatewayConfig, previous: Option<&Self>, disk: impl FnOnce() -> Arc<dyn Disk>) -> Self {
         let reads = previous.map_or_else(|| Arc::new(Semaphore::new(READS_MAX)), |previous| Arc::clone(&previous.reads));
         let state_dir = previous.map_or(&gateway.node.state_dir, |previous| &previous.state_dir).clone();
-        let (mut private, mut links) = (Vec::new(), Vec::new());
+        let mut private = Vec::new();
+        let mut links = Vec::new();
         if gateway.routes.iter().any(|route| route.files.is_some()) {
             // Schemas, templates and the bodies of errors have no secrets.
             let read = gateway.files.iter().filter(|file| gateway.body_files.iter().all(|(public, _)| public != *file));
             let own = read.chain(gateway.sources.iter().map(|(path, _)| path)).chain(&state_dir).chain(&gateway.node.state_dir);
-            let (named, disk) = (own.map(PathBuf::as_path).chain(gateway.unwatched_secret_files()), disk());
+            let named = own.map(PathBuf::as_path).chain(gateway.unwatched_secret_files());
+            let disk = disk();
             for path in named.chain(gateway.config.allowances.private_paths()) {
                 let Ok(real) = disk.real_path(path) else { continue };
                 let folder = disk.real_path(&path.with_file_name(".")).ok().filter(|folder| real.parent() != Some(folder));

@@ -8,10 +8,11 @@ use crate::{
         mirror_report::{CopyResult, MirrorReport},
     },
 };
+use cluster::lock;
 use config::{Mirror, Route, RouteId};
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
@@ -66,7 +67,7 @@ impl LiveMirror {
     }
 
     pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.tally)
     }
 
     pub(crate) fn report(&self, has_differences: bool, now: Instant) -> MirrorReport {

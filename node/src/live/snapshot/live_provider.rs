@@ -42,7 +42,8 @@ impl LiveProvider {
         wall: SystemTime,
     ) -> Result<Self, StartError> {
         let before = shared.previous.and_then(|before| before.providers.iter().find(|live| live.provider.name == provider.name));
-        let (files, state_dir) = (FileLog::new(read), gateway.node.state_dir.as_deref());
+        let files = FileLog::new(read);
+        let state_dir = gateway.node.state_dir.as_deref();
         let method = LiveAuthMethod::prepare(provider, before.map(|before| &**before), shared, state_dir, &|path| files.read(path), wall)
             .map_err(|error| StartError::Auth { part: format!("[auth.{}]", provider.name), why: error.to_string() })?;
         let challenge = match &provider.header {

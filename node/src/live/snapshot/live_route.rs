@@ -113,7 +113,8 @@ pub(super) struct RouteSetup<'a> {
 
 impl RouteSetup<'_> {
     fn places(&self, route: &Route) -> Arc<CredentialPlaces> {
-        let (new, mut known) = (CredentialPlaces::of(route, self.providers), self.places.borrow_mut());
+        let new = CredentialPlaces::of(route, self.providers);
+        let mut known = self.places.borrow_mut();
         let places = known.get(&new).cloned().unwrap_or_else(|| Arc::new(new));
         known.insert(places.clone());
         places
@@ -245,7 +246,8 @@ impl LiveRoute {
         let cost = route.reported_cost.clone().map(|settings| {
             let counts = |live: &LiveLimit| settings.limits.contains(&live.limit.name);
             limits.iter().filter(|live| counts(live)).for_each(|live| live.policy.carry_debt());
-            let (is_counted_by, metrics) = (limits.iter().map(counts).collect(), RouteCostMetrics::new(shared.metrics, route.id.as_str()));
+            let is_counted_by = limits.iter().map(counts).collect();
+            let metrics = RouteCostMetrics::new(shared.metrics, route.id.as_str());
             Arc::new(LiveCost { settings, is_counted_by, metrics })
         });
         let mut own: Vec<_> = providers.iter().filter(|live| route.has_provider(&live.provider.name)).cloned().collect();

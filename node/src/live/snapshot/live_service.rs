@@ -121,7 +121,8 @@ impl LiveService {
                 names.observe_pods(&pods.service, &known, shared.now);
             }
         }
-        let (upstreams, now) = (shared.upstreams, shared.now);
+        let upstreams = shared.upstreams;
+        let now = shared.now;
         let setup = EndpointSetup { service, tls: tls.as_ref(), breaker: &breaker, upstreams, node: &gateway.node, now };
         let was = before.map(|before| before.endpoints.load_full());
         let endpoints = Endpoints::new(names.endpoints().clone(), &setup, was.as_deref());

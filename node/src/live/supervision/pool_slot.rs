@@ -10,10 +10,10 @@ use actors::{
         supervisor::{AddChildError, SupervisorHandle},
     },
 };
-use cluster::{BoxFuture, World};
+use cluster::{BoxFuture, World, lock};
 use config::PoolPolicy;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::{Duration, Instant},
 };
 
@@ -70,7 +70,7 @@ impl PoolSlot {
     }
 
     pub(super) fn use_watch(&self) -> MutexGuard<'_, UseWatch> {
-        self.use_watch.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.use_watch)
     }
 
     pub(super) fn wake(&self) {
@@ -118,7 +118,8 @@ impl ConnectionPool for UpstreamConnectionPool {
     }
 
     fn open(&self) -> BoxFuture<'static, bool> {
-        let (upstream, world) = (self.upstream.clone(), self.world.clone());
+        let upstream = self.upstream.clone();
+        let world = self.world.clone();
         Box::pin(async move { upstream.open_idle(&world, WARM_TIMEOUT).await })
     }
 

@@ -123,9 +123,11 @@ impl Supervision {
 
     /// Gives those of the services actors that have none.
     pub(super) fn wake(self: &Arc<Self>, names: impl IntoIterator<Item = ServiceName>) {
-        let (now, mut failed) = (self.environment.world.now(), Vec::new());
+        let now = self.environment.world.now();
+        let mut failed = Vec::new();
         let mut services = self.lock_services();
-        let (snapshot, start_at_once) = (self.snapshot.load_full(), self.services.slot().status().state == ActorState::Running);
+        let snapshot = self.snapshot.load_full();
+        let start_at_once = self.services.slot().status().state == ActorState::Running;
         for name in names {
             if let Some(live) = snapshot.service(&name).filter(|_| !services.contains_key(&name)) {
                 self.update_service(&mut services, live, now, &mut failed);
@@ -162,7 +164,8 @@ impl Supervision {
 
     /// The id, the kind and the bound of the mailbox of each actor that a service has after its rest.
     fn actors_of(&self, live: &LiveService) -> Vec<(ActorPath, &'static str, u64)> {
-        let (branch, endpoints) = (self.services.id().child(live.service.name.as_str()), live.endpoints.load());
+        let branch = self.services.id().child(live.service.name.as_str());
+        let endpoints = live.endpoints.load();
         let pools = endpoints.upstreams.iter().map(|upstream| (pool_id(&branch, &upstream.target.endpoint_name()), "pool", 1));
         pools.chain([(branch.child("service"), "service", 1), (branch.clone(), "supervisor", 0)]).collect()
     }
@@ -185,7 +188,8 @@ impl Supervision {
 
     /// Wakes the actor if it rests.
     pub(crate) fn find(self: &Arc<Self>, id: &ActorPath) -> Option<TreeEntry> {
-        let (snapshot, name) = (self.snapshot.load_full(), id.segments().nth(2).filter(|_| self.services.id().covers(id)));
+        let snapshot = self.snapshot.load_full();
+        let name = id.segments().nth(2).filter(|_| self.services.id().covers(id));
         let live = snapshot.services.iter().find(|live| Some(live.service.name.as_str()) == name);
         let slot = live.and_then(|live| {
             self.wake([live.service.name.clone()]);

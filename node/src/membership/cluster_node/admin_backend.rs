@@ -4,6 +4,7 @@ use super::{ClusterNode, peer_handler::HOPS};
 use crate::membership::member_pages::{ClusterBackend, ForgetRequest, MemberAnswer, MemberLocation, MemberPageReply, MemberPageRequest};
 use cluster::{
     gossip::Membership,
+    lock,
     member::{ClusterView, ForgetScope, Member, MemberLiveness, MemberSource},
     offload,
     peers::{AskRequest, LinkStatus},
@@ -14,7 +15,7 @@ use config::SeedAddress;
 use serde_json::{Map, Value, json};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -44,7 +45,7 @@ impl ClusterBackend for ClusterNode {
     }
 
     fn join(&self, seed: SeedAddress) {
-        let mut seeds = self.operator_seeds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seeds = lock(&self.operator_seeds);
         if !seeds.contains(&seed) {
             if seeds.len() >= OPERATOR_SEEDS_MAX {
                 seeds.remove(0);
@@ -71,7 +72,9 @@ impl ClusterBackend for ClusterNode {
         }
         let gone: Vec<Arc<str>> =
             view.members.values().filter(|member| meant(member) && !member.is_alive()).map(|member| member.name.clone()).collect();
-        let (store, names, world) = (self.store.clone(), gone.clone(), self.world.clone());
+        let store = self.store.clone();
+        let names = gone.clone();
+        let world = self.world.clone();
         // If the store cannot be written, the members are forgotten until this node restarts.
         drop(tokio::spawn(async move { offload(&*world, move || store.forget(|peer| names.contains(&peer.name))).await }));
         gone.iter().map(ToString::to_string).collect()
@@ -246,7 +249,8 @@ fn matrix_json(view: &ClusterView, mut views: BTreeMap<Arc<str>, Result<Map<Stri
     let matrix = VisibilityMatrix::of(view);
     let names: Vec<&Arc<str>> =
         view.members.values().filter(|member| member.liveness != MemberLiveness::Left).map(|member| &member.name).collect();
-    let (mut rows, mut disagree) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut disagree = Vec::new();
     for by in &names {
         let gossiped = || {
             let cells = matrix.rows.get(*by)?.as_ref()?;

@@ -2,10 +2,10 @@
 
 use super::ClusterNode;
 use actors::runtime::background_task::BackgroundTask;
-use cluster::{BoxFuture, gossip::Membership};
+use cluster::{BoxFuture, gossip::Membership, lock};
 use serde_json::{Value, json};
 use std::{
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -124,7 +124,7 @@ impl BackgroundTask for ClusterBackgroundTask {
 
 impl ClusterNode {
     async fn accept_peers(&self) -> String {
-        let held = self.listener.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let held = lock(&self.listener).take();
         let listener = match held {
             Some(listener) => listener,
             // An earlier run of this task used the listener from the start.

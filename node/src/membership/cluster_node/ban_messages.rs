@@ -13,15 +13,21 @@ use std::{collections::BTreeSet, net::IpAddr};
 impl ClusterNode {
     /// Returns whether more is waiting to be sent.
     pub(crate) fn send_bans(&self, bans: &Bans, has_rules: bool) -> bool {
-        let (peers, now) = (self.peers.links().iter().map(|link| link.peer.node.clone()).collect::<Vec<_>>(), self.world.now());
+        let peers = self.peers.links().iter().map(|link| link.peer.node.clone()).collect::<Vec<_>>();
+        let now = self.world.now();
         let (strikes, changes, is_behind) = {
-            let (mut keeper, table) = (bans.keeper(), bans.table());
+            let mut keeper = bans.keeper();
+            let table = bans.table();
             (keeper.take_strikes(has_rules, now), keeper.take_changes(&table, &peers, now), keeper.has_unsent_changes(&table))
         };
         if let Some(bytes) = strikes.as_ref().map(BanMessage::encode) {
-            peers.iter().for_each(|peer| _ = self.peers.send_to_node(peer, Frame::Bans(bytes.clone())));
+            for peer in peers.iter() {
+                self.peers.send_to_node(peer, Frame::Bans(bytes.clone()));
+            }
         }
-        changes.iter().for_each(|(peer, message)| _ = self.peers.send_to_node(peer, Frame::Bans(message.encode())));
+        for (peer, message) in changes.iter() {
+            self.peers.send_to_node(peer, Frame::Bans(message.encode()));
+        }
         is_behind
     }
 
@@ -30,7 +36,8 @@ impl ClusterNode {
         let Some(message) = BanMessage::decode(bytes) else {
             return self.log(&format!("bans of {}", from.node), &format!("{} sent an invalid message about bans", from.node));
         };
-        let (region, time) = (&self.node_config.region, BanTime { now: self.world.now(), wall: self.world.wall_time() });
+        let region = &self.node_config.region;
+        let time = BanTime { now: self.world.now(), wall: self.world.wall_time() };
         let received =
             environment.bans.receive(&environment.snapshot.load().reporting.bans, (&from.node, from.region != *region), message, time);
         if let Some(reply) = received.reply {

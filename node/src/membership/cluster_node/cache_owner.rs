@@ -40,7 +40,8 @@ impl ClusterNode {
     async fn answer(&self, peer: &str, exchange: &mut Exchange) -> Option<()> {
         let question = CacheQuestion::decode(exchange.receive(QUESTION_BYTES_MAX).await?).ok()?;
         let Some(key) = read_key(&question.key) else { return send(exchange, reply(ReplyKind::Nothing)).await };
-        let (key, asked) = (FetchKey { key, needs_public: question.needs_public }, self.world.now());
+        let key = FetchKey { key, needs_public: question.needs_public };
+        let asked = self.world.now();
         let newer_than = asked.checked_sub(Duration::from_micros(question.fetched_within))?;
         // A peer waits for one fetch of another, and looks once more for a response that has come just before its turn.
         let mut has_waited = false;

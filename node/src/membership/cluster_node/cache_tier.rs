@@ -12,6 +12,7 @@ use crate::cache::{
 use cluster::{
     BoxFuture,
     limits::placement::{hash_slot, owner},
+    lock,
     peers::{Exchange, ExchangeConnection},
 };
 use config::RegionTier;
@@ -20,7 +21,7 @@ use proto::cache::{CacheQuestion, CacheReply, HEAD_BYTES_MAX, ReplyKind};
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::{
@@ -54,7 +55,7 @@ struct PeerLease(Exchange);
 
 impl TierPeers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Arc<TierPeer>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -82,9 +83,11 @@ impl ClusterNode {
 
     /// `None` if the owner has failed.
     async fn converse(&self, peer: Arc<TierPeer>, question: TierQuestion) -> Option<TierAnswer> {
-        let (asked, bytes_max) = (self.world.now(), self.shared_bytes_max());
+        let asked = self.world.now();
+        let bytes_max = self.shared_bytes_max();
         let fetched_within = micros(asked.saturating_duration_since(question.newer_than));
-        let (key, body_max) = (key_bytes(question.key.key), self.cache.store.body_max() as u64);
+        let key = key_bytes(question.key.key);
+        let body_max = self.cache.store.body_max() as u64;
         let message = CacheQuestion { key, needs_public: question.key.needs_public, fetched_within, body_max };
         // The peer is let go with this block, so that its connection closes, and the exchange ends, once its link is silent.
         let begin = async move {
@@ -119,7 +122,8 @@ impl ClusterNode {
 
     /// Keeps a connection to each peer of the region whose link is not silent, while a route has a cache.
     pub(super) async fn connect_cache_peers(self: &Arc<Self>) -> Infallible {
-        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<Arc<str>, AbortHandle>::new());
+        let mut tasks = JoinSet::new();
+        let mut running = BTreeMap::<Arc<str>, AbortHandle>::new();
         loop {
             let snapshot = self.environment().map(|environment| environment.snapshot.load_full());
             let is_used = snapshot.is_some_and(|it| it.uses_cache && it.gateway.cache.region == RegionTier::Peers);

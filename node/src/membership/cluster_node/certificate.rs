@@ -17,7 +17,7 @@ use cluster::{
     BoxFuture, BoxStream,
     join_token::{JoinToken, JoinTokenRefusal},
     keyring::{KeyPurpose, Keyring},
-    offload,
+    lock, offload,
     peer_authenticator::{PeerAuthenticator, PeerIdentity},
     peers::{self, PeerCallError, Reason},
     store::{Credentials, NODE_FILE, RegionAuthority},
@@ -31,7 +31,7 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     pin::pin,
-    sync::{Arc, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, MutexGuard, atomic::Ordering::Relaxed},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -130,7 +130,7 @@ impl ClusterNode {
     }
 
     fn spare_token(&self) -> MutexGuard<'_, Option<JoinToken>> {
-        self.spare_token.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.spare_token)
     }
 
     /// Waits until the certificate is due for renewal, and renews it.
@@ -222,8 +222,10 @@ impl ClusterNode {
             return;
         }
         let Some(folder) = self.node_config.state_dir.clone() else { return };
-        let (store, before) = (self.store.clone(), self.store.keyring());
-        let (disk, stamped) = (self.world.disk(), *self.file_stamp());
+        let store = self.store.clone();
+        let before = self.store.keyring();
+        let disk = self.world.disk();
+        let stamped = *self.file_stamp();
         let looked = offload(&*self.world, move || {
             let stamp = disk.stamp(&folder.join(NODE_FILE)).ok();
             // The content at the start is known. Opening the file without need could block a command of an operator.
@@ -390,7 +392,8 @@ fn expiry(tls: &TlsAuthenticator) -> String {
 
 /// `2026-11-24 17:05:09 UTC`
 fn format_date(time: SystemTime) -> String {
-    let (date, time) = (whole_seconds(time).date(), whole_seconds(time).time());
+    let date = whole_seconds(time).date();
+    let time = whole_seconds(time).time();
     format!("{date} {:02}:{:02}:{:02} UTC", time.hour(), time.minute(), time.second())
 }
 

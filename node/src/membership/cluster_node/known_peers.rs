@@ -6,12 +6,13 @@ use super::{
 };
 use cluster::{
     gossip::Membership,
+    lock,
     member::{ClusterView, Member},
     offload,
     store::{KnownPeer, PEERS_MAX, StoreError},
 };
 use std::{
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
@@ -25,7 +26,8 @@ impl ClusterNode {
     /// Stores the known peers, and reloads the keyring if an operator has changed the file.
     pub(super) async fn update_store(&self) -> String {
         let mut changed = self.gossip.changed();
-        let (mut saved, mut checked): (Option<Instant>, Option<Instant>) = (None, None);
+        let mut saved: Option<Instant> = None;
+        let mut checked: Option<Instant> = None;
         loop {
             changed.borrow_and_update();
             let view = self.gossip.view();
@@ -54,7 +56,7 @@ impl ClusterNode {
 
     /// Stops looking for members that have left or are forgotten, where they were.
     async fn forget_departed_peers(&self, view: &Arc<ClusterView>, now: Instant) {
-        let forgotten = self.departed.lock().unwrap_or_else(PoisonError::into_inner).update(view, now);
+        let forgotten = lock(&self.departed).update(view, now);
         if !forgotten.is_empty() {
             let store = self.store.clone();
             // If the disk does not take it, their addresses are tried in vain after the next start.

@@ -6,6 +6,7 @@ use cluster::{
     backoff::Backoff,
     gossip::Membership,
     limits::{DecisionReply, ItemBody, ItemHeader, KeyReset, LimitItem, LimitKey, LimitMessage, MissedNodes, WindowStart},
+    lock,
     member::ClusterView,
     peers::{Frame, PeerInfo},
     topology::next_hops,
@@ -13,7 +14,7 @@ use cluster::{
 use config::StrictMode;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 use tokio::{sync::oneshot, time::timeout};
@@ -141,16 +142,19 @@ impl ClusterNode {
         let until = self.world.now() + CONFIRM_WAIT_MAX;
         let item = LimitItem { header, body: ItemBody::KeyReset(KeyReset { stamp: window_start.0 }) };
         // This node first. Others take a reset as its word that it has applied it, and believe its next report of the key.
-        let (own_name, own_until) = (&self.node_config.name, self.world.now() + RESEND_INTERVAL);
+        let own_name = &self.node_config.name;
+        let own_until = self.world.now() + RESEND_INTERVAL;
         let message = self.limit_message(own_name, false, vec![item]);
         self.supervision().inspect(|supervision| supervision.shards.deliver(own_name, &self.node_config.region, message));
         while !self.limiter.has_confirmed_reset(&limit_key, window_start, own_name) && self.world.now() < own_until {
             tokio::time::sleep(CONFIRM_CHECK_INTERVAL).await;
         }
         // Releases up to 0.1.0 do not confirm, and reset the key again with each message. So the interval doubles.
-        let (mut resend_at, mut intervals) = (self.world.now(), Backoff::new(RESEND_INTERVAL, CONFIRM_WAIT_MAX));
+        let mut resend_at = self.world.now();
+        let mut intervals = Backoff::new(RESEND_INTERVAL, CONFIRM_WAIT_MAX);
         loop {
-            let (view, now) = (self.gossip.view(), self.world.now());
+            let view = self.gossip.view();
+            let now = self.world.now();
             let missing: Vec<_> =
                 view.alive().filter(|member| !self.limiter.has_confirmed_reset(&limit_key, window_start, &member.name)).collect();
             if missing.is_empty() || now >= until {
@@ -198,11 +202,12 @@ impl ClusterNode {
     }
 
     pub(super) fn cached_next_hops(&self, to: &Arc<str>) -> Vec<Arc<str>> {
-        let (view, now) = (self.gossip.view(), self.world.now());
+        let view = self.gossip.view();
+        let now = self.world.now();
         if !view.members.contains_key(to) {
             return Vec::new();
         }
-        let mut routes = self.message_routes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = lock(&self.message_routes);
         if routes.view != view.version || routes.since.is_none_or(|since| now >= since + ROUTES_REUSED_FOR) {
             *routes = MessageRoutes { view: view.version, since: Some(now), next: BTreeMap::new() };
         }

@@ -4,10 +4,11 @@ use super::ClusterNode;
 use cluster::{
     gossip::Membership as _,
     load::LoadMessage,
+    lock,
     member::Member,
     peers::{Frame, PeerInfo},
 };
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 impl ClusterNode {
     /// This node and the members of its region whose links are not silent, the oldest first. That one decides: it has followed the others
@@ -23,14 +24,16 @@ impl ClusterNode {
     pub(crate) fn send_load(&self, to: &[Arc<str>], message: LoadMessage) {
         for bytes in message.encode() {
             // Without a link the message is lost, and the next one replaces it.
-            to.iter().for_each(|member| _ = self.peers.send_to_node(member, Frame::Load(bytes.clone())));
+            for member in to.iter() {
+                self.peers.send_to_node(member, Frame::Load(bytes.clone()));
+            }
         }
     }
 
     pub(super) fn receive_load(&self, from: &PeerInfo, bytes: &[u8]) {
         let Some(environment) = self.environment().filter(|_| from.region == self.node_config.region) else { return };
         match LoadMessage::decode(bytes) {
-            Some(message) => environment.load.lock().unwrap_or_else(PoisonError::into_inner).receive(&from.node, message, self.world.now()),
+            Some(message) => lock(&environment.load).receive(&from.node, message, self.world.now()),
             None => self.log(&format!("load of {}", from.node), &format!("{} sent an invalid message about load", from.node)),
         }
     }

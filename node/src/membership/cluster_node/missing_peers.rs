@@ -5,6 +5,7 @@ use crate::telemetry::events::{Event, EventKind};
 use cluster::{
     gossip::Membership,
     limits::MissedNodes,
+    lock,
     member::{ClusterView, ForgetScope},
     offload,
     remembered_peers::RememberedPeers,
@@ -12,7 +13,7 @@ use cluster::{
 };
 use std::{
     collections::BTreeSet,
-    sync::{Arc, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -30,7 +31,7 @@ impl ClusterNode {
 
     /// Counts the missing peers. That costs little once there are none.
     pub(super) fn missed_members(&self) -> MissedNodes {
-        let remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let remembered = lock(&self.remembered);
         if remembered.missing().next().is_none() {
             return MissedNodes::default();
         }
@@ -43,7 +44,7 @@ impl ClusterNode {
     }
 
     fn remembered_peers(&self, view: &ClusterView) -> MutexGuard<'_, RememberedPeers> {
-        let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remembered = lock(&self.remembered);
         remembered.update(view, self.world.now());
         remembered.retain(|peer| !self.gossip.is_forgotten(&peer.name, &peer.region, peer.generation));
         remembered
@@ -62,7 +63,8 @@ impl ClusterNode {
 
     /// Returns once no peer is missing.
     pub(super) async fn watch_missing_peers(&self) {
-        let (mut has_asked, mut has_logged) = (false, false);
+        let mut has_asked = false;
+        let mut has_logged = false;
         loop {
             let view = self.gossip.view();
             let (missing, survivor) = {

@@ -5,10 +5,11 @@ use actors::limiter::{PLACE_ROUND_INTERVAL, PlaceSync};
 use cluster::{
     gossip::Membership,
     limits::place_account::{PlaceItem, REPEAT_INTERVAL},
+    lock,
     peers::{Frame, PeerInfo},
 };
 use config::{Limit, LimitScope};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 impl ClusterNode {
     pub(super) async fn sync_places(&self) -> String {
@@ -32,11 +33,12 @@ impl ClusterNode {
     }
 
     pub(crate) fn place_sync(&self) -> MutexGuard<'_, PlaceSync> {
-        self.place_sync.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.place_sync)
     }
 
     fn send_places(&self, has_limits: bool) {
-        let (view, now) = (self.gossip.view(), self.world.now());
+        let view = self.gossip.view();
+        let now = self.world.now();
         let frames = self.place_sync().round(&self.limiter, &view, has_limits, |member| self.cached_next_hops(member), now);
         for (peer, items) in frames {
             // Lost items are repeated.

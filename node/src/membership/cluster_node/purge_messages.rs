@@ -3,14 +3,11 @@
 use super::{ClusterNode, peer_handler::HOPS};
 use bytes::Bytes;
 use cluster::{
+    lock,
     peers::{AskRequest, Frame, PeerInfo},
     purges::{OtherCaches, PurgeMessage, PurgePosition},
 };
-use std::{
-    convert::Infallible,
-    sync::{PoisonError, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Duration};
 use tokio::time::{sleep, timeout};
 
 pub(super) const PAGE_PATH: &str = "/purges/reached";
@@ -26,7 +23,8 @@ const CONFIRM_WAIT: Duration = Duration::from_millis(2500);
 
 impl ClusterNode {
     pub(super) async fn spread_purges(&self) -> Infallible {
-        let (mut tell_at, mut told) = (self.world.now(), Vec::new());
+        let mut tell_at = self.world.now();
+        let mut told = Vec::new();
         loop {
             let grown = self.cache.logs_grown.notified();
             let revisions = self.environment().map(|environment| environment.snapshot.changes());
@@ -52,7 +50,7 @@ impl ClusterNode {
 
     /// The digests of the routes with a cache, of this node and of others.
     fn known_caches(&self) -> Vec<(u64, u64)> {
-        let mut others = self.other_caches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut others = lock(&self.other_caches);
         others.forget_silent(self.world.now());
         self.cache.other_caches.store(others.summary(), Relaxed);
         others.told(self.environment().map_or(0, |environment| environment.snapshot.load().cached_routes))
@@ -68,7 +66,9 @@ impl ClusterNode {
         for link in self.peers.links() {
             let messages = if link.peer.region == self.node_config.region { &to_region } else { &to_others };
             // What is lost is sent again when the peer tells its positions.
-            messages.iter().for_each(|bytes| _ = self.peers.send_to_node(&link.peer.node, Frame::Purges(bytes.clone())));
+            for bytes in messages.iter() {
+                self.peers.send_to_node(&link.peer.node, Frame::Purges(bytes.clone()));
+            }
         }
     }
 
@@ -80,7 +80,9 @@ impl ClusterNode {
             OtherCaches::add_to(positions, &self.known_caches());
         }
         let bytes = message.encode();
-        peers.into_iter().for_each(|peer| _ = self.peers.send_to_node(peer, Frame::Purges(bytes.clone())));
+        for peer in peers {
+            self.peers.send_to_node(peer, Frame::Purges(bytes.clone()));
+        }
     }
 
     pub(super) fn receive_purges(&self, from: &PeerInfo, bytes: &[u8]) {
@@ -89,7 +91,7 @@ impl ClusterNode {
         };
         self.has_purging_peers.store(true, Relaxed);
         if let PurgeMessage::Positions(positions) = &message {
-            let mut others = self.other_caches.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut others = lock(&self.other_caches);
             others.hear(&from.node, positions, self.world.now());
             if self.cache.other_caches.swap(others.summary(), Relaxed) != others.summary() {
                 self.cache.logs_grown.notify_waiters();

@@ -39,9 +39,11 @@ enum PeerQuotas {
 /// Returns the page: the first shard that is not in it, whether this node still waits for its own peers, and the rows.
 pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes> {
     let from: usize = from.parse().ok().filter(|from| *from < SHARDS)?;
-    let (limiter, me) = (cluster_node.limiter.clone(), cluster_node.node_name().clone());
+    let limiter = cluster_node.limiter.clone();
+    let me = cluster_node.node_name().clone();
     let page = move || {
-        let (mut rows, mut next) = (Vec::new(), from);
+        let mut rows = Vec::new();
+        let mut next = from;
         while next < SHARDS && rows.len() < ROWS_ENOUGH {
             rows.extend(limiter.quota_rows_for_peer(&me, next));
             next += 1;
@@ -140,7 +142,8 @@ impl ClusterNode {
                 result = PeerQuotas::StillStarting;
             }
             if let Some(rows) = QuotaRow::read_all(rows) {
-                let (limiter, world) = (self.limiter.clone(), self.world.clone());
+                let limiter = self.limiter.clone();
+                let world = self.world.clone();
                 let mut owners = KeyOwners::new(self.node_name().clone(), self.region().clone());
                 owners.apply_view(&self.gossip.view(), world.now());
                 offload(&*self.world, move || limiter.merge_peer_quotas(&mut owners, &rows, world.now())).await;

@@ -12,6 +12,7 @@ use cluster::{
     WorkQueue, World,
     gossip::Membership,
     hybrid_clock::Hlc,
+    lock,
     member::MemberLiveness,
     offload_in_order,
     peers::{AskReply, AskRequest, BATCH_MAX, Frame, PeerInfo},
@@ -23,7 +24,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt::Write as _,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -89,7 +90,7 @@ struct ReceivedBatch {
 
 impl ReceivedBatches {
     fn waiting(&self) -> MutexGuard<'_, VecDeque<ReceivedBatch>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiting)
     }
 }
 
@@ -155,7 +156,8 @@ impl ClusterNode {
 
     fn send_records_to(&self, sent: &[Record], to: impl Fn(&PeerInfo) -> bool) {
         let Some(environment) = self.environment().filter(|_| !sent.is_empty()) else { return };
-        let (root, batches) = (environment.records.root(), batches(sent, BATCH_MAX));
+        let root = environment.records.root();
+        let batches = batches(sent, BATCH_MAX);
         for link in self.peers.links().iter().filter(|link| to(&link.peer)) {
             for batch in &batches {
                 // If the link has no room, the hashes differ and the peer fetches the records.
@@ -167,7 +169,8 @@ impl ClusterNode {
     /// Keeps records equal for as long as the node runs.
     pub(super) async fn sync_records(&self) -> String {
         let mut differing = DifferingPeers::default();
-        let (mut reported, mut hour) = (self.world.now(), 0);
+        let mut reported = self.world.now();
+        let mut hour = 0;
         loop {
             if let Some(environment) = self.environment() {
                 let records = &environment.records;
@@ -265,7 +268,8 @@ impl ClusterNode {
         let root = theirs.iter().fold(0, |root: u128, sum| root.wrapping_add(*sum));
         let ours = self.read_replica(records, |replica| replica.branches()).await;
         let branches: Vec<u8> = (0..BRANCHES).filter(|at| theirs.get(*at) != ours.get(*at)).map(|at| at as u8).collect();
-        let (mut some, mut none) = (Vec::new(), BTreeMap::new());
+        let mut some = Vec::new();
+        let mut none = BTreeMap::new();
         if !branches.is_empty() {
             let theirs = decode_hashes(&self.fetch(from, "leaves", &hex(&branches)).await?);
             for (branch, theirs) in branches.into_iter().zip(theirs.chunks(BRANCHES)) {
@@ -395,7 +399,9 @@ fn count_answered(asked: &[RecordId], last: Option<RecordId>) -> usize {
 
 /// Returns a page for a peer that compares its records; `None` if there is no such page.
 pub(super) async fn page(records: &Arc<ReplicatedRecords>, world: &dyn World, page: &str, of: &str) -> Option<Bytes> {
-    let (records, page, of) = (records.clone(), page.to_string(), unhex(of)?);
+    let records = records.clone();
+    let page = page.to_string();
+    let of = unhex(of)?;
     offload_in_order(world, WorkQueue::Records, move || answer(&records, &page, &of)).await
 }
 
@@ -475,7 +481,8 @@ mod tests {
 
     #[test]
     fn a_peer_is_compared_until_that_brings_no_more_records() {
-        let (mut differing, begun) = (DifferingPeers::default(), RealWorld::new().now());
+        let mut differing = DifferingPeers::default();
+        let begun = RealWorld::new().now();
         let at = |seconds: u64| begun + Duration::from_secs(seconds);
         let peer = || Arc::<str>::from("b");
         assert!(!differing.is_settled(at(9)), "no peer has reported");

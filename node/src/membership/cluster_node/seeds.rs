@@ -1,9 +1,9 @@
 //! Looks for nodes that are not known yet.
 
 use super::{ClusterNode, background_tasks::PUBLISH_INTERVAL};
-use cluster::{gossip::Membership, resolve};
+use cluster::{gossip::Membership, lock, resolve};
 use config::SeedAddress;
-use std::{collections::BTreeSet, net::SocketAddr, sync::PoisonError, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 /// Interval of the search for unknown nodes, without and with a link. It never stops, because two halves of a cluster that have forgotten
 /// each other find each other only by this search.
@@ -37,7 +37,7 @@ impl ClusterNode {
     /// Returns addresses where nodes of the cluster may be: from operators, the configuration, DNS, and peers that were known before.
     pub(super) async fn seed_addresses(&self) -> Vec<SocketAddr> {
         let mut found = Vec::new();
-        let published = self.operator_seeds.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let published = lock(&self.operator_seeds).clone();
         for seed in published.iter().chain(&self.cluster_config.join) {
             match self.addresses_of(seed).await {
                 Ok(addresses) => found.extend(addresses),
@@ -45,7 +45,7 @@ impl ClusterNode {
             }
         }
         let is_alone = self.peers.links().is_empty();
-        let departed = self.departed.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let departed = lock(&self.departed).clone();
         let stored = self.store.peers().into_iter().filter(|peer| is_alone || !departed.contains(&peer.name));
         found.extend(stored.map(|peer| peer.address));
         let us = self.peers.me().address;

@@ -38,12 +38,14 @@ pub(super) struct Transport {
 
 impl AmqpClient<'_> {
     pub(super) async fn connect(&self) -> Result<Connection, String> {
-        let (settings, world) = (self.settings, &*self.outbound.world);
+        let settings = self.settings;
+        let world = &*self.outbound.world;
         let tls = load_tls(settings, &self.outbound.system_roots, world).map_err(|error| error.to_string())?;
         let located = LocatedEndpoint::from_configuration(Endpoint::new(tls.is_some(), settings.host.clone(), settings.port));
         let target = ConnectTarget::new(&located, EndpointProtocol::H1, self.name_servers());
         let mut dialed = target.dial(world, tls.as_ref(), ConnectionPurpose::Requests, STEP_TIMEOUT).await.map_err(|it| it.to_string())?;
-        let ((near, mut far), mut copying) = (io::duplex(BUFFER), JoinSet::new());
+        let (near, mut far) = io::duplex(BUFFER);
+        let mut copying = JoinSet::new();
         copying.spawn(async move { _ = io::copy_bidirectional_with_sizes(&mut dialed.stream, &mut far, BUFFER, BUFFER).await });
         let sasl = match &settings.sign_in {
             AmqpSignIn::Password { user, password } => {

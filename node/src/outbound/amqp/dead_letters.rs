@@ -39,11 +39,14 @@ impl AmqpClient<'_> {
 
     /// Letters that stay are held until the end, so that none comes twice.
     async fn visit_dead_letters(&self, order: DeadLetterOrder, count: &JobCount) -> Result<Vec<Value>, String> {
-        let (mut connection, world) = (self.connect().await?, &self.outbound.world);
+        let mut connection = self.connect().await?;
+        let world = &self.outbound.world;
         let address = format!("{}/$deadletterqueue", self.settings.address);
         let mut receiver = self.attach_receiver(&mut connection, &address).await?;
         let mut sender = self.attach_sender(&mut connection).await?;
-        let (mut staying, mut listed, mut taken) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut staying = Vec::new();
+        let mut listed = Vec::new();
+        let mut taken = HashSet::new();
         let (most, silences_max) =
             if order == DeadLetterOrder::List { (LISTED_MAX, SILENCES_MAX.0) } else { (VISITED_MAX, SILENCES_MAX.1) };
         let mut left = (order != DeadLetterOrder::List).then(|| format!("one order looks at {VISITED_MAX}"));
@@ -102,7 +105,9 @@ impl AmqpClient<'_> {
 fn renamed(mut message: Message<AnyBody>, id: String) -> Message<AnyBody> {
     message.properties.get_or_insert_default().message_id = Some(MessageId::String(id));
     if let Some(properties) = &mut message.application_properties {
-        [DEAD_LETTER_REASON, DEAD_LETTER_DESCRIPTION].iter().for_each(|name| drop(properties.0.shift_remove(*name)));
+        for name in [DEAD_LETTER_REASON, DEAD_LETTER_DESCRIPTION].iter() {
+            properties.0.shift_remove(*name);
+        }
     }
     Message {
         header: Some(Header { durable: true, ..Header::default() }),

@@ -45,7 +45,8 @@ impl AmqpClient<'_> {
         mut locks: Option<Locks>,
         session: &mut SessionHandle<()>,
     ) -> Result<Infallible, String> {
-        let (link, world) = (&self.queue.broker, &self.outbound.world);
+        let link = &self.queue.broker;
+        let world = &self.outbound.world;
         let mut held = BTreeMap::<Position, DeliveryInfo>::new();
         loop {
             let settled = link.inbox().take_settled();
@@ -70,7 +71,8 @@ impl AmqpClient<'_> {
             tokio::select! {
                 biased;
                 Some(()) = OptionFuture::from(renewal.map(sleep)) => {
-                    let (name, deliveries) = (receiver.name().to_string(), held.values());
+                    let name = receiver.name().to_string();
+                    let deliveries = held.values();
                     self.renew_locks(locks.as_mut().expect("a renewal is due"), session, name, deliveries).await?;
                 }
                 () = link.changed.notified() => {}

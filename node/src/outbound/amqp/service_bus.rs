@@ -116,7 +116,8 @@ impl AmqpClient<'_> {
         link: String,
         held: impl Iterator<Item = &DeliveryInfo>,
     ) -> Result<(), String> {
-        let (world, tokens) = (&self.outbound.world, held.filter_map(|delivery| lock_token(delivery.delivery_tag())).collect());
+        let world = &self.outbound.world;
+        let tokens = held.filter_map(|delivery| lock_token(delivery.delivery_tag())).collect();
         let asked = world.now();
         let renewing = async {
             let mut client = match locks.client.take() {
@@ -172,9 +173,11 @@ async fn attach(node: &str, session: &mut SessionHandle<()>, number: u64) -> Res
 
 /// The key is used as the text that it is, although it looks like Base64.
 fn shared_access_signature(audience: &str, name: &str, key: &Secret, ends: SystemTime) -> Secret {
-    let (resource, ends) = (percent::encode(audience), ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+    let resource = percent::encode(audience);
+    let ends = ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.reveal().as_bytes()), format!("{resource}\n{ends}").as_bytes());
-    let (signature, name) = (percent::encode(&BASE64_STANDARD.encode(signature)), percent::encode(name));
+    let signature = percent::encode(&BASE64_STANDARD.encode(signature));
+    let name = percent::encode(name);
     Secret::new(format!("SharedAccessSignature sr={resource}&sig={signature}&se={ends}&skn={name}"))
 }
 

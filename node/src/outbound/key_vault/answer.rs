@@ -1,9 +1,8 @@
 //! Reads a vault's answer to "Get Secret". A certificate in PKCS #12 becomes PEM, which is what shoal's keys take.
 
-use crate::outbound::http_client::HttpResponse;
+use crate::{outbound::http_client::HttpResponse, protocol::field_values::retry_after};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use config::Secret;
-use http::header;
 use p12_keystore::Pkcs12Archive;
 use serde_json::Value;
 use std::{fmt, time::Duration};
@@ -44,10 +43,11 @@ impl Failure {
 pub(super) fn read(response: &HttpResponse) -> Result<Secret, Failure> {
     let members: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     if !response.status.is_success() {
-        let (status, error) = (response.status.as_u16(), &members["error"]);
+        let status = response.status.as_u16();
+        let error = &members["error"];
         let reasons = [&error["innererror"]["code"], &error["message"]].into_iter().filter_map(Value::as_str).map(first_line);
         let what = std::iter::once(format!("the vault answers with status {status}")).chain(reasons).collect::<Vec<_>>().join(": ");
-        let after = response.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok()).map(Duration::from_secs);
+        let after = retry_after(&response.headers, None);
         let extent = if matches!(status, 400 | 403 | 404) { FailureExtent::Secret } else { FailureExtent::Vault(after) };
         return Err(Failure { what, extent });
     }

@@ -51,7 +51,8 @@ impl VaultClient {
     }
 
     async fn fetch(&mut self, secret: &VaultSecret, world: &dyn World) -> Result<Secret, Failure> {
-        let (tokens, name_servers) = (self.tokens_for(secret, world), NameServers::default());
+        let tokens = self.tokens_for(secret, world);
+        let name_servers = NameServers::default();
         name_servers.set(&self.access.dns);
         let disk = world.disk();
         let read = |path: &Path| disk.read(path);

@@ -263,7 +263,9 @@ mod tests {
 
     #[test]
     fn only_a_new_value_changes_the_stamp_and_no_failure_takes_a_value_away() {
-        let (mut secrets, now, a) = (Secrets::default(), Instant::now(), secret("a"));
+        let mut secrets = Secrets::default();
+        let now = Instant::now();
+        let a = secret("a");
         record(&mut secrets, "a", Ok("one"), now);
         let first = secrets.changes(&a, now);
         assert_eq!((secrets.take_due(now + MINUTE / 2), secrets.take_due(now + MINUTE)), (vec![], vec![a.clone()]));
@@ -277,7 +279,8 @@ mod tests {
 
     #[test]
     fn a_vault_that_throttles_is_not_asked_for_any_secret_before_its_time() {
-        let (mut secrets, now) = (Secrets::default(), Instant::now());
+        let mut secrets = Secrets::default();
+        let now = Instant::now();
         record(&mut secrets, "a", Err(FailureExtent::Vault(Some(2 * MINUTE))), now);
         assert!(secrets.pause_of(&secret("b"), now + MINUTE).is_some());
         assert!(secrets.pause_of(&secret("b"), now + 2 * MINUTE).is_none());
@@ -287,10 +290,13 @@ mod tests {
 
     #[test]
     fn a_secret_that_is_no_longer_used_leaves_memory_and_disk() {
-        let (mut secrets, now) = (Secrets::default(), Instant::now());
+        let mut secrets = Secrets::default();
+        let now = Instant::now();
         record(&mut secrets, "a", Ok("one"), now);
         record(&mut secrets, "b", Ok("two"), now);
-        ["a", "b"].iter().for_each(|name| _ = secrets.value(&secret(name), now));
+        for name in ["a", "b"].iter() {
+            let _ = secrets.value(&secret(name), now);
+        }
         secrets.mark_served([secret("a"), secret("b")].into_iter(), now);
         secrets.mark_kept(now);
         secrets.changes(&secret("a"), now + MINUTE);

@@ -1,11 +1,12 @@
 //! Tells operators of trouble with the API server: one line at its beginning and one at its end, however many Services are followed.
 
 use crate::telemetry::log;
+use cluster::lock;
 use config::KubernetesService;
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -63,7 +64,7 @@ impl OutageLog {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<KubernetesService, OutageScope>> {
-        self.troubled.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.troubled)
     }
 }
 
@@ -100,7 +101,8 @@ mod tests {
     #[test]
     fn an_outage_has_one_line_at_its_beginning_and_one_at_its_end() {
         let service = |name: &str| KubernetesService { namespace: "shop".into(), name: name.into() };
-        let (orders, users) = (service("orders"), service("users"));
+        let orders = service("orders");
+        let users = service("users");
         let mut troubled = BTreeMap::new();
         assert_eq!(
             begin(&mut troubled, &orders, OutageScope::Server, "refused").as_deref(),

@@ -2,12 +2,12 @@
 
 use super::{ApiServer, outage_log::OutageLog, service_changes::ServiceReads, service_watch::ServiceWatch};
 use actors::service::pods::ServicePods;
-use cluster::{BoxFuture, World};
+use cluster::{BoxFuture, World, lock};
 use config::{GatewayConfig, KubernetesConfig, KubernetesService, KubernetesServicePort};
 use futures_util::future::join_all;
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
@@ -121,7 +121,7 @@ impl PodWatches {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<WatchedService, PodWatch>> {
-        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.watches)
     }
 }
 

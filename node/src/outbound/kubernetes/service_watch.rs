@@ -97,7 +97,8 @@ impl ServiceWatch {
     /// Reads the Service and all of its slices, and returns the version of that list.
     async fn list(&mut self) -> Result<String, ApiError> {
         let service = self.read_service().await?;
-        let (mut slices, mut next) = (Vec::new(), String::new());
+        let mut slices = Vec::new();
+        let mut next = String::new();
         let version = loop {
             let mut page = self.api.get(&self.slices_path(&format!("limit={PAGE}{next}"))).await?;
             let Value::Array(items) = page["items"].take() else { return Err(ApiError::Invalid("a list without items".into())) };
@@ -203,7 +204,8 @@ impl ServiceWatch {
     }
 
     fn report(&self, error: &ApiError) {
-        let (why, now) = (error.to_string(), self.world.now());
+        let why = error.to_string();
+        let now = self.world.now();
         self.change(|pods| pods.set_trouble(&why, now));
         let scope = if error.is_forbidden() { OutageScope::Service } else { OutageScope::Server };
         self.outages.fail(&self.service, scope, &why);

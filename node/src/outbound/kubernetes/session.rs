@@ -39,7 +39,8 @@ impl ApiSession {
     }
 
     async fn exchange(&mut self, method: Method, path: &str, object: Option<&Value>, only_metadata: bool) -> Result<Value, ApiError> {
-        let (world, now) = (&*self.api.world, self.api.world.now());
+        let world = &*self.api.world;
+        let now = self.api.world.now();
         let kept =
             self.open.take().filter(|(_, connection, since)| connection.is_open() && now.saturating_duration_since(*since) < AGE_MAX);
         let (prepared, mut connection, since) = match kept {

@@ -93,7 +93,8 @@ impl RedisStore {
         cache: Arc<ResponseCache>,
         world: Arc<dyn World>,
     ) -> Option<TierAnswer> {
-        let (settings, connection) = (self.settings.load_full()?, self.connection.load_full()?);
+        let settings = self.settings.load_full()?;
+        let connection = self.connection.load_full()?;
         let shared = SharedKey {
             settings,
             connection: connection.clone(),
@@ -112,7 +113,8 @@ impl RedisStore {
 
 impl SharedKey {
     async fn ask(self, question: TierQuestion) -> Result<TierAnswer, String> {
-        let (until, mut pause) = (self.world.now() + question.fetch_time, POLL_MIN);
+        let until = self.world.now() + question.fetch_time;
+        let mut pause = POLL_MIN;
         while self.world.now() < until {
             let asked = self.world.now();
             let mut script = SCRIPTS[0].prepare_invoke();
@@ -165,7 +167,8 @@ impl SharedKey {
 
     /// Gives the lock its next value and writes the items, all for this time. Returns whether Redis has confirmed it.
     async fn write(&self, lock: i64, next: &str, time: Duration, items: Vec<(CacheKey, bool, SharedItem)>) -> bool {
-        let (mut script, millis) = (SCRIPTS[1].prepare_invoke(), time.as_millis().max(1) as u64);
+        let mut script = SCRIPTS[1].prepare_invoke();
+        let millis = time.as_millis().max(1) as u64;
         script.key(self.lock_key()).arg(lock).arg(next).arg(millis);
         for (key, is_public, item) in items {
             script.key(self.response_key(key)).arg(u8::from(is_public)).arg(millis).arg(self.seal(key, &item));

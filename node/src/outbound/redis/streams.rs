@@ -163,12 +163,17 @@ impl RedisQueue<'_> {
         }
         let Streams { mut link, keys } = self.streams().map_err(|_| QueueRefusal::Unavailable)?;
         let mut script = SCRIPTS[0].prepare_invoke();
-        let (id, former) = (message.message_id(), key.map_or(message.message_id(), |(_, former)| former.id));
+        let id = message.message_id();
+        let former = key.map_or(message.message_id(), |(_, former)| former.id);
         let fingerprints = key.map(|(own, former)| [own, former.fingerprint].map(|it| it.to_string())).unwrap_or_default();
         script.key(&keys).key(&[id, former].map(|id| format!("{}:id:{id}", keys[0]))).arg(length).arg(&fingerprints);
         let texts = [("id", Some(&message.id)), ("group", message.group.as_ref()), ("content-type", message.content_type.as_ref())];
-        texts.into_iter().filter_map(|(name, text)| Some((name, text?))).for_each(|field| _ = script.arg(field));
-        message.properties.iter().for_each(|(name, value)| _ = script.arg(name).arg(&value[..]));
+        for field in texts.into_iter().filter_map(|(name, text)| Some((name, text?))) {
+            script.arg(field);
+        }
+        for (name, value) in message.properties.iter() {
+            script.arg(name).arg(&value[..]);
+        }
         match script.arg("body").arg(&message.body[..]).invoke_async::<String>(&mut link).await.as_deref() {
             Ok("stored") => Ok(Stored::Now),
             Ok("earlier") => Ok(Stored::Earlier(id)),
@@ -214,7 +219,8 @@ impl RedisQueue<'_> {
 
     /// Returns whether there may be more to read at once.
     async fn exchange(&self, streams: &mut Streams, reader: &mut Reader<'_>, receives: bool) -> RedisResult<bool> {
-        let ([stream, dead], link) = (streams.keys.clone(), &self.queue.broker);
+        let [stream, dead] = streams.keys.clone();
+        let link = &self.queue.broker;
         if !reader.has_group {
             self.prepare(streams, receives).await?;
             (reader.has_group, reader.own) = (true, Some("0".into()));
@@ -302,12 +308,15 @@ impl Streams {
 
 /// The id of an entry begins with the time at which it was added.
 fn message_of(entry: &str, fields: Vec<Vec<u8>>) -> BrokerMessage {
-    let (mut fields, mut properties) = (fields.into_iter(), BTreeMap::new());
+    let mut fields = fields.into_iter();
+    let mut properties = BTreeMap::new();
     while let Some((name, value)) = fields.next().zip(fields.next()) {
         properties.insert(String::from_utf8_lossy(&name).into_owned(), Bytes::from(value));
     }
     let mut text = |name| properties.remove(name).map(|value| String::from_utf8_lossy(&value).into_owned());
-    let (id, group, content_type) = (text("id").unwrap_or_else(|| entry.into()), text("group"), text("content-type"));
+    let id = text("id").unwrap_or_else(|| entry.into());
+    let group = text("group");
+    let content_type = text("content-type");
     let created = entry.split('-').next().and_then(|millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis.parse().ok()?)));
     BrokerMessage { id, group, content_type, created, body: properties.remove("body").unwrap_or_default(), properties }
 }

@@ -6,7 +6,7 @@ use crate::{
     world::resolve::NameServers,
 };
 use actors::service::endpoint_list::LocatedEndpoint;
-use cluster::{BoxStream, World, resolve};
+use cluster::{BoxStream, World, lock, resolve};
 use config::{Endpoint, EndpointProtocol, ProxyProtocolVersion};
 use http::HeaderValue;
 use std::{
@@ -285,7 +285,7 @@ impl ConnectTarget {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<(Instant, Arc<[SocketAddr]>)>> {
-        self.resolved.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        lock(&self.resolved)
     }
 }
 

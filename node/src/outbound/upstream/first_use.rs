@@ -1,10 +1,11 @@
 //! Tells the node when a service whose actors rest is used. Such a service has no connection, so only the opening of one looks.
 
+use cluster::lock;
 use config::ServiceName;
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst, fence},
     },
 };
@@ -31,7 +32,7 @@ impl UsedServices {
     }
 
     pub(crate) fn take(&self) -> BTreeSet<ServiceName> {
-        std::mem::take(&mut self.names.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut lock(&self.names))
     }
 }
 
@@ -45,7 +46,7 @@ impl FirstUse {
         // With the fence in `expect`: either its caller sees the connection, or the flag is seen here.
         fence(SeqCst);
         if !self.has_happened.swap(true, SeqCst) {
-            self.used.names.lock().unwrap_or_else(PoisonError::into_inner).insert(self.service.clone());
+            lock(&self.used.names).insert(self.service.clone());
             self.used.added.notify_one();
         }
     }

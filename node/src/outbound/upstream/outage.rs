@@ -8,11 +8,11 @@ use super::{
     connect::{ConnectError, ConnectionPurpose, DialedConnection},
 };
 use crate::telemetry::events::{Event, EventKind, EventLog};
-use cluster::World;
+use cluster::{World, lock};
 use config::ServiceName;
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -97,7 +97,7 @@ impl Outage {
     }
 
     fn history(&self) -> MutexGuard<'_, OutageHistory> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.history)
     }
 }
 
@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn an_outage_is_logged_when_it_begins_and_when_it_ends() {
-        let (epoch, mut history) = (RealWorld::new().now(), OutageHistory::default());
+        let epoch = RealWorld::new().now();
+        let mut history = OutageHistory::default();
         // Seconds, whether a connection succeeded, and whether that is logged.
         for (second, connected, logged) in [
             (0, true, false),

@@ -1,9 +1,10 @@
 //! Permits for connections to one endpoint. They bound the number of open connections, and carry a signal that closes all of them.
 
+use cluster::lock;
 use futures_util::task::AtomicWaker;
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{
             AtomicBool, AtomicUsize,
             Ordering::{Acquire, Relaxed, Release, SeqCst},
@@ -78,7 +79,7 @@ impl PoolState {
     }
 
     fn close_signals(&self) -> MutexGuard<'_, Vec<Weak<CloseSignal>>> {
-        self.close_signals.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.close_signals)
     }
 }
 
@@ -111,7 +112,8 @@ mod tests {
     fn closing_all_affects_open_connections_and_no_later_ones() {
         let counts = Arc::new(PoolState::default());
         let mut cx = Context::from_waker(Waker::noop());
-        let (first, second) = (counts.acquire(2).expect("room"), counts.acquire(2).expect("room"));
+        let first = counts.acquire(2).expect("room");
+        let second = counts.acquire(2).expect("room");
         assert!(counts.acquire(2).is_none());
         drop(second);
         assert!(first.poll_close(&mut cx).is_pending());

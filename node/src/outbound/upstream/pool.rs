@@ -16,12 +16,12 @@ use super::{
 use crate::protocol::{http2::WindowBudget, tls::UpstreamTls};
 use actors::service::EndpointState;
 use arc_swap::ArcSwapOption;
-use cluster::{BoxStream, World, per_worker::LazyPerWorker, planted};
+use cluster::{BoxStream, World, lock, per_worker::LazyPerWorker, planted};
 use config::{EndpointProtocol, PoolPolicy, ServiceConfig};
 use std::{
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Waker},
@@ -130,7 +130,8 @@ impl Upstream {
         load: Arc<EndpointState>,
         node: &Upstreams,
     ) -> Self {
-        let (policy, bounds) = (service.pool, PoolBounds::default());
+        let policy = service.pool;
+        let bounds = PoolBounds::default();
         bounds.set(&policy);
         Self {
             outage: Outage::new(&target.endpoint_name(), &service.name, node.events.clone()),
@@ -263,7 +264,8 @@ impl Upstream {
     }
 
     fn take_from(&self, list: &Mutex<IdleList>) -> Option<Box<UpstreamH1>> {
-        let (now, idle_max) = (self.tick.load(Relaxed), self.bounds.idle_ticks.load(Relaxed));
+        let now = self.tick.load(Relaxed);
+        let idle_max = self.bounds.idle_ticks.load(Relaxed);
         let mut cx = Context::from_waker(Waker::noop());
         loop {
             let mut connection = lock(list).pop()?;
@@ -337,8 +339,4 @@ enum FreedRoom {
     Connection(Box<UpstreamH1>),
     Stream(UpstreamStream),
     Permit(UpstreamPermit),
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }

@@ -156,7 +156,8 @@ impl TokenKeeper {
     /// Has the token renewed if the endpoint has refused it. `headers` are those of the request. By now there may be another token.
     pub(crate) fn response_received(&self, status: StatusCode, headers: &HeaderMap, world: &dyn World) {
         if status == StatusCode::UNAUTHORIZED {
-            let (sent, now) = (headers.get(header::AUTHORIZATION), world.now());
+            let sent = headers.get(header::AUTHORIZATION);
+            let now = world.now();
             self.state.send_if_modified(|state| state.authorization.as_ref() == sent && state.renewal.refused(now));
         }
     }

@@ -1,8 +1,8 @@
 //! Reads the response of a token endpoint (RFC 6749, section 5) or of a metadata service.
 
 use super::{renewal::RetryAdvice, token_request::secret_value};
-use crate::outbound::http_client::HttpResponse;
-use http::{HeaderMap, HeaderValue, header};
+use crate::{outbound::http_client::HttpResponse, protocol::field_values::retry_after};
+use http::{HeaderMap, HeaderValue};
 use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -85,7 +85,7 @@ fn seconds(value: &Value) -> Option<Duration> {
 
 /// 404, 410 and 429 are what Azure's metadata service answers while it is updated or busy. Any other 4xx is an error in the request.
 fn retry_advice(status: u16, headers: &HeaderMap) -> RetryAdvice {
-    let after = headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok()).map(Duration::from_secs);
+    let after = retry_after(headers, None);
     match (status, after) {
         (404 | 410 | 429 | 500.., Some(after)) => RetryAdvice::After(after),
         (404 | 410 | 429 | 500.., None) => RetryAdvice::Soon,
@@ -102,6 +102,7 @@ fn shortened(text: &str) -> String {
 mod tests {
     use super::*;
     use http::StatusCode;
+    use http::header;
     use serde_json::json;
 
     fn response(status: u16, body: &str) -> HttpResponse {

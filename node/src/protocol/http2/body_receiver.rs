@@ -5,7 +5,7 @@
 //! window bounds how much data can wait.
 
 use bytes::{Bytes, BytesMut};
-use cluster::World;
+use cluster::{World, lock};
 use h2::RecvStream;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
@@ -13,7 +13,7 @@ use std::{
     collections::VecDeque,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     task::{Context, Poll, Waker, ready},
@@ -245,10 +245,6 @@ impl Body for ReceivedBody {
         // A response to HEAD declares a length but has no body.
         if state.is_ended() { SizeHint::with_exact(0) } else { state.left.map_or_else(SizeHint::default, SizeHint::with_exact) }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,11 +3,11 @@
 //! The codec writes and flushes after each DATA frame, which costs a system call and a TLS record for each small response. Here its flushes
 //! wait until it has been polled to its end.
 
-use cluster::BoxStream;
+use cluster::{BoxStream, lock};
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, ready},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -43,7 +43,7 @@ impl GatheredWrites {
     }
 
     fn lock(&self) -> MutexGuard<'_, Gathered> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -83,7 +83,8 @@ impl AsyncWrite for GatheredWrites {
     }
 
     fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        let (mut this, total) = (self.lock(), bufs.iter().map(|buf| buf.len()).sum::<usize>());
+        let mut this = self.lock();
+        let total = bufs.iter().map(|buf| buf.len()).sum::<usize>();
         if this.is_blocked {
             ready!(this.poll_send(cx))?;
         }
@@ -134,7 +135,8 @@ mod tests {
 
     #[test]
     fn small_writes_leave_together_and_a_reader_without_room_stops_the_writer() {
-        let ((near, mut far), cx) = (duplex(4), &mut Context::from_waker(Waker::noop()));
+        let (near, mut far) = duplex(4);
+        let cx = &mut Context::from_waker(Waker::noop());
         let mut writes = GatheredWrites::new(Box::new(near));
         for piece in [b"abc", b"def"] {
             assert!(Pin::new(&mut writes).poll_write(cx, piece).is_ready() && Pin::new(&mut writes).poll_flush(cx).is_ready());
@@ -150,8 +152,11 @@ mod tests {
     proptest! {
         #[test]
         fn all_bytes_arrive_in_order_and_few_wait(steps in prop::collection::vec((1..2 * PIECE_MAX, 0..PIECE_MAX, any::<bool>()), 1..40)) {
-            let ((near, mut far), cx) = (duplex(20_000), &mut Context::from_waker(Waker::noop()));
-            let (mut writes, mut sent, mut arrived) = (GatheredWrites::new(Box::new(near)), Vec::new(), Vec::new());
+            let (near, mut far) = duplex(20_000);
+            let cx = &mut Context::from_waker(Waker::noop());
+            let mut writes = GatheredWrites::new(Box::new(near));
+            let mut sent = Vec::new();
+            let mut arrived = Vec::new();
             for (number, (length, read, sends)) in (0_u8..).zip(steps) {
                 if let Poll::Ready(Ok(count)) = Pin::new(&mut writes).poll_write(cx, &vec![number; length]) {
                     sent.resize(sent.len() + count, number);

@@ -36,7 +36,8 @@ impl ServerCertVerifier for OtherCheck {
             Err(error) => return Err(error),
         }
         let (_, certificate) = X509Certificate::from_der(end_entity).map_err(|_| CertificateError::BadEncoding)?;
-        let (parsed, alternative) = (ParsedCertificate::try_from(end_entity)?, certificate.subject_alternative_name().ok().flatten());
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let alternative = certificate.subject_alternative_name().ok().flatten();
         let is_carried = |name: &Arc<str>| {
             let is_written = |own: &GeneralName<'_>| matches!(own, GeneralName::URI(own) | GeneralName::DNSName(own) if **own == **name);
             alternative.iter().flat_map(|extension| &extension.value.general_names).any(is_written)

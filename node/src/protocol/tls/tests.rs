@@ -92,7 +92,8 @@ async fn handshake(server: &ServerTls, caller: Arc<rustls::ClientConfig>, name: 
     let (near, far) = tokio::io::duplex(16 * 1024);
     let connecting = TlsConnector::from(caller).connect(name, near);
     let (connected, accepted) = tokio::join!(connecting, TlsAcceptor::from(server.config()).accept(far));
-    let (accepted, connected) = (accepted?, connected?);
+    let accepted = accepted?;
+    let connected = connected?;
     let (_, near) = connected.get_ref();
     let (_, far) = accepted.get_ref();
     Ok(HandshakeResult {
@@ -284,7 +285,8 @@ async fn a_second_connection_resumes_the_session() {
         let name = ServerName::try_from("a.example").expect("a name");
         let connecting = TlsConnector::from(caller.clone()).connect(name, near);
         let (connected, accepted) = tokio::join!(connecting, TlsAcceptor::from(server.config()).accept(far));
-        let (mut connected, mut accepted) = (connected.expect("a handshake"), accepted.expect("a handshake"));
+        let mut connected = connected.expect("a handshake");
+        let mut accepted = accepted.expect("a handshake");
         kinds.push(accepted.get_ref().1.handshake_kind());
         // The ticket follows the handshake, so the caller has to read on.
         tokio::io::AsyncWriteExt::shutdown(&mut accepted).await.expect("an open connection");

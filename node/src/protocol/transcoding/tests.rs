@@ -418,7 +418,8 @@ fn a_stream_of_answers_has_the_form_that_the_caller_accepts() {
         let form = call.stream_form(&headers).expect("the method sends several messages");
         assert_eq!(form.content_type(), content_type);
         let mut answers = call.answer_stream(form, None);
-        let (first, second) = (framed(&shop, &json!({ "id": "1" })), framed(&shop, &json!({ "id": "2" })));
+        let first = framed(&shop, &json!({ "id": "1" }));
+        let second = framed(&shop, &json!({ "id": "2" }));
         // A message is sent when its last byte has come, and not before.
         assert_eq!(answers.push(&first[..7]), Ok(Bytes::new()));
         assert_eq!(answers.push(&first[7..]).as_deref(), Ok(expected[0].as_bytes()));

@@ -45,7 +45,9 @@ fn an_outage_uses_up_no_attempt_and_is_tried_with_one_message() {
     let mut taken = take_all(&mut schedule, now);
     assert_eq!(schedule.settle(taken.remove(0), Outcome::Postponed(Some(RETRY)), RETRY, now, 0), None);
     schedule.settle(taken.remove(0), Outcome::Postponed(None), RETRY, now, 0);
-    taken.into_iter().for_each(|entry| _ = schedule.settle(entry, Outcome::Finished, RETRY, now, 0));
+    for entry in taken {
+        schedule.settle(entry, Outcome::Finished, RETRY, now, 0);
+    }
     assert_eq!((take_all(&mut schedule, now).len(), schedule.next_time(now)), (0, Some(now + RETRY)));
     let later = now + 2 * RETRY;
     let mut trial = take_all(&mut schedule, later);
@@ -56,7 +58,8 @@ fn an_outage_uses_up_no_attempt_and_is_tried_with_one_message() {
 
 #[test]
 fn memory_does_not_follow_the_backlog() {
-    let (free, grouped) = (schedule_of([0; 1_000]).0, schedule_of([1; 12_000]).0);
+    let free = schedule_of([0; 1_000]).0;
+    let grouped = schedule_of([1; 12_000]).0;
     assert_eq!((free.stored.len(), grouped.stored.len()), (READY_MIN, KNOWN_MAX));
     assert!(grouped.kept_bytes <= KEPT_BYTES_MAX);
 }
@@ -64,7 +67,8 @@ fn memory_does_not_follow_the_backlog() {
 #[test]
 fn a_message_that_alone_gets_retry_after_holds_up_only_its_group() {
     let (mut schedule, now) = schedule_of([1, 1, 2, 2, 2]);
-    let (refused, soon) = (Outcome::Postponed(Some(6 * RETRY)), now + HOLD_MIN);
+    let refused = Outcome::Postponed(Some(6 * RETRY));
+    let soon = now + HOLD_MIN;
     let mut taken = take_all(&mut schedule, now);
     schedule.settle(taken.remove(0), refused, RETRY, now, 0);
     schedule.settle(taken.remove(0), Outcome::Finished, RETRY, now, 0);

@@ -18,8 +18,8 @@ const HIDDEN: [&str; 3] = ["hash", "wish", "sealed"];
 
 /// Returns a key for the admin API; `None` if only its end is left.
 pub(crate) fn key_json(records: &ReplicatedRecords, record: &Record) -> Option<Value> {
-    let (proof, terms): (ApiKeyProof, ApiKeyTerms) =
-        (from_json(record.content(API_KEY_PROOF_GROUP))?, from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default());
+    let proof: ApiKeyProof = from_json(record.content(API_KEY_PROOF_GROUP))?;
+    let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
     let id = ApiKeyId::from_record_id(record.id)?;
     let known = records.keys.get(id);
     let state = match &known {

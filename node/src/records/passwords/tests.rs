@@ -4,7 +4,10 @@ use actors::credentials::{
     api_keys::client_record_id,
     record_content::{CLIENT_PROFILE_GROUP, ClientProfile, USER_PASSWORD_GROUP, UserPassword, to_json},
 };
-use cluster::replica::{RecordEdit, RecordKind};
+use cluster::{
+    lock,
+    replica::{RecordEdit, RecordKind},
+};
 
 struct Fixture {
     world: Arc<RealWorld>,
@@ -41,7 +44,7 @@ impl Fixture {
     }
 
     fn remembered(&self) -> usize {
-        self.checks.remembered.lock().unwrap_or_else(PoisonError::into_inner).len()
+        lock(&self.checks.remembered).len()
     }
 }
 

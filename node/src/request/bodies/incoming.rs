@@ -53,8 +53,9 @@ pub(crate) fn prospect(
     body: Option<Bytes>,
 ) -> Result<BodyProspect, Rejection> {
     let Some(incoming) = IncomingRequest::of(admitted, parts, request_id) else { return Ok(BodyProspect::default()) };
-    let (shadow, rules, content_type) =
-        (incoming.check_head(&|_| true)?, incoming.rules(), parts.headers.get(header::CONTENT_TYPE).cloned());
+    let shadow = incoming.check_head(&|_| true)?;
+    let rules = incoming.rules();
+    let content_type = parts.headers.get(header::CONTENT_TYPE).cloned();
     let Some(body) = body else { return Ok(BodyProspect { sent: None, shadow }) };
     let (sent, fault) = match if body.is_empty() { BodyReading::Whole } else { rules.reading() } {
         BodyReading::Refuse(fault) => return Err(fault.into()),
@@ -86,7 +87,8 @@ pub(crate) fn foresee_checks(
     is_known: &dyn Fn(&ApiParameter) -> bool,
 ) -> Option<ForeseenChecks> {
     let incoming = IncomingRequest::of(admitted, parts, request_id).filter(|incoming| incoming.live.bodies.is_some())?;
-    let (rules, mut foreseen) = (incoming.rules(), ForeseenChecks::default());
+    let rules = incoming.rules();
+    let mut foreseen = ForeseenChecks::default();
     let operation = incoming.live.route.operation.iter().filter(|operation| operation.document.used.mode == LimitMode::Enforce);
     for it in operation.flat_map(|it| &it.described().parameters).filter(|it| !is_known(it) && !incoming.is_handled_by_route(it)) {
         let rule = (&it.name, it.is_required, it.allows_empty, it.style, it.explodes, it.schema.as_deref().map(BodySchema::source));
@@ -170,9 +172,11 @@ impl<'a> IncomingRequest<'a> {
     }
 
     fn check_parameters(&self, operation: &RouteOperation, is_checked: &dyn Fn(&ApiParameter) -> bool) -> Result<(), BodyFault> {
-        let (checked, described) = (self.template.checked, operation.described());
+        let checked = self.template.checked;
+        let described = operation.described();
         let path = if operation.document.is_of_service { self.target.path() } else { &checked.path.text };
-        let (path, query) = (operation.document.below_base(path).unwrap_or_default(), QueryPairs::of(&checked.query));
+        let path = operation.document.below_base(path).unwrap_or_default();
+        let query = QueryPairs::of(&checked.query);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut violations = Vec::new();
         for parameter in described.parameters.iter().filter(|parameter| is_checked(parameter) && !self.is_handled_by_route(parameter)) {
@@ -193,7 +197,9 @@ impl<'a> IncomingRequest<'a> {
 
     /// Whether shoal itself writes or removes the parameter, so that what the caller has sent does not count.
     fn is_handled_by_route(&self, parameter: &ApiParameter) -> bool {
-        let (live, request, name) = (self.live, &self.live.route.request, &*parameter.name);
+        let live = self.live;
+        let request = &self.live.route.request;
+        let name = &*parameter.name;
         let mut providers = live.providers.iter().map(|live| &live.provider);
         match parameter.place {
             ParameterPlace::Path => false,
@@ -221,7 +227,8 @@ impl<'a> IncomingRequest<'a> {
 
     /// The target without the parameters by which a caller of gRPC could fill a field that the route removes or sets. `None` if it has none.
     pub(super) fn without_hidden_parameters(&self) -> Option<PathAndQuery> {
-        let (request, query) = (&self.live.route.request, self.target.query().filter(|_| self.is_protobuf)?);
+        let request = &self.live.route.request;
+        let query = self.target.query().filter(|_| self.is_protobuf)?;
         let rules = EditRules { is_protobuf: true, is_error: false, size_max: usize::MAX };
         let is_hidden = |pair: &&str| {
             let name = String::from_utf8_lossy(&unescape(pair.split('=').next().unwrap_or_default())).into_owned();

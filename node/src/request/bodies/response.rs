@@ -52,7 +52,8 @@ fn tag_suffix<'a>(bodies: &'a LiveBodies, admitted: &AdmittedRequest<'_>, contex
     if !bodies.is_response_personal {
         return Some(suffix.into());
     }
-    let (template, headers) = (template_context(admitted, context), &HeaderMap::new());
+    let template = template_context(admitted, context);
+    let headers = &HeaderMap::new();
     let values = RequestValues { template, method: context.method(), headers, status: None, masks_secrets: false };
     Some(entity_tags::suffix_of(&format!("{suffix}{}", values.personal(&admitted.live_route.route.response.body))).into())
 }
@@ -75,7 +76,8 @@ pub(in crate::request) async fn change_response(
             }
         };
         // The answer to a preflight is its head. Some frameworks put a word into the body.
-        let (is_preflight, has_failed) = (context.method() == Method::OPTIONS, response.status().as_u16() >= 300);
+        let is_preflight = context.method() == Method::OPTIONS;
+        let has_failed = response.status().as_u16() >= 300;
         let keeps_status = has_failed || is_preflight;
         if !is_preflight {
             report(bodies, if has_failed { BodyResult::Dropped } else { BodyResult::Response }, format!("response: {text}"), context);
@@ -84,7 +86,9 @@ pub(in crate::request) async fn change_response(
             return Err(rejection);
         }
         content_head::describe(response.headers_mut(), Some(0), None);
-        [header::CONTENT_TYPE, header::ETAG].iter().for_each(|name| _ = response.headers_mut().remove(name));
+        for name in [header::CONTENT_TYPE, header::ETAG] {
+            response.headers_mut().remove(name);
+        }
     }
     tag_suffix(bodies, admitted, context).iter().for_each(|suffix| entity_tags::add_suffix(response.headers_mut(), suffix));
     if bodies.is_response_personal {
@@ -99,7 +103,8 @@ async fn change_body(
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Result<(), Unchanged> {
-    let (status, original) = (response.status().as_u16(), std::mem::replace(response.body_mut(), ResponseBody::whole(Bytes::new())));
+    let status = response.status().as_u16();
+    let original = std::mem::replace(response.body_mut(), ResponseBody::whole(Bytes::new()));
     let side = BodySide::Response { is_error: status >= 400 };
     let rules = BodyRules { route: admitted.live_route.route.clone(), side, head: ContentHead::of(response.headers()) };
     if status == 206 && response.headers().get(header::CONTENT_RANGE).is_none_or(is_of_bytes) {
@@ -134,7 +139,8 @@ async fn change_body(
         (Ok(body), None) => body,
     };
     let is_protobuf = matches!(&admitted.action, ResolvedAction::Forward(target) if target.to.service.methods.is_some());
-    let (template, headers) = (template_context(admitted, context), response.headers());
+    let template = template_context(admitted, context);
+    let headers = response.headers();
     let values = RequestValues { template, method: context.method(), headers, status: Some(status), masks_secrets: false };
     let work = values.work(rules, body.clone(), is_protobuf, memory);
     let worked = run(work, context).await.map_err(Unchanged::Fault)?;

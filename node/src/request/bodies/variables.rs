@@ -27,7 +27,8 @@ pub(super) struct RequestValues<'a> {
 
 impl RequestValues<'_> {
     pub(super) fn work(&self, rules: BodyRules, body: Bytes, is_protobuf: bool, memory: &MemoryBudget) -> BodyWork {
-        let (mut set_values, mut variables) = (Vec::new(), Vec::new());
+        let mut set_values = Vec::new();
+        let mut variables = Vec::new();
         for step in rules.steps() {
             match step {
                 BodyStep::Json(edits) => set_values.extend(edits.set.iter().map(|(_, value)| self.json(value))),

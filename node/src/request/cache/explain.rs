@@ -46,7 +46,8 @@ pub(crate) fn prospect(
     silence: Duration,
     now: Instant,
 ) -> CacheProspect {
-    let (live, request_id) = (admitted.live_route, RequestId::new(UNIX_EPOCH, [0, 0]));
+    let live = admitted.live_route;
+    let request_id = RequestId::new(UNIX_EPOCH, [0, 0]);
     let template = template_context(admitted, &request_id);
     let mut prospect = CacheProspect::default();
     if super::is_write(&parts.method, &live.route) {
@@ -58,11 +59,14 @@ pub(crate) fn prospect(
         return CacheProspect { not_stored: Some(NotStored::Method), ..prospect };
     }
     prospect.tags = route.policy.tags.iter().filter_map(|tag| template.render(tag)).collect();
-    let (mut headers, service) = (parts.headers.clone(), &*target.to.service);
+    let mut headers = parts.headers.clone();
+    let service = &*target.to.service;
     head_checks::strip_request(&mut headers, &admitted.checked.head);
     remove_credentials(&mut headers, live, accepted.last().map(|(index, _)| *index), keys);
     crate::request::transform::keep_listed_headers(&mut headers, live, None);
-    admitted.identity.iter().flat_map(|it| it.header_fields()).for_each(|(name, value)| _ = headers.append(name, value.clone()));
+    for (name, value) in admitted.identity.iter().flat_map(|it| it.header_fields()) {
+        headers.append(name, value.clone());
+    }
     service.credentials.iter().for_each(|credentials| credentials.replace(&mut headers));
     template.edit_headers(&mut headers, &live.route.request.headers);
     let keyed = KeyedRequest {

@@ -118,7 +118,8 @@ struct WaitingCaller {
 impl Fetch {
     /// The snapshot is freed with the head of the response, whose body may never end.
     pub(super) async fn run(mut self, snapshot: Arc<Snapshot>, mut reply: oneshot::Sender<FetchReply>) {
-        let (began, mut attempts) = (self.now(), Attempts::default());
+        let began = self.now();
+        let mut attempts = Attempts::default();
         let answer = tokio::select! {
             biased;
             answer = self.ask_endpoint(snapshot, &mut attempts) => answer,
@@ -161,11 +162,14 @@ impl Fetch {
                 headers.insert(condition, value.clone());
             }
         }
-        let (path, query, body) = (self.path.clone(), self.raw_query.clone(), AttemptBody::Empty);
+        let path = self.path.clone();
+        let query = self.raw_query.clone();
+        let body = AttemptBody::Empty;
         let request =
             UpstreamRequest { method: Method::GET, is_idempotent: true, path, query, headers, identity: None, body, upgrade: None };
         let to = Destination { route: &self.live, service: &self.to.service, load: &self.to.load, affinity: self.affinity };
-        let (trace, interims) = (self.trace.as_ref(), self.interims.as_ref());
+        let trace = self.trace.as_ref();
+        let interims = self.interims.as_ref();
         let context = ForwardContext { started: self.started, trace, interims, ..ForwardContext::own(&self.environment.world, attempts) };
         own_request::send(&to, request, (&snapshot, &self.request_id), context).await
     }
@@ -190,7 +194,8 @@ impl Fetch {
         if self.keeps_conditions && headers.contains_key(header::CONTENT_RANGE) && Conditions::of(&self.headers).has_range() {
             return Err(NotStored::Partial);
         }
-        let (delay, wall) = (timing.received - timing.began, self.environment.world.wall_time());
+        let delay = timing.received - timing.began;
+        let wall = self.environment.world.wall_time();
         let terms = StoringTerms { policy: &self.route().policy, needs_public: self.key.needs_public, delay, wall };
         let freshness = storing::judge(status, headers, &terms)?;
         if headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > HEAD_BYTES_MAX / 2 {
@@ -241,8 +246,11 @@ impl Fetch {
     ) {
         let length = body.size_hint().exact();
         let mut whole = Vec::with_capacity(length.unwrap_or_default() as usize);
-        let (mut held, mut awaited) = (pin!(sleep(HELD_FOR)), pin!(sleep(STREAM_AWAITED_FOR)));
-        let (mut relay, coming, cache) = (None::<Relay>, Arc::new(ComingBody::new(length)), self.environment.cache.clone());
+        let mut held = pin!(sleep(HELD_FOR));
+        let mut awaited = pin!(sleep(STREAM_AWAITED_FOR));
+        let mut relay = None::<Relay>;
+        let coming = Arc::new(ComingBody::new(length));
+        let cache = self.environment.cache.clone();
         let mut offer = None;
         let (why, last) = loop {
             let frame = tokio::select! {
@@ -290,8 +298,13 @@ impl Fetch {
                     let (response, not_stored) = self.store(self.new_response(head.status, &head.headers, body, storable, timing));
                     caller.end_attempt(self.now(), head.status.is_server_error());
                     caller.send(Ok(Fetched::Whole { response, is_revalidated: false, not_stored }));
-                    coming.take_readers().iter().for_each(|reader| _ = reader.send(BodyPiece::End));
-                    return relay.iter().for_each(|relay| _ = relay.send(BodyPiece::End));
+                    for reader in coming.take_readers().iter() {
+                        let _ = reader.send(BodyPiece::End);
+                    }
+                    if let Some(relay) = &relay {
+                        let _ = relay.send(BodyPiece::End);
+                    }
+                    return;
                 }
             }
         };

@@ -40,7 +40,9 @@ pub(super) fn is_write(method: &Method, route: &Route) -> bool {
 
 impl Write {
     pub(in crate::request) fn of_request(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Self {
-        let (checked, template, route) = (&admitted.checked, template_context(admitted, context.request_id()), &admitted.live_route.route);
+        let checked = &admitted.checked;
+        let template = template_context(admitted, context.request_id());
+        let route = &admitted.live_route.route;
         // Every call of gRPC is a POST that gets 200, so only the route's `purge` can say that it writes.
         let is_forwarded = matches!(admitted.action, ResolvedAction::Forward(_)) && !context.is_grpc;
         Self {
@@ -60,7 +62,9 @@ impl Write {
         }
         let write = (route.request.path.is_some() || !route.purge.is_empty()).then(|| Self::of_request(admitted, context))?;
         let mut text = write.path?;
-        write.named.iter().for_each(|tag| _ = write!(text, " {:x}", tag.0));
+        for tag in write.named.iter() {
+            let _ = write!(text, " {:x}", tag.0);
+        }
         text.try_into().ok()
     }
 
@@ -101,7 +105,8 @@ impl Write {
             purged.extend(tags::invalidated_by(headers).flat_map(within));
         }
         // Most writes concern no route with a cache, and no other node has to hear of them.
-        let (table, is_unknown) = (snapshot.routing_table(), cache.is_elsewhere_too(snapshot.cached_routes));
+        let table = snapshot.routing_table();
+        let is_unknown = cache.is_elsewhere_too(snapshot.cached_routes);
         for path in paths.iter().filter(|path| is_unknown || table.any_for_path(&self.host, path, Route::has_cache)) {
             let ignores_case = is_unknown || table.any_for_path(&self.host, path, |it| it.has_cache() && it.matcher.ignores_case);
             for host in [&self.host, &self.public_host] {

@@ -93,10 +93,13 @@ impl KeyedRequest<'_> {
 
     /// What templates and external services have put into headers. Fixed values are among the settings of the route.
     fn write_additions(&self, writer: &mut KeyWriter) {
-        let (live, template) = (self.admitted.live_route, self.template());
+        let live = self.admitted.live_route;
+        let template = self.template();
         for (_, value) in live.route.request.headers.set.iter().chain(&live.route.request.headers.add) {
             if let HeaderEditValue::Template { template: value, .. } = value {
-                value.0.iter().filter(|part| is_keyed(part)).for_each(|part| _ = writer.add_optional(template.part(part).as_deref()));
+                for part in value.0.iter().filter(|part| is_keyed(part)) {
+                    writer.add_optional(template.part(part).as_deref());
+                }
             }
         }
         // The identity is among the headers only if the route edits them.
@@ -111,7 +114,9 @@ impl KeyedRequest<'_> {
 
     /// Returns whether only a response that says `public` will do.
     fn write_headers(&self, policy: &CachePolicy, writer: &mut KeyWriter) -> Result<bool, NotStored> {
-        policy.vary.iter().for_each(|name| _ = writer.add_list(self.headers.get_all(name)));
+        for name in policy.vary.iter() {
+            writer.add_list(self.headers.get_all(name));
+        }
         let mut needs_public = false;
         for (name, value) in self.headers {
             match role(name, &self.gateway.telemetry.access_log.redact) {
@@ -158,18 +163,22 @@ pub(in crate::request) fn write_caller(
     // The same name may be another caller at another provider, or in another tenant of an issuer.
     for (provider, own) in accepted() {
         writer.add(provider.provider.name.as_str());
-        ["iss", "tid"].iter().for_each(|claim| _ = writer.add_optional(own.claims.text(claim).as_deref()));
+        for claim in ["iss", "tid"].iter() {
+            writer.add_optional(own.claims.text(claim).as_deref());
+        }
     }
     match per {
         CacheSharing::Caller => {
             for (_, own) in accepted() {
                 writer.add(&*own.client.name).add(own.credential.id()).add_optional(own.claims.text("sub").as_deref());
             }
-            [&identity.scopes, &identity.roles].iter().for_each(|words| _ = writer.add_list(words.iter().map(|word| &**word)));
+            for words in [&identity.scopes, &identity.roles].iter() {
+                writer.add_list(words.iter().map(|word| &**word));
+            }
             let is_enforced = live.providers.iter().all(|provider| provider.provider.mode == LimitMode::Enforce);
             // A service that only decides need not name the caller. What it tells the endpoint is in the key.
-            let (named, only_decides) =
-                (|(provider, own)| names_caller(provider, own), |own: &Identity| matches!(own.credential, Credential::External(_)));
+            let named = |(provider, own)| names_caller(provider, own);
+            let only_decides = |own: &Identity| matches!(own.credential, Credential::External(_));
             is_enforced && accepted().any(named) && accepted().all(|it| named(it) || only_decides(it.1))
         }
         CacheSharing::Client => {
@@ -187,10 +196,12 @@ pub(super) fn template_context<'a>(admitted: &'a AdmittedRequest<'a>, request_id
 
 /// The tags that a response has whatever its endpoint says. The first is that of the route.
 pub(super) fn request_tags(admitted: &AdmittedRequest<'_>, route: &LiveCache, request_id: &RequestId) -> Vec<Tag> {
-    let (checked, template) = (&admitted.checked, template_context(admitted, request_id));
+    let checked = &admitted.checked;
+    let template = template_context(admitted, request_id);
     let query = (!admitted.live_route.route.request.has_query_edits()).then_some(&*checked.query);
     let named = route.policy.tags.iter().filter_map(|tag| template.render(tag)).map(Tag::named);
-    let (host, path) = (public_host(checked), checked.path.match_text());
+    let host = public_host(checked);
+    let path = checked.path.match_text();
     let named = named.flat_map(|tag| tag.forms(&host, admitted.live_route.route.place.document()));
     // A purge of the path in lower case then reaches all spellings.
     let lower = admitted.live_route.route.matcher.ignores_case.then(|| config::lower_case(path)).filter(|lower| lower != path);

@@ -66,7 +66,8 @@ impl<'a> Miss<'a> {
         conditions: Conditions,
         context: &'a mut RequestContext,
     ) -> Self {
-        let (headers, tags) = (sent_headers(forward, admitted, context), request_tags(admitted, route, context.request_id()));
+        let headers = sent_headers(forward, admitted, context);
+        let tags = request_tags(admitted, route, context.request_id());
         Self {
             forward,
             admitted,
@@ -91,10 +92,14 @@ impl<'a> Miss<'a> {
     }
 
     async fn rounds(&mut self) -> Answer {
-        let (cache, until) = (self.environment.cache.clone(), self.context.started() + self.fetch_time());
-        let (mut source, mut awaited, mut round) = (CacheResult::Hit, None, 0);
+        let cache = self.environment.cache.clone();
+        let until = self.context.started() + self.fetch_time();
+        let mut source = CacheResult::Hit;
+        let mut awaited = None;
+        let mut round = 0;
         loop {
-            let (found, now) = (self.find(), self.now());
+            let found = self.find();
+            let now = self.now();
             let failure = cache.fetches.last_failure(found.key, now);
             if let Some(answer) = self.without_waiting(&found, source, failure) {
                 return answer;
@@ -104,7 +109,8 @@ impl<'a> Miss<'a> {
                 return self.fetch(found, None, None).await;
             }
             // A request waits for one fetch. That of a URL may only have told it which variant it needs.
-            let (newer_than, has_waited) = (self.newer_than(&found), awaited.is_some_and(|key| key == found.key || key != self.key));
+            let newer_than = self.newer_than(&found);
+            let has_waited = awaited.is_some_and(|key| key == found.key || key != self.key);
             let lead = match cache.fetches.join(found.key, newer_than, now) {
                 Turn::Fetch(lead) => lead,
                 Turn::Wait(_) if has_waited => return self.fetch(found, None, None).await,
@@ -142,7 +148,8 @@ impl<'a> Miss<'a> {
 
     /// Waits for the fetch of another request. `None` if it has nothing for this one, which then looks into the cache again.
     async fn wait(&mut self, mut fetch: AwaitedFetch, found: Found, until: Instant) -> Option<Answer> {
-        let (joined, mut looked) = (self.now(), self.now());
+        let joined = self.now();
+        let mut looked = self.now();
         while self.now() < until {
             let Ok(progress) = timeout((looked + STALLED_AFTER).min(until).saturating_duration_since(self.now()), fetch.next()).await
             else {
@@ -173,7 +180,8 @@ impl<'a> Miss<'a> {
     }
 
     fn is_own_variant(&self, offer: &Offer, key: FetchKey) -> bool {
-        let (response, writer) = (&offer.response, self.environment.cache.secret.load().writer());
+        let response = &offer.response;
+        let writer = self.environment.cache.secret.load().writer();
         response.variant == vary::variant(writer, self.key.key, &response.vary, &self.headers)
             && (response.freshness.is_public || !key.needs_public)
     }
@@ -221,7 +229,8 @@ impl<'a> Miss<'a> {
     }
 
     async fn fetch(&mut self, found: Found, lead: Option<FetchLead>, lease: Option<Box<dyn TierLease>>) -> Answer {
-        let (stale, reason) = (found.usable.as_ref(), Some(self.forward_reason(&found)));
+        let stale = found.usable.as_ref();
+        let reason = Some(self.forward_reason(&found));
         self.context.report.cache = Some(CacheOutcome { forward: reason, ..CacheOutcome::of(CacheResult::Miss) });
         if let Err(refusal) = overload::check_before_fetch(self.forward, self.admitted, self.context) {
             return self.stale_or(stale, refusal);
@@ -265,7 +274,8 @@ impl<'a> Miss<'a> {
 
     /// Does nothing if the response is being fetched already, or if the service has no room.
     fn fetch_in_background(&mut self, found: &Found) {
-        let (now, newer_than) = (self.now(), self.newer_than(found));
+        let now = self.now();
+        let newer_than = self.newer_than(found);
         let Turn::Fetch(lead) = self.environment.cache.fetches.join(found.key, newer_than, now) else { return };
         if self.asked.no_store
             || self.has_changed(found)
@@ -273,7 +283,8 @@ impl<'a> Miss<'a> {
         {
             return;
         }
-        let (mut fetch, question) = (self.new_fetch(found, false), self.question(found.key, newer_than, self.fetch_time()));
+        let mut fetch = self.new_fetch(found, false);
+        let question = self.question(found.key, newer_than, self.fetch_time());
         fetch.lead = Some(lead);
         let snapshot = Arc::clone(&self.context.snapshot);
         tokio::spawn(async move {
@@ -317,7 +328,8 @@ impl<'a> Miss<'a> {
 
     /// Whether a 206 is a part of a 200 that would be stored.
     fn is_part_of_storable(&self, response: &Response<ResponseBody>) -> bool {
-        let (policy, wall) = (&*self.route.policy, self.environment.world.wall_time());
+        let policy = &*self.route.policy;
+        let wall = self.environment.world.wall_time();
         let terms = StoringTerms { policy, needs_public: self.key.needs_public, delay: Duration::ZERO, wall };
         response.status() == StatusCode::PARTIAL_CONTENT
             && self.conditions.has_range()
@@ -367,7 +379,8 @@ impl<'a> Miss<'a> {
     }
 
     fn has_changed(&self, before: &Found) -> bool {
-        let (now, response) = (self.find(), |found: &Found| found.usable.as_ref().map(|usable| Arc::as_ptr(&usable.response)));
+        let now = self.find();
+        let response = |found: &Found| found.usable.as_ref().map(|usable| Arc::as_ptr(&usable.response));
         now.key != before.key || response(&now) != response(before)
     }
 
@@ -404,8 +417,12 @@ pub(super) fn sent_headers(forward: &PreparedForward<'_>, admitted: &AdmittedReq
     if !admitted.live_route.names_added_header {
         let added = context.added_headers(&admitted.checked);
         added.insert_into(&mut headers);
-        added.host.into_iter().for_each(|host| _ = headers.insert(header::HOST, host.clone()));
+        if let Some(host) = added.host {
+            headers.insert(header::HOST, host.clone());
+        }
     }
-    forward.request.identity.iter().flat_map(|it| it.header_fields()).for_each(|(name, value)| _ = headers.append(name, value.clone()));
+    for (name, value) in forward.request.identity.iter().flat_map(|it| it.header_fields()) {
+        headers.append(name, value.clone());
+    }
     headers
 }

@@ -60,10 +60,11 @@ impl BodyReader for Relay {
 pub(super) async fn pass_on(first: Frame<Bytes>, mut body: ResponseBody, mut readers: Vec<Box<dyn BodyReader>>) {
     let mut frame = first;
     while !readers.is_empty() {
-        let (mut marks, piece) = (Vec::new(), || match frame.data_ref() {
+        let mut marks = Vec::new();
+        let piece = || match frame.data_ref() {
             Some(data) => BodyPiece::Data(data.clone()),
             None => BodyPiece::Trailers(frame.trailers_ref().cloned().unwrap_or_default()),
-        });
+        };
         readers.retain(|reader| {
             let (mark, reached) = oneshot::channel();
             marks.push(reached);
@@ -75,7 +76,12 @@ pub(super) async fn pass_on(first: Frame<Bytes>, mut body: ResponseBody, mut rea
         frame = match body.frame().await {
             Some(Ok(next)) => next,
             Some(Err(_)) => return,
-            None => return readers.iter().for_each(|reader| _ = reader.send(BodyPiece::End)),
+            None => {
+                for reader in &readers {
+                    let _ = reader.send(BodyPiece::End);
+                }
+                return;
+            }
         };
     }
 }

@@ -33,7 +33,9 @@ pub(super) fn from_stored(
     live: &LiveRoute,
     method: &Method,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let (mut headers, whole, is_head) = (stored.head.to_headers(), &*stored.body.bytes, *method == Method::HEAD);
+    let mut headers = stored.head.to_headers();
+    let whole = &*stored.body.bytes;
+    let is_head = *method == Method::HEAD;
     headers.append(header::AGE, age.as_secs().into());
     let (status, body) = match conditions.select(stored.status, &headers, (!is_head).then_some(whole.len())) {
         Selection::NotModified => return Ok(not_modified(headers)),
@@ -76,7 +78,9 @@ pub(super) fn from_streamed(response: Response<ResponseBody>, conditions: Option
 }
 
 fn not_modified(mut headers: HeaderMap) -> Response<ResponseBody> {
-    [header::CONTENT_LENGTH, header::CONTENT_TYPE, header::CONTENT_ENCODING].iter().for_each(|name| _ = headers.remove(name));
+    for name in [header::CONTENT_LENGTH, header::CONTENT_TYPE, header::CONTENT_ENCODING] {
+        headers.remove(name);
+    }
     let mut response = Response::new(ResponseBody::whole(Bytes::new()));
     (*response.status_mut(), *response.headers_mut()) = (StatusCode::NOT_MODIFIED, headers);
     response
@@ -86,7 +90,9 @@ fn not_modified(mut headers: HeaderMap) -> Response<ResponseBody> {
 pub(super) fn describe(headers: &mut HeaderMap, outcome: &CacheOutcome, live: &LiveRoute, has_additions: bool) {
     let Some(cache) = &live.cache else { return };
     headers.append(header::CACHE_STATUS, cache_status(outcome));
-    cache.policy.vary.iter().for_each(|name| _ = headers.append(header::VARY, name.clone().into()));
+    for name in cache.policy.vary.iter() {
+        headers.append(header::VARY, name.clone().into());
+    }
     if !live.providers.is_empty() {
         keep_from_shared_caches(headers, cache.policy.per == CacheSharing::All && !has_additions);
     }

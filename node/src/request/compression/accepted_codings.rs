@@ -17,7 +17,8 @@ impl AcceptedCodings {
     /// be understood accept nothing either.
     pub(super) fn of(headers: &HeaderMap) -> Self {
         let mut named = [None; ContentCoding::ALL.len()];
-        let (mut original, mut others) = (None, None);
+        let mut original = None;
+        let mut others = None;
         let lines = headers.get_all(header::ACCEPT_ENCODING).into_iter().filter_map(|line| line.to_str().ok());
         for entry in lines.flat_map(|line| line.split(',')) {
             let mut parts = entry.split(';').map(str::trim);
@@ -128,7 +129,9 @@ mod tests {
     fn accepted(lines: &[&'static str]) -> AcceptedCodings {
         let lines = lines.iter().map(|line| (header::ACCEPT_ENCODING, http::HeaderValue::from_static(line)));
         let mut headers = HeaderMap::new();
-        lines.for_each(|(name, line)| _ = headers.append(name, line));
+        for (name, line) in lines {
+            headers.append(name, line);
+        }
         AcceptedCodings::of(&headers)
     }
 }

@@ -86,7 +86,8 @@ impl AdmitHooks for RequestContext {
     }
 
     fn login_checked(&self, login: &LoginAttempt, is_right: bool) {
-        let (throttle, name) = (&self.environment().login_throttle, &login.counted_name);
+        let throttle = &self.environment().login_throttle;
+        let name = &login.counted_name;
         if is_right {
             throttle.record_success(name, login.from, self.report.started)
         } else {

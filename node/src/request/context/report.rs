@@ -100,7 +100,8 @@ impl RequestReport {
     #[inline(always)]
     pub(super) fn new(connection: &ConnectionContext, snapshot: &Snapshot, request: &Parts) -> Self {
         let world = &*connection.environment.world;
-        let (started, wall) = (world.now(), world.wall_time());
+        let started = world.now();
+        let wall = world.wall_time();
         let headers = &request.headers;
         let trusted = snapshot.is_trusted(connection.address.ip());
         // The id of a trace that begins here has the same random numbers, which cost more than most else here.
@@ -227,7 +228,8 @@ impl RequestReport {
         }
         let EndedRequest { connection, settings, attempts, duration, .. } = *ended;
         let environment = &connection.environment;
-        let (policy, chance) = (&settings.log, self.trace.chance());
+        let policy = &settings.log;
+        let chance = self.trace.chance();
         let outcome = RequestOutcome {
             status: status.as_u16(),
             has_error: self.error_code.is_some() || self.body_problem.is_some() || self.rules.as_deref().is_some_and(RuleNotes::has_error),
@@ -241,7 +243,8 @@ impl RequestReport {
         if !is_logged && kind.is_none() {
             return;
         }
-        let (attempt, listed) = (attempts.last.as_ref(), attempts.to_log(status));
+        let attempt = attempts.last.as_ref();
+        let listed = attempts.to_log(status);
         let line = AccessLogLine {
             wall: environment.world.wall_time(),
             request_id: self.request_id.as_str(),

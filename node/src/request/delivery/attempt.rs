@@ -5,6 +5,7 @@ use crate::{
     bodies::memory::ReservedMemory,
     live::snapshot::{LiveQueue, Snapshot},
     outbound::request_body::ReplayBuffer,
+    protocol::field_values::retry_after,
     queues::{Entry, Message, Outcome, Queue, RequestState},
     request::{
         Rejection, ResponseBody,
@@ -18,13 +19,9 @@ use crate::{
 };
 use actors::{limiter::Place, service::EndpointVerdict};
 use config::{QueueDelivery, format_duration};
-use http::{HeaderMap, HeaderValue, Method, Response, header};
+use http::{HeaderValue, Method, Response, header};
 use http_body_util::BodyExt as _;
-use std::{
-    num::NonZeroU64,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{num::NonZeroU64, sync::Arc, time::Duration};
 use tokio::sync::OwnedSemaphorePermit;
 
 /// How much of an answer is read so that its connection can be used again, and for how long.
@@ -66,7 +63,9 @@ impl Delivery {
     }
 
     async fn outcome(&self, entry: &mut Entry, place: Option<Place>) -> Outcome {
-        let (at, queue, settings) = (entry.at, &self.queue, self.settings());
+        let at = entry.at;
+        let queue = &self.queue;
+        let settings = self.settings();
         let read = match entry.message.clone() {
             Some(kept) => Ok(Some(kept)),
             None => queue.with_files(move |files| files.read_one(at)).await,
@@ -114,8 +113,12 @@ impl Delivery {
 
     /// The text says what has happened, and after a colon how the body began.
     async fn send(&self, message: &Message, attempt: u32) -> (Answer, Option<EndedAttempt>, String) {
-        let (world, mut attempts, retried) = (&self.environment.world, Attempts::default(), self.settings().statuses.as_deref());
-        let (started, mut error_code, mut length) = (world.now(), None, 0);
+        let world = &self.environment.world;
+        let mut attempts = Attempts::default();
+        let retried = self.settings().statuses.as_deref();
+        let started = world.now();
+        let mut error_code = None;
+        let mut length = 0;
         let answered = self.forward(message, attempt, &mut attempts).await;
         self.purge(message, answered.as_ref().ok(), &attempts);
         let (answer, status, text) = match answered {
@@ -135,7 +138,7 @@ impl Delivery {
                 let _ = tokio::time::timeout(ANSWER_TIMEOUT, reading).await;
                 let excerpt = String::from_utf8_lossy(&start).replace(char::is_control, " ");
                 let text = format!("status {}{}{}", head.status.as_u16(), if excerpt.is_empty() { "" } else { ": " }, excerpt.trim());
-                (Answer::of(head.status.as_u16(), retry_after(&head.headers, world.wall_time()), retried), head.status, text)
+                (Answer::of(head.status.as_u16(), retry_after(&head.headers, Some(world.wall_time())), retried), head.status, text)
             }
             Err(rejection) => {
                 let status = rejection.status();
@@ -156,7 +159,8 @@ impl Delivery {
     }
 
     fn purge(&self, message: &Message, response: Option<&Response<ResponseBody>>, attempts: &Attempts) {
-        let (snapshot, success) = (self.environment.snapshot.load(), response.filter(|response| response.status().as_u16() < 400));
+        let snapshot = self.environment.snapshot.load();
+        let success = response.filter(|response| response.status().as_u16() < 400);
         if (success.is_some() || attempts.is_in_doubt())
             && cache::is_anywhere(&snapshot, &self.environment)
             && let Some(write) = Write::of_message(message, &self.live.route.route)
@@ -174,7 +178,9 @@ impl Delivery {
     }
 
     async fn forward(&self, message: &Message, attempt: u32, attempts: &mut Attempts) -> Result<Response<ResponseBody>, Rejection> {
-        let (world, to, mut headers) = (&self.environment.world, self.live.service(), message.headers.clone());
+        let world = &self.environment.world;
+        let to = self.live.service();
+        let mut headers = message.headers.clone();
         headers.insert(X_SHOAL_MESSAGE_ID, HeaderValue::try_from(message.envelope.id.to_string()).expect("digits are a value"));
         headers.remove(X_SHOAL_HAS_PAGE);
         headers.remove(X_SHOAL_PURGE);
@@ -186,7 +192,9 @@ impl Delivery {
         let request_id = RequestId::of(&headers, true, world.wall_time(), [world.random_u64(), world.random_u64()]);
         let body =
             if message.body.is_empty() { AttemptBody::Empty } else { AttemptBody::Replayable(ReplayBuffer::whole(message.body.clone())) };
-        let (method, path, query) = (message.method.clone(), message.target.clone(), message.raw_query.clone());
+        let method = message.method.clone();
+        let path = message.target.clone();
+        let query = message.raw_query.clone();
         let request = UpstreamRequest { method, is_idempotent: false, path, query, headers, identity: None, body, upgrade: None };
         let affinity = message.envelope.affinity.map(NonZeroU64::get);
         let to = Destination { route: &self.live.route, service: &to.service, load: &to.load, affinity };
@@ -209,9 +217,4 @@ impl Answer {
     fn or_busy(self) -> Self {
         if matches!(self, Self::Busy(_)) { self } else { Self::Busy(None) }
     }
-}
-
-fn retry_after(headers: &HeaderMap, wall: SystemTime) -> Option<Duration> {
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
-    text.parse().map(Duration::from_secs).ok().or_else(|| httpdate::parse_http_date(text).ok()?.duration_since(wall).ok())
 }

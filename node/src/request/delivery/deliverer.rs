@@ -73,7 +73,8 @@ impl Deliverer {
                 }
                 Some(ended) = self.deliveries.join_next() => {
                     let (entry, outcome, first_retry) = ended.expect("a delivery does not panic");
-                    let (at, world) = (entry.at, &self.environment.world);
+                    let at = entry.at;
+                    let world = &self.environment.world;
                     let outcome = if self.first_held.is_some_and(|first| at < first) { Outcome::Gone } else { outcome };
                     let progress = self.schedule.settle(entry, outcome, first_retry, world.now(), world.random_u64());
                     self.unrecorded.extend(progress.map(|progress| (at, progress)));
@@ -88,7 +89,8 @@ impl Deliverer {
     fn take_arrived(&mut self) {
         let Some(known) = self.first_held else { return };
         let mut inbox = self.queue.broker.inbox();
-        let (arrived, first_held) = (std::mem::take(&mut inbox.arrived), inbox.first_held());
+        let arrived = std::mem::take(&mut inbox.arrived);
+        let first_held = inbox.first_held();
         drop(inbox);
         if first_held != known {
             self.first_held = Some(first_held);
@@ -108,7 +110,8 @@ impl Deliverer {
 
     /// Says which messages are finished, and how many more are wanted. Returns whether the broker has yet to be told of one.
     fn tell_broker(&mut self) -> bool {
-        let (link, snapshot) = (&self.queue.broker, self.environment.snapshot.load());
+        let link = &self.queue.broker;
+        let snapshot = self.environment.snapshot.load();
         self.unrecorded.drain(..).filter(|(_, progress)| *progress == Progress::Finished).for_each(|(at, _)| link.settle(at, None));
         let deliver =
             snapshot.queue(&self.queue.name).and_then(|live| live.config.deliver.as_ref()).filter(|_| self.queue.status().delivers());
@@ -125,7 +128,8 @@ impl Deliverer {
         if self.first_held.is_some() || !self.queue.has_files() {
             return None;
         }
-        let (status, snapshot) = (self.queue.status(), self.environment.snapshot.load());
+        let status = self.queue.status();
+        let snapshot = self.environment.snapshot.load();
         let is_free = status.owner.is_none() || status.waiting + status.dead == 0;
         let claimant =
             snapshot.queue(&self.queue.name).and_then(|live| status.claimant(&live.config)).filter(|_| is_free).map(String::from);
@@ -136,7 +140,8 @@ impl Deliverer {
         if from.is_none() && self.unrecorded.is_empty() && claimant.is_none() && !has_withdrawn {
             return None;
         }
-        let (queue, progress) = (self.queue.clone(), std::mem::take(&mut self.unrecorded));
+        let queue = self.queue.clone();
+        let progress = std::mem::take(&mut self.unrecorded);
         Some(Box::pin(async move {
             let read = queue.with_files(move |files| {
                 files.record(&progress);
@@ -172,7 +177,9 @@ impl Deliverer {
                 Ok(place) => place,
                 Err(wait) => return Some(wait),
             };
-            let (environment, queue, entry) = (self.environment.clone(), self.queue.clone(), self.schedule.take()?);
+            let environment = self.environment.clone();
+            let queue = self.queue.clone();
+            let entry = self.schedule.take()?;
             let delivery = Delivery { environment, snapshot: snapshot.clone(), live: live.clone(), queue, _memory: memory };
             self.deliveries.spawn(delivery.run(entry, place));
         }

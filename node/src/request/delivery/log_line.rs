@@ -27,19 +27,23 @@ pub(super) struct EndedAttempt {
 
 impl Delivery {
     pub(super) fn log(&self, message: &Message, (attempt, result): (u32, &str), ended: &EndedAttempt) {
-        let (environment, settings) = (&self.environment, &self.snapshot.reporting);
+        let environment = &self.environment;
+        let settings = &self.snapshot.reporting;
         let &EndedAttempt { status, error_code, bytes_out, duration, ref attempts } = ended;
         let [high, low, span] = environment.world.random_triple();
-        let (trace, has_error) = (Trace::of(&message.headers, span, [high, low]), !status.is_success());
+        let trace = Trace::of(&message.headers, span, [high, low]);
+        let has_error = !status.is_success();
         let outcome =
             RequestOutcome { status: status.as_u16(), has_error, is_broken_off: false, is_retried: attempt > 1, waited: duration };
-        let (is_logged, kind) =
-            (settings.log.wants(status, has_error, trace.chance()), RequestKind::of(&outcome, &settings.requests, trace.chance()));
+        let is_logged = settings.log.wants(status, has_error, trace.chance());
+        let kind = RequestKind::of(&outcome, &settings.requests, trace.chance());
         if !is_logged && kind.is_none() {
             return;
         }
         let text = |name: &HeaderName| message.headers.get(name).and_then(|value| value.to_str().ok());
-        let (id, last, listed) = (message.envelope.id.to_string(), attempts.last.as_ref(), attempts.to_log(status));
+        let id = message.envelope.id.to_string();
+        let last = attempts.last.as_ref();
+        let listed = attempts.to_log(status);
         let line = AccessLogLine {
             wall: environment.world.wall_time(),
             request_id: text(&X_REQUEST_ID).unwrap_or(&id),

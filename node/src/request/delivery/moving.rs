@@ -18,7 +18,8 @@ impl QueueOrders for RequestEnvironment {
         Box::pin(async move {
             let QueueAction::Move(to) = &order.action else { return self.queues.carry_out(order).await };
             let Some(from) = self.queues.get(&order.queue) else { return Value::Null };
-            let (to, source) = (to.clone(), from.clone());
+            let to = to.clone();
+            let source = from.clone();
             from.jobs.run(order.job, |count| async move { self.move_files(&source, &to, &count).await }).await
         })
     }
@@ -39,12 +40,14 @@ impl RequestEnvironment {
         if waiting + dead == 0 {
             return Ok(());
         }
-        let (to, is_on_disk) = (self.target(to)?, self.target(&from.name).is_ok_and(|config| !config.store.is_broker()));
+        let to = self.target(to)?;
+        let is_on_disk = self.target(&from.name).is_ok_and(|config| !config.store.is_broker());
         if is_on_disk && (to.name == from.name || !is_paused) {
             return if to.name == from.name { Ok(()) } else { Err(format!("it delivers from `{}`; pause that queue first", from.name)) };
         }
         for is_dead in [false, true] {
-            let (mut at, end) = (Position::default(), from.with_files(move |files| Ok(files.end(is_dead))).await.map_err(failed)?);
+            let mut at = Position::default();
+            let end = from.with_files(move |files| Ok(files.end(is_dead))).await.map_err(failed)?;
             while at < end {
                 let (found, next) = from.with_files(move |files| files.look(is_dead, at)).await.map_err(failed)?;
                 let (mut positions, messages): (Vec<_>, Vec<_>) = found.into_iter().unzip();
@@ -62,12 +65,14 @@ impl RequestEnvironment {
 
     /// Moves what is left in Redis under the name of `from`.
     pub(crate) async fn move_stream(&self, from: &Queue, to: &str, count: &JobCount) -> Result<(), String> {
-        let (to, stream) = (self.target(to)?, RedisQueue { store: &self.redis_queues, queue: from, world: &*self.world });
+        let to = self.target(to)?;
+        let stream = RedisQueue { store: &self.redis_queues, queue: from, world: &*self.world };
         let (waiting, dead) = stream.counts().await?;
         for (is_dead, total) in [(false, waiting), (true, dead)] {
             let until = count.get() + total;
             while count.get() < until {
-                let (mut entries, mut messages) = (Vec::new(), Vec::new());
+                let mut entries = Vec::new();
+                let mut messages = Vec::new();
                 for (entry, failure, message) in stream.first_entries(is_dead).await? {
                     let (message, is_forged) = self.read_of_broker(message, &to);
                     if is_forged {
@@ -91,7 +96,8 @@ impl RequestEnvironment {
 
     /// Returns how many of the messages the queue has confirmed, and why not all.
     async fn give(&self, messages: Vec<Message>, is_dead: bool, to: &QueueConfig) -> (usize, Result<(), String>) {
-        let (queue, all) = (self.queues.get_or_add(&to.name), messages.len());
+        let queue = self.queues.get_or_add(&to.name);
+        let all = messages.len();
         if all == 0 {
             return (0, Ok(()));
         }
@@ -111,7 +117,8 @@ impl RequestEnvironment {
         }
         // One after the other, so that they keep their order.
         for (given, mut message) in messages.into_iter().enumerate() {
-            let (id, group) = (message.envelope.id, message.envelope.group.map(|hash| format!("{hash:016x}").into_bytes()));
+            let id = message.envelope.id;
+            let group = message.envelope.group.map(|hash| format!("{hash:016x}").into_bytes());
             message.envelope.fingerprint = None;
             if let Err(refusal) = enqueue::store_message((message, None), group.as_deref(), &queue, to, self).await {
                 return (

@@ -26,7 +26,9 @@ pub(super) fn of(
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Option<MessageKey> {
-    let (route, checked, mut key) = (&admitted.live_route.route, &admitted.checked, Vec::new());
+    let route = &admitted.live_route.route;
+    let checked = &admitted.checked;
+    let mut key = Vec::new();
     match (&enqueue.id, &enqueue.id_in_body) {
         (Some(part), _) => {
             _ = checked.key_inputs(&request.headers, route, admitted.identity.as_deref()).read_part(part, &mut |it| key = it.to_vec())
@@ -34,8 +36,9 @@ pub(super) fn of(
         (None, Some(path)) => key = json_field::text(body, path)?.into_bytes(),
         (None, None) => key = request.headers.get("idempotency-key")?.as_bytes().to_vec(),
     }
-    let (accepted, mut by_credential, mut by_client) =
-        (&context.accepted_callers, KeyWriter::without_secret(), KeyWriter::without_secret());
+    let accepted = &context.accepted_callers;
+    let mut by_credential = KeyWriter::without_secret();
+    let mut by_client = KeyWriter::without_secret();
     let is_known = cache::write_caller(admitted, accepted, &CacheSharing::Caller, by_credential.add(route.id.as_str()));
     if key.is_empty() || !is_known && enqueue.id.is_none() && enqueue.id_in_body.is_none() {
         return None;

@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 
 /// Returns the path of a new page.
 pub(super) fn open(path: &str, id: MessageId, queue: &Queue, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> String {
-    let (world, node) = (context.world(), node_hash(&context.snapshot.gateway.node.name));
+    let world = context.world();
+    let node = node_hash(&context.snapshot.gateway.node.name);
     let ticket = format!("{id}{:016x}{:016x}{node}", world.random_u64(), world.random_u64());
     queue.set_state(key_of(&ticket, admitted, context), RequestState::Waiting);
     format!("{path}{ticket}")
@@ -31,7 +32,9 @@ fn node_hash(name: &str) -> String {
 fn key_of(ticket: &str, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> u128 {
     let mut caller = KeyWriter::without_secret();
     cache::write_caller(admitted, &context.accepted_callers, &CacheSharing::Client, &mut caller);
-    context.accepted_callers.iter().for_each(|(_, own)| _ = caller.add_optional(own.claims.text("sub").as_deref()));
+    for (_, own) in context.accepted_callers.iter() {
+        caller.add_optional(own.claims.text("sub").as_deref());
+    }
     let hash = digest::digest(&digest::SHA256, &[&caller.finish().to_le_bytes(), ticket.as_bytes()].concat());
     hash.as_ref().first_chunk().copied().map_or(0, u128::from_le_bytes)
 }
@@ -46,7 +49,8 @@ pub(super) async fn respond(
     if ticket.len() != 72 || !ticket.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(Rejection::Queue(QueueRefusal::UnknownTicket));
     }
-    let (id, action) = (&ticket[..32], QueueAction::State(format!("{:032x}", key_of(ticket, admitted, context))));
+    let id = &ticket[..32];
+    let action = QueueAction::State(format!("{:032x}", key_of(ticket, admitted, context)));
     let order = QueueOrder { id: Some(id.into()), ..QueueOrder::new(&enqueue.queue.name, action) };
     let state = find_state(order, &ticket[64..], enqueue.queue.store.is_broker(), context).await.map_err(Rejection::Queue)?;
     let (word, status) = match state {

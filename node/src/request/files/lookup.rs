@@ -114,7 +114,8 @@ fn version(path: &Path, stamp: &FileStamp) -> CacheKey {
 }
 
 fn digest(file: &dyn DiskFile, stamp: &FileStamp) -> io::Result<u64> {
-    let (mut writer, mut piece) = (KeyWriter::without_secret(), vec![0; PIECE_MAX as usize]);
+    let mut writer = KeyWriter::without_secret();
+    let mut piece = vec![0; PIECE_MAX as usize];
     let step = stamp.length.div_ceil(DIGESTED_MAX) * PIECE_MAX;
     if step > PIECE_MAX {
         writer.add(stamp.modified.as_secs().to_le_bytes());

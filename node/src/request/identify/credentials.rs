@@ -82,7 +82,8 @@ impl<'a> ShownRequest<'a> {
 
     /// The provider's header, if there is one of it. An endpoint might read another one of several.
     fn single_header(&self, provider: &LiveProvider) -> Result<&'a [u8], IdentityRefusal> {
-        let (name, headers) = (&provider.provider.header, &self.parts.headers);
+        let name = &provider.provider.header;
+        let headers = &self.parts.headers;
         let first = headers.get(name).ok_or(IdentityRefusal::NoCredential)?;
         if headers.len() > headers.keys_len() && only_value(headers.get_all(name).iter()).is_none() {
             return Err(several(provider));
@@ -194,7 +195,9 @@ pub(crate) fn remove_credentials(headers: &mut HeaderMap, live: &LiveRoute, acce
             continue;
         }
         if *name != header::AUTHORIZATION || headers.get_all(name).iter().any(|value| is_for(provider, value.as_bytes())) {
-            provider.headers().for_each(|name| _ = headers.remove(name));
+            for name in provider.headers() {
+                headers.remove(name);
+            }
         }
     }
     if !live.places.credential_cookies.is_empty() {

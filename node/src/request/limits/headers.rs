@@ -112,8 +112,10 @@ impl LimitResult<'_> {
             }
             _ => self.live.limit_policies.as_deref()?.clone(),
         };
-        let (left, seconds) = (&mut [0; 20], &mut [0; 20]);
-        let (left, seconds) = (decimal(verdict.remaining(), left), decimal(seconds_rounded_up(wait), seconds));
+        let left = &mut [0; 20];
+        let seconds = &mut [0; 20];
+        let left = decimal(verdict.remaining(), left);
+        let seconds = decimal(seconds_rounded_up(wait), seconds);
         let name = self.limit(tightest).quoted_name.as_bytes();
         // A value that takes over a `Vec` with room to spare needs a second allocation.
         let mut text = Vec::with_capacity(name.len() + left.len() + seconds.len() + ";r=;t=".len());

@@ -48,7 +48,9 @@ impl<'a> EnvoyDecision<'a> {
         // A limit on trial must not turn off one that is enforced.
         let enforced = descriptors.iter().flatten().map(|it| it.limit).filter(|limit| !limit.live.policy.is_shadow());
         let replaced: HashSet<_> = enforced.flat_map(|limit| &limit.envoy.replaces).collect();
-        descriptors.iter_mut().for_each(|found| _ = found.take_if(|it| replaced.contains(&it.limit.live.limit.name)));
+        for found in descriptors.iter_mut() {
+            found.take_if(|it| replaced.contains(&it.limit.live.limit.name));
+        }
 
         let (mut together, alone): (Vec<_>, Vec<_>) = descriptors.iter_mut().flatten().partition(|it| it.is_taken_with_others());
         let mut is_refused = false;

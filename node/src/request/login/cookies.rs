@@ -71,10 +71,12 @@ impl CookieJar<'_> {
         // The rest of a head needs room, too. Otherwise every request of this browser would get 431.
         let max = (PARTS_MAX * PART_SIZE).min(context.connection.settings.listener.bounds.head_size.0 as usize / 8 * 5);
         if sealed.len() > max {
-            let (size, largest) = (sealed.len(), session.largest_part());
+            let size = sealed.len();
+            let largest = session.largest_part();
             return Err(format!("the session has {size} bytes, and cookies can take {max}; its largest part is {largest}"));
         }
-        let (count, lifetime) = (sealed.len().div_ceil(PART_SIZE), session.ends(&self.login.policy).saturating_sub(now));
+        let count = sealed.len().div_ceil(PART_SIZE);
+        let lifetime = session.ends(&self.login.policy).saturating_sub(now);
         for number in 0..count {
             let part = &sealed[number * PART_SIZE..sealed.len().min((number + 1) * PART_SIZE)];
             match number {

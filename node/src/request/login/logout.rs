@@ -35,7 +35,8 @@ pub(super) async fn by_user(visit: &LoginVisit, context: &mut RequestContext) ->
             _ => Err(invalid("a logout is a POST from a page of this host, or a link on one")),
         };
     }
-    let (mut at_issuer, mut result) = (None, Ok(()));
+    let mut at_issuer = None;
+    let mut result = Ok(());
     for used in &visit.logins {
         let jar = visit.jar(used);
         jar.remove_session(context);
@@ -56,7 +57,8 @@ pub(super) async fn by_user(visit: &LoginVisit, context: &mut RequestContext) ->
     }
     // Otherwise the issuer's own session would sign the user in again at the next page.
     let used = at_issuer.unwrap_or(&visit.logins[0]);
-    let (done, endpoints) = (visit.page_address(used, "done"), used.login.endpoints(&context.connection.environment.pages.outbound).await);
+    let done = visit.page_address(used, "done");
+    let endpoints = used.login.endpoints(&context.connection.environment.pages.outbound).await;
     match endpoints.ok().and_then(|endpoints| endpoints.end_session.clone()) {
         Some(url) => redirect_to(303, &url, &[("client_id", &used.login.policy.client_id), ("post_logout_redirect_uri", &done)]),
         None => redirect_to(303, &done, &[]),
@@ -70,7 +72,8 @@ pub(super) async fn by_issuer(visit: &LoginVisit, body: IncomingBody, context: &
     let token = form.filter(|_| context.method() == Method::POST);
     let token = token.and_then(|form| query_values(str::from_utf8(&form).ok()?.trim_end(), "logout_token").next());
     let token = token.ok_or_else(|| invalid("the issuer sends a POST with a form that has `logout_token`"))?;
-    let (outbound, mut result) = (context.connection.environment.pages.outbound.clone(), None);
+    let outbound = context.connection.environment.pages.outbound.clone();
+    let mut result = None;
     for used in &visit.logins {
         let identity = match used.login.verify(&token, &outbound).await {
             Ok(identity) => identity,
@@ -83,7 +86,8 @@ pub(super) async fn by_issuer(visit: &LoginVisit, body: IncomingBody, context: &
         check_logout_token(&identity.claims, unix_seconds(context.wall_time()))
             .map_err(|why| invalid(format!("the logout token {why}")))?;
         let end = move |records: &ReplicatedRecords, provider: &str| {
-            let (session, user) = (identity.claims.text("sid"), identity.claims.text("sub"));
+            let session = identity.claims.text("sid");
+            let user = identity.claims.text("sub");
             let mark = session.as_deref().map_or(SessionMark::User(user.as_deref().unwrap_or_default()), SessionMark::OfIssuer);
             records.end_sessions(provider, mark, user.as_deref(), &provider.into())
         };
@@ -112,7 +116,8 @@ async fn write(
     end: impl FnOnce(&ReplicatedRecords, &str) -> Result<Vec<Record>, RecordWriteError> + Send + 'static,
     context: &RequestContext,
 ) -> Result<(), Failure> {
-    let (environment, provider) = (context.connection.environment.clone(), login.name().to_string());
+    let environment = context.connection.environment.clone();
+    let provider = login.name().to_string();
     let written = offload(&**context.world(), move || {
         let changed = end(environment.pages.records(), &provider)?;
         if let Some(cluster) = &environment.cluster_node {

@@ -108,8 +108,11 @@ async fn start(visit: &LoginVisit, context: &mut RequestContext) -> PageResult {
 }
 
 async fn begin(visit: &LoginVisit, used: &UsedLogin, to: &str, is_second: bool, context: &mut RequestContext) -> PageResult {
-    let (login, jar, now) = (&used.login, visit.jar(used), unix_seconds(context.wall_time()));
-    let (policy, outbound) = (&login.policy, context.connection.environment.pages.outbound.clone());
+    let login = &used.login;
+    let jar = visit.jar(used);
+    let now = unix_seconds(context.wall_time());
+    let policy = &login.policy;
+    let outbound = context.connection.environment.pages.outbound.clone();
     if !visit.has_callback {
         return Err(unavailable(format!(
             "a route of another document has {}/callback; give the provider a `path` of its own",
@@ -122,7 +125,8 @@ async fn begin(visit: &LoginVisit, used: &UsedLogin, to: &str, is_second: bool, 
         return Err(invalid(format!("the browser has just signed in three times, and still: {why}")));
     }
     let endpoints = login.endpoints(&outbound).await.map_err(unavailable)?;
-    let (seal, random) = (login.seal("state", visit.site.host()), || outbound.world.random_u64());
+    let seal = login.seal("state", visit.site.host());
+    let random = || outbound.world.random_u64();
     let secret = || seal.secret([random(), random()]).ok_or_else(|| unavailable(NO_KEYRING));
     let browser = match jar.browser() {
         Some(browser) => browser,
@@ -134,8 +138,10 @@ async fn begin(visit: &LoginVisit, used: &UsedLogin, to: &str, is_second: bool, 
     };
     let pending = PendingLogin::new(to, secret()?, (&browser, visit.session_id(used, now)), is_second, now);
     let state = seal.close(random(), &pending).ok_or_else(|| unavailable(NO_KEYRING))?;
-    let (callback, scope, nonce, challenge) =
-        (visit.page_address(used, "callback"), policy.scopes.join(" "), pending.nonce(), pending.challenge());
+    let callback = visit.page_address(used, "callback");
+    let scope = policy.scopes.join(" ");
+    let nonce = pending.nonce();
+    let challenge = pending.challenge();
     let mut parameters = vec![
         ("response_type", "code"),
         ("client_id", &policy.client_id),
@@ -179,7 +185,9 @@ async fn complete(
     pending: &PendingLogin,
     context: &mut RequestContext,
 ) -> Result<Option<String>, Failure> {
-    let (login, jar, outbound) = (&used.login, visit.jar(used), context.connection.environment.pages.outbound.clone());
+    let login = &used.login;
+    let jar = visit.jar(used);
+    let outbound = context.connection.environment.pages.outbound.clone();
     if let Some(error) = visit.parameter("error") {
         let description = visit.parameter("error_description").unwrap_or_default();
         let why = format!("the issuer answers `{error}`: {description}");
@@ -201,7 +209,8 @@ async fn complete(
         Err(GrantError::Refused(why)) => return Ok(Some(why)),
         Err(GrantError::Failed(why)) => return Err(unavailable(why)),
     };
-    let (id, now) = (outbound.world.random_u64(), grant.issued);
+    let id = outbound.world.random_u64();
+    let now = grant.issued;
     let session = Session::begin(id, grant, (login.name(), &login.policy), &used.wanted_claims(), &login.keys.issued);
     jar.set_session(&session, now, context).map_err(unavailable)?;
     if let Some(browser) = jar.browser() {

@@ -78,14 +78,17 @@ pub(in crate::request) async fn renew(
     (route, checked): (&Route, &CheckedRequest<'_>),
     context: &mut RequestContext,
 ) -> Result<SignedIn, Option<SessionFault>> {
-    let (environment, site) = (context.connection.environment.clone(), Site::of(checked));
+    let environment = context.connection.environment.clone();
+    let site = Site::of(checked);
     let jar = CookieJar { login, site: &site, sent: checked.login_cookies.as_deref().ok_or(SessionFault::Missing)? };
     let used = context.snapshot.logins.as_ref().and_then(|logins| logins.named(login.name())).cloned().ok_or(None)?;
-    let (world, first_round) = (&environment.world, shown.session.round);
+    let world = &environment.world;
+    let first_round = shown.session.round;
     for _ in 0..ROUNDS_MAX {
         let session = &mut shown.session;
         let (Standing::Due | Standing::NeedsRefresh, Some(token)) = (shown.standing, session.refresh.clone()) else { break };
-        let (issuer, subject) = (login.policy.issuer.to_string(), session.subject().into());
+        let issuer = login.policy.issuer.to_string();
+        let subject = session.subject().into();
         let order = RefreshOrder { provider: login.name().into(), issuer, session: session.id, round: session.round, subject, token };
         let member = environment.cluster_node.clone().map(|member| member as Arc<dyn RefreshingMember>);
         let refresh = login.refresh(order, &environment.pages.outbound, member);

@@ -91,7 +91,8 @@ impl CopiedRequest {
     }
 
     async fn exchange(self: &Arc<Self>, target: Target, present: Option<impl Future<Output = Answer>>) {
-        let (mirror, mut headers) = (&target.mirror, self.headers.clone());
+        let mirror = &target.mirror;
+        let mut headers = self.headers.clone();
         self.present.service.credentials.iter().for_each(|credentials| credentials.remove(&mut headers));
         target.service.credentials.iter().for_each(|credentials| credentials.replace(&mut headers));
         let Some(answer) = self.ask(&target.service, headers, "mirror").await else { return mirror.count(CopyResult::Failed) };
@@ -100,7 +101,8 @@ impl CopiedRequest {
         let Some((differences, names)) = self.compare(&target, [present.clone(), answer]).await else {
             return mirror.count(CopyResult::Answered);
         };
-        let (operation, is_repeatable) = (&self.operation(), matches!(self.method, Method::GET | Method::HEAD));
+        let operation = &self.operation();
+        let is_repeatable = matches!(self.method, Method::GET | Method::HEAD);
         let compared = Compared { operation, client: self.client.as_ref(), differences: &differences, names, is_repeatable };
         let is_check_due = mirror.tally().add(compared, self.environment.world.now());
         mirror.count(CopyResult::Compared);
@@ -127,9 +129,12 @@ impl CopiedRequest {
     async fn ask(&self, service: &Arc<LiveService>, mut headers: HeaderMap, purpose: &'static str) -> Option<Answer> {
         headers.insert(X_SHOAL_COPY, HeaderValue::from_static(purpose));
         let body = if self.body.is_empty() { AttemptBody::Empty } else { AttemptBody::Replayable(ReplayBuffer::whole(self.body.clone())) };
-        let (method, path, query) = (self.method.clone(), self.path.clone(), self.raw_query.clone());
+        let method = self.method.clone();
+        let path = self.path.clone();
+        let query = self.raw_query.clone();
         let request = UpstreamRequest { method, is_idempotent: false, path, query, headers, identity: None, body, upgrade: None };
-        let (world, load) = (&self.environment.world, service.load.route(self.live.route.id_without_operation().as_str()));
+        let world = &self.environment.world;
+        let load = service.load.route(self.live.route.id_without_operation().as_str());
         let to = Destination { route: &self.live, service, load: &load, affinity: self.affinity };
         let mut attempts = Attempts::single();
         let sending = own_request::send(&to, request, (&self.snapshot, &self.request_id), ForwardContext::own(world, &mut attempts));
@@ -156,7 +161,9 @@ impl CopiedRequest {
 
     async fn compare(self: &Arc<Self>, target: &Target, answers: [Answer; 2]) -> Option<(Differences, Option<SeenNames>)> {
         let is_quick = answers.iter().all(Answer::is_quick) && self.body.len() <= 8 << 10;
-        let (request, mirror, documents) = (self.clone(), target.mirror.clone(), self.documents(&target.service));
+        let request = self.clone();
+        let mirror = target.mirror.clone();
+        let documents = self.documents(&target.service);
         let work = move || {
             let [first, second] = answers.map(|answer| answer.read(&mirror.config.ignore));
             if !documents.is_empty() {

@@ -43,7 +43,8 @@ pub(super) struct HeadChange {
 
 impl HeadChange {
     pub(super) fn read(mutation: Option<HeaderMutation>) -> Result<Self, String> {
-        let (HeaderMutation { set_headers, remove_headers }, mut change) = (mutation.unwrap_or_default(), Self::default());
+        let HeaderMutation { set_headers, remove_headers } = mutation.unwrap_or_default();
+        let mut change = Self::default();
         if set_headers.len() + remove_headers.len() > CHANGES_MAX {
             return Err(format!("it changes more than {CHANGES_MAX} headers"));
         }
@@ -57,7 +58,8 @@ impl HeadChange {
     }
 
     fn add(&mut self, option: HeaderValueOption) -> Result<(), String> {
-        let (action, header) = (option.append_action(), option.header.unwrap_or_default());
+        let action = option.append_action();
+        let header = option.header.unwrap_or_default();
         let value = if header.raw_value.is_empty() { header.value.as_bytes() } else { &header.raw_value };
         if header.key.starts_with(':') {
             self.pseudo.push((header.key.clone(), String::from_utf8_lossy(value).into_owned()));
@@ -229,7 +231,9 @@ impl ProcessedHeaders {
     pub(in crate::request) fn insert_into(&self, headers: &mut HeaderMap) {
         for (name, values) in &self.0 {
             headers.remove(name);
-            values.iter().for_each(|value| _ = headers.append(name, value.clone()));
+            for value in values.iter() {
+                headers.append(name, value.clone());
+            }
         }
     }
 }

@@ -40,7 +40,8 @@ impl Connection {
         mut headers: HeaderMap,
         body: AttemptBody,
     ) -> Result<Response<ResponseBody>, Stop> {
-        let (to, world) = (self.processor.service(), &self.world);
+        let to = self.processor.service();
+        let world = &self.world;
         to.service.credentials.iter().for_each(|credentials| credentials.replace(&mut headers));
         let mut request = UpstreamRequest { method, is_idempotent: true, path, query: None, headers, identity: None, body, upgrade: None };
         let destination = Destination { route: &self.processor.route, service: &to.service, load: &to.load, affinity: None };

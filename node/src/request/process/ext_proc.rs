@@ -89,7 +89,8 @@ impl Stream {
         mut asked: Asked<'_, '_>,
         context: &mut RequestContext,
     ) -> Result<Option<Self>, Stop> {
-        let ((to_processor, unsent), config) = (mpsc::unbounded_channel(), &processor.config);
+        let (to_processor, unsent) = mpsc::unbounded_channel();
+        let config = &processor.config;
         let mut stream = Self {
             connection: Connection::new(processor, context.world()),
             to_processor,
@@ -216,7 +217,9 @@ impl Stream {
 
     async fn ask(&mut self, part: Part, message: Vec<Bytes>, context: &RequestContext) -> Result<Change, Stop> {
         // If the stream is over, reading from it says why.
-        message.into_iter().for_each(|piece| _ = self.to_processor.send(piece));
+        for piece in message {
+            let _ = self.to_processor.send(piece);
+        }
         self.connection.begin_to_wait();
         self.incoming = match std::mem::replace(&mut self.incoming, Incoming::Ended) {
             Incoming::Unsent(unsent) => self.call(unsent, context).await?,
@@ -249,7 +252,8 @@ impl Stream {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(&crate::telemetry::request_id::X_REQUEST_ID, context.request_id().header());
-        let (target, body) = ((Method::POST, PathAndQuery::from_static(messages::PROCESS)), ReplayBuffer::new(Box::new(upload)));
+        let target = (Method::POST, PathAndQuery::from_static(messages::PROCESS));
+        let body = ReplayBuffer::new(Box::new(upload));
         let (head, body) = self.connection.send(target, headers, AttemptBody::Replayable(body)).await?.into_parts();
         if head.status != StatusCode::OK || !has_grpc_content(&head.headers) {
             return Err(Stop::Failed(format!("it answers with status {} and no gRPC", head.status.as_u16())));
@@ -270,7 +274,8 @@ impl Stream {
                 Err("it asks for FULL_DUPLEX_STREAMED or GRPC, and bodies are shown only as a whole")
             }
         };
-        let (of_request, of_response) = (wants_body(mode.request_body_mode)?, wants_body(mode.response_body_mode)?);
+        let of_request = wants_body(mode.request_body_mode)?;
+        let of_response = wants_body(mode.response_body_mode)?;
         self.request_part = if of_request { ShownPart::Body } else { ShownPart::Head };
         self.response_part = match mode.response_header_mode() {
             _ if of_response => ShownPart::Body,
@@ -319,7 +324,9 @@ impl Incoming {
     async fn next_message(&mut self, memory: &MemoryBudget) -> Result<Option<Bytes>, Stop> {
         let Self::Open(body, rest) = self else { return Ok(None) };
         let no_memory = || Stop::Unread(crate::bodies::fault::BodyFault::NoMemory.into());
-        let (mut message, mut length, mut reserved) = (Vec::new(), PREFIX, memory.reserve(0).ok_or_else(no_memory)?);
+        let mut message = Vec::new();
+        let mut length = PREFIX;
+        let mut reserved = memory.reserve(0).ok_or_else(no_memory)?;
         while message.len() < length {
             if rest.is_empty() {
                 match body.frame().await.transpose().map_err(|_| Stop::Failed("its stream broke off".into()))?.map(|it| it.into_data()) {

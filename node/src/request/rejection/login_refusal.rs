@@ -39,7 +39,8 @@ impl LoginRefusal {
     pub(super) fn page(self, context: &RequestContext) -> Response<ResponseBody> {
         let RejectionKind { status, code, .. } = self.kind();
         // The id may come from a proxy, and so from its caller.
-        let (detail, id) = (self.detail(), percent::encode(context.request_id().as_str()));
+        let detail = self.detail();
+        let id = percent::encode(context.request_id().as_str());
         let content = format!(
             "<p>{detail}</p>\n<p><a href=\"/\">Go to the start page</a></p>\n\
              <p>If you ask for help, name the request <code>{id}</code> and the error {code}.</p>"

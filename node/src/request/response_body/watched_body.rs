@@ -6,9 +6,10 @@ use crate::request::{
     forward::InFlightGuard,
 };
 use bytes::Bytes;
+use cluster::lock;
 use http_body::{Body as _, Frame};
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -33,7 +34,7 @@ impl SharedBody {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, SharedBodyState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn poll_frame(&self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {

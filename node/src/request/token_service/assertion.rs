@@ -2,13 +2,10 @@
 
 use super::{TokenRequest, TokenService, client_authentication::AuthenticatedClient, issuer, oauth_error::OAuthError};
 use actors::credentials::{claims::Claims, identity::Credential, token_verifier::CompactToken};
+use cluster::lock;
 use config::{TokenAlgorithm, TokensConfig};
 use serde_json::Value;
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::UNIX_EPOCH,
-};
+use std::{collections::HashMap, sync::Mutex, time::UNIX_EPOCH};
 
 pub(super) const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 
@@ -36,7 +33,7 @@ pub(crate) struct UsedAssertions(Mutex<HashMap<u128, u64>>);
 impl UsedAssertions {
     /// Returns whether the assertion is new. `now` is in seconds since 1970.
     fn insert(&self, id: u128, expires: u64, now: u64) -> Result<bool, OAuthError> {
-        let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = lock(&self.0);
         if used.len() >= USED_MAX {
             used.retain(|_, expires| *expires > now);
         }

@@ -481,7 +481,8 @@ pub(super) fn millis(out: &mut Vec<u8>, key: &[u8], duration: Duration) {
 /// Appends a time in the form of RFC 3339, in UTC with milliseconds: `2026-11-24T06:46:01.123Z`. Times before 1970 become 1970.
 pub(crate) fn timestamp(out: &mut Vec<u8>, wall: SystemTime) {
     let since = wall.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (days, second) = (since.as_secs() / 86_400, (since.as_secs() % 86_400) as u32);
+    let days = since.as_secs() / 86_400;
+    let second = (since.as_secs() % 86_400) as u32;
     let (year, month, day) = date(days);
     let mut text = *b"0000-00-00T00:00:00.000Z";
     json::fill_digits(&mut text[0..4], year);
@@ -500,7 +501,8 @@ pub(super) fn date(days: u64) -> (u32, u32, u32) {
     const LAST: u64 = 2_932_896;
     // 719,468 days lie between 0000-03-01 and 1970-01-01.
     let days = days.min(LAST) as u32 + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let day = days % 146_097;
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;

@@ -174,7 +174,8 @@ fn write(log: &AccessLog, policy: &AccessLogPolicy, path: &str) {
 #[tokio::test]
 async fn lines_are_written_to_the_current_target() {
     let (world, mut received) = log_world(false);
-    let (log, policy) = (access_log(2), policy());
+    let log = access_log(2);
+    let policy = policy();
     log.send_to(&AccessLogTarget::File("first".into()));
     write(&log, &policy, "/1");
     write(&log, &policy, "/2");
@@ -205,7 +206,8 @@ async fn lines_are_written_without_an_explicit_flush() {
         async move { log.run(&world, |error| panic!("{error}")).await }
     });
     let policy = policy();
-    let (mut written, mut read) = (0, 0);
+    let mut written = 0;
+    let mut read = 0;
     for _ in 0..3 {
         for _ in 0..1_000 {
             write(&log, &policy, "/");
@@ -222,7 +224,8 @@ async fn lines_are_written_without_an_explicit_flush() {
 #[tokio::test]
 async fn lines_that_do_not_fit_are_dropped_and_counted() {
     let (world, mut received) = log_world(false);
-    let (log, policy) = (access_log(1), policy());
+    let log = access_log(1);
+    let policy = policy();
     log.send_to(&AccessLogTarget::File("log".into()));
     let path = "/long".repeat(200);
     for _ in 0..2_000 {
@@ -237,7 +240,8 @@ async fn lines_that_do_not_fit_are_dropped_and_counted() {
 #[tokio::test]
 async fn lines_for_a_full_disk_are_counted_and_reported() {
     let (world, _received) = log_world(true);
-    let (log, policy) = (access_log(1), policy());
+    let log = access_log(1);
+    let policy = policy();
     write(&log, &policy, "/1");
     assert_eq!(log.flush(&world).await.expect_err("nowhere to go").kind(), io::ErrorKind::NotFound);
     log.send_to(&AccessLogTarget::File("log".into()));

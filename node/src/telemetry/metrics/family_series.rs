@@ -52,7 +52,8 @@ impl FamilySeries {
     }
 
     pub(super) fn has(&self, values: &[&str]) -> bool {
-        let (values, series): (Box<[Box<str>]>, _) = (values.iter().map(|value| Box::from(*value)).collect(), lock(&self.series));
+        let values: Box<[Box<str>]> = values.iter().map(|value| Box::from(*value)).collect();
+        let series = lock(&self.series);
         series.own.contains_key(&values) || series.beyond.contains_key(&values)
     }
 

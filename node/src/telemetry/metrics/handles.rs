@@ -4,12 +4,11 @@
 //! their cells.
 
 use super::{
-    ACTOR_MAILBOX_DEPTH, ACTOR_MAILBOX_FILL, ACTOR_RESTARTS, AUTH_DECISIONS, COMPRESSION_BYTES, CONFIG_APPLY, CONFIG_INFO, CONNECTIONS,
-    CONNECTIONS_ENDED, CONNECTIONS_REFUSED, Counter, Gauge, HTTP_CLIENT_ACTIVE_REQUESTS, HTTP_CLIENT_OPEN_CONNECTIONS,
-    HTTP_CLIENT_REQUEST_DURATION, HTTP_REQUEST_BYTES, HTTP_RESPONSE_BYTES, HTTP_RESPONSES, HTTP_SERVER_ACTIVE_REQUESTS,
-    HTTP_SERVER_REQUEST_DURATION, MetricFamily, Metrics, NO_ROUTE, OVERHEAD_TIME, RATELIMIT_DECISIONS, RATELIMIT_OVERFLOWED,
-    RATELIMIT_RETURNED, REJECTIONS, RETRIES, SERVICE_RESPONSES, TELEMETRY_DROPPED, TELEMETRY_TRANSFERS_FAILED, TLS_CERT_NOT_AFTER,
-    UPSTREAM_EJECTIONS, UPSTREAM_ENDPOINTS, UPSTREAM_PROBES,
+    ACTOR_MAILBOX_DEPTH, ACTOR_MAILBOX_FILL, ACTOR_RESTARTS, AUTH_DECISIONS, COMPRESSION_BYTES, CONFIG_APPLY, CONFIG_INFO, Counter, Gauge,
+    HTTP_CLIENT_ACTIVE_REQUESTS, HTTP_CLIENT_OPEN_CONNECTIONS, HTTP_CLIENT_REQUEST_DURATION, HTTP_REQUEST_BYTES, HTTP_RESPONSE_BYTES,
+    HTTP_RESPONSES, HTTP_SERVER_REQUEST_DURATION, MetricFamily, Metrics, NO_ROUTE, OVERHEAD_TIME, RATELIMIT_DECISIONS,
+    RATELIMIT_OVERFLOWED, RATELIMIT_RETURNED, REJECTIONS, RETRIES, SERVICE_RESPONSES, TELEMETRY_DROPPED, TELEMETRY_TRANSFERS_FAILED,
+    TLS_CERT_NOT_AFTER, UPSTREAM_EJECTIONS, UPSTREAM_ENDPOINTS, UPSTREAM_PROBES,
 };
 use crate::{
     protocol::{content_coding::ContentCoding, error_codes::REJECTION_CODES},
@@ -73,7 +72,9 @@ impl RouteMetrics {
         let route = route.into();
         // Only while there is enough space, because there may be ten thousand routes.
         if metrics.has_room() {
-            FIRST_CODES.iter().for_each(|code| _ = metrics.counter(&HTTP_RESPONSES, &[&route, code]));
+            for code in FIRST_CODES.iter() {
+                metrics.counter(&HTTP_RESPONSES, &[&route, code]);
+            }
         }
         Self {
             metrics: metrics.clone(),
@@ -104,7 +105,9 @@ impl RouteMetrics {
 
     pub fn record(&self, request: CompletedRequest<'_>) {
         let cells = self.cells();
-        let (method, class, code) = (method_index(request.method), class_index(request.status), request.status.as_u16());
+        let method = method_index(request.method);
+        let class = class_index(request.status);
+        let code = request.status.as_u16();
         cells.durations[method][class]
             .get_or_init(|| {
                 let values = [&*self.template, &*self.route, METHODS[method], CLASSES[class]];
@@ -320,123 +323,6 @@ impl ServiceMetrics {
     }
 }
 
-/// The metrics of a listener.
-#[derive(Debug)]
-pub struct ListenerMetrics {
-    pub connections: Gauge,
-    pub active_requests: Gauge,
-    refusal_counters: [Counter; ConnectionRefusal::ALL.len()],
-    end_counters: [Counter; ConnectionEnd::ALL.len()],
-}
-
-/// Why the node closed a connection that it served, or why the connection failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ConnectionEnd {
-    /// No request for longer than `keep_alive`.
-    Idle,
-    /// The head of a request did not arrive in time.
-    HeadTimeout,
-    /// The caller did not read the response.
-    WriteStall,
-    /// The head of a request was larger than the parser accepts.
-    HeadTooLarge,
-    /// The data was not HTTP.
-    Malformed,
-    /// Too many control frames of HTTP/2.
-    Flood,
-    /// The caller disconnected during a request, or the network failed.
-    Broken,
-    /// The node was short of memory, and the connection held some for its caller.
-    Memory,
-}
-
-impl ConnectionEnd {
-    const ALL: [Self; 8] =
-        [Self::Idle, Self::HeadTimeout, Self::WriteStall, Self::HeadTooLarge, Self::Malformed, Self::Flood, Self::Broken, Self::Memory];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Idle => "idle",
-            Self::HeadTimeout => "head_timeout",
-            Self::WriteStall => "write_stall",
-            Self::HeadTooLarge => "head_too_large",
-            Self::Malformed => "malformed",
-            Self::Flood => "h2_flood",
-            Self::Broken => "broken",
-            Self::Memory => "memory",
-        }
-    }
-}
-
-/// Why a connection was closed before its first request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ConnectionRefusal {
-    /// The node's maximum number of connections is open.
-    NodeFull,
-    /// The listener's maximum number of connections is open.
-    ListenerFull,
-    /// The maximum number of connections from one address is open.
-    AddressFull,
-    /// A required PROXY header was missing, or one was sent and is not allowed.
-    ProxyHeader,
-    TlsHandshake,
-    /// The handshake, the PROXY header or the first head did not arrive in time.
-    Slow,
-    /// The node is shutting down.
-    Draining,
-    /// The kernel had no file descriptor or memory for the connection.
-    Resources,
-    /// The node is near its memory bound, or its workers are behind.
-    Overloaded,
-}
-
-impl ConnectionRefusal {
-    const ALL: [Self; 9] = [
-        Self::NodeFull,
-        Self::ListenerFull,
-        Self::AddressFull,
-        Self::ProxyHeader,
-        Self::TlsHandshake,
-        Self::Slow,
-        Self::Draining,
-        Self::Resources,
-        Self::Overloaded,
-    ];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::NodeFull => "node_full",
-            Self::ListenerFull => "listener_full",
-            Self::AddressFull => "address_full",
-            Self::ProxyHeader => "proxy_header",
-            Self::TlsHandshake => "tls_handshake",
-            Self::Slow => "slow",
-            Self::Draining => "draining",
-            Self::Resources => "resources",
-            Self::Overloaded => "overloaded",
-        }
-    }
-}
-
-impl ListenerMetrics {
-    pub fn new(metrics: &Arc<Metrics>, listener: &str) -> Self {
-        Self {
-            connections: metrics.gauge(&CONNECTIONS, &[listener]),
-            active_requests: metrics.gauge(&HTTP_SERVER_ACTIVE_REQUESTS, &[listener]),
-            refusal_counters: ConnectionRefusal::ALL.map(|reason| metrics.counter(&CONNECTIONS_REFUSED, &[listener, reason.as_str()])),
-            end_counters: ConnectionEnd::ALL.map(|reason| metrics.counter(&CONNECTIONS_ENDED, &[listener, reason.as_str()])),
-        }
-    }
-
-    pub fn count_refusal(&self, reason: ConnectionRefusal) {
-        self.refusal_counters[reason as usize].add(1);
-    }
-
-    pub fn count_end(&self, reason: ConnectionEnd) {
-        self.end_counters[reason as usize].add(1);
-    }
-}
-
 /// The metrics of a limit.
 #[derive(Debug)]
 pub struct LimitMetrics {
@@ -474,7 +360,9 @@ pub struct ProviderMetrics {
 
 impl ProviderMetrics {
     pub fn new(metrics: &Arc<Metrics>, provider: &str) -> Self {
-        RESULTS.iter().for_each(|result| _ = metrics.counter(&AUTH_DECISIONS, &[provider, result]));
+        for result in RESULTS.iter() {
+            metrics.counter(&AUTH_DECISIONS, &[provider, result]);
+        }
         Self { metrics: metrics.clone(), provider: provider.into(), results: CounterSlots::default() }
     }
 
@@ -514,7 +402,9 @@ pub(crate) struct CompressionCounters {
 
 impl NodeMetrics {
     pub fn new(metrics: &Arc<Metrics>) -> Self {
-        REJECTION_CODES.iter().for_each(|code| _ = metrics.counter(&REJECTIONS, &[code]));
+        for code in REJECTION_CODES.iter() {
+            metrics.counter(&REJECTIONS, &[code]);
+        }
         Self {
             metrics: metrics.clone(),
             overhead: metrics.histogram(&OVERHEAD_TIME, &[]),
@@ -599,6 +489,7 @@ impl<K: Copy + PartialEq, const N: usize> CounterSlots<K, N> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::telemetry::metrics::{CONNECTIONS_REFUSED, ConnectionEnd, ConnectionRefusal, ListenerMetrics};
 
     fn request(method: &Method, status: u16) -> CompletedRequest<'_> {
         let status = StatusCode::from_u16(status).expect("a status");

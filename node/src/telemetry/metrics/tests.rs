@@ -189,7 +189,8 @@ fn the_text_format() {
 #[test]
 fn what_is_written_through_a_handle_is_on_the_page() {
     let metrics = Metrics::new(100);
-    let (counter, gauge) = (metrics.counter(&REJECTIONS, &["E1"]).into_handle(), metrics.gauge(&PROCESS_OPEN_FDS, &[]).into_handle());
+    let counter = metrics.counter(&REJECTIONS, &["E1"]).into_handle();
+    let gauge = metrics.gauge(&PROCESS_OPEN_FDS, &[]).into_handle();
     counter.absolute(7);
     counter.absolute(5);
     gauge.set(0.5);

@@ -1,7 +1,8 @@
 //! Holds encoded spans or log records until they are sent, in bounded memory.
 
+use cluster::lock;
 use std::sync::{
-    Mutex, PoisonError, TryLockError,
+    Mutex, TryLockError,
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
@@ -53,7 +54,7 @@ impl ExportBuffers {
     pub(super) fn take(&self) -> Option<Batch> {
         let mut batch = Batch::default();
         for buffer in &self.buffers {
-            let mut buffer = buffer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut buffer = lock(buffer);
             if buffer.count == 0 || batch.items.len() + buffer.items.len() > BATCH_MAX {
                 continue;
             }

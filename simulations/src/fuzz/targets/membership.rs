@@ -21,13 +21,14 @@ use cluster::{
             validate_delta,
         },
     },
+    lock,
     member::{MemberInfo, MemberState},
     visibility::{ROW_MAX, VisibilityRow},
 };
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -149,13 +150,14 @@ fn read_gossip(input: &[u8]) -> ReadResult {
     let runtime = runtime.expect("a runtime without sockets can always be built");
     runtime.block_on(async {
         let gossip = Arc::new(Gossip::new(world(), Arc::new(DiscardTransport), identity(0), member_info(0)));
-        let (runs, endings) = (Arc::clone(&gossip), Arc::new(Mutex::new(None)));
+        let runs = Arc::clone(&gossip);
+        let endings = Arc::new(Mutex::new(None));
         let task = tokio::spawn({
             let endings = Arc::clone(&endings);
             async move {
                 loop {
                     match runs.run().await {
-                        GossipEndReason::Stopped(why) => _ = endings.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(why),
+                        GossipEndReason::Stopped(why) => _ = lock(&endings).get_or_insert(why),
                         GossipEndReason::Superseded { generation, .. } | GossipEndReason::Forgotten { generation } => {
                             runs.raise_generation(generation.saturating_add(1))
                         }
@@ -175,7 +177,7 @@ fn read_gossip(input: &[u8]) -> ReadResult {
         tokio::time::sleep(Duration::from_secs(1)).await;
         ensure(!task.is_finished(), "gossip keeps running")?;
         task.abort();
-        if let Some(why) = &*endings.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(why) = &*lock(&endings) {
             return Err(format!("broken: chitchat does not end: {why}"));
         }
         let view = gossip.view();
@@ -266,7 +268,7 @@ impl GossipTransport for RecordingTransport {
     fn send(&self, to: GossipDestination, ring: RingScope, bytes: Bytes) {
         let Self(RecordingNetwork(network), from) = self;
         let gossip = {
-            let mut network = network.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut network = lock(network);
             let same = |node: &usize| (NODES[*node].1 == NODES[*from].1) == (ring == RingScope::Region) && node != from;
             let to = match to {
                 GossipDestination::Member(to) => (0..NODES.len()).find(|node| address(*node) == to),
@@ -295,13 +297,13 @@ fn recorded() -> Vec<RecordedMessage> {
                 Arc::new(Gossip::new(world(), Arc::new(RecordingTransport(network.clone(), node)), identity(node), member_info(node)))
             })
             .collect();
-        network.0.lock().unwrap_or_else(PoisonError::into_inner).members.clone_from(&members);
+        lock(&network.0).members.clone_from(&members);
         for member in members {
             tokio::spawn(async move { member.run().await });
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
     });
-    let mut network = network.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut network = lock(&network.0);
     network.members.clear();
     std::mem::take(&mut network.recorded_message)
 }
@@ -322,7 +324,8 @@ fn conversations(ring: RingScope) -> Vec<Vec<u8>> {
 /// Messages of members that publish every key there is.
 fn all_keys() -> Vec<Vec<u8>> {
     let say = |ring: RingScope, name: &str, from: usize, keys: &[(&str, &str)]| {
-        let (id, place) = (incarnation(), address(from));
+        let id = incarnation();
+        let place = address(from);
         let named = if ring == RingScope::World { "shop//world" } else { "shop/eu" };
         let delta = blocks(&operations_of(name, id, place, keys));
         RecordedMessage { from, ring, bytes: message_of(named, name, id, place, &delta) }.piece()

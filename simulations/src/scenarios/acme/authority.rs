@@ -11,6 +11,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use cluster::lock;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{Request, Response, body::Incoming, header, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -18,7 +19,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertificateSigningRequestParams
 use serde_json::{Value, json};
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use time::OffsetDateTime;
@@ -81,13 +82,14 @@ impl SimAuthority {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, AuthorityState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) async fn serve(self) -> turmoil::Result {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
         loop {
-            let ((stream, _), authority) = (listener.accept().await?, self.clone());
+            let (stream, _) = listener.accept().await?;
+            let authority = self.clone();
             let service = service_fn(move |request| authority.clone().answer(request));
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         }
@@ -102,7 +104,8 @@ impl SimAuthority {
             let status = if self.is_answered(number).await { "ready" } else { "invalid" };
             self.lock().orders[number].0 = status;
         }
-        let (mut state, mut head) = (self.lock(), Response::builder().header("replay-nonce", "nonce"));
+        let mut state = self.lock();
+        let mut head = Response::builder().header("replay-nonce", "nonce");
         state.trace.line("ca", format_args!("is asked for {path}"));
         let body = match page {
             "directory" => json!({

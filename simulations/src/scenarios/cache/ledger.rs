@@ -2,9 +2,10 @@
 //!
 //! Hosts take turns within a tick, so their times do not tell which of two events came first. The order in the ledger does.
 
+use cluster::lock;
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -180,6 +181,6 @@ impl Ledger {
 
 impl SharedLedger {
     pub(super) fn lock(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

@@ -2,13 +2,10 @@
 
 use super::super::client::{AdminClient, AdminError, listed};
 use crate::{invariants::Violation, rng::SeededRng, shim};
+use cluster::lock;
 use hyper::Method;
 use serde_json::{Value, json};
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 /// Most keys in one run, and the number of clients that they belong to.
 const KEYS_MAX: usize = 40;
@@ -52,7 +49,7 @@ pub(crate) struct KeyOperator<'a> {
 
 impl KeyOperator<'_> {
     fn register(&self) -> std::sync::MutexGuard<'_, KeyRegister> {
-        self.register.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(self.register)
     }
 
     /// In one of three calls, sends a random request: creates, revokes, changes or verifies a key.

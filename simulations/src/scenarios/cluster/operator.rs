@@ -8,11 +8,12 @@ use super::{
     plan::ClusterPlan,
 };
 use crate::{invariants::Violation, rng::SeededRng, shim, trace::Trace, world::SimWorld};
+use cluster::lock;
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::{
@@ -104,7 +105,9 @@ impl ClusterOperator {
         register: &Arc<Mutex<KeyRegister>>,
         trace: &Trace,
     ) -> Self {
-        let (plan, findings, register) = (Arc::clone(plan), Arc::clone(findings), Arc::clone(register));
+        let plan = Arc::clone(plan);
+        let findings = Arc::clone(findings);
+        let register = Arc::clone(register);
         Self { seed, node, plan, findings, register, trace: trace.clone() }
     }
 
@@ -179,7 +182,9 @@ impl ClusterOperator {
                     Some(false) => "a link from it",
                 };
                 let whether = if seen.represents { ", representative" } else { "" };
-                let (by, seen_node, Seen { seen, generation, .. }) = (self.plan.nodes[self.node], self.plan.nodes[*number], seen);
+                let by = self.plan.nodes[self.node];
+                let seen_node = self.plan.nodes[*number];
+                let Seen { seen, generation, .. } = seen;
                 self.trace.line("operator", format_args!("{by} sees {seen_node} {seen} as {generation} with {link}{whether}"));
             }
         }
@@ -211,7 +216,7 @@ impl ClusterOperator {
     }
 
     fn findings(&self) -> MutexGuard<'_, ClusterFindings> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.findings)
     }
 }
 

@@ -5,6 +5,7 @@ use crate::{
     rng::SeededRng,
 };
 use bytes::Bytes;
+use cluster::lock;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -12,7 +13,7 @@ use std::{
     io,
     net::Ipv4Addr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -47,7 +48,7 @@ impl CutsEndpoint {
 
     async fn answer(self, request: Request<Incoming>, reused: bool) -> io::Result<Response<Full<Bytes>>> {
         let (head, body) = request.into_parts();
-        let after = self.rng.lock().unwrap_or_else(PoisonError::into_inner).millis(0..=30);
+        let after = lock(&self.rng).millis(0..=30);
         sleep(after).await;
         if head.uri.path() == "/health" {
             return Ok(Response::default());

@@ -173,7 +173,8 @@ impl Supervisor<'_> {
 
     /// Waits for the answer, or for the end of the node.
     fn send(&mut self, change: Change) -> Result<Mark, Violation> {
-        let (node, crashes) = (change.node, self.crashes);
+        let node = change.node;
+        let crashes = self.crashes;
         let mark = self.run.ledger.lock().add(change);
         self.wait_until(PATIENCE, |it| it.crashes[node] > crashes[node] || it.run.ledger.lock().changes[mark].answer.is_some())?;
         Ok(mark)

@@ -1,9 +1,10 @@
 //! The changes that operators make in a run, what becomes of them, and what the nodes serve.
 
+use cluster::lock;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -104,7 +105,7 @@ pub(super) struct SharedLedger(Arc<Mutex<Ledger>>);
 
 impl SharedLedger {
     pub(super) fn lock(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

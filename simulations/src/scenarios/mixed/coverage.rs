@@ -20,7 +20,8 @@ const COUNTED: &str = "counted";
 
 /// Writes the features of each route that has served a request, and those that have served one during each action.
 pub(super) fn write(ledger: &Ledger, known: &BTreeSet<&str>) {
-    let (mut routes, mut met) = (BTreeSet::<&Names>::new(), BTreeMap::<&str, Names>::new());
+    let mut routes = BTreeSet::<&Names>::new();
+    let mut met = BTreeMap::<&str, Names>::new();
     for call in ledger.calls.iter().filter(|call| call.is_served()) {
         let possible: BTreeSet<Option<&Names>> = ledger.routes_for(call).into_iter().map(|route| Some(&route?.features)).collect();
         let (Some(Some(features)), 1) = (possible.first(), possible.len()) else { continue };
@@ -74,7 +75,8 @@ impl Coverage {
         let pairs: Vec<(&str, &str)> = pairs.filter(|(one, other)| can_stand_together(one, other)).collect();
         let meetings: Vec<(&str, &str)> =
             ACTIONS.into_iter().chain([VIEW]).flat_map(|action| names().map(move |name| (action, name))).collect();
-        let (mut text, mut is_whole) = (String::new(), true);
+        let mut text = String::new();
+        let mut is_whole = true;
         for (what, all) in
             [("pairs of features have served requests on one route", pairs), ("pairs of action and feature have met", meetings)]
         {

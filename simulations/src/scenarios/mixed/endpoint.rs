@@ -186,7 +186,8 @@ fn respond(
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let unchecked = || header("authorization").or(header("x-api-key")).map(name_of_credential);
     let by = header("x-shoal-key").map(String::from).or_else(unchecked);
-    let (range, padding) = (header("range"), ".".repeat(1_200));
+    let range = header("range");
+    let padding = ".".repeat(1_200);
     let body = json!({ "path": path, "query": query, "range": range, "by": by, "version": version, "internal": 1, "padding": padding });
     let body = body.to_string();
     let etag = format!("\"{:016x}\"", content_hash(body.as_bytes()));

@@ -9,11 +9,12 @@ use super::{
     texts::SECRET_MARK,
 };
 use crate::{shim, trace::Trace};
+use cluster::lock;
 use hyper::HeaderMap;
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -129,7 +130,7 @@ impl SharedLedger {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -184,7 +185,8 @@ impl Ledger {
     /// From now on, every node may serve this document.
     pub(super) fn offer(&mut self, document: &Document) {
         self.refused.retain(|stamp| *stamp != document.stamp);
-        let (document, from) = (Arc::new(document.clone()), shim::elapsed());
+        let document = Arc::new(document.clone());
+        let from = shim::elapsed();
         self.windows.extend((0..NODES.len()).map(|node| Window { node, document: document.clone(), from, until: NEVER }));
     }
 
@@ -211,7 +213,10 @@ impl Ledger {
 
     /// The documents by which a call may have been served.
     pub(super) fn documents_for(&self, call: &Call) -> impl Iterator<Item = &Document> {
-        let (node, team, sent, ended) = (call.node, call.team, call.sent, call.ended.unwrap_or(NEVER));
+        let node = call.node;
+        let team = call.team;
+        let sent = call.sent;
+        let ended = call.ended.unwrap_or(NEVER);
         let is_open = move |window: &&Window| window.from <= ended && window.until > sent;
         self.windows.iter().filter(move |it| it.node == node && it.document.team == team).filter(is_open).map(|window| &*window.document)
     }

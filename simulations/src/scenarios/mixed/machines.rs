@@ -134,11 +134,13 @@ impl Machines {
 
     /// Overwrites a part of the last file with waiting messages of a queue, or empties or deletes it.
     pub(super) fn damage(&self, node: usize, queue: &str, rng: &mut SeededRng) {
-        let (world, stem) = (&self.hosts[node].world, Path::new(STATE).join(format!("queues/{queue}.waiting")));
+        let world = &self.hosts[node].world;
+        let stem = Path::new(STATE).join(format!("queues/{queue}.waiting"));
         let files = world.disk().list(&Path::new(STATE).join("queues")).unwrap_or_default();
         let Some(file) = files.iter().rfind(|file| file.with_extension("") == stem) else { return };
         let mut content = world.disk().read(file).unwrap_or_default();
-        let (kind, from) = (rng.below(3), rng.below(content.len().max(1)));
+        let kind = rng.below(3);
+        let from = rng.below(content.len().max(1));
         self.ledger
             .lock()
             .trace
@@ -228,7 +230,8 @@ impl Machines {
         }
         if !is_killed {
             sleep(5 * LOOK).await;
-            let (drained, until) = (self.history.record().left.len(), shim::elapsed() + PATIENCE);
+            let drained = self.history.record().left.len();
+            let until = shim::elapsed() + PATIENCE;
             self.hosts[node].stop.notify_one();
             while self.history.record().left.len() == drained && shim::elapsed() < until {
                 sleep(LOOK).await;

@@ -177,8 +177,10 @@ pub(super) fn draw_route(rng: &mut SeededRng, team: usize, slot: usize, features
 /// The document with one route added, removed, drawn anew, or with one feature more or less.
 pub(super) fn draw_change(rng: &mut SeededRng, document: &Document, features: &Names) -> Document {
     const PROTECTION: [&str; 5] = ["auth", "auth.token", "allow", "operations", "openapi"];
-    let (mut changed, slot) = (document.clone(), rng.below(SLOTS.len()));
-    let (kind, drawn) = (rng.below(5), draw_route(rng, document.team, slot, features));
+    let mut changed = document.clone();
+    let slot = rng.below(SLOTS.len());
+    let kind = rng.below(5);
+    let drawn = draw_route(rng, document.team, slot, features);
     let feature =
         *rng.pick(&FEATURES.iter().map(|feature| feature.name).filter(|name| features.contains(name)).chain(["id"]).collect::<Vec<_>>());
     let open = |route: &Route| without_features(&route.features, &PROTECTION.into());

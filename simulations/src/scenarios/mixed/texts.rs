@@ -110,7 +110,8 @@ pub(super) fn document_text(document: &Document) -> String {
 
 /// Fails if two features of a route write the same key.
 fn try_document_text(document: &Document) -> Result<String, String> {
-    let (team, file) = (TEAMS[document.team], secret_file(document.team, document.secret));
+    let team = TEAMS[document.team];
+    let file = secret_file(document.team, document.secret);
     let audit = |name: &str, source: String| {
         let credentials = format!("credentials = {{ type = 'header', name = 'x-key', value.{source} }}");
         format!("[service.{team}-{name}]\nendpoints = ['http://{STORE}:1']\n{credentials}\n")
@@ -137,14 +138,16 @@ fn try_document_text(document: &Document) -> Result<String, String> {
 
 /// A route with its services, its API and its queue.
 fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table, String> {
-    let (team, port) = (TEAMS[document.team], port(document.team, route.site));
+    let team = TEAMS[document.team];
+    let port = port(document.team, route.site);
     let name = format!("{team}-{slot}");
     let fill = |text: &str| {
         let text = text.replace("$TEAM_KEY", &secret_variable(document.team)).replace("$TEAM", team).replace("$ID", &route.id);
         let text = text.replace("$SERVICE", &name).replace("$QUEUE", &route.queue).replace("$PORT", &port.to_string());
         table(&text.replace("$SECRET", &secret_file(document.team, document.secret)))
     };
-    let (mut keys, mut service) = (table(&format!("match = '/{team}{}'", SLOTS[slot])), Table::new());
+    let mut keys = table(&format!("match = '/{team}{}'", SLOTS[slot]));
+    let mut service = Table::new();
     let mut queue = fill("deliver = { service = '$SERVICE', backoff = '1s', attempts = 3 }");
     for feature in route.features.iter().map(|name| feature(name)) {
         merge(&mut keys, fill(feature.route))?;

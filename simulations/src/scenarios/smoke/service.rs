@@ -10,6 +10,7 @@ use crate::{
     rng::SeededRng,
 };
 use bytes::Bytes;
+use cluster::lock;
 use http_body_util::BodyExt;
 use hyper::{
     Request, Response, StatusCode,
@@ -22,7 +23,7 @@ use hyper_util::rt::TokioIo;
 use std::{
     io,
     net::Ipv4Addr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::sleep;
@@ -86,7 +87,7 @@ impl SmokeService {
                     // An error shows at the node.
                     _ = connection => {}
                     () = sleep(life) => {
-                        let latest = *latest.lock().unwrap_or_else(PoisonError::into_inner);
+                        let latest = *lock(&latest);
                         history.service_closed(latest);
                     }
                 }
@@ -95,14 +96,14 @@ impl SmokeService {
     }
 
     fn draw<T>(&self, with: impl FnOnce(&mut SeededRng) -> T) -> T {
-        with(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner))
+        with(&mut lock(&self.rng))
     }
 
     async fn answer(self, request: Request<Incoming>, latest: LatestRequest) -> io::Result<Response<PiecedBody>> {
         let (head, body) = request.into_parts();
         let named = head.headers.get("x-request").and_then(|value| value.to_str().ok()).and_then(Id::parse);
         let id = named.ok_or_else(|| io::Error::other("the request has lost its name"))?;
-        let before = latest.lock().unwrap_or_else(PoisonError::into_inner).replace(id);
+        let before = lock(&latest).replace(id);
         self.history.arrived("service", id, before.is_some());
 
         if self.misbehaviour.interrupts && !body.is_end_stream() && self.draw(|rng| rng.one_in(3)) {
@@ -117,7 +118,8 @@ impl SmokeService {
 
         let too_long = PROMISES.deadline + Duration::from_secs(1);
         let stalls = || self.misbehaviour.stalls && self.draw(|rng| rng.one_in(32));
-        let (late, halting) = (stalls(), stalls());
+        let late = stalls();
+        let halting = stalls();
         if late {
             self.history.service_misbehaved(id, "has to wait");
             sleep(too_long).await;
@@ -126,7 +128,8 @@ impl SmokeService {
             self.history.service_misbehaved(id, "is dropped");
             return Err(io::Error::other("the service drops the request"));
         }
-        let (echo, is_json) = (echo(&head.method, path, &body), path.starts_with(CHANGED));
+        let echo = echo(&head.method, path, &body);
+        let is_json = path.starts_with(CHANGED);
         let pieces = self.draw(|rng| {
             let most = if rng.one_in(4) { 60_000 } else { 200 };
             let padding = rng.between(0..=most);

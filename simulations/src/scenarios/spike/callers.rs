@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{history::RequestOutcome, rng::SeededRng, shim, trace::Trace};
 use bytes::Bytes;
+use cluster::lock;
 use config::Importance;
 use http_body_util::Full;
 use hyper::{HeaderMap, Method, Request, StatusCode, client::conn::http1::SendRequest, header::HeaderName};
@@ -14,7 +15,7 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -78,7 +79,8 @@ type IdleConnections = Mutex<BTreeMap<SocketAddr, Vec<SendRequest<Full<Bytes>>>>
 impl SpikeCallers {
     /// Sends each request to a random node of those that run.
     pub(crate) async fn ask(self, mut rng: SeededRng) {
-        let (callers, idle) = (Arc::new(self), Arc::new(IdleConnections::default()));
+        let callers = Arc::new(self);
+        let idle = Arc::new(IdleConnections::default());
         let mut due = callers.times.first;
         while due < callers.times.last {
             if let Some(wait) = due.checked_sub(shim::elapsed()) {
@@ -86,7 +88,9 @@ impl SpikeCallers {
             }
             let up: Vec<IpAddr> = callers.nodes.iter().filter(|(_, up)| up.load(Relaxed)).map(|(address, _)| *address).collect();
             if !up.is_empty() {
-                let (node, route, caller) = (up[rng.below(up.len())], callers.draw_route(&mut rng), rng.below(callers.count as usize));
+                let node = up[rng.below(up.len())];
+                let route = callers.draw_route(&mut rng);
+                let caller = rng.below(callers.count as usize);
                 tokio::spawn(Arc::clone(&callers).ask_one(node, route, caller as u32, Arc::clone(&idle)));
             }
             due += Duration::from_secs_f64(rng.pause() / callers.times.rate(due));
@@ -101,7 +105,8 @@ impl SpikeCallers {
     }
 
     async fn ask_one(self: Arc<Self>, node: IpAddr, route: usize, caller: u32, idle: Arc<IdleConnections>) {
-        let (route, at) = (&self.routes[route], shim::elapsed());
+        let route = &self.routes[route];
+        let at = shim::elapsed();
         let address = SocketAddr::new(node, route.port);
         let answer = timeout(PATIENCE, send(address, self.request(route, caller), &idle)).await.ok().flatten();
         let took = shim::elapsed() - at;
@@ -125,7 +130,9 @@ impl SpikeCallers {
         headers.clone_from(&route.headers);
         headers.insert(SERVICE_HEADER, self.service.into());
         headers.insert("x-forwarded-for", Ipv4Addr::from(u32::from(FIRST_CALLER) + caller).to_string().parse().ok()?);
-        route.named_by.iter().for_each(|name| _ = headers.insert(name, caller.into()));
+        for name in route.named_by.iter() {
+            headers.insert(name, caller.into());
+        }
         Some(request)
     }
 }
@@ -142,8 +149,4 @@ async fn send(to: SocketAddr, request: Option<Request<Full<Bytes>>>, idle: &Idle
         lock(idle).entry(to).or_default().push(sender);
     }
     Some(answer)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

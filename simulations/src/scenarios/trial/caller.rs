@@ -8,13 +8,14 @@ use super::{
 };
 use crate::{history::RequestOutcome, rng::SeededRng, shim, trace::Trace};
 use bytes::Bytes;
+use cluster::lock;
 use http_body_util::Full;
 use hyper::{Request, client::conn::http1::SendRequest};
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -123,7 +124,8 @@ impl TrialCaller {
     }
 
     async fn ask_one(&self, node: &TrialNode, kept: &mut KeptConnections) {
-        let (flow, at) = (&self.flows[self.flow], shim::elapsed());
+        let flow = &self.flows[self.flow];
+        let at = shim::elapsed();
         let address = SocketAddr::new(node.address, flow.port);
         let answer = timeout(PATIENCE, async {
             if let Some(message) = flow.envoy_call.clone() {
@@ -153,6 +155,6 @@ impl TrialCaller {
         self.trace.line("caller", format_args!("in region {} got {outcome} of node {} for {}", self.region, node.number, flow.target));
         let (flow, limited, ended) = (self.flow, !flow.buckets.is_empty() || flow.has_places, shim::elapsed());
         let asked = TrialRequest { flow, region: self.region, node: node.number, at, ended, status, is_shed, expected, limited };
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner).push(asked);
+        lock(&self.asked).push(asked);
     }
 }

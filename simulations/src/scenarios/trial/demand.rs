@@ -67,7 +67,8 @@ impl fmt::Display for Bucket {
 /// The kinds of requests for all routes, and the routes for which none was found.
 pub(super) fn flows(sim_config: &SimConfig) -> (Vec<RequestFlow>, Vec<Arc<str>>) {
     let gateway = &sim_config.gateway;
-    let (mut flows, mut routes_without_request) = (Vec::new(), Vec::new());
+    let mut flows = Vec::new();
+    let mut routes_without_request = Vec::new();
     for route in gateway.routes.iter().filter(|route| !route.matcher.match_text.starts_with(super::guessers::HOST)) {
         match flow(gateway, route) {
             Some(flow) => flows.push(flow),

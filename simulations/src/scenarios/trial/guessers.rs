@@ -5,13 +5,14 @@ use super::{
     summary::aligned,
 };
 use crate::{history::RequestOutcome, invariants::Violation, shim};
+use cluster::lock;
 use config::{BanKeyKind, BanRule};
 use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::Request;
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::sleep;
@@ -56,7 +57,8 @@ pub(super) fn add_rules(main: &mut Table, rules: &[Arc<BanRule>]) {
         let text = format!("match = '{HOST}/{path}'\nauth = 'none'\nlisten = []\nlimit = []\nallow = []\nrespond.status = {status}");
         Value::from(text.parse::<Table>().expect("it is TOML"))
     };
-    let (mut bans, mut routes) = (Table::new(), vec![route("harmless".into(), 200)]);
+    let mut bans = Table::new();
+    let mut routes = vec![route("harmless".into(), 200)];
     for (number, rule) in rules.iter().filter(|rule| is_played(rule)).enumerate() {
         let text = format!("count = {}\nafter = '{}'\nfor = '{}'", 460 + number, rule.after, config::format_duration(rule.duration));
         bans.insert(rule.name.to_string(), text.parse::<Table>().expect("it is TOML").into());
@@ -72,7 +74,9 @@ pub(super) fn for_rules(rules: &[Arc<BanRule>], regions: &[(&str, Vec<SocketAddr
     let mut guessers = Vec::new();
     for (number, rule) in rules.iter().enumerate() {
         let mut add = |asks: String, nodes: &[SocketAddr], begins: u64, strikes: u64| {
-            let (rule, nodes, begins) = (rule.clone(), nodes.to_vec(), Duration::from_secs(begins));
+            let rule = rule.clone();
+            let nodes = nodes.to_vec();
+            let begins = Duration::from_secs(begins);
             guessers.push(Guesser { rule, number, asks, nodes, begins, strikes, refused_after: Arc::default() });
         };
         add("all nodes".into(), &all, 15, rule.after.count);
@@ -107,13 +111,13 @@ impl Guesser {
             None
         };
         let times = join_all(self.nodes.iter().map(refused_after)).await;
-        *self.refused_after.lock().unwrap_or_else(PoisonError::into_inner) = times;
+        *lock(&self.refused_after) = times;
     }
 
     /// What has become of it, and whether that is as promised.
     fn result(&self) -> (String, bool) {
-        let (times, has_reached) =
-            (self.refused_after.lock().unwrap_or_else(PoisonError::into_inner), self.strikes >= self.rule.after.count);
+        let times = lock(&self.refused_after);
+        let has_reached = self.strikes >= self.rule.after.count;
         match (times.iter().flatten().max(), times.iter().flatten().count()) {
             (None, _) => ("not banned".into(), !has_reached),
             (Some(last), count) if count == self.nodes.len() => {

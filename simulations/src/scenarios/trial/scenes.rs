@@ -328,7 +328,8 @@ const REST: u64 = 25;
 
 /// Adds one random fault after the other until `until`, each up to `longest` seconds long and followed by a pause of up to `rest` seconds.
 fn soak(script: &mut TrialScript, until: u64, longest: u64, rest: u64) {
-    let (nodes, regions) = (script.plan.nodes.len() as u64, script.plan.regions() as u64);
+    let nodes = script.plan.nodes.len() as u64;
+    let regions = script.plan.regions() as u64;
     let mut at = 15;
     while at < until {
         let lasts = script.rng.between(1..=longest);

@@ -6,6 +6,7 @@
 use super::super::cluster::{PEER_PORT, SEEDS, loopback, plan::ClusterPlan};
 use super::super::spike::CALLERS_NETWORK;
 use super::{service::EndpointPorts, store::STORE};
+use cluster::lock;
 use config::{BanRule, ConfigSource, GatewayConfig, LoadResult, OsSource, Rate};
 use std::{
     collections::{BTreeMap, HashMap},
@@ -68,7 +69,7 @@ impl ConfigSource for RecordingSource {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let read = self.os.read(path);
         let content = if self.makes_up_secrets { or_made_up(path, read)? } else { read? };
-        self.files.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned(), content.clone());
+        lock(&self.files).insert(path.to_owned(), content.clone());
         Ok(content)
     }
 
@@ -78,7 +79,7 @@ impl ConfigSource for RecordingSource {
 
     fn env(&self, name: &str) -> Option<String> {
         let value = self.os.env(name).or_else(|| self.makes_up_secrets.then(|| SECRET.to_owned()))?;
-        self.environment.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), value.clone());
+        lock(&self.environment).insert(name.to_owned(), value.clone());
         Some(value)
     }
 }
@@ -257,7 +258,8 @@ impl SimConfig {
                 .iter()
                 .map(|endpoint| (service.protocol == config::EndpointProtocol::H2, endpoint.host.parse::<IpAddr>().is_ok()))
         });
-        let (mut stay, mut leave) = (Vec::new(), Vec::new());
+        let mut stay = Vec::new();
+        let mut leave = Vec::new();
         for (port, (h2, is_address)) in (ENDPOINTS..).zip(speaks) {
             // Endpoints with an address instead of a name do not move.
             if is_address { &mut stay } else { &mut leave }.push((port, h2));

@@ -12,9 +12,10 @@ use super::{
     summary::aligned,
 };
 use crate::invariants::Violation;
+use cluster::lock;
 use config::{Importance, LimitMode, OverloadPolicy, ServiceConfig, ServiceName};
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -65,7 +66,7 @@ impl SpikedService {
     }
 
     pub(super) fn asked(&self) -> MutexGuard<'_, Vec<SpikeRequest>> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.asked)
     }
 
     fn figures(&self) -> SpikeFigures {
@@ -109,7 +110,8 @@ impl SpikedService {
             };
             let rate = during(1).count() as f64 / (spans[1].end - spans[1].start).as_secs_f64();
             let [before, meanwhile, afterwards] = [0, 1, 2].map(|span| share(span, SpikeOutcome::InTime));
-            let (importance, refused) = (importance.as_str().to_owned(), share(1, SpikeOutcome::Refused));
+            let importance = importance.as_str().to_owned();
+            let refused = share(1, SpikeOutcome::Refused);
             (rate > 0.0).then(|| [String::new(), importance, before, meanwhile, afterwards, format!("{rate:.0}/s"), refused])
         };
         let mut rows: Vec<_> = Importance::ALL.into_iter().rev().filter_map(row).collect();
@@ -125,7 +127,8 @@ pub(super) fn describe(sim_config: &SimConfig, services: &[SpikedService]) -> St
     let mut out = format!("each service has {PLACES} places of {} ms, for {CAPACITY:.0} requests a second\n", WORK.as_millis());
     out += &(aligned(&rows) + "\n");
     for service in services {
-        let (name, SpikeFigures { used, well_after, .. }) = (&service.name, service.figures());
+        let name = &service.name;
+        let SpikeFigures { used, well_after, .. } = service.figures();
         let asked = service.asked();
         let over_limit = asked.iter().filter(|asked| asked.outcome == SpikeOutcome::OverLimit).count();
         let of = if over_limit > 0 { "its capacity, or of what limits left," } else { "its capacity" };

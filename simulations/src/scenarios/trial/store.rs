@@ -2,10 +2,11 @@
 
 use super::super::client::AdminError;
 use crate::shim;
+use cluster::lock;
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv4Addr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -38,7 +39,7 @@ async fn serve_connection(mut stream: TcpStream, buckets: StoreBuckets, asked: S
         let mut answers = Vec::new();
         while let Some((words, read)) = command(&received) {
             if words.first().is_some_and(|word| word.starts_with(b"EVAL")) {
-                asked.lock().unwrap_or_else(PoisonError::into_inner).push((shim::elapsed(), from));
+                lock(&asked).push((shim::elapsed(), from));
             }
             answers.extend(answer(&words, &buckets));
             received.drain(..read);
@@ -72,9 +73,9 @@ fn command(received: &[u8]) -> Option<(Vec<Vec<u8>>, usize)> {
 fn answer(words: &[Vec<u8>], buckets: &StoreBuckets) -> Vec<u8> {
     let verb = words.first().map(|verb| verb.to_ascii_uppercase()).unwrap_or_default();
     match &*verb {
-        b"EVALSHA" => take(&words[2..], &mut buckets.lock().unwrap_or_else(PoisonError::into_inner)).into_bytes(),
+        b"EVALSHA" => take(&words[2..], &mut lock(buckets)).into_bytes(),
         b"DEL" => {
-            let gone = buckets.lock().unwrap_or_else(PoisonError::into_inner).remove(&words[1]).is_some();
+            let gone = lock(buckets).remove(&words[1]).is_some();
             format!(":{}\r\n", u8::from(gone)).into_bytes()
         }
         _ => b"+OK\r\n".to_vec(),

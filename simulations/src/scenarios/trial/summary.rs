@@ -133,7 +133,8 @@ fn event_lines(run: &TrialRun) -> Vec<(Duration, String)> {
 fn view_changes(run: &TrialRun, plan: &ClusterPlan) -> Vec<(Duration, String)> {
     let all = plan.nodes.len();
     let mut seen: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
-    let (mut last_described, mut changes) = (String::new(), Vec::new());
+    let mut last_described = String::new();
+    let mut changes = Vec::new();
     for poll in &run.findings.polls {
         seen.insert(poll.by, poll.members.iter().filter(|(_, member)| member.seen == "alive").map(|(node, _)| *node).collect());
         let here = seen.iter().filter(|(node, _)| !plan.is_down(**node, poll.at));
@@ -174,7 +175,8 @@ fn rate_by(minute: bool, per_second: f64) -> String {
 /// A table of what each limit admitted before, during and after the events.
 fn limits(run: &TrialRun) -> String {
     let begins = run.script.begin().unwrap_or(run.lasted);
-    let (ends, last) = (run.script.end(), run.asked.iter().map(|asked| asked.ended).max().unwrap_or_default());
+    let ends = run.script.end();
+    let last = run.asked.iter().map(|asked| asked.ended).max().unwrap_or_default();
     let spans = [(Duration::from_secs(8).min(begins), begins), (begins, ends), (ends + AFTER, last)];
     let mut rows = vec![["limit", "allows", "callers in", "before", "meanwhile", "afterwards"].map(str::to_owned)];
     for (bucket, all) in admitted(run) {

@@ -10,6 +10,7 @@ use crate::{
     shim,
 };
 use bytes::Bytes;
+use cluster::lock;
 use http_body_util::{BodyExt, Full};
 use hyper::{Method, Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -17,7 +18,7 @@ use std::{
     io,
     net::Ipv4Addr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -64,7 +65,7 @@ impl UpstreamsEndpoint {
     }
 
     fn has_random_error(&self) -> bool {
-        let had_random_error = self.rng.lock().unwrap_or_else(PoisonError::into_inner).one_in(RANDOM_ERROR_ONE_IN);
+        let had_random_error = lock(&self.rng).one_in(RANDOM_ERROR_ONE_IN);
         !self.had_random_error.swap(had_random_error, Relaxed) && had_random_error
     }
 
@@ -87,7 +88,7 @@ impl UpstreamsEndpoint {
 
     async fn answer(self, request: Request<Incoming>, reused: bool) -> io::Result<Response<Full<Bytes>>> {
         let (head, body) = request.into_parts();
-        let well = self.rng.lock().unwrap_or_else(PoisonError::into_inner).millis(0..=30);
+        let well = lock(&self.rng).millis(0..=30);
         if head.uri.path() == "/health" {
             sleep(well).await;
             return Ok(Response::default());

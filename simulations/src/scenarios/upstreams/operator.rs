@@ -6,13 +6,14 @@ use super::{
     plan::Drill,
 };
 use crate::{shim, trace::Trace};
+use cluster::lock;
 use hyper::Method;
 use serde_json::json;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -115,7 +116,7 @@ impl UpstreamsOperator {
     }
 
     fn findings(&self) -> std::sync::MutexGuard<'_, UpstreamsFindings> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.findings)
     }
 }
 

@@ -46,10 +46,12 @@ pub(super) struct UsageRun {
 impl UsageRun {
     pub(super) fn new(seed: u64, rng: &mut SeededRng, trace: &Trace, history: &History) -> Self {
         let place = |node| NodePlace { region: REGIONS[node], zone: 1, starts: if node == NEWCOMER { HOUR } else { Duration::ZERO } };
-        let (places, seeds) = ((0..NODES.len()).map(place).collect(), (0..NODES.len()).collect());
+        let places = (0..NODES.len()).map(place).collect();
+        let seeds = (0..NODES.len()).collect();
         let plan = Arc::new(ClusterPlan { nodes: NODES.to_vec(), places, endpoints: ENDPOINTS.to_vec(), seeds, ..ClusterPlan::default() });
         let latencies = Latencies { near: (Duration::from_millis(1), TICK), far: (TICK, 2 * TICK) };
-        let (mut sim, ledger) = (new_simulation(seed, TICK, latencies), SharedLedger::default());
+        let mut sim = new_simulation(seed, TICK, latencies);
+        let ledger = SharedLedger::default();
         ledger.lock().clock_ahead = END_OF_MONTH - rng.millis(8_000..=25_000);
         ENDPOINTS.iter().for_each(|host| sim.host(*host, || async { Ok(()) }));
         let setup = ClusterSetup {
@@ -68,7 +70,9 @@ impl UsageRun {
             |(node, name)| call(node, SocketAddr::new(sim.lookup(name), NODE_PORT), SeededRng::of(rng.draw(), "caller"), ledger.clone());
         let callers: Vec<_> = NODES.into_iter().enumerate().map(caller).collect();
         sim.client("caller", async move {
-            callers.into_iter().for_each(|caller| _ = tokio::task::spawn_local(caller));
+            for caller in callers {
+                tokio::task::spawn_local(caller);
+            }
             std::future::pending().await
         });
         Self { sim, cluster, trace: trace.clone(), ledger }

@@ -133,7 +133,8 @@ async fn an_operation_has_its_name_and_its_own_settings_beside_the_limit_of_its_
 
 #[tokio::test]
 async fn the_document_of_a_service_describes_what_it_gets_and_a_reload_reads_it_again() {
-    let (origin, folder) = (mirror().await, tempfile::tempdir().expect("a folder"));
+    let origin = mirror().await;
+    let folder = tempfile::tempdir().expect("a folder");
     FILES.iter().for_each(|(name, text)| std::fs::write(folder.path().join(name), text).expect("a file"));
     let keys = "request = { path = '/v1/pets', json.rename.type = 'kind' }\n[[route]]\nmatch = '/health'\nservice = 'up'\nopenapi = 'none'";
     let with = |mode: &str| {

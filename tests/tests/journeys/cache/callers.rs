@@ -121,7 +121,8 @@ async fn with_several_credentials_each_of_them_is_in_the_key() {
 
 #[tokio::test]
 async fn nothing_is_stored_for_a_caller_that_no_credential_names() {
-    let (tokens, service) = (Tokens::new().await, Origin::ok().await);
+    let tokens = Tokens::new().await;
+    let service = Origin::ok().await;
     let external = format!("[auth.sso]\ntype = \"external\"\nurl = \"{}\"\ntimeout = \"10s\"\n", service.url());
     for (keys, shown) in [
         (external, "cookie: session=1".to_string()),
@@ -185,7 +186,8 @@ async fn every_header_that_shoal_adds_is_in_the_key_or_known_to_change_no_respon
     let in_key = ["host", "x-forwarded-host", "x-forwarded-proto", "x-shoal-client", "x-shoal-key", "x-shoal-scopes"];
     // They name a request or its way. An endpoint that answers by one of them says so in `Vary`.
     let harmless = ["cdn-loop", "traceparent", "via", "x-forwarded-for", "x-request-id"];
-    let (tokens, origin) = (Tokens::new().await, counter().await);
+    let tokens = Tokens::new().await;
+    let origin = counter().await;
     let text = in_front_of(&origin.url(), "cache = true").replace("endpoints", "via = true\nendpoints");
     let gateway = Gateway::start(&format!("{ADMIN}{text}{}", tokens.provider(""))).await;
     send(gateway.main(), "GET /", &[&tokens.header(json!({ "scope": "read" }))]).await;
@@ -214,7 +216,8 @@ async fn a_shared_response_is_private_once_an_external_service_has_added_a_cooki
 
 #[tokio::test]
 async fn a_token_names_its_caller_beside_a_service_that_only_decides() {
-    let (tokens, policy) = (Tokens::new().await, Origin::ok().await);
+    let tokens = Tokens::new().await;
+    let policy = Origin::ok().await;
     let service = format!("[auth.policy]\ntype = 'external'\nurl = '{}'\ntimeout = '10s'", policy.url());
     let (gateway, _origin) = cached(&format!("cache = true\nauth.all = ['staff', 'policy']\n{}", tokens.provider(&service))).await;
     let [ann, bob] = ["ann", "bob"].map(|name| tokens.header(json!({ "sub": name })));

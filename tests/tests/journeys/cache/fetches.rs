@@ -13,10 +13,12 @@ use tokio::sync::Semaphore;
 
 /// An endpoint that answers with its number and these headers, once it is given a permit.
 pub(super) async fn held(fields: &'static str) -> (Origin, Arc<Semaphore>) {
-    let (permits, count) = (Arc::new(Semaphore::new(0)), std::sync::atomic::AtomicUsize::new(1));
+    let permits = Arc::new(Semaphore::new(0));
+    let count = std::sync::atomic::AtomicUsize::new(1);
     let waited_for = permits.clone();
     let origin = Origin::start(move |exchange| {
-        let (permits, number) = (waited_for.clone(), count.fetch_add(1, std::sync::atomic::Ordering::SeqCst));
+        let permits = waited_for.clone();
+        let number = count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
         Box::pin(async move {
             permits.acquire().await.expect("it is open").forget();
             exchange.answer("200 OK", fields, number.to_string()).await
@@ -137,11 +139,13 @@ async fn a_body_that_breaks_off_is_never_stored() {
 #[tokio::test]
 async fn a_slow_body_reaches_its_caller_as_it_comes_and_is_stored_unless_it_grows_too_large() {
     for (last, fetches) in [("end".to_string(), 1), ("x".repeat(2000), 2)] {
-        let (next, whole) = (Arc::new(Semaphore::new(0)), format!("first {last} more"));
+        let next = Arc::new(Semaphore::new(0));
+        let whole = format!("first {last} more");
         let origin = Origin::start({
             let next = next.clone();
             move |exchange| {
-                let (next, last) = (next.clone(), last.clone());
+                let next = next.clone();
+                let last = last.clone();
                 Box::pin(async move {
                     exchange.say("HTTP/1.1 200 OK\r\ncache-control: max-age=60\r\ntransfer-encoding: chunked\r\n\r\n").await?;
                     exchange.chunk("first ").await?;
@@ -155,7 +159,8 @@ async fn a_slow_body_reaches_its_caller_as_it_comes_and_is_stored_unless_it_grow
         .await;
         let gateway = Gateway::start(&in_front_of(&origin.url(), "cache = true\n[cache]\nbody_max = \"1KiB\"")).await;
         let mut caller = asking(gateway.main(), 1).await.remove(0);
-        let ((_, mut decoder), mut received) = (caller.begin().await, Vec::new());
+        let (_, mut decoder) = caller.begin().await;
+        let mut received = Vec::new();
         while let Some(piece) = caller.piece(&mut decoder).await.expect("it goes on") {
             received.extend(piece);
             next.add_permits(1);

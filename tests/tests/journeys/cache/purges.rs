@@ -126,7 +126,8 @@ async fn a_fetch_that_was_under_way_during_a_purge_is_neither_joined_nor_stored(
 
 #[tokio::test]
 async fn a_change_of_a_route_invalidates_what_it_affects_and_nothing_else() {
-    let (origin, replica) = (counter().await, counter().await);
+    let origin = counter().await;
+    let replica = counter().await;
     let text = shop(&origin);
     let gateway = Gateway::start(&text).await;
     missed(&gateway).await;
@@ -201,7 +202,8 @@ async fn a_write_without_an_answer_purges_at_once_and_again_when_it_may_have_bee
 
 #[tokio::test]
 async fn a_write_purges_when_a_queue_delivers_it() {
-    let (origin, folder) = (counter().await, tempfile::tempdir().expect("a folder"));
+    let origin = counter().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let queue = format!("[node]\nstate_dir = {:?}\n[queue.q]\ndeliver.service = 'shop'\n", folder.path());
     let routes = "[[route]]\nmatch = 'POST /news/**'\nenqueue = 'q'\n\
                   [[route]]\nmatch = 'POST /products/{id}'\nenqueue = 'q'\nrequest.path = '/import'\n\

@@ -65,7 +65,8 @@ async fn all_get_the_same(nodes: &[Node; 3], round: usize) -> bool {
 
 #[tokio::test]
 async fn the_nodes_of_a_region_fetch_a_response_once() {
-    let (cluster, origin) = (Cluster::new(), counter().await);
+    let cluster = Cluster::new();
+    let origin = counter().await;
     let nodes = region(&cluster, &text(&origin, ""), |page| page["peers"] == 2).await;
     let round = share_responses(&nodes, &origin, async || ()).await;
     let all = nodes[0].get("/v1/cluster/cache").await.json();
@@ -77,7 +78,8 @@ async fn the_nodes_of_a_region_fetch_a_response_once() {
 
 #[tokio::test]
 async fn misses_at_all_nodes_wait_for_one_fetch() {
-    let (cluster, (origin, permits)) = (Cluster::new(), held("cache-control: max-age=60\r\n").await);
+    let cluster = Cluster::new();
+    let (origin, permits) = held("cache-control: max-age=60\r\n").await;
     let nodes = region(&cluster, &text(&origin, ""), |page| page["peers"] == 2).await;
     let mut callers = Vec::new();
     for node in &nodes {
@@ -90,14 +92,17 @@ async fn misses_at_all_nodes_wait_for_one_fetch() {
 
 #[tokio::test]
 async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_purges_later() {
-    let (cluster, origin, link) = (Cluster::new(), counter().await, RegionLink::new());
+    let cluster = Cluster::new();
+    let origin = counter().await;
+    let link = RegionLink::new();
     let [eu, us] = [1, 2].map(|last| IpAddr::V4(Ipv4Addr::new(127, 0, 0, last)));
     let [a, b, c] = cluster.three().map(|seat| seat.with(&text(&origin, "")));
     let a = a.start_on(link.world(us)).await;
     let b = b.joins(&a).start_on(link.world(us)).await;
     let c = c.joins(&a).with_keys(&format!("bind = \"{us}:0\"")).start_on(link.world(eu)).await;
     all_see_all(&[&a, &b, &c]).await;
-    let (at_c, purge) = (async || body(c.main(), "/", &[MINUTE]).await, json!({ "urls": ["/"] }));
+    let at_c = async || body(c.main(), "/", &[MINUTE]).await;
+    let purge = json!({ "urls": ["/"] });
     let first = at_c().await;
     assert_eq!(b.post("/v1/cache/purge", purge.clone()).await.json(), json!({ "confirmed": ["a", "b", "c"], "unconfirmed": [] }));
     let second = at_c().await;
@@ -117,7 +122,9 @@ async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_pu
 
 #[tokio::test]
 async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fails_no_request() {
-    let (cluster, origin, store) = (Cluster::new(), counter().await, unused_address());
+    let cluster = Cluster::new();
+    let origin = counter().await;
+    let store = unused_address();
     let port = store.port().to_string();
     let Some(redis) = start("redis-server", &["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"]).await else {
         return;
@@ -148,7 +155,8 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
 
 #[tokio::test]
 async fn a_write_at_a_node_without_a_cache_purges_that_of_another() {
-    let (cluster, origin) = (Cluster::new(), counter().await);
+    let cluster = Cluster::new();
+    let origin = counter().await;
     let plain = listener("") + &in_front_of(&origin.url(), "");
     let (_seats, [with, without]) =
         together([("a", text(&origin, "")), ("b", plain)].map(|(name, text)| cluster.enrolled(name, "eu").with(&text))).await;

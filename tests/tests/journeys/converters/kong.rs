@@ -5,7 +5,8 @@ use shoal_tests::{Gateway, Origin, ask, get, request};
 
 /// Serves what becomes of a file in which `ORIGIN` stands for the endpoint.
 async fn served(text: &str) -> Option<(Gateway, Origin, tempfile::TempDir)> {
-    let (origin, state) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let state = tempfile::tempdir().expect("a folder");
     let converted = convert(&[("kong.yml", &format!("_format_version: '3.0'\n{}", text.replace("ORIGIN", &origin.url())))], &[]).await?;
     assert_eq!(converted.status, 0, "{}", converted.said);
     let text = converted.text.replace("0.0.0.0:8000", "127.0.0.1:0").replace("listen.http", "listen.main");

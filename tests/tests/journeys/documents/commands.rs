@@ -149,7 +149,8 @@ async fn a_secret_that_is_gone_is_named_with_its_document_and_stops_no_other_cha
     let folder = tempfile::tempdir().expect("a folder");
     let mut node = founder(&shoal, folder.path(), 131).await;
     says(&node, &shoal, "apply a/shoal.toml --name a", 0, &[]).await;
-    let (file, secret) = (node.folder().join("shoal.toml"), folder.path().join("orders-key"));
+    let file = node.folder().join("shoal.toml");
+    let secret = folder.path().join("orders-key");
     let allowed = format!("{FROM_CLUSTER}[[config.allow]]\nfiles = [{secret:?}]\n");
     fs::write(&file, fs::read_to_string(&file).expect("its file").replace(&saying("a", "file"), &allowed)).expect("a file");
     says(&node, &shoal, "reload", 0, &[]).await;
@@ -201,8 +202,10 @@ async fn a_pipeline_stops_before_it_breaks_callers_or_overwrites_a_hot_fix() {
 #[tokio::test]
 async fn an_exported_folder_gives_another_cluster_the_same_documents_in_an_order_that_works() {
     let Some(shoal) = Release::current() else { return };
-    let (one, other) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
-    let (node, second) = (founder(&shoal, one.path(), 112).await, founder(&shoal, other.path(), 113).await);
+    let one = tempfile::tempdir().expect("a folder");
+    let other = tempfile::tempdir().expect("a folder");
+    let node = founder(&shoal, one.path(), 112).await;
+    let second = founder(&shoal, other.path(), 113).await;
     let origin = shoal_tests::Origin::saying("200 OK", "shop").await;
     let apply = async |name: &str, text: String| {
         fs::write(one.path().join("next.toml"), text).expect("a file");

@@ -9,7 +9,8 @@ use shoal_tests::{
 };
 
 pub(super) async fn call(node: &Node, token: &str, line: &str, fields: &str, body: &Value) -> Answer {
-    let (address, body) = (node.running().admin_address().expect("it has one"), body.to_string());
+    let address = node.running().admin_address().expect("it has one");
+    let body = body.to_string();
     let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n", body.len());
     ask(address, format!("{head}{fields}content-type: application/json\r\n\r\n{body}")).await
 }
@@ -20,7 +21,8 @@ pub(super) async fn alone(cluster: &Cluster) -> Node {
 
 #[tokio::test]
 async fn a_part_is_created_read_changed_and_deleted() {
-    let (cluster, origin) = (Cluster::new(), Origin::ok().await);
+    let cluster = Cluster::new();
+    let origin = Origin::ok().await;
     let node = alone(&cluster).await;
     let token = node.running().admin_token().reveal();
     let send = async |line: &str, fields: &str, body: Value| call(&node, token, line, fields, &body).await;
@@ -42,7 +44,8 @@ async fn a_part_is_created_read_changed_and_deleted() {
         assert_eq!(send(&format!("PUT {path}"), "", node.get(path).await.json()["spec"].clone()).await.json()["stored"], false, "{path}");
     }
     let read = node.get("/v1/routes/orders").await;
-    let (mut spec, same) = (read.json()["spec"].clone(), format!("if-match: {}\r\n", read.fields.get("etag").expect("a tag")));
+    let mut spec = read.json()["spec"].clone();
+    let same = format!("if-match: {}\r\n", read.fields.get("etag").expect("a tag"));
     spec["match"] = "/carts".into();
     assert_eq!(send("PUT /v1/routes/orders", &same, spec.clone()).await.status, 200);
     send("PUT /v1/routes/orders", &same, spec).await.refuses(412, "E9044");
@@ -80,7 +83,8 @@ async fn ten_routes_that_are_put_at_once_through_three_nodes_are_all_served() {
 
 #[tokio::test]
 async fn opening_a_route_needs_consent_however_it_is_done() {
-    let (cluster, origin) = (Cluster::new(), Origin::ok().await);
+    let cluster = Cluster::new();
+    let origin = Origin::ok().await;
     let node = alone(&cluster).await;
     applied(&node, "main", "[auth.keys]\ntype = \"api_key\"\n").await;
     applied(&node, "shop", &super::forwarding(&origin.url())).await;

@@ -23,8 +23,11 @@ struct Shop {
 
 impl Shop {
     async fn start(route: &str, file: &Value) -> Self {
-        let (cluster, origin, key) = (Cluster::new(), Origin::ok().await, SigningKey::new("one"));
-        let (issuer, node) = (Issuer::start(&[&key]).await, cluster.founder("a", "eu").with(&own_file("")).start().await);
+        let cluster = Cluster::new();
+        let origin = Origin::ok().await;
+        let key = SigningKey::new("one");
+        let issuer = Issuer::start(&[&key]).await;
+        let node = cluster.founder("a", "eu").with(&own_file("")).start().await;
         let text = format!(
             "[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = {}\n[service.shop]\nendpoints = ['{}']\n\
              [[route]]\nid = 'shop'\nmatch = '/**'\nservice = 'shop'\n{route}",
@@ -62,7 +65,8 @@ impl Shop {
     }
 
     async fn post(&self, client: &str, body: &Value) -> u16 {
-        let (length, body) = (format!("content-length: {}", body.to_string().len()), body.to_string());
+        let length = format!("content-length: {}", body.to_string().len());
+        let body = body.to_string();
         self.send(client, "POST /orders", &["content-type: application/json", &length], &body).await.status
     }
 
@@ -87,7 +91,8 @@ fn clients(impact: &Value, kind: &str) -> BTreeSet<String> {
 }
 
 async fn the_impact_comes_true(file: &str) {
-    let (python, script) = (beside_build("schemathesis/bin/python"), concat!(env!("CARGO_MANIFEST_DIR"), "/impact/cases.py"));
+    let python = beside_build("schemathesis/bin/python");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/impact/cases.py");
     let Some(made) = run_long(&python.display().to_string(), &["-B", script, file]).await else { return };
     let made: Value = serde_json::from_slice(&made.stdout).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&made.stderr)));
     let [requests, changes] = ["requests", "changes"].map(|key| made[key].as_array().expect("a list"));
@@ -101,7 +106,8 @@ async fn the_impact_comes_true(file: &str) {
     for (change, impact) in changes.iter().zip(impacts) {
         shop.apply(&change["document"]).await;
         let happened = &shop.refused(requests).await - &refused_before;
-        let (foretold, open) = (clients(&impact, "refused"), clients(&impact, "not_judged"));
+        let foretold = clients(&impact, "refused");
+        let open = clients(&impact, "not_judged");
         let said =
             format!("{}: {happened:?} are refused, and the impact was\n{}", change["edits"], impact["text"].as_str().unwrap_or_default());
         match change["is"].as_str() {

@@ -55,7 +55,8 @@ fn with_secret(name: &str, body: &str, folder: &Path) -> String {
 
 #[tokio::test]
 async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_every_node_restarts() {
-    let (cluster, folder) = (Cluster::new(), tempfile::tempdir().expect("a folder"));
+    let cluster = Cluster::new();
+    let folder = tempfile::tempdir().expect("a folder");
     let seats = cluster.three().map(|seat| seat.with(&allowing(folder.path())));
     let mut nodes = Vec::from(start(&seats, &RegionLink::new()).await);
     let teams: Vec<String> = (0..10).map(|number| format!("team{number}")).collect();
@@ -106,7 +107,9 @@ async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_ever
 
 #[tokio::test]
 async fn a_document_whose_private_key_is_spoilt_is_kept_and_after_a_restart_closed() {
-    let (cluster, authority, origin) = (Cluster::new(), Authority::new(), Origin::ok().await);
+    let cluster = Cluster::new();
+    let authority = Authority::new();
+    let origin = Origin::ok().await;
     let files = authority.issue("caller", &["shop.test"]);
     let seat = cluster.enrolled("a", "eu").with(&allowing(authority.folder()));
     let node = seat.start().await;
@@ -142,7 +145,9 @@ async fn a_node_that_returns_is_ready_only_with_the_documents_and_the_quotas_tha
 
 #[tokio::test]
 async fn waiting_messages_never_go_to_the_queue_of_another_document() {
-    let (cluster, down, other) = (Cluster::new(), Origin::saying("503 Service Unavailable", "").await, Origin::ok().await);
+    let cluster = Cluster::new();
+    let down = Origin::saying("503 Service Unavailable", "").await;
+    let other = Origin::ok().await;
     let queueing = |team: &str, origin: &Origin, queue: &str| {
         let service = format!("[service.{team}]\nendpoints = [\"{}\"]\n", origin.url());
         format!("{service}[queue.{queue}]\ndeliver.service = \"{team}\"\n[[route]]\nmatch = \"/{team}\"\nenqueue = \"{queue}\"\n")
@@ -204,9 +209,11 @@ async fn a_team_purges_its_own_responses_and_no_others() {
 
 #[tokio::test]
 async fn a_team_undoes_its_own_change_replays_its_own_dead_letters_and_puts_its_own_routes() {
-    let (cluster, refusing) = (Cluster::new(), Origin::saying("400 Bad Request", "").await);
+    let cluster = Cluster::new();
+    let refusing = Origin::saying("400 Bad Request", "").await;
     let node = alone(&cluster).await;
-    let (orders, billing) = (Team::new(&node, "orders").await, Team::new(&node, "billing").await);
+    let orders = Team::new(&node, "orders").await;
+    let billing = Team::new(&node, "billing").await;
     let queue = format!("[service.s]\nendpoints = [\"{}\"]\n[queue.q]\ndeliver.service = \"s\"\n", refusing.url());
     let whole = format!("{queue}[[route]]\nmatch = \"/orders/**\"\nenqueue = \"q\"\n");
     applied(&node, "main", "[[route]]\nmatch = \"/**\"\nrespond.body = \"main\"\n").await;

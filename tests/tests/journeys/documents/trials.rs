@@ -6,7 +6,9 @@ use shoal_tests::{Origin, cluster::Cluster, get, wait::until};
 
 #[tokio::test]
 async fn nothing_that_a_failed_trial_has_stored_is_served_and_earlier_responses_stay() {
-    let (cluster, good, bad) = (Cluster::new(), Origin::ok().await, Origin::saying("404 Not Found", "no").await);
+    let cluster = Cluster::new();
+    let good = Origin::ok().await;
+    let bad = Origin::saying("404 Not Found", "no").await;
     let cached = |origin: &Origin| forwarding(&origin.url()) + "cache = { ttl = \"1h\" }\n";
     let nodes = three(&cluster, "trial = [\"node 20s\"]").await;
     applied(&nodes[0], "shop?now", &cached(&good)).await;
@@ -24,7 +26,9 @@ async fn nothing_that_a_failed_trial_has_stored_is_served_and_earlier_responses_
 
 #[tokio::test]
 async fn a_change_that_makes_dead_letters_of_all_messages_fails_its_trial() {
-    let (cluster, good, bad) = (Cluster::new(), Origin::ok().await, Origin::saying("404 Not Found", "no").await);
+    let cluster = Cluster::new();
+    let good = Origin::ok().await;
+    let bad = Origin::saying("404 Not Found", "no").await;
     let queue = "[queue.hooks]\ndeliver = { service = \"shop\" }\n[[route]]\nmatch = \"/hooks\"\nenqueue = \"hooks\"\n";
     let delivering = |origin: &Origin| format!("[service.shop]\nendpoints = [\"{}\"]\n{queue}", origin.url());
     let nodes = [cluster.three()[0].clone().with(&own_file("trial = [\"node 20s\"]")).start().await];
@@ -40,7 +44,8 @@ async fn a_change_that_makes_dead_letters_of_all_messages_fails_its_trial() {
 
 #[tokio::test]
 async fn hits_alone_do_not_judge_a_change() {
-    let (cluster, origin) = (Cluster::new(), Origin::ok().await);
+    let cluster = Cluster::new();
+    let origin = Origin::ok().await;
     let cached = forwarding(&origin.url()) + "cache = { ttl = \"1h\" }\n";
     let nodes = [cluster.three()[0].clone().with(&own_file("trial = [\"node 2s\"]")).start().await];
     applied(&nodes[0], "shop?now", &cached).await;

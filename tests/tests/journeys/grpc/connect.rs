@@ -15,7 +15,8 @@ const PACKED: &[u8] = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x02\x03\xab\x56\x2a\x49
 /// The flags and the JSON of each envelope.
 fn envelopes(answer: &Answer) -> Vec<(u8, Value)> {
     assert_eq!((answer.status, answer.fields.get("content-type")), (200, Some("application/connect+json")), "{}", answer.text());
-    let (mut found, mut rest) = (Vec::new(), &*answer.body);
+    let mut found = Vec::new();
+    let mut rest = &*answer.body;
     while let Some(([flags, length @ ..], after)) = rest.split_first_chunk::<5>() {
         let message;
         (message, rest) = after.split_at(u32::from_be_bytes(*length) as usize);
@@ -127,7 +128,8 @@ async fn a_call_ends_by_name_when_its_time_is_over_although_the_service_does_not
 #[tokio::test]
 async fn compressed_calls_are_unpacked_within_message_max() {
     let Some(notes) = Notes::start().await else { return };
-    let (gateway, narrow) = (notes.behind(PROTO, "").await, notes.behind(&format!("{PROTO}, message_max = \"1KiB\""), "").await);
+    let gateway = notes.behind(PROTO, "").await;
+    let narrow = notes.behind(&format!("{PROTO}, message_max = \"1KiB\""), "").await;
     let single = async |gateway| send(gateway, "POST /notes.Notes/Add", &[VERSION, JSON, "content-encoding: gzip"], PACKED).await;
     let stream = async |gateway| {
         send(gateway, "POST /notes.Notes/Count", &[STREAM, "connect-content-encoding: gzip"], envelope(1, PACKED).repeat(200)).await
@@ -141,7 +143,8 @@ async fn compressed_calls_are_unpacked_within_message_max() {
 #[tokio::test]
 async fn binary_calls_need_no_definitions_and_a_wrong_type_is_refused() {
     let Some(notes) = Notes::start().await else { return };
-    let (defined, bare) = (notes.behind(PROTO, "").await, notes.behind("", "").await);
+    let defined = notes.behind(PROTO, "").await;
+    let bare = notes.behind("", "").await;
     assert_eq!(send(&bare, "POST /notes.Notes/Add", &["content-type: application/proto"], "\x0a\x01a").await.body, b"\x0a\x01a");
     let stream = send(&bare, "POST /notes.Notes/Watch", &["content-type: application/connect+proto"], envelope(0, "\x0a\x01a")).await;
     assert!(stream.body.starts_with(&[envelope(0, "\x0a\x01a"), vec![2]].concat()), "{}", stream.text());

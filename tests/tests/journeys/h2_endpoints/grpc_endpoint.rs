@@ -50,12 +50,16 @@ pub(crate) struct GrpcEndpoint {
 
 impl GrpcEndpoint {
     pub(crate) fn start(steps: &[Step]) -> Self {
-        let (listener, steps, calls) = (listen(), steps.to_vec(), Arc::new(AtomicUsize::new(0)));
-        let (address, counted) = (listener.local_addr().expect("a bound listener has an address"), calls.clone());
+        let listener = listen();
+        let steps = steps.to_vec();
+        let calls = Arc::new(AtomicUsize::new(0));
+        let address = listener.local_addr().expect("a bound listener has an address");
+        let counted = calls.clone();
         let accepting = tokio::spawn(async move {
             let mut serving = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let (steps, counted) = (steps.clone(), counted.clone());
+                let steps = steps.clone();
+                let counted = counted.clone();
                 serving.spawn(async move {
                     let _ = stream.set_nodelay(true);
                     let Ok(mut connection) = h2::server::handshake(stream).await else { return };

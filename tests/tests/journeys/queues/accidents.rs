@@ -83,7 +83,8 @@ async fn a_waiting_message_is_removed_and_those_of_a_renamed_queue_are_moved() {
 
 #[tokio::test]
 async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_credential() {
-    let (origin, key) = (scripted().await, SigningKey::new("k"));
+    let origin = scripted().await;
+    let key = SigningKey::new("k");
     let issuer = Issuer::start(&[&key]).await;
     let providers = format!("[auth.keys]\ntype = 'api_key'\n[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'", issuer.url());
     let (gateway, _folder) =
@@ -96,7 +97,8 @@ async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_cre
         let send = async |caller: &str, target, body| {
             post(&gateway, target, &[caller, "idempotency-key: 1", "content-type: application/json"], body).await
         };
-        let (stored, again) = (send(&first, "/1?2", r#"{"price":1}"#).await, send(&second, "/1?2", r#"{"price":1}"#).await);
+        let stored = send(&first, "/1?2", r#"{"price":1}"#).await;
+        let again = send(&second, "/1?2", r#"{"price":1}"#).await;
         assert_eq!((stored.status, again.json(), again.fields.get("idempotent-replayed")), (202, stored.json(), Some("true")));
         send(&first, "/1?2", r#"{"price":2}"#).await.refuses(422, "E4220");
         send(&first, "/12", r#"{"price":1}"#).await.refuses(422, "E4220");
@@ -105,7 +107,8 @@ async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_cre
 
 #[tokio::test]
 async fn a_delivery_is_a_request_in_the_log_with_its_conditions_and_the_statuses_that_are_retried() {
-    let (origin, logs) = (scripted().await, tempfile::tempdir().expect("a folder"));
+    let origin = scripted().await;
+    let logs = tempfile::tempdir().expect("a folder");
     let log = logs.path().join("access.log");
     let route = format!("enqueue = 'q'\n[telemetry]\naccess_log.to.file = {log:?}");
     let (gateway, _folder) = serving(&origin, "statuses = [404]", &route).await;
@@ -195,7 +198,8 @@ async fn what_a_node_leaves_behind_is_named_and_shown_until_it_is_given_up() {
 async fn after_the_loss_of_all_disks_backups_bring_back_usage_and_messages_and_the_bill_says_what_it_lacks() {
     let (Some(shoal), origin, folder) = (Release::current(), scripted().await, tempfile::tempdir().expect("a folder")) else { return };
     let mut nodes = three_with_a_backlog(&shoal, &folder, 171, &origin).await;
-    let (bill, path) = ("usage --since 2d --by none --strict -o csv", |name: &str| folder.path().join(name).display().to_string());
+    let bill = "usage --since 2d --by none --strict -o csv";
+    let path = |name: &str| folder.path().join(name).display().to_string();
     let (code, before) = until_says(&nodes[0], &shoal, bill, &["\n6,"]).await;
     assert_eq!(code, 0, "{before}");
     fs::write(path("passphrase"), "a passphrase that is long enough").expect("a file");
@@ -235,7 +239,8 @@ async fn a_key_that_the_release_before_has_stored_still_counts() {
     node.run(&before, &["cluster", "init"]).await;
     node.start(&before, None).await;
     let key = node.order("POST /v1/apikeys", r#"{"client": "acme"}"#).await.json()["key"].take();
-    let (address, caller) = (node.main(), format!("x-api-key: {}", key.as_str().expect("a key")));
+    let address = node.main();
+    let caller = format!("x-api-key: {}", key.as_str().expect("a key"));
     let send = async |body| post_to(address, "/a", &[&caller, "idempotency-key: 1"], body).await;
     let first = send("tea").await.json();
     node.kill().await;

@@ -54,7 +54,9 @@ async fn replay_the_dead_letter(gateway: &Gateway, origin: &Origin) {
 #[tokio::test]
 async fn rabbitmq_has_what_was_confirmed_and_shoal_delivers_from_it() {
     let (Some(broker), origin) = (RabbitMq::start().await, scripted().await) else { return };
-    let (port, password, url) = (broker.port, broker.password_file(), broker.url());
+    let port = broker.port;
+    let password = broker.password_file();
+    let url = broker.url();
     let at =
         |queue: &str| format!("type = 'amqp'\nurl = 'amqp://127.0.0.1:{port}/queues/{queue}'\nuser = 'test'\npassword.file = {password:?}");
     let queues = [("q", format!("{}\n{DELIVER}", at("load"))), ("out", at("orders")), ("small", at("small")), ("typo", at("odrers"))];
@@ -115,14 +117,17 @@ async fn service_bus_keeps_messages_locked_while_they_wait_and_its_dead_letters_
 }
 
 async fn redis(address: SocketAddr, folder: &TempDir) -> Option<Peer> {
-    let (port, folder) = (address.port().to_string(), folder.path().display().to_string());
+    let port = address.port().to_string();
+    let folder = folder.path().display().to_string();
     let keeps = ["--save", "", "--appendonly", "yes", "--appendfsync", "always", "--dir", &folder];
     peers::start("redis-server", &[&["--bind", "127.0.0.1", "--port", &port][..], &keeps].concat()).await
 }
 
 #[tokio::test]
 async fn a_redis_that_is_away_costs_503_and_one_that_is_killed_keeps_what_was_confirmed() {
-    let (origin, address, folder) = (scripted().await, unused_address(), tempfile::tempdir().expect("a folder"));
+    let origin = scripted().await;
+    let address = unused_address();
+    let folder = tempfile::tempdir().expect("a folder");
     let text =
         with_queues(&origin, &[("q", format!("type = 'redis'\nlength = 3\n{DELIVER}"))]) + &format!("[redis]\naddress = '{address}'");
     let gateway = Gateway::start(&text).await;
@@ -150,7 +155,9 @@ async fn a_redis_that_is_away_costs_503_and_one_that_is_killed_keeps_what_was_co
 
 #[tokio::test]
 async fn a_status_page_follows_a_message_through_a_broker() {
-    let (origin, address, folder) = (scripted().await, unused_address(), tempfile::tempdir().expect("a folder"));
+    let origin = scripted().await;
+    let address = unused_address();
+    let folder = tempfile::tempdir().expect("a folder");
     let Some(_server) = redis(address, &folder).await else { return };
     let more = format!("service = 'up'\ncors.origins = '*'\n[redis]\naddress = '{address}'");
     let gateway = Gateway::start(&(with_queues(&origin, &[("q", format!("type = 'redis'\n{DELIVER}"))]) + &more)).await;
@@ -161,7 +168,10 @@ async fn a_status_page_follows_a_message_through_a_broker() {
 
 #[tokio::test]
 async fn a_caller_is_delivered_from_a_broker_only_if_shoal_has_stored_its_request() {
-    let (origin, key, address, folder) = (scripted().await, SigningKey::new("k"), unused_address(), tempfile::tempdir().expect("a folder"));
+    let origin = scripted().await;
+    let key = SigningKey::new("k");
+    let address = unused_address();
+    let folder = tempfile::tempdir().expect("a folder");
     let (Some(_server), issuer) = (redis(address, &folder).await, Issuer::start(&[&key]).await) else { return };
     let provider = format!("[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'\n[redis]\naddress = '{address}'", issuer.url());
     let gateway =
@@ -170,14 +180,18 @@ async fn a_caller_is_delivered_from_a_broker_only_if_shoal_has_stored_its_reques
     until_accepted(&gateway, "/q/a", &[&token], "").await;
     until("it is delivered", || origin.count() == 1).await;
     let forged = ["-p", &address.port().to_string(), "XADD", "{shoal}:queue:q", "*", "http.header.x-shoal-client", "root", "body", "200"];
-    peers::run("redis-cli", &forged).await.iter().for_each(|output| drop(printed(output)));
+    if let Some(output) = &peers::run("redis-cli", &forged).await {
+        printed(output);
+    }
     until("the other is delivered", || origin.count() == 2).await;
     assert_eq!(origin.requests().iter().map(|request| request.fields.get("x-shoal-client").is_some()).collect::<Vec<_>>(), [true, false]);
 }
 
 #[tokio::test]
 async fn a_group_in_redis_keeps_its_order_through_a_restart_and_a_change_of_type() {
-    let (address, folder, is_up) = (unused_address(), tempfile::tempdir().expect("a folder"), Arc::new(AtomicUsize::new(0)));
+    let address = unused_address();
+    let folder = tempfile::tempdir().expect("a folder");
+    let is_up = Arc::new(AtomicUsize::new(0));
     let (Some(_server), takes) = (redis(address, &folder).await, is_up.clone()) else { return };
     let taken = Arc::new(std::sync::Mutex::new(String::new()));
     let noted = taken.clone();
@@ -187,7 +201,8 @@ async fn a_group_in_redis_keeps_its_order_through_a_restart_and_a_change_of_type
         Box::pin(async move { exchange.answer(if is_taken { "200 OK" } else { "503 Away" }, "", "").await })
     })
     .await;
-    let (letters, state) = ("abcdefghijklmnopqrstuvwxyz", tempfile::tempdir().expect("a folder"));
+    let letters = "abcdefghijklmnopqrstuvwxyz";
+    let state = tempfile::tempdir().expect("a folder");
     let text = |kind| {
         let queues = with_queues(&origin, &[("q", format!("type = '{kind}'\n{DELIVER}"))]);
         format!("{queues}[node]\nstate_dir = {:?}\n[redis]\naddress = '{address}'", state.path())

@@ -17,7 +17,8 @@ pub(super) async fn until_state(node: SocketAddr, accepted: &Answer, fields: &[&
 
 #[tokio::test]
 async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {
-    let (origin, key) = (scripted().await, SigningKey::new("k"));
+    let origin = scripted().await;
+    let key = SigningKey::new("k");
     let issuer = Issuer::start(&[&key]).await;
     let rest = format!(
         "[service.up]\nendpoints = ['{}']\n[queue.q]\ndeliver.service = 'up'\n[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'\n\
@@ -54,7 +55,8 @@ async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {
 
 #[tokio::test]
 async fn a_page_outlives_a_restart() {
-    let (origin, route) = (scripted().await, "service = 'up'\nenqueue = 'q'");
+    let origin = scripted().await;
+    let route = "service = 'up'\nenqueue = 'q'";
     let (gateway, folder) = serving(&origin, "at_once = 1", route).await;
     let accepted = post(&gateway, "/a", &[PREFER], "204").await;
     gateway.drain(Duration::ZERO, Duration::from_secs(60)).await;

@@ -162,7 +162,8 @@ async fn a_state_directory_of_format_3_opens_whole() {
 
 #[tokio::test]
 async fn a_backup_of_format_3_is_restored_with_its_account_of_acme() {
-    let (authority, service) = (refusing_authority().await, Origin::ok().await);
+    let authority = refusing_authority().await;
+    let service = Origin::ok().await;
     let data = ReleasedData::of_format(3).with_stand_in(AUTHORITY_PORT, authority.address).with_stand_in(BILLING_PORT, service.address);
     let Some(node) = data.start_restored().await else { return };
     let opened = Opened { node, data };
@@ -182,7 +183,9 @@ async fn a_backup_of_format_3_is_restored_with_its_account_of_acme() {
 #[tokio::test]
 async fn the_copy_of_a_secret_of_key_vault_in_format_3_is_used_while_the_vault_is_away() {
     let Some(release) = Release::current() else { return };
-    let (data, folder, away) = (ReleasedData::of_format(3), tempfile::tempdir().expect("a folder"), unused_address());
+    let data = ReleasedData::of_format(3);
+    let folder = tempfile::tempdir().expect("a folder");
+    let away = unused_address();
     let rest = format!(
         "[key_vault]\ncredentials = {{ type = \"oauth2\", token_url = \"https://{away}/token\", client_id = \"a\", client_secret = {{ env = \"TOKEN\" }} }}\n\
          [admin.tokens.vault]\ntoken = {{ key_vault = \"https://{away}/secrets/viewer\" }}\nroles = \"viewer\"\n[[route]]\nmatch = \"/\"\nrespond = {{}}\n"

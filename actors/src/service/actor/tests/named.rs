@@ -5,6 +5,7 @@ use crate::service::{
     DrainCommand,
     discovery::{DiscoveryState, DnsNotFound, DnsRecord, DnsRecordType},
 };
+use cluster::lock;
 
 const NAME: &str = "orders.test";
 
@@ -59,10 +60,6 @@ impl ServiceEnvironment for NamedServiceEnvironment {
     fn warn_too_many_addresses(&self, name: &str, _: usize, _: usize) {
         panic!("{name} has two addresses")
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().expect("no thread panics while it holds the lock")
 }
 
 fn made(

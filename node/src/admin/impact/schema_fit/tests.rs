@@ -38,7 +38,8 @@ fn a_change_behind_a_reference_is_seen_and_a_new_name_of_a_definition_is_none() 
 #[test]
 fn an_alternative_that_a_value_chooses_is_not_judged_where_its_result_may_have_changed() {
     let schema = |then: Value| json!({ "if": { "properties": { "kind": { "const": "cat" } } }, "then": then });
-    let (before, body) = (schema(json!({ "required": ["name"] })), json!({ "kind": "cat", "name": "x" }));
+    let before = schema(json!({ "required": ["name"] }));
+    let body = json!({ "kind": "cat", "name": "x" });
     assert_eq!(judged(&before, &schema(json!({ "required": ["name"], "properties": { "age": false } })), &body), "");
     assert_eq!(judged(&before, &schema(json!({ "required": ["name", "age"] })), &body), " an alternative");
 }

@@ -9,13 +9,13 @@ use crate::{
     protocol::{head_checks, tls::UpstreamTls},
 };
 use bytes::Bytes;
-use cluster::World;
+use cluster::{World, lock};
 use http::{Request, Uri, header, uri::Scheme};
 use http_body_util::Full;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 use tokio::sync::{Mutex as WaitingMutex, Semaphore};
@@ -176,8 +176,4 @@ async fn send_on_h2(mut sender: H2Sender, request: Request<Full<Bytes>>) -> Resu
 /// Whether the connection ended before an answer began. An answer that cannot be read would be no better on another connection.
 fn is_lost(error: &HttpClientError) -> bool {
     matches!(error, HttpClientError::Head(error) if !error.is_parse())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

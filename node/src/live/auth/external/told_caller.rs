@@ -42,7 +42,9 @@ mod tests {
     fn check(fields: &[(&'static str, &'static str)], user: Option<&str>, groups: &[&str]) {
         let pairs = fields.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         let mut headers = HeaderMap::new();
-        pairs.for_each(|(name, value)| _ = headers.append(name, value));
+        for (name, value) in pairs {
+            headers.append(name, value);
+        }
         let expected = ToldCaller { user: user.map(Arc::from), groups: groups.iter().copied().map(Arc::from).collect() };
         assert_eq!(ToldCaller::read(&headers), expected);
     }

@@ -8,11 +8,11 @@ use crate::outbound::Outbound;
 use actors::credentials::session::Grant;
 use aws_lc_rs::digest;
 use bytes::Bytes;
-use cluster::BoxFuture;
+use cluster::{BoxFuture, lock};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
@@ -85,7 +85,7 @@ impl Refresh {
 
 impl Refreshes {
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -114,7 +114,8 @@ impl LiveLogin {
     ) -> Refresh {
         let key =
             digest::digest(&digest::SHA256, format!("{} {} {}", order.session, order.round, order.token).as_bytes()).as_ref().to_vec();
-        let (now, mut table) = (outbound.world.now(), self.refreshes.table());
+        let now = outbound.world.now();
+        let mut table = self.refreshes.table();
         if let Some(number) = table.numbers.get(&key).copied() {
             if table.entries[&number].until > now {
                 return table.entries[&number].refresh.clone();
@@ -122,14 +123,16 @@ impl LiveLogin {
             table.remove(number);
         }
         table.trim(now);
-        let ((sender, result), number) = (watch::channel(None), table.next);
+        let (sender, result) = watch::channel(None);
+        let number = table.next;
         let refresh = Refresh { began: now, result };
         table.next += 1;
         table.bytes += ENTRY_BYTES;
         table.numbers.insert(key.clone(), number);
         table.entries.insert(number, Entry { key, refresh: refresh.clone(), until: now + RESULT_KEPT, bytes: ENTRY_BYTES });
         drop(table);
-        let (login, outbound) = (self.clone(), outbound.clone());
+        let login = self.clone();
+        let outbound = outbound.clone();
         tokio::spawn(async move {
             let of_member = match &member {
                 Some(member) => member.refresh(&order).await,
@@ -144,7 +147,8 @@ impl LiveLogin {
                 }
             };
             let json = Bytes::from(serde_json::to_vec(&result).expect("texts and numbers are JSON"));
-            let (now, table) = (outbound.world.now(), &mut *login.refreshes.table());
+            let now = outbound.world.now();
+            let table = &mut *login.refreshes.table();
             if let Some(entry) = table.entries.get_mut(&number) {
                 entry.until = now + if matches!(result, Err(GrantError::Failed(_))) { FAILURE_KEPT } else { RESULT_KEPT };
                 entry.bytes += json.len();

@@ -48,7 +48,8 @@ impl RedisQueue<'_> {
 
     /// Deletes all that wait now, or the one with this id. One that a node has read already may still be delivered.
     pub(crate) async fn remove_waiting(&self, id: Option<MessageId>, count: &JobCount) -> Result<(), String> {
-        let (mut from, mut left) = (Some("-".to_string()), self.counts().await?.0 as usize);
+        let mut from = Some("-".to_string());
+        let mut left = self.counts().await?.0 as usize;
         while let Some(at) = from.filter(|_| left > 0) {
             let entries;
             (from, entries) = self.entries(false, &at, READ_MAX.min(left)).await?;
@@ -63,7 +64,9 @@ impl RedisQueue<'_> {
 
     /// Returns the letters that are listed. Letters that die meanwhile stay.
     pub(crate) async fn order_dead_letters(&self, order: DeadLetterOrder, count: &JobCount) -> Result<Vec<Value>, String> {
-        let (total, mut from, mut listed) = (self.counts().await?.1, Some("-".to_string()), Vec::new());
+        let total = self.counts().await?.1;
+        let mut from = Some("-".to_string());
+        let mut listed = Vec::new();
         let mut left = total as usize;
         if order == DeadLetterOrder::List {
             count.add(total);

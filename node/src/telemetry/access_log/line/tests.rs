@@ -168,7 +168,8 @@ fn chosen_claims_are_logged() {
     let claims = serde_json::json!({ "tenant_id": "a\"b", "realm": { "roles": ["x", "y"] }, "email": "ann@example.com" });
     let claims = Claims::new(claims.as_object().expect("an object").clone());
     let identity = Identity::new(Arc::new(Client::external("a".into())), Credential::Token("a".into()), Vec::new(), None);
-    let (identity, headers) = (identity.with_claims(Vec::new(), claims), HeaderMap::new());
+    let identity = identity.with_claims(Vec::new(), claims);
+    let headers = HeaderMap::new();
     let text = encode(&policy(&[], &[]), &AccessLogLine { identity: Some(&identity), ..line(&headers) });
     assert!(text.ends_with("\"proto\":\"HTTP/1.1\",\"claims\":{\"tenant_id\":\"a\\\"b\",\"realm.roles\":\"x,y\"}}\n"), "{text}");
 }
@@ -216,7 +217,8 @@ fn a_full_line_has_every_field_in_its_order() {
 #[test]
 fn a_redacted_header_is_redacted_in_its_own_field_too() {
     let headers = HeaderMap::from_iter([(header::USER_AGENT, HeaderValue::from_static("secret"))]);
-    let (policy, line) = (policy(&["user-agent"], &["user-agent", "host"]), line(&headers));
+    let policy = policy(&["user-agent"], &["user-agent", "host"]);
+    let line = line(&headers);
     let mut record = Vec::new();
     encode_line(&policy, &line, &mut record);
     for text in [encode(&policy, &line), String::from_utf8_lossy(&record).into_owned()] {
@@ -227,7 +229,8 @@ fn a_redacted_header_is_redacted_in_its_own_field_too() {
 #[test]
 fn requests_are_sampled_at_the_configured_rates() {
     let policy = policy(&[], &[]);
-    let (first, last) = (0, u64::MAX);
+    let first = 0;
+    let last = u64::MAX;
     for (status, chance, wanted) in
         [(200, first, true), (200, (1 << 62) - 1, true), (200, 1 << 62, false), (399, last, false), (400, last, true), (503, first, true)]
     {

@@ -46,7 +46,8 @@ impl Operator {
 
     /// Restarts one node while the others change a document and revoke a key, or all nodes in turn or at once.
     pub(super) async fn restart(&mut self, team: usize) {
-        let (nodes, is_killed) = (self.running(), self.rng.one_in(3));
+        let nodes = self.running();
+        let is_killed = self.rng.one_in(3);
         match self.rng.below(3) {
             0 if nodes.len() > 1 => {
                 let node = *self.rng.pick(&nodes);
@@ -96,7 +97,9 @@ impl Operator {
     /// Copies the disk of a running node, and goes back to that copy after a change. A node that is alone forgets the change.
     pub(super) async fn restore(&mut self, team: usize) {
         let node = self.some_node();
-        let (copy, copied, before) = (self.machines.copy_disk(node), shim::elapsed(), self.current(team));
+        let copy = self.machines.copy_disk(node);
+        let copied = shim::elapsed();
+        let before = self.current(team);
         let document = self.draw_next(team);
         self.change(document, How::Now).await;
         sleep(PAUSE).await;
@@ -119,7 +122,8 @@ impl Operator {
         let Some(queue) = names.get(team % names.len().max(1)) else { return };
         self.machines.ask(node, "admin", Method::POST, &format!("/v1/queues/{queue}/pause"), json!({})).await;
         sleep(3 * PAUSE).await;
-        let (is_stopped, is_killed) = (self.rng.one_in(2), self.rng.one_in(2));
+        let is_stopped = self.rng.one_in(2);
+        let is_killed = self.rng.one_in(2);
         if is_stopped {
             self.machines.stop(node, is_killed).await;
         }
@@ -165,7 +169,9 @@ impl Operator {
 
     /// The file with a team's secret is missing for a while. With documents, the other team goes on changing and rotating.
     pub(super) async fn lose_secret(&mut self, team: usize) {
-        let (has_documents, nodes, kind) = (self.machines.plan.has_documents, self.running(), self.rng.below(3));
+        let has_documents = self.machines.plan.has_documents;
+        let nodes = self.running();
+        let kind = self.rng.below(3);
         let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
         let lacking = if has_documents && kind == 0 && nodes.len() > 1 {
             vec![self.return_without_new_secret(team).await]

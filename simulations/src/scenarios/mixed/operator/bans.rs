@@ -30,7 +30,8 @@ impl Operator {
         let sure = self.ledger.lock().begin(SpanKind::Ban { is_sure: true });
         sleep(PAUSE).await;
         if self.machines.running.len() > 1 && self.rng.one_in(2) {
-            let (node, is_killed) = (self.some_node(), self.rng.one_in(2));
+            let node = self.some_node();
+            let is_killed = self.rng.one_in(2);
             self.machines.stop(node, is_killed).await;
             self.start(node).await;
         } else {

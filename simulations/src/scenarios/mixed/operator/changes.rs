@@ -46,7 +46,8 @@ pub(super) fn content(team: usize, text: String) -> Value {
 
 /// Drafts that no node can serve. Two of them name a secret where none belongs, and the last one a variable that is not the team's.
 pub(super) fn invalid_drafts(document: &Document) -> [String; 4] {
-    let (team, text) = (document.team, document_text(document));
+    let team = document.team;
+    let text = document_text(document);
     let mistakes = [
         "limit = ['nowhere']".to_owned(),
         format!("max_body.env = '{}'", secret_variable(team)),
@@ -92,10 +93,12 @@ impl Operator {
     }
 
     async fn try_change(&mut self, document: &Document, how: How, options: &str) -> Reply {
-        let (team, before) = (document.team, self.current(document.team));
+        let team = document.team;
+        let before = self.current(document.team);
         self.ledger.lock().trace.line("operator", format_args!("next: {document:?}"));
         self.ledger.lock().offer(document);
-        let (node, path) = (self.some_node(), format!("/v1/documents/{}", TEAMS[team]));
+        let node = self.some_node();
+        let path = format!("/v1/documents/{}", TEAMS[team]);
         let reply = match how {
             _ if !self.machines.plan.has_documents => self.change_files(document).await,
             How::ByRollback => {
@@ -157,7 +160,8 @@ impl Operator {
 
     /// The team undoes its own last change.
     pub(super) async fn roll_back(&mut self, team: usize) {
-        let (before, document) = (self.current(team), self.draw_next(team));
+        let before = self.current(team);
+        let document = self.draw_next(team);
         if self.change(document, How::Now).await {
             sleep(PAUSE / 2).await;
             self.change(before, How::ByRollback).await;
@@ -172,10 +176,12 @@ impl Operator {
         if slots.is_empty() {
             return;
         }
-        let (slot, mut broken) = (*self.rng.pick(&slots), self.stamped(before.clone()));
+        let slot = *self.rng.pick(&slots);
+        let mut broken = self.stamped(before.clone());
         broken.routes[slot].as_mut().expect("the slot has a route").site = *self.rng.pick(&[Site::Wrong, Site::Failing]);
         let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
-        let (ledger, is_stored) = (self.ledger.clone(), self.rng.one_in(2));
+        let ledger = self.ledger.clone();
+        let is_stored = self.rng.one_in(2);
         // Each call is for another page, so that no cache answers it.
         let page = move |node: usize, number: usize| Call {
             query: format!("v=2&page={number}"),
@@ -217,7 +223,8 @@ impl Operator {
 
     /// A team insists on a draft that no node can serve. The other team can still change its own document.
     pub(super) async fn apply_invalid(&mut self, team: usize) {
-        let (current, node) = (self.current(team), self.some_node());
+        let current = self.current(team);
+        let node = self.some_node();
         if !self.machines.plan.has_documents {
             self.machines.write(node, FILE, "[[route]\nmatch = ");
             if self.machines.ask(node, "admin", Method::POST, "/v1/reload", json!({})).await.is_success() {
@@ -242,7 +249,8 @@ impl Operator {
 
     /// While its service is away, a team renames its routes and queues. The other team then happens to take the name of one of those queues.
     pub(super) async fn rename(&mut self, team: usize) {
-        let (before, node) = (self.current(team), self.some_node());
+        let before = self.current(team);
+        let node = self.some_node();
         let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
         self.ledger.lock().is_away[team] = true;
         self.send_all((0..SLOTS.len()).map(|slot| Call { method: Method::POST, prefers_async: true, ..Call::aimed(node, team, slot) }))

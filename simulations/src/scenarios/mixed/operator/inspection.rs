@@ -29,7 +29,8 @@ impl Operator {
     pub(super) async fn explain(&mut self) {
         let habits: Names = self.machines.plan.habits.iter().copied().filter(|habit| ["accents", "odd-paths"].contains(habit)).collect();
         for _ in 0..EXPLAINED {
-            let (node, team) = (self.some_node(), self.rng.below(TEAMS.len()));
+            let node = self.some_node();
+            let team = self.rng.below(TEAMS.len());
             let document = self.current(team);
             let call = Call { case: 0, ..Call::draw(&mut self.rng, node, &document, Place::Office, &habits) };
             let key = {

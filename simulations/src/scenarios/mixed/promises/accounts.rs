@@ -25,7 +25,8 @@ fn is_unwritten(ledger: &Ledger, node: usize, from: Duration, until: Duration) -
 
 /// Each 202 is for a message of its own, or repeats an equal request. Those that have not arrived are counted by the queues.
 pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
-    let (mut found, mut taken) = (Vec::new(), BTreeMap::<&str, &Call>::new());
+    let mut found = Vec::new();
+    let mut taken = BTreeMap::<&str, &Call>::new();
     for call in ledger.calls.iter().filter(|call| call.status() == Some(202)) {
         let id = call.answer.as_ref().and_then(|answer| answer.message_id.as_deref()).unwrap_or_default();
         let first = *taken.entry(id).or_insert(call);
@@ -59,7 +60,8 @@ fn is_same_request(one: &Call, other: &Call) -> bool {
 
 /// A report that says it is complete has all calls that were answered, and none that was not sent.
 pub(super) fn usage(ledger: &Ledger) -> Option<Finding> {
-    let (reported, answered) = (ledger.usage?, ledger.calls.iter().filter(|call| call.answer.is_some()).count() as u64);
+    let reported = ledger.usage?;
+    let answered = ledger.calls.iter().filter(|call| call.answer.is_some()).count() as u64;
     let involved: Names = ledger.actions(Duration::ZERO, NEVER);
     let evidence =
         format!("usage has {reported} requests and says that none is missing; {answered} of {} were answered", ledger.calls.len());

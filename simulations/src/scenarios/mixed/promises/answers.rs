@@ -25,7 +25,8 @@ fn stored_body(call: &Call) -> Option<&Value> {
 }
 
 pub(super) fn own_answer(ledger: &Ledger, call: &Call) -> Option<Finding> {
-    let (body, routes) = (stored_body(call)?, ledger.routes_for(call));
+    let body = stored_body(call)?;
+    let routes = ledger.routes_for(call);
     let any_has = |features: &[&str]| routes.iter().flatten().any(|route| has_any(&route.features, features));
     let all_have = |feature: &str| routes.iter().all(|route| route.is_some_and(|route| route.has(feature)));
     let key = call.key.map(|key| &ledger.keys[key]);

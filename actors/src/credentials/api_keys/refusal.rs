@@ -1,0 +1,40 @@
+//! The reasons for which an API key is refused.
+
+use super::ApiKey;
+use std::sync::Arc;
+
+/// Why a key is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyRefusal {
+    /// The key is malformed, or is not in the registry. Callers are not told which.
+    Unknown,
+    /// The key was revoked. This and the reasons below are given only to callers that have shown the whole correct key.
+    Revoked,
+    Expired,
+    Disabled,
+}
+
+/// A refused key.
+#[derive(Clone, Debug)]
+pub struct RefusedApiKey {
+    pub reason: KeyRefusal,
+    /// The key, if the caller has shown all of it: it was revoked, has expired or is disabled.
+    pub key: Option<Arc<ApiKey>>,
+}
+
+impl From<RefusedApiKey> for KeyRefusal {
+    fn from(refused: RefusedApiKey) -> Self {
+        refused.reason
+    }
+}
+
+impl KeyRefusal {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Revoked => "revoked",
+            Self::Expired => "expired",
+            Self::Disabled => "disabled",
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Handles of the cells of a listener.
+
+use super::{CONNECTIONS, CONNECTIONS_ENDED, CONNECTIONS_REFUSED, Counter, Gauge, HTTP_SERVER_ACTIVE_REQUESTS, Metrics};
+use std::sync::Arc;
+
+/// The metrics of a listener.
+#[derive(Debug)]
+pub struct ListenerMetrics {
+    pub connections: Gauge,
+    pub active_requests: Gauge,
+    refusal_counters: [Counter; ConnectionRefusal::ALL.len()],
+    end_counters: [Counter; ConnectionEnd::ALL.len()],
+}
+
+/// Why the node closed a connection that it served, or why the connection failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConnectionEnd {
+    /// No request for longer than `keep_alive`.
+    Idle,
+    /// The head of a request did not arrive in time.
+    HeadTimeout,
+    /// The caller did not read the response.
+    WriteStall,
+    /// The head of a request was larger than the parser accepts.
+    HeadTooLarge,
+    /// The data was not HTTP.
+    Malformed,
+    /// Too many control frames of HTTP/2.
+    Flood,
+    /// The caller disconnected during a request, or the network failed.
+    Broken,
+    /// The node was short of memory, and the connection held some for its caller.
+    Memory,
+}
+
+impl ConnectionEnd {
+    pub(super) const ALL: [Self; 8] =
+        [Self::Idle, Self::HeadTimeout, Self::WriteStall, Self::HeadTooLarge, Self::Malformed, Self::Flood, Self::Broken, Self::Memory];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Idle => "idle",
+            Self::HeadTimeout => "head_timeout",
+            Self::WriteStall => "write_stall",
+            Self::HeadTooLarge => "head_too_large",
+            Self::Malformed => "malformed",
+            Self::Flood => "h2_flood",
+            Self::Broken => "broken",
+            Self::Memory => "memory",
+        }
+    }
+}
+
+/// Why a connection was closed before its first request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConnectionRefusal {
+    /// The node's maximum number of connections is open.
+    NodeFull,
+    /// The listener's maximum number of connections is open.
+    ListenerFull,
+    /// The maximum number of connections from one address is open.
+    AddressFull,
+    /// A required PROXY header was missing, or one was sent and is not allowed.
+    ProxyHeader,
+    TlsHandshake,
+    /// The handshake, the PROXY header or the first head did not arrive in time.
+    Slow,
+    /// The node is shutting down.
+    Draining,
+    /// The kernel had no file descriptor or memory for the connection.
+    Resources,
+    /// The node is near its memory bound, or its workers are behind.
+    Overloaded,
+}
+
+impl ConnectionRefusal {
+    pub(super) const ALL: [Self; 9] = [
+        Self::NodeFull,
+        Self::ListenerFull,
+        Self::AddressFull,
+        Self::ProxyHeader,
+        Self::TlsHandshake,
+        Self::Slow,
+        Self::Draining,
+        Self::Resources,
+        Self::Overloaded,
+    ];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::NodeFull => "node_full",
+            Self::ListenerFull => "listener_full",
+            Self::AddressFull => "address_full",
+            Self::ProxyHeader => "proxy_header",
+            Self::TlsHandshake => "tls_handshake",
+            Self::Slow => "slow",
+            Self::Draining => "draining",
+            Self::Resources => "resources",
+            Self::Overloaded => "overloaded",
+        }
+    }
+}
+
+impl ListenerMetrics {
+    pub fn new(metrics: &Arc<Metrics>, listener: &str) -> Self {
+        Self {
+            connections: metrics.gauge(&CONNECTIONS, &[listener]),
+            active_requests: metrics.gauge(&HTTP_SERVER_ACTIVE_REQUESTS, &[listener]),
+            refusal_counters: ConnectionRefusal::ALL.map(|reason| metrics.counter(&CONNECTIONS_REFUSED, &[listener, reason.as_str()])),
+            end_counters: ConnectionEnd::ALL.map(|reason| metrics.counter(&CONNECTIONS_ENDED, &[listener, reason.as_str()])),
+        }
+    }
+
+    pub fn count_refusal(&self, reason: ConnectionRefusal) {
+        self.refusal_counters[reason as usize].add(1);
+    }
+
+    pub fn count_end(&self, reason: ConnectionEnd) {
+        self.end_counters[reason as usize].add(1);
+    }
+}

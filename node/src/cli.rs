@@ -26,6 +26,7 @@ mod error;
 mod events;
 mod explain;
 mod health;
+mod help;
 mod keyring;
 mod keys;
 mod kubernetes;
@@ -44,6 +45,7 @@ mod run;
 mod serve;
 mod signals;
 mod sim;
+mod status;
 mod table;
 mod traffic;
 mod upstreams;
@@ -60,7 +62,7 @@ use crate::{
     world::RealWorld,
 };
 use ::{cluster::World, config::ConfigProblem};
-use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{Command, FromArgMatches, Parser, Subcommand, ValueEnum};
 use std::{
     collections::HashMap,
     ffi::OsString,
@@ -86,68 +88,72 @@ struct Cli {
 enum Verb {
     /// Run a node in the foreground.
     Run(run::Args),
+    /// Say whether all is well, and what to look at next.
+    Status(status::Args),
+    /// Show the options of a command.
+    Help(help::Args),
     /// Check a configuration file without starting a node.
     #[command(visible_alias = "validate")]
     Check(check::Args),
-    /// Show what a document would change, and what would become of recent requests.
+    /// Show what a change would do to recent requests.
     Diff(documents::DiffArgs),
-    /// Check a document, try it on one node, and have the whole cluster serve it.
+    /// Check a change, try it on one node, and then serve it on all.
     Apply(documents::ApplyArgs),
     /// Show who has changed which document, when and why.
     History(documents::HistoryArgs),
-    /// Have the cluster serve an earlier revision of a document, at once.
+    /// Serve an earlier revision of a document again, at once.
     Rollback(documents::RollbackArgs),
-    /// Show the documents of the cluster, the configuration in effect, its JSON Schema, or the stored records.
+    /// Show the configuration in effect, its documents or its schema.
     #[command(subcommand)]
     Config(config::Verb),
-    /// Make a node read its configuration again, and show what changed.
+    /// Make a node read its file again, and show what changed.
     Reload(reload::Args),
-    /// Convert a configuration of nginx, Kong or envoyproxy/ratelimit, or write a first one for an OpenAPI document.
+    /// Convert from nginx, Kong, ingress-nginx, OpenAPI and others.
     Convert(convert::Args),
-    /// Show the routes of a configuration file, with their operations and the methods of gRPC that callers with JSON reach.
+    /// List the routes of a configuration file.
     Routes(routes::Args),
-    /// Show how a request would be handled, and why, without sending it.
+    /// Show how a request would be handled, without sending it.
     Explain(explain::Args),
-    /// Show the providers that authenticate callers, and the keys of issuers.
+    /// Show providers and the keys of issuers, or sign a user out.
     #[command(subcommand)]
     Auth(auth::Verb),
-    /// Show the actors of a node, which manage its services, connection pools and limits.
+    /// Show the actors that manage services, connections and limits.
     #[command(subcommand)]
     Actors(actors::Verb),
-    /// Make an actor fail or stall on purpose, if the node's configuration allows it.
+    /// Make an actor of a running node fail or stall on purpose.
     #[command(subcommand)]
     Drill(drill::Verb),
-    /// Show the endpoints of all services and their health, or drain one endpoint.
+    /// Show endpoints and their health, or take one out of service.
     Upstreams(upstreams::Args),
-    /// Show the counters of all limits, or the usage of one key in the whole cluster.
+    /// Show what limits admit and refuse, or what one key has left.
     Limits(limits::Args),
     /// Show the callers that are banned, ban one, or lift a ban.
     Bans(bans::Args),
-    /// Show the copies that mirrors get, and where their answers differ.
+    /// Show where a mirror answers differently.
     Mirror(mirror::Args),
-    /// Show what the caches of all nodes hold and have done, by route, or purge responses.
+    /// Show hits and memory of the cache, or purge responses.
     Cache(cache::Args),
-    /// Show what waits in the queues of all nodes, pause their delivery, or replay dead letters.
+    /// Show what waits in queues, pause them, or replay dead letters.
     Queues(queues::Args),
-    /// Show requests per second, latencies and errors of all nodes, by route.
+    /// Show requests per second, latencies and errors by route.
     Traffic(traffic::Args),
-    /// Show recent requests of all nodes that failed, were refused or slow, or tell what became of one.
+    /// Show recent failed or slow requests, or what became of one.
     Requests(requests::Args),
-    /// Show what happened in the cluster, in the order of time: members, configurations, endpoints, limits, certificates, actors.
+    /// Show what has happened in the cluster, in the order of time.
     Events(events::Args),
-    /// Show the certificates of a node with their ends, and how orders by ACME stand, or have one renewed.
+    /// Show when certificates end, or have one renewed.
     Certificates(certificates::Args),
-    /// Show what clients have used of routes over time, on all nodes
+    /// Show what clients have used over time.
     Usage(usage::Args),
-    /// Show who calls which version of an API, on all nodes
+    /// Show who calls which version of an API.
     Versions(versions::Args),
-    /// Print a link to the page for browsers, which shows the whole cluster
+    /// Print a link to the web console.
     Console(console::Args),
     /// Show the members of the cluster as one node sees them.
     Members(members::Args),
     /// Connect a node to another node of its cluster.
     Join(members::JoinArgs),
-    /// Stop a node without waiting for load balancers. Requests in flight are finished first.
+    /// Finish the requests in flight and stop a node, without waiting.
     Leave(members::LeaveArgs),
     /// Stop a node after load balancers have had time to notice.
     Drain(members::DrainArgs),
@@ -156,7 +162,7 @@ enum Verb {
     /// Create a cluster, and create tokens with which nodes join it.
     #[command(subcommand)]
     Cluster(cluster::Verb),
-    /// Create the Secrets with which a cluster runs in Kubernetes. The Helm chart runs this.
+    /// Create the Secrets of a cluster. The Helm chart runs this.
     #[command(subcommand)]
     Kubernetes(kubernetes::Verb),
     /// Manage tokens for the admin API, and show the audit log.
@@ -165,26 +171,26 @@ enum Verb {
     /// Create, show, change and revoke API keys.
     #[command(subcommand)]
     Keys(keys::Verb),
-    /// Manage clients, which own API keys, and their secrets for tokens.
+    /// Manage clients, which own API keys and secrets.
     #[command(subcommand)]
     Clients(keys::ClientVerb),
-    /// Manage users, who get tokens and sign in to the admin API with a password.
+    /// Manage users, who sign in with a password.
     #[command(subcommand)]
     Users(users::Verb),
-    /// Sign in to the admin API as a user, and print a token for SHOAL_TOKEN.
+    /// Sign in to the admin API as a user, and print a token.
     Login(users::LoginArgs),
     /// Show and rotate the secrets that the nodes of a cluster share.
     #[command(subcommand)]
     Keyring(keyring::Verb),
-    /// Write the state of a node into an encrypted file. The node may be running.
+    /// Write the state of a node into an encrypted file.
     Backup(backup::BackupArgs),
     /// Restore the state of a node from a backup.
     Restore(backup::RestoreArgs),
-    /// Forward all requests to one target, without a configuration file.
+    /// Forward all requests to one address, without a file.
     Proxy(proxy::Args),
     /// Check whether a node is ready, for health probes.
     Health(health::Args),
-    /// Run a demo: services, a cluster and traffic in one process, offline.
+    /// Run a cluster with services and traffic, to try shoal offline.
     Demo(demo::Args),
     /// Simulate a cluster with partitions, restarts and other faults.
     Sim(sim::Args),
@@ -257,7 +263,7 @@ struct CliError {
 pub fn main(arguments: impl IntoIterator<Item = OsString>, environment: HashMap<String, String>) -> Exit {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let program = arguments.first().map_or("shoal".to_string(), |program| program.to_string_lossy().into_owned());
-    let mut command = without_empty(Cli::command(), &environment);
+    let mut command = without_empty(help::grouped_command(), &environment);
     let read = command.try_get_matches_from_mut(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = match read.map_err(|error| error.format(&mut command)) {
         Ok(cli) => cli,
@@ -270,7 +276,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>, environment: HashMap<
     // It has the help of all commands, which a node would keep for as long as it runs.
     drop(command);
     let context = CliContext::new(environment, program);
-    let (mut out, mut err) = (io::stdout(), io::stderr());
+    let mut out = io::stdout();
+    let mut err = io::stderr();
     let mut terminal = Terminal { out: &mut out, err: &mut err };
     match cli.verb.perform(&context, &mut terminal) {
         Ok(exit) => exit,
@@ -296,6 +303,8 @@ impl Verb {
     fn perform(self, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
         match self {
             Self::Run(args) => run::run(args, context, terminal),
+            Self::Status(args) => status::status(&args, context, terminal),
+            Self::Help(args) => help::help(&args, terminal),
             Self::Check(args) => check::check(&args, context, terminal),
             Self::Diff(args) => documents::diff(&args, context, terminal),
             Self::Apply(args) => documents::apply(&args, context, terminal),
@@ -433,6 +442,11 @@ impl From<StartError> for CliError {
 /// Parses a duration argument, which is written as in a configuration file.
 fn duration(text: &str) -> Result<Duration, String> {
     ::config::parse_duration(text).map_err(|error| error.to_string())
+}
+
+#[expect(clippy::disallowed_methods, reason = "the command has nothing else to do")]
+fn pause(time: Duration) {
+    std::thread::sleep(time);
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> Result<T, CliError> {

@@ -110,7 +110,7 @@ fn tokens(page: &Value) -> String {
             dated("expires"),
         ]
     };
-    let head = ["ID", "NAME", "STATE", "ROLES", "MADE", "EXPIRES"].map(String::from);
+    let head = ["id", "name", "state", "roles", "made", "expires"].map(String::from);
     aligned(&std::iter::once(head).chain(page["items"].as_array().into_iter().flatten().map(row)).collect::<Vec<_>>())
 }
 
@@ -137,7 +137,7 @@ fn audit(page: &Value) -> String {
             format!("{}{made}{}", value_text(&entry["what"]), changes(&entry["changed"])),
         ]
     };
-    let head = ["WHEN", "NODE", "WHO", "FROM", "WHAT"].map(String::from);
+    let head = ["when", "node", "who", "from", "what"].map(String::from);
     aligned(&std::iter::once(head).chain(page["items"].as_array().into_iter().flatten().map(row)).collect::<Vec<_>>())
 }
 
@@ -152,7 +152,7 @@ mod tests {
         let page = json!({ "items": [entry("PATCH /v1/clients/acme", plan), entry("reload", json!({ "refused": "no" })), entry("POST /v1/leave", Value::Null)] });
         assert_eq!(
             audit(&page),
-            "WHEN                 NODE  WHO  FROM  WHAT\n\
+            "when                 node  who  from  what\n\
              2026-12-17 21:45:00  eu-1  ana  -     PATCH /v1/clients/acme (plan \"silver\" to \"gold\", scopes [\"read\"])\n\
              2026-12-17 21:45:00  eu-1  ana  -     reload (refused \"no\")\n\
              2026-12-17 21:45:00  eu-1  ana  -     POST /v1/leave\n"

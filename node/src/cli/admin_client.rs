@@ -74,7 +74,8 @@ impl AdminClient {
         surroundings: &CliContext,
         mut meanwhile: impl FnMut(),
     ) -> Result<Value, CliError> {
-        let (authorization, (ended, end)) = (self.authorization(surroundings), std::sync::mpsc::channel::<()>());
+        let authorization = self.authorization(surroundings);
+        let (ended, end) = std::sync::mpsc::channel::<()>();
         let answer = std::thread::scope(|scope| {
             let waiting = scope.spawn(move || {
                 let _ended = ended;

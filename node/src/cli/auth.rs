@@ -65,7 +65,7 @@ fn status(args: &StatusArgs, context: &CliContext, terminal: &mut Terminal<'_>) 
 
 fn status_text(providers: &[Value]) -> String {
     let text = |value: &Value| value.as_str().unwrap_or("-").to_string();
-    let mut rows = vec![["PROVIDER", "TYPE", "ISSUER", "KEYS", "AGE", "NEXT FETCH", "LAST ERROR"].map(str::to_string)];
+    let mut rows = vec![["provider", "type", "issuer", "keys", "age", "next fetch", "last error"].map(str::to_string)];
     let mut unused = String::new();
     for provider in providers {
         for key in provider["issuer"]["unused_keys"].as_array().into_iter().flatten() {

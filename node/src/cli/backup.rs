@@ -91,13 +91,15 @@ impl PassphraseArgs {
 
 pub(super) fn backup(args: &BackupArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let here = ConfiguredNode::with_state_dir(args.config.as_ref(), context, terminal)?;
-    let (world, disk) = (&context.world, context.world.disk());
+    let world = &context.world;
+    let disk = context.world.disk();
     let passphrase = args.sealed.passphrase(&*disk)?;
     let mut backup = retry_while_in_use(|| Backup::read_from(disk.clone(), &here.folder))?;
     if backup.is_empty() {
         return Err(refused(format!("there is no state of a node in {}", here.folder.display())));
     }
-    let (room, folders) = (backup.room(), [(!args.no_usage, usage::FOLDER, 1), (args.queues, queues::FOLDER, 2)]);
+    let room = backup.room();
+    let folders = [(!args.no_usage, usage::FOLDER, 1), (args.queues, queues::FOLDER, 2)];
     for (_, folder, rounds) in folders.into_iter().filter(|(is_wanted, ..)| *is_wanted) {
         backup_files::copy(&*disk, (&here.folder, folder), rounds, room, &mut backup.files).map_err(|error| CliError {
             help: (error.kind() == io::ErrorKind::FileTooLarge)
@@ -105,7 +107,8 @@ pub(super) fn backup(args: &BackupArgs, context: &CliContext, terminal: &mut Ter
             ..refused(format!("{} cannot be put into the backup: {error}", here.folder.join(folder).display()))
         })?;
     }
-    let (node, made) = (&here.gateway.node, format_date(world.wall_time()));
+    let node = &here.gateway.node;
+    let made = format_date(world.wall_time());
     let cluster = here.gateway.cluster.as_ref().map(|cluster| cluster.name.clone());
     let label = BackupLabel { cluster, region: node.region.clone(), node: node.name.clone(), made };
 
@@ -168,7 +171,8 @@ pub(super) fn restore(args: &RestoreArgs, context: &CliContext, terminal: &mut T
     }
 
     let here = ConfiguredNode::with_state_dir(args.config.as_ref(), context, terminal)?;
-    let (node, cluster) = (&here.gateway.node, here.gateway.cluster.as_ref());
+    let node = &here.gateway.node;
+    let cluster = here.gateway.cluster.as_ref();
     let name = cluster.map(|cluster| cluster.name.clone());
     if label.cluster.is_some() && label.cluster != name {
         let ours = name.map_or("no cluster".to_string(), |name| format!("cluster `{name}`"));
@@ -194,7 +198,8 @@ pub(super) fn restore(args: &RestoreArgs, context: &CliContext, terminal: &mut T
     if let Some(cluster) = cluster.filter(|_| made_here && backup.can_restore_region(&node.region)) {
         certify(&here.folder, &cluster.name, node, context)?;
     }
-    let (program, file) = (&context.program, here.file.display());
+    let program = &context.program;
+    let file = here.file.display();
     writeln!(terminal.out, "restored into {}\n\nnext:\n  1. {program} run -c {file}", here.folder.display())?;
     if made_here {
         writeln!(terminal.out, "  2. {program} cluster token -c {file}   prints a token for the next node")?;

@@ -17,7 +17,8 @@ pub(super) fn copy(
     size_max: usize,
     files: &mut CopiedFiles,
 ) -> io::Result<()> {
-    let (mut size, path) = (files.values().map(Vec::len).sum::<usize>(), disk.real_path(&state_dir.join(folder))?);
+    let mut size = files.values().map(Vec::len).sum::<usize>();
+    let path = disk.real_path(&state_dir.join(folder))?;
     for path in (0..rounds).map(|_| disk.list(&path).or_else(unless_missing)) {
         for path in path? {
             let Some(name) = path.file_name().and_then(|name| name.to_str()).filter(|name| !name.ends_with(".new")) else { continue };
@@ -27,7 +28,8 @@ pub(super) fn copy(
                 opened => opened.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?.0,
             };
             let content = files.entry(format!("{folder}/{name}")).or_default();
-            let (before, length) = (content.len(), usize::try_from(file.length()?).unwrap_or(usize::MAX));
+            let before = content.len();
+            let length = usize::try_from(file.length()?).unwrap_or(usize::MAX);
             if length > before {
                 size = size.checked_add(length - before).filter(|size| *size <= size_max).ok_or(io::ErrorKind::FileTooLarge)?;
                 content.resize(length, 0);

@@ -32,7 +32,8 @@ pub(super) struct Args {
 
 pub(super) fn check(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let path = context.file(args.file.as_ref())?;
-    let (world, files) = (&*context.world, context.files(&path));
+    let world = &*context.world;
+    let files = context.files(&path);
     let mut loaded = if args.without_secrets { files.load_without_secrets(world) } else { files.load(world) };
     let shape = loaded.gateway.as_ref().map(ConfigSummary::of);
     let gateway = loaded.gateway.take().filter(|_| !args.without_secrets);
@@ -228,7 +229,8 @@ fn worst_case(limit: &Limit) -> String {
         (_, LimitScope::Cluster) => "in the whole cluster",
         (_, LimitScope::Node) => "on this node",
     };
-    let (burst, predict) = (limit.burst, "`shoal limits predict` shows the limits during a partition");
+    let burst = limit.burst;
+    let predict = "`shoal limits predict` shows the limits during a partition";
     if let Some(places) = limit.concurrent {
         let apart = format!(
             ", and one more for each further node; a caller that asks all nodes at once may at first get {places} of each; {predict}"

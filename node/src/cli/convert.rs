@@ -15,7 +15,7 @@ const OBJECTS_SIZE_MAX: usize = 4 * CONVERT_SIZE_MAX;
 pub(super) struct Args {
     /// A file of nginx, or what `nginx -T` prints; a file of Kong's decK; Ingresses or routes of Kubernetes, also as `kubectl get -o yaml`
     /// prints them; the YAML of envoyproxy/ratelimit, also within ConfigMaps; or a
-    /// document of OpenAPI 3.0 or 3.1. The configuration names that document by this path, so save it in the current folder.
+    /// document of OpenAPI 3.0 to 3.2. The configuration names that document by this path, so save it in the current folder.
     file: PathBuf,
     /// A directive of nginx, or a plugin or field of Kong, that is left out and closes no routes. You have made sure that nothing relies on
     /// it for protection. May be repeated.

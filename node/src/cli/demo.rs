@@ -292,6 +292,7 @@ impl DemoGuide {
         let (_, gateway, admin) = nodes[0];
         writeln!(out, "\n{:<9}export SHOAL_TOKEN={token} SHOAL_ADMIN={admin}", "look")?;
         for command in [
+            "status".to_string(),
             "members --views".to_string(),
             "limits status search 127.0.0.1".to_string(),
             format!("explain GET http://{gateway}/v1/catalog/3"),
@@ -403,7 +404,8 @@ mod tests {
         let (world, folder, nodes) = started().await;
         for (name, file, is_same) in [("main", MAIN_FILE, true), ("orders", ORDERS_FILE, false)] {
             let packed = ::config::pack_document(&folder.path().join(file), &OsSource::default()).expect("it was written");
-            let (path, body) = (format!("/v1/documents/{name}/diff"), crate::documents::content_json(&packed.content).to_string());
+            let path = format!("/v1/documents/{name}/diff");
+            let body = crate::documents::content_json(&packed.content).to_string();
             let draft = ask_admin(&*world, &nodes, (Method::POST, &path), body).await.unwrap_or_else(|failure| panic!("{failure}"));
             assert!(draft["same"] == is_same && draft["problems"] == json!([]), "{draft:#}");
         }
@@ -470,7 +472,8 @@ mod tests {
 
     #[test]
     fn a_demo_ends_by_itself_and_says_what_happened() {
-        let (mut out, mut err) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut err = Vec::new();
         let parent = tempfile::tempdir().expect("a folder");
         let context = CliContext { environment: Arc::new([("TMPDIR".into(), parent.path().display().to_string())].into()), ..context() };
         let args = Args { wish: None, rate: 100, no_traffic: false, lasts: Some(Duration::from_millis(300)) };

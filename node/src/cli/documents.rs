@@ -182,7 +182,9 @@ impl ChangeArgs {
     /// Shows what the change would do, and then makes it, unless somebody else has changed the document in between.
     fn make(&self, change: Change<'_>, guards: Guards<'_>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
         let Change { method, path, body, now } = change;
-        let (admin, path, is_text) = (&self.node.admin, path + &self.query(now), self.node.output == OutputFormat::Text);
+        let admin = &self.node.admin;
+        let path = path + &self.query(now);
+        let is_text = self.node.output == OutputFormat::Text;
         let dry_run = format!("{path}&dry_run=1&impact={}", is_text && !now || guards.stops_if_harmful);
         let draft = admin.send_change((method.clone(), &dry_run), None, body, context, terminal)?;
         if is_text {
@@ -268,7 +270,8 @@ pub(super) fn remove(args: &RemoveArgs, context: &CliContext, terminal: &mut Ter
 }
 
 pub(super) fn rollback(args: &RollbackArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let (path, body) = (document_path(&args.name) + "/rollback", json!({ "revision": args.revision }));
+    let path = document_path(&args.name) + "/rollback";
+    let body = json!({ "revision": args.revision });
     args.change.make(Change { method: Method::POST, path, body: Some(&body), now: true }, Guards::default(), context, terminal)
 }
 
@@ -293,7 +296,8 @@ pub(super) fn conflicts(args: &ReadArgs, context: &CliContext, terminal: &mut Te
 pub(super) fn get(args: &GetArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let revision = args.revision.as_ref().map(|revision| format!("/revisions/{}", percent_encoded(revision))).unwrap_or_default();
     let document = args.node.admin.get(&(document_path(&args.name) + &revision), context)?;
-    let (main, files) = (document["main"].as_str().unwrap_or_default(), document["files"].as_object().cloned().unwrap_or_default());
+    let main = document["main"].as_str().unwrap_or_default();
+    let files = document["files"].as_object().cloned().unwrap_or_default();
     if document["removed"] == true {
         writeln!(terminal.err, "this revision has removed the document")?;
     }
@@ -314,7 +318,8 @@ fn write_document(document: &Value, folder: &Path, admin: &AdminClient, context:
     let bytes = |file: &Value| {
         file.as_str().map(|text| text.as_bytes().into()).or_else(|| STANDARD.decode(file["base64"].as_str()?).ok().map(Into::into))
     };
-    let (main, files) = (document["main"].as_str().unwrap_or_default(), document["files"].as_object().into_iter().flatten());
+    let main = document["main"].as_str().unwrap_or_default();
+    let files = document["files"].as_object().into_iter().flatten();
     let files = files.map(|(path, file)| Some((path.as_str().into(), bytes(file)?))).collect::<Option<_>>();
     let content = files.map(|files| ::config::DocumentContent { main: main.into(), files }).filter(|content| content.validate().is_ok());
     let mut written = Vec::new();

@@ -372,7 +372,7 @@ const TABLE: &[(&str, &str)] = &[
     (
         "E9059",
         "A member cannot serve the change: it lacks a secret, a listener or an allowance, its release is too old, or it has stopped \
-         answering. Nothing was changed. With `--skip NODE` the others go on, and that member keeps its whole last configuration.",
+         answering. Nothing was changed. With `--skip NODE` the others go on, and that member holds this document back.",
     ),
     (
         "E9060",

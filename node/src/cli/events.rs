@@ -3,7 +3,7 @@
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     admin_client::{AdminClient, percent_encoded},
-    table::{COUNT_MAX, aligned, cut_note},
+    table::{COUNT_MAX, aligned, cut_note, list},
     upstreams::report_silent,
 };
 use crate::telemetry::events::EventKind;
@@ -89,7 +89,9 @@ impl Args {
     /// Prints what has come since `first` was printed.
     fn follow(&self, first: &Value, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
         let mut shown = ShownEvents::default();
-        list(&first["items"]).iter().for_each(|item| _ = shown.add(item));
+        for item in list(&first["items"]).iter() {
+            shown.add(item);
+        }
         // The first page has only so many, and those before them are not new either.
         let mut begun = first["now_ms"].as_u64().map(|now| now.saturating_sub(SETTLED_MS));
         loop {
@@ -216,10 +218,6 @@ fn some_of(names: &[String]) -> String {
 
 fn at(item: &Value) -> u64 {
     item["ts_ms"].as_u64().unwrap_or_default()
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Control characters are escaped, so that names and errors from elsewhere cannot reach the terminal with them.

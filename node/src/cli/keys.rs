@@ -219,7 +219,7 @@ fn clients_table(clients: &[Value]) -> String {
             ["name", "state", "plan", "ref", "type", "note"].map(|member| value_text(&client[member]).to_string());
         [name, state, plan, reference, kind, note, attributes_text(client)]
     };
-    let head = ["CLIENT", "STATE", "PLAN", "REF", "TYPE", "NOTE", "ATTRIBUTES"].map(String::from);
+    let head = ["client", "state", "plan", "ref", "type", "note", "attributes"].map(String::from);
     let rows: Vec<_> = std::iter::once(head).chain(clients.iter().map(row)).collect();
     if clients.iter().any(|client| client["attributes"].is_object()) {
         return aligned(&rows);
@@ -403,7 +403,8 @@ fn pages_of_all_members(admin: &AdminClient, page: &str, context: &CliContext) -
         }
         members => members?,
     };
-    let (mut pages, mut silent) = (Vec::new(), Vec::new());
+    let mut pages = Vec::new();
+    let mut silent = Vec::new();
     for name in members.iter().filter(|member| member["seen"] != "left").map(|member| value_text(&member["name"])) {
         match admin.get(&page.replacen("/v1/", &format!("/v1/members/{}/", percent_encoded(name)), 1), context) {
             Ok(page) => pages.push(page),
@@ -430,13 +431,14 @@ fn conflicts_text(conflicts: &[Value]) -> String {
         let when = value_text(&conflict["when"]).chars().take(19).collect::<String>().replace('T', " ");
         [when, what, value_text(&conflict["by"]).into(), value_text(&conflict["at"]).into(), difference(conflict)]
     };
-    let head = ["WHEN", "WHAT", "BY", "AT", "LOST"].map(String::from);
+    let head = ["when", "what", "by", "at", "lost"].map(String::from);
     aligned(&std::iter::once(head).chain(conflicts.iter().map(row)).collect::<Vec<_>>())
 }
 
 /// `plan "silver" to "gold"`: the value that was overwritten, and the present one.
 fn difference(conflict: &Value) -> String {
-    let (lost, won) = (&conflict["lost"], &conflict["won"]);
+    let lost = &conflict["lost"];
+    let won = &conflict["won"];
     let members = |of: &Value| of.as_object().into_iter().flat_map(Map::keys).cloned().collect::<BTreeSet<_>>();
     let differ = members(lost).into_iter().chain(members(won)).collect::<BTreeSet<_>>();
     let shown = |value: &Value| if value.is_null() { "none".to_string() } else { value.to_string() };
@@ -447,7 +449,8 @@ fn difference(conflict: &Value) -> String {
 /// Prints only the key to standard output, and everything else to standard error.
 pub(super) fn print_secret(made: &Value, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
     writeln!(terminal.out, "{}", value_text(&made["key"]))?;
-    let (id, client) = (value_text(&made["id"]), value_text(&made["client"]));
+    let id = value_text(&made["id"]);
+    let client = value_text(&made["client"]);
     let kind = made["type"].as_str().unwrap_or("key");
     // A mistyped name makes another client.
     let new = if made["is_new_client"] == true { "the new client " } else { "" };
@@ -508,7 +511,7 @@ fn table(keys: &[Value]) -> String {
             short("type"),
         ]
     };
-    let head = ["ID", "CLIENT", "NAME", "STATE", "SCOPES", "MADE", "EXPIRES", "LAST USED", "TYPE"].map(String::from);
+    let head = ["id", "client", "name", "state", "scopes", "made", "expires", "last used", "type"].map(String::from);
     aligned(&std::iter::once(head).chain(keys.iter().map(row)).collect::<Vec<_>>())
 }
 
@@ -534,82 +537,4 @@ pub(super) fn value_text(value: &Value) -> &str {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_id_of_a_whole_key_is_sent() {
-        for (written, expected) in
-            [("7KqXw2TnB4sP", "7KqXw2TnB4sP"), ("shl_live_7KqXw2TnB4sP_secret", "7KqXw2TnB4sP"), ("shl_live", "shl_live")]
-        {
-            assert_eq!(id_of(written).as_deref(), Ok(expected));
-        }
-    }
-
-    #[test]
-    fn the_number_of_nodes_with_the_change_is_shown() {
-        let answer = |missing: &[&str]| json!({ "held_by": { "nodes": 6 - missing.len(), "of": 6, "missing": missing, "took_ms": 312 } });
-        assert_eq!(replication_text(&answer(&[])), "on 6 of 6 nodes in 0.31 s");
-        assert_eq!(replication_text(&answer(&["a", "b"])), "on 4 of 6 nodes in 0.31 s; not yet on a, b, which will get it later");
-    }
-
-    #[test]
-    fn members_without_the_change_are_named_with_what_to_do() {
-        let since = json!({ "a": "2026-12-17T21:45:00.000Z", "b": null });
-        let answer = json!({ "held_by": { "missing": ["a", "b"], "missing_since": since } });
-        let expected = "\
-a has been gone since 2026-12-17 21:45 UTC; if it still runs elsewhere, it does not know of this until it is connected again. \
-If it will not come back: shoal force-leave a
-b did not confirm in time; it will get this later
-";
-        for (accept_missing, answer, exit, said) in [
-            (false, &answer, Exit::TimedOut, expected),
-            (true, &answer, Exit::Ok, expected),
-            (false, &json!({ "held_by": { "missing": [] } }), Exit::Ok, ""),
-        ] {
-            let (mut out, mut err) = (Vec::new(), Vec::new());
-            let judged = MissingMembersArgs { accept_missing }.exit_status(answer, &mut Terminal { out: &mut out, err: &mut err });
-            assert_eq!((judged.expect("a vector takes everything"), String::from_utf8_lossy(&err).as_ref()), (exit, said));
-        }
-    }
-
-    #[test]
-    fn an_invalid_key_is_shown_with_its_client() {
-        let check = |verdict: Value, expected: &str| assert_eq!(verdict_text(&verdict), expected);
-        check(json!({ "result": "granted", "client": "acme", "id": "7KqXw2TnB4sP" }), "good: key 7KqXw2TnB4sP of acme");
-        let revoked = json!({ "result": "revoked", "client": "acme", "id": "7KqXw2TnB4sP", "since": "2026-12-17T21:45:00.000Z" });
-        check(revoked, "not good: revoked since 2026-12-17 21:45; key 7KqXw2TnB4sP of acme");
-        check(
-            json!({ "result": "disabled", "client": "acme", "id": "7KqXw2TnB4sP", "since": null }),
-            "not good: disabled; key 7KqXw2TnB4sP of acme",
-        );
-        check(json!({ "result": "unknown" }), "not good: unknown");
-    }
-
-    #[test]
-    fn a_conflict_shows_the_members_that_differ() {
-        let lost = json!({ "name": "acme", "plan": "silver", "note": "old" });
-        let conflict = json!({
-            "about": { "client": "acme" }, "lost": lost, "won": { "name": "acme", "plan": "gold" },
-            "by": "ana", "at": "eu-1", "when": "2026-12-17T21:45:00.000Z",
-        });
-        assert_eq!(
-            conflicts_text(&[conflict]),
-            "WHEN                 WHAT         BY   AT    LOST\n\
-             2026-12-17 21:45:00  client acme  ana  eu-1  note \"old\" to none, plan \"silver\" to \"gold\"\n"
-        );
-    }
-
-    #[test]
-    fn keys_are_a_table() {
-        let key = json!({
-            "id": "7KqXw2TnB4sP", "client": "acme", "name": "", "state": "active", "scopes": ["read", "write"],
-            "made": "2026-12-17T21:45:00.000Z", "expires": null, "last_used_here": null, "type": "secret",
-        });
-        assert_eq!(
-            table(&[key]),
-            "ID            CLIENT  NAME  STATE   SCOPES      MADE              EXPIRES  LAST USED  TYPE\n\
-             7KqXw2TnB4sP  acme    -     active  read write  2026-12-17 21:45  -        -          secret\n"
-        );
-    }
-}
+mod tests;

@@ -80,7 +80,9 @@ pub(super) fn token_help(address: &HostAddress, context: &CliContext) -> String 
 /// Removes the files that killed nodes have left for this address.
 pub(super) fn remove_old_tokens(address: SocketAddr, context: &CliContext) {
     // Usually there are none.
-    token_paths(address, context).for_each(|path| _ = context.world.disk().remove(&path));
+    for path in token_paths(address, context) {
+        let _ = context.world.disk().remove(&path);
+    }
 }
 
 /// The file with the token of a running node. It is removed when this is dropped.
@@ -93,7 +95,8 @@ pub(super) struct TokenFile<'c> {
 impl<'c> TokenFile<'c> {
     /// Writes the token to the first place that takes it. The error is that of the last place.
     pub(super) fn write(address: SocketAddr, token: &str, context: &'c CliContext) -> Result<Self, String> {
-        let (disk, content) = (context.world.disk(), format!("{token}\n"));
+        let disk = context.world.disk();
+        let content = format!("{token}\n");
         let write = |path: &Path| -> io::Result<()> {
             // Opening creates the folder, for this user alone.
             drop(disk.open(path)?);

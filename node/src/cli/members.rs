@@ -4,16 +4,13 @@ use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     actors::format_duration,
     admin_client::{AdminClient, CONNECTION_REFUSED},
-    error,
+    error, pause,
     queues::backlog_lines,
-    table::aligned,
+    table::{aligned, list, word},
 };
 use ::config::SeedAddress;
 use serde_json::{Value, json};
-use std::{
-    thread::sleep,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 /// The interval of `--watch` and `--wait`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -101,21 +98,13 @@ pub(super) fn members(args: &Args, context: &CliContext, terminal: &mut Terminal
 /// If the machine has not been reachable for this long after the node's last deadline, the node counts as ended.
 const GONE_AFTER: Duration = Duration::from_secs(10);
 
-#[expect(clippy::disallowed_methods, reason = "the command has nothing else to do")]
-fn pause(time: Duration) {
-    sleep(time);
-}
-
 #[expect(clippy::disallowed_methods, reason = "the command measures real time")]
 fn now() -> Instant {
     Instant::now()
 }
 
 fn members_text(args: &Args, context: &CliContext) -> Result<String, CliError> {
-    let mut members = match args.admin.list("/v1/members?limit=500", context) {
-        Err(alone) if alone.code == error::known_code("E9030") => vec![lone_node(&args.admin, context)?],
-        members => members?,
-    };
+    let mut members = all_members(&args.admin, context)?;
     members.retain(|member| args.region.as_deref().is_none_or(|region| member["region"] == region));
     if let (Some(region), true) = (&args.region, members.is_empty()) {
         return Err(CliError {
@@ -132,6 +121,13 @@ fn members_text(args: &Args, context: &CliContext) -> Result<String, CliError> {
             table(&members) + &super::documents::member_notes(&args.admin.get("/v1/config/conflicts", context).unwrap_or_default())
         }
     })
+}
+
+pub(super) fn all_members(admin: &AdminClient, context: &CliContext) -> Result<Vec<Value>, CliError> {
+    match admin.list("/v1/members?limit=500", context) {
+        Err(alone) if alone.code == error::known_code("E9030") => Ok(vec![lone_node(admin, context)?]),
+        members => members,
+    }
 }
 
 /// A node without a cluster, in the form of a member.
@@ -197,7 +193,8 @@ pub(super) fn drain(args: &DrainArgs, context: &CliContext, terminal: &mut Termi
     let began = now();
     // The latest time by which the node ends, whatever is still in flight.
     let within = answer["within_ms"].as_u64().map_or(args.timeout, Duration::from_millis);
-    let (mut silent, mut left_behind) = (None, String::new());
+    let mut silent = None;
+    let mut left_behind = String::new();
     while began.elapsed() < args.timeout {
         let looked = args.admin.get("/v1/queues", context);
         // A short silence does not mean that the node has ended. But its machine may have been shut down together with it.
@@ -322,14 +319,6 @@ fn matrix(views: &Value) -> String {
         out += &format!("views disagree: {}\n", disagree.join(", "));
     }
     out
-}
-
-fn word(value: &Value) -> &str {
-    value.as_str().unwrap_or("-")
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]

@@ -54,7 +54,8 @@ fn copies_text(mirrors: &[MirrorReport]) -> String {
 
 fn differences_text(mirror: &MirrorReport) -> String {
     let (noise, real): (Vec<_>, Vec<_>) = mirror.differences.iter().partition(|it| it.is_noise);
-    let (service, compared) = (&mirror.service, mirror.copies.get("compared").copied().unwrap_or_default());
+    let service = &mirror.service;
+    let compared = mirror.copies.get("compared").copied().unwrap_or_default();
     let mut text = match (mirror.compare, compared) {
         (false, _) => return format!("\nThe answers of {service} are not compared; `compare = true` does that.\n"),
         (_, 0) => return format!("\nNo answer of {service} has been compared yet.\n"),
@@ -77,7 +78,8 @@ fn table(differences: &[&DifferenceReport]) -> String {
         let clients: Vec<_> = clients.iter().map(|(name, count)| format!("{name} {count}")).collect();
         let difference = format!("{}{}", it.difference, if it.checked == 0 && !it.is_noise { " (may be noise)" } else { "" });
         let path = if it.path.is_empty() { "(whole answer)" } else { &it.path };
-        let (requests, last) = (it.requests.to_string(), format!("{} ago", age(it.last_s)));
+        let requests = it.requests.to_string();
+        let last = format!("{} ago", age(it.last_s));
         [&it.operation, path, &difference, &requests, &last, &clients.join(", ")].map(|cell: &str| or_dash(text(&cell.into())))
     };
     let heads = ["operation", "field", "difference", "requests", "last", "clients"].map(String::from);

@@ -207,7 +207,8 @@ fn queues_text(reports: &[QueueReport]) -> String {
             })
         }));
         rows.extend(nodes.iter().map(row));
-        let (queue, has_some) = (&nodes[0].queue, |it: &&QueueReport| it.waiting > Some(0) || it.dead > Some(0));
+        let queue = &nodes[0].queue;
+        let has_some = |it: &&QueueReport| it.waiting > Some(0) || it.dead > Some(0);
         let states: BTreeSet<_> = nodes.iter().filter(has_some).map(|it| &*it.state).collect();
         let advice = states.into_iter().filter_map(|state| match state {
             "paused" => Some(format!("{queue} is paused and has messages; `shoal queues resume {queue}` delivers them")),
@@ -219,7 +220,9 @@ fn queues_text(reports: &[QueueReport]) -> String {
             }
             _ => None,
         });
-        advice.for_each(|advice| _ = writeln!(errors, "warning: {advice}"));
+        for advice in advice {
+            let _ = writeln!(errors, "warning: {advice}");
+        }
         let with_error = nodes.iter().filter_map(|it| Some((it.last_error_ago_ms?, it, it.last_error.as_ref()?)));
         if let Some((ago, report, error)) = with_error.min_by_key(|(ago, ..)| *ago) {
             let _ = writeln!(errors, "last error of {}, {} ago on {}: {error}", report.queue, span(ago), report.node);
@@ -229,7 +232,8 @@ fn queues_text(reports: &[QueueReport]) -> String {
 }
 
 fn dead_text(nodes: &[Value]) -> String {
-    let (mut rows, mut more) = (vec![["id", "node", "request", "request id", "failure"].map(String::from)], 0);
+    let mut rows = vec![["id", "node", "request", "request id", "failure"].map(String::from)];
+    let mut more = 0;
     for node in nodes {
         let letters = node["dead"].as_array().map_or(&[][..], Vec::as_slice);
         more += node["count"].as_u64().unwrap_or_default().saturating_sub(letters.len() as u64);

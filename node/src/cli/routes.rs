@@ -65,7 +65,7 @@ pub(super) fn routes(args: &Args, context: &CliContext, terminal: &mut Terminal<
 
 /// A line for each route, and below it one for each of its operations and for each path of its services that callers with JSON can use.
 fn text(snapshot: &Snapshot, of_objects: &[Value]) -> String {
-    let mut rows = vec![["ROUTE", "MATCH", "TO"].map(str::to_string)];
+    let mut rows = vec![["route", "match", "to"].map(str::to_string)];
     for live in &snapshot.routes {
         let route = &live.route;
         rows.push([route.id.to_string(), route.matcher.match_text.to_string(), target(route)]);
@@ -112,7 +112,8 @@ fn json(snapshot: &Snapshot, of_objects: Vec<Value>) -> Value {
         let calls: Vec<_> = services(snapshot, route).flat_map(paths).collect();
         let operations = operations(route).map(|(id, operation)| {
             let described = operation.described();
-            let (method, by_type) = (described.method.as_str(), described.checked_by_type().collect::<Vec<_>>());
+            let method = described.method.as_str();
+            let by_type = described.checked_by_type().collect::<Vec<_>>();
             json!({ "id": id, "method": method, "path": operation.path(), "unchecked": described.unchecked, "type_only": by_type })
         });
         let operations: Vec<_> = operations.collect();

@@ -1,4 +1,6 @@
-//! Formats tables as text.
+//! Formats tables as text. Their headings are in lower case.
+
+use serde_json::Value;
 
 /// Aligns the columns. All rows need as many cells as the first one.
 pub(super) fn aligned<R: AsRef<[String]>>(rows: &[R]) -> String {
@@ -34,4 +36,12 @@ pub(super) fn size(bytes: u64) -> String {
         ..0x10_0000 => format!("{} KiB", bytes.div_ceil(1 << 10)),
         _ => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
     }
+}
+
+pub(super) fn word(value: &Value) -> &str {
+    value.as_str().unwrap_or("-")
+}
+
+pub(super) fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
 }

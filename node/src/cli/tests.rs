@@ -11,7 +11,8 @@ fn perform(arguments: &str, content: &str) -> (Exit, String, String) {
     let arguments = ["shoal"].into_iter().chain(arguments.split_whitespace());
     let cli = Cli::try_parse_from(arguments.map(|argument| argument.replace("FILE", &file))).expect("arguments that are understood");
     let context = CliContext::new(Default::default(), "shoal".into());
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let performed = cli.verb.perform(&context, &mut Terminal { out: &mut out, err: &mut err });
     let exit = performed.unwrap_or_else(|failure| {
         write!(err, "{failure}").expect("a vector takes everything");
@@ -280,7 +281,7 @@ fn shells_and_man_get_the_texts_of_the_help() {
 fn an_empty_variable_is_ignored() {
     let environment: HashMap<String, String> =
         [("SHOAL_ADMIN", ""), ("SHOAL_TOKEN", "x")].map(|(name, value)| (name.into(), value.into())).into();
-    let command = without_empty(Cli::command(), &environment);
+    let command = without_empty(help::grouped_command(), &environment);
     let verb = command.find_subcommand("reload").expect("it is a verb");
     let named: Vec<_> = verb.get_arguments().filter_map(|argument| argument.get_env()?.to_str()).collect();
     assert_eq!(named, ["SHOAL_TOKEN"]);
@@ -304,7 +305,8 @@ fn a_certificate_that_expires_soon_is_a_warning() {
     for (days, expected) in [(3, 1), (30, 0)] {
         terms.not_after = (RealWorld::new().wall_time() + Duration::from_secs(days * 86_400 + 3_600)).into();
         let certificate = terms.self_signed(&key).expect("a certificate");
-        let (cert, private) = (folder.path().join("a.pem"), folder.path().join("a.key"));
+        let cert = folder.path().join("a.pem");
+        let private = folder.path().join("a.key");
         RealWorld::new().disk().replace(&cert, certificate.pem().as_bytes()).expect("a file");
         RealWorld::new().disk().replace(&private, key.serialize_pem().as_bytes()).expect("a file");
         let text = format!("[listen.tls]\nbind = \"127.0.0.1:8443\"\ntls = {{ cert = {cert:?}, key = {private:?} }}\n{GOOD}");
@@ -318,7 +320,8 @@ fn a_certificate_that_expires_soon_is_a_warning() {
 fn health_works_with_tls_on_the_admin_listener() {
     let folder = tempfile::tempdir().expect("a folder");
     let certified = rcgen::generate_simple_self_signed(vec!["admin.shop.test".to_string()]).expect("a certificate");
-    let (cert, private) = (folder.path().join("a.pem"), folder.path().join("a.key"));
+    let cert = folder.path().join("a.pem");
+    let private = folder.path().join("a.key");
     RealWorld::new().disk().replace(&cert, certified.cert.pem().as_bytes()).expect("a file");
     RealWorld::new().disk().replace(&private, certified.signing_key.serialize_pem().as_bytes()).expect("a file");
     let text = format!(

@@ -1,10 +1,11 @@
 //! `shoal traffic`: requests per second, latencies and errors by route, of the whole cluster.
 
 use super::{
-    CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, duration, table::aligned, upstreams::report_silent,
+    CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, duration, pause, table::aligned,
+    upstreams::report_silent,
 };
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, thread::sleep, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -55,15 +56,11 @@ pub(super) fn traffic(args: &Args, context: &CliContext, terminal: &mut Terminal
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the command has nothing else to do")]
-fn pause(span: Duration) {
-    sleep(span);
-}
-
 /// The traffic between two looks by route, with the upper bounds of the durations in milliseconds. Nodes that did not answer both times, or
 /// have restarted meanwhile, are left out.
 fn between(before: &Value, now: &Value) -> (BTreeMap<String, RouteTraffic>, Vec<f64>) {
-    let (mut routes, mut bounds): (BTreeMap<String, RouteTraffic>, Vec<f64>) = Default::default();
+    let mut routes: BTreeMap<String, RouteTraffic> = Default::default();
+    let mut bounds: Vec<f64> = Default::default();
     for (member, page) in now["members"].as_object().into_iter().flatten() {
         let earlier = &before["members"][member];
         let seconds = (number(&page["at_ms"]).saturating_sub(number(&earlier["at_ms"]))) as f64 / 1e3;
@@ -80,7 +77,8 @@ fn between(before: &Value, now: &Value) -> (BTreeMap<String, RouteTraffic>, Vec<
                 let length = route[member].as_array().map_or(0, Vec::len);
                 (0..length).map(|index| value(Some(route), index).saturating_sub(value(known, index))).collect()
             };
-            let (responses, durations) = (more("responses"), more("durations"));
+            let responses = more("responses");
+            let durations = more("durations");
             let all: u64 = responses.iter().sum();
             if all == 0 {
                 continue;

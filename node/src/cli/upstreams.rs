@@ -5,7 +5,7 @@ use super::{
     actors::format_duration,
     admin_client::{AdminClient, percent_encoded},
     count, error,
-    table::aligned,
+    table::{aligned, list, word},
 };
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -136,7 +136,8 @@ impl EndpointArgs {
 
 /// The result of `drain` or `undrain`.
 fn drain_result_text(ordered: &Value) -> String {
-    let (service, endpoint) = (word(&ordered["service"]), word(&ordered["endpoint"]));
+    let service = word(&ordered["service"]);
+    let endpoint = word(&ordered["endpoint"]);
     let already = if ordered["changed"] == true { "" } else { " already" };
     if ordered["draining"] != true {
         return format!("{endpoint} of {service} takes requests{already}");
@@ -161,7 +162,8 @@ fn table(services: &[&Value]) -> String {
             let span = known["for_ms"].as_u64().map_or(String::new(), |millis| format!(" for {}", format_duration(millis)));
             notes += &format!("{name}: the addresses of {} are {}{span}{why}\n", word(&known["name"]), word(&known["state"]));
         }
-        let (credentials, error) = (&service["credentials"], &service["credentials"]["last_error"]);
+        let credentials = &service["credentials"];
+        let error = &service["credentials"]["last_error"];
         if let Some(why) = error["what"].as_str() {
             let left = credentials["ends_in_ms"]
                 .as_u64()
@@ -229,14 +231,6 @@ fn reasons(endpoint: &Value) -> String {
     reasons.join("; ")
 }
 
-fn word(value: &Value) -> &str {
-    value.as_str().unwrap_or("-")
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -261,7 +255,8 @@ mod tests {
             let endpoint = |(number, verdict)| json!({ "endpoint": format!("10.0.0.{number}:80"), "verdict": verdict, "checked": true });
             json!({ "service": "shop", "endpoints": verdicts.into_iter().enumerate().map(endpoint).collect::<Vec<_>>() })
         };
-        let (own, other) = (service(["healthy", "healthy"]), service(["healthy", "ejected"]));
+        let own = service(["healthy", "healthy"]);
+        let other = service(["healthy", "ejected"]);
         let page = json!({ "members": { "a": [own.clone()], "b": [other.clone()], "c": [other] } });
         assert_eq!(differences(&[&own], &page), "shop: 10.0.0.1:80 is ejected at b, c\n");
     }

@@ -3,7 +3,7 @@
 use super::{
     CliContext, CliError, Exit, Terminal,
     admin_client::{AdminClient, percent_encoded},
-    table::aligned,
+    table::{aligned, list},
     upstreams::report_silent,
 };
 use crate::usage::{
@@ -153,8 +153,4 @@ fn table(report: &Value, columns: &[&str]) -> String {
     }
     let cut = (count > items.len() as u64).then(|| format!("the total is of all {count} rows; --top or --all shows more\n"));
     heading + &aligned(&rows) + &cut.unwrap_or_default()
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }

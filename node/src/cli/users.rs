@@ -157,7 +157,7 @@ fn table(users: &[Value]) -> String {
         let [scopes, roles, admin_roles] = ["scopes", "roles", "admin_roles"].map(|member| words(&user[member]));
         [value_text(&user["name"]).into(), value_text(&user["state"]).into(), scopes, roles, admin_roles, password_set]
     };
-    let head = ["USER", "STATE", "SCOPES", "ROLES", "ADMIN ROLES", "PASSWORD SET"].map(String::from);
+    let head = ["user", "state", "scopes", "roles", "admin roles", "password set"].map(String::from);
     aligned(&std::iter::once(head).chain(users.iter().map(row)).collect::<Vec<_>>())
 }
 
@@ -179,7 +179,7 @@ mod tests {
         });
         assert_eq!(
             table(&[user]),
-            "USER  STATE   SCOPES      ROLES  ADMIN ROLES  PASSWORD SET\n\
+            "user  state   scopes      roles  admin roles  password set\n\
              ana   active  read write  -      viewer       2026-12-17\n"
         );
     }

@@ -198,7 +198,8 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
         ("calm", _) if load.spike.end() => "the spike has ended\n".into(),
         ("calm", _) => "there was no spike\n".into(),
         ("heal", _) => {
-            let (flooded, spiked) = (load.flood.end(), load.spike.end());
+            let flooded = load.flood.end();
+            let spiked = load.spike.end();
             let opened = nodes.network.set_connected(true);
             match nodes.restart_killed().await {
                 Err(error) => format!("not healed: {error}\n"),

@@ -3,12 +3,13 @@
 use cluster::{
     BoxFuture, BoxStream, Disk, Listener, WorkQueue, World,
     dns::{DnsQuery, DnsResponse},
+    lock,
 };
 use std::{
     collections::BTreeMap,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant, SystemTime},
 };
 use tokio::{
@@ -42,7 +43,7 @@ impl Default for DemoNetwork {
 
 impl DemoNetwork {
     pub(super) fn add_address(&self, address: SocketAddr, region: &'static str) {
-        self.regions.lock().unwrap_or_else(PoisonError::into_inner).insert(address, region);
+        lock(&self.regions).insert(address, region);
     }
 
     /// Connects the regions or cuts them off. Returns whether that changed anything.
@@ -55,7 +56,7 @@ impl DemoNetwork {
     }
 
     fn region_of(&self, address: SocketAddr) -> Option<&'static str> {
-        self.regions.lock().unwrap_or_else(PoisonError::into_inner).get(&address).copied()
+        lock(&self.regions).get(&address).copied()
     }
 }
 
@@ -96,7 +97,8 @@ impl World for RegionWorld {
             tokio::time::sleep(2 * LATENCY).await;
             let far = self.world.connect(address).await?;
             let (near, end) = duplex(CHUNK_MAX);
-            let ((from_far, to_far), (from_near, to_near)) = (split(far), split(end));
+            let (from_far, to_far) = split(far);
+            let (from_near, to_near) = split(end);
             tokio::spawn(copy_delayed(self.world.clone(), from_near, to_far, open.clone()));
             tokio::spawn(copy_delayed(self.world.clone(), from_far, to_near, open));
             Ok(Box::new(near) as BoxStream)

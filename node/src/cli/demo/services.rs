@@ -85,11 +85,13 @@ impl DemoService {
     }
 
     async fn accept(self, mut listener: Box<dyn Listener>) {
-        let (asked, places) = (Arc::new(AtomicU64::new(0)), Arc::new(Semaphore::new(SHOP_PLACES)));
+        let asked = Arc::new(AtomicU64::new(0));
+        let places = Arc::new(Semaphore::new(SHOP_PLACES));
         loop {
             match poll_fn(|cx| listener.poll_accept(cx)).await {
                 Ok((stream, _)) => {
-                    let (asked, places) = (asked.clone(), places.clone());
+                    let asked = asked.clone();
+                    let places = places.clone();
                     let service = service_fn(move |request| {
                         let answer = self.answer(&request, asked.fetch_add(1, Relaxed) + 1);
                         let places = places.clone();

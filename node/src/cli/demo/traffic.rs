@@ -105,7 +105,8 @@ pub(super) fn search_request(_: u64, host: &HeaderValue) -> Request<Empty<Bytes>
 
 /// Mostly requests for the catalogue, some for orders, and a few that no route takes.
 pub(super) fn mixed_request(chance: u64, host: &HeaderValue) -> Request<Empty<Bytes>> {
-    let (draw, number) = (chance % 20, chance >> 32 & 7);
+    let draw = chance % 20;
+    let number = chance >> 32 & 7;
     let path = match draw {
         0..=7 => format!("/v1/catalog/{number}"),
         8..=9 => format!("/v1/news/{number}"),

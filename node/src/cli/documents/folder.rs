@@ -49,7 +49,8 @@ struct PackedDocument {
 }
 
 pub(in crate::cli) fn export(args: &ExportArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let (admin, mut index) = (&args.node.admin, BTreeMap::new());
+    let admin = &args.node.admin;
+    let mut index = BTreeMap::new();
     for name in admin.list("/v1/documents?limit=500", context)?.iter().map(|listed| word(&listed["document"])) {
         ::config::check_document_name(&name).map_err(|why| admin.version_mismatch(&why))?;
         // No name has a `+`. With it, a folder is never within another one, nor is it the index or `..`.
@@ -84,7 +85,8 @@ pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Termi
     }
     let mut lacks_main = waiting.first().is_some_and(|first| first.name == MAIN_DOCUMENT) && !served.contains_key(MAIN_DOCUMENT);
     while !waiting.is_empty() {
-        let (count, mut later) = (waiting.len(), Vec::new());
+        let count = waiting.len();
+        let mut later = Vec::new();
         for document in waiting {
             // Without the providers and defaults of `main`, a route would be open until that has come.
             let opens = |draft: &Value| {
@@ -138,7 +140,8 @@ fn read(args: &ApplyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> 
 
 /// `None` if the document has errors beside those that are served.
 fn dry_run(document: &PackedDocument, args: &ApplyArgs, context: &CliContext) -> Result<Option<Value>, CliError> {
-    let (path, silent) = (document_path(&document.name) + "?dry_run=1", &mut Terminal { out: &mut io::sink(), err: &mut io::sink() });
+    let path = document_path(&document.name) + "?dry_run=1";
+    let silent = &mut Terminal { out: &mut io::sink(), err: &mut io::sink() };
     match args.change.node.admin.send_change((Method::PUT, &path), None, Some(&document.content), context, silent) {
         Err(error) if error.exit == Exit::Errors => Ok(None),
         draft => draft.map(Some),

@@ -22,7 +22,8 @@ impl Guards<'_> {
         if draft["same"] == true {
             return Ok(());
         }
-        let (name, served) = (word(&draft["document"]), draft["previous"].as_str().filter(|_| draft["exists"] == true));
+        let name = word(&draft["document"]);
+        let served = draft["previous"].as_str().filter(|_| draft["exists"] == true);
         if let Some(expected) = self.expected.filter(|expected| *expected != served.unwrap_or(NO_REVISION)) {
             return Err(outdated(&name, served, expected));
         }

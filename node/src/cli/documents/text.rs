@@ -99,7 +99,8 @@ pub(super) fn plan(draft: &Value) -> String {
 pub(super) fn report(report: &Value) -> String {
     let mut out = String::new();
     for stage in items(&report["trial"]) {
-        let (members, requests) = (names(&stage["members"]), word(&stage["requests"]));
+        let members = names(&stage["members"]);
+        let requests = word(&stage["requests"]);
         let changed = stage["changed_requests"].as_u64().filter(|changed| Some(*changed) < stage["requests"].as_u64());
         let changed = changed.map(|changed| format!(", {changed} of them to changed routes and services")).unwrap_or_default();
         let _ = match stage["judged"] == true {
@@ -110,7 +111,8 @@ pub(super) fn report(report: &Value) -> String {
             false => writeln!(out, "trial on {members}: not judged, because {requests} requests are too few"),
         };
     }
-    let (document, revision) = (word(&report["document"]), word(&report["revision"]));
+    let document = word(&report["document"]);
+    let revision = word(&report["revision"]);
     if report["stored"] != true {
         return format!("{document}: no difference\n{}", member_notes(report));
     }
@@ -150,7 +152,7 @@ pub(super) fn history(revisions: &Value) -> String {
         row["state"] = word(&row["state"]).replace('_', " ").into();
     }
     let keys = ["revision", "document", "state", "when", "by", "at", "message"];
-    printable(&table(["REVISION", "DOCUMENT", "STATE", "WHEN", "BY", "AT", "MESSAGE"], keys, &rows))
+    printable(&table(["revision", "document", "state", "when", "by", "at", "message"], keys, &rows))
 }
 
 pub(super) fn documents(documents: &Value) -> String {
@@ -158,7 +160,7 @@ pub(super) fn documents(documents: &Value) -> String {
         return "the cluster has no documents; `shoal apply FILE` makes one\n".into();
     }
     let keys = ["document", "revision", "routes", "services", "limits", "conflicts", "when", "by", "message"];
-    printable(&table(["DOCUMENT", "REVISION", "ROUTES", "SERVICES", "LIMITS", "CONFLICTS", "WHEN", "BY", "MESSAGE"], keys, documents))
+    printable(&table(["document", "revision", "routes", "services", "limits", "conflicts", "when", "by", "message"], keys, documents))
 }
 
 pub(super) fn conflicts(page: &Value) -> String {
@@ -199,7 +201,9 @@ pub(in crate::cli) fn member_notes(page: &Value) -> String {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
         let held =
             items(&member["held"]).iter().map(|held| held_sentence(&text(&held["document"]), held["closed"] == true, &text(&held["why"])));
-        held.chain(notes.into_iter().flatten()).for_each(|note| _ = writeln!(out, "{} {note}", word(&member["name"])));
+        for note in held.chain(notes.into_iter().flatten()) {
+            let _ = writeln!(out, "{} {note}", word(&member["name"]));
+        }
     }
     for name in items(&page["older"]).iter().filter(|_| has_followers) {
         let _ = writeln!(out, "{} serves its own files: its release has no documents", word(name));

@@ -123,7 +123,8 @@ pub(super) fn import(args: &Args, context: &CliContext, terminal: &mut Terminal<
     let missing: Vec<&Value> = valid.iter().filter(|key| !preview.ids.contains(value_text(&key["id"]))).collect();
     if args.prune {
         if missing.len() * 10 > valid.len() && !args.force {
-            let (missing, of) = (missing.len(), count(valid.len(), "valid key"));
+            let missing = missing.len();
+            let of = count(valid.len(), "valid key");
             let message = format!("{name} lacks {missing} of the {of} of `{}`, more than a tenth; nothing was changed", args.source);
             return Err(refused(message, Some("look whether its export was complete, or add --force to disable them")));
         }
@@ -240,7 +241,9 @@ fn write(args: &Args, keys: &[Value], missing: &[Value], context: &CliContext) -
 
 /// Divides entries into requests that a node accepts.
 fn batches(entries: &[Value]) -> Vec<&[Value]> {
-    let (mut batches, mut begin, mut bytes) = (Vec::new(), 0, 0);
+    let mut batches = Vec::new();
+    let mut begin = 0;
+    let mut bytes = 0;
     for (at, entry) in entries.iter().enumerate() {
         let size = entry.to_string().len() + 1;
         if at - begin == BATCH_KEYS || bytes + size > BATCH_BYTES && at > begin {
@@ -271,7 +274,8 @@ impl ImportPreview {
             Some("revoked") => ClientState::Revoked,
             _ => ClientState::New,
         };
-        let (holder, source_name) = (report["holder"].as_str().map(String::from), text("source_name").map(String::from));
+        let holder = report["holder"].as_str().map(String::from);
+        let source_name = text("source_name").map(String::from);
         self.clients.push(KnownClient { holder, state, source_name });
         let detail = report["detail"].as_str();
         if report["outcome"] == "refused" {

@@ -98,7 +98,8 @@ impl<'a> KongAccess<'a> {
             return None;
         }
         let consumer = |reference: &'a Value| ConsumerName::of(reference).or_else(|| ConsumerName::of(consumers.find(reference)?));
-        let (mut access, mut warnings) = (ResolvedAccess::default(), BTreeSet::new());
+        let mut access = ResolvedAccess::default();
+        let mut warnings = BTreeSet::new();
         for (member, group) in self.members.iter().filter_map(|(member, group)| consumer(member).zip(self.group(group))) {
             access.groups.entry(member).or_default().insert(group);
         }

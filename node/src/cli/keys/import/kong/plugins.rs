@@ -103,7 +103,8 @@ impl<'a> Plugin<'a> {
     }
 
     fn networks(&self) -> Option<Vec<IpNet>> {
-        let (allow, deny) = (networks::parse(self.list(["allow", "whitelist"]))?, networks::parse(self.list(["deny", "blacklist"]))?);
+        let allow = networks::parse(self.list(["allow", "whitelist"]))?;
+        let deny = networks::parse(self.list(["deny", "blacklist"]))?;
         // Kong requires one of them, so the settings are in a form that was not understood.
         if allow.is_empty() && deny.is_empty() { None } else { networks::allowed(allow, &deny) }
     }

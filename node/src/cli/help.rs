@@ -1,0 +1,69 @@
+//! `shoal help`, and the list of commands in groups by task.
+
+use super::{Cli, CliError, Exit, Terminal};
+use clap::{Command, CommandFactory, builder::StyledStr};
+use std::fmt::Write as _;
+
+const GROUPS: &[(&str, &[&str])] = &[
+    ("First steps", &["demo", "proxy", "check", "run", "status", "console", "help"]),
+    ("Write a configuration", &["convert", "routes", "explain", "reload", "config"]),
+    ("Change the configuration of a cluster", &["diff", "apply", "history", "rollback"]),
+    ("Find a fault", &["requests", "traffic", "upstreams", "events", "error", "health", "actors"]),
+    ("Look after traffic", &["limits", "cache", "queues", "bans", "certificates", "mirror"]),
+    ("Decide who may call", &["keys", "clients", "users", "auth", "usage", "versions"]),
+    ("Run a cluster", &["cluster", "members", "join", "drain", "leave", "force-leave", "keyring", "kubernetes"]),
+    ("Administer a node", &["admin", "login", "backup", "restore"]),
+    ("Rehearse failures", &["sim", "drill"]),
+    ("Other", &["completions", "man", "version"]),
+];
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Args {
+    /// Such as `keys`, or `keys create`. Without it, all commands are listed.
+    command: Vec<String>,
+}
+
+/// The whole command line. clap has no headings for commands, so their list is part of the template.
+pub(super) fn grouped_command() -> Command {
+    let command = Cli::command();
+    let heading = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
+    let mut template = StyledStr::from("{about}\n\n{usage-heading} {usage}\n");
+    for (title, names) in GROUPS {
+        let _ = writeln!(template, "\n{heading}{title}:{heading:#}");
+        for name in *names {
+            let about = command.find_subcommand(name).and_then(Command::get_about).expect("a group has commands with a summary");
+            let _ = writeln!(template, "  {literal}{name:<14}{literal:#}{about}");
+        }
+    }
+    template.push_str("\n`shoal help COMMAND` shows the options of a command.\n");
+    command.help_template(template)
+}
+
+pub(super) fn help(args: &Args, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    let words = args.command.iter().map(String::as_str);
+    let asked = grouped_command().try_get_matches_from(["shoal"].into_iter().chain(words).chain(["--help"]));
+    match asked {
+        // clap returns the help as an error.
+        Err(help) if !help.use_stderr() => write!(terminal.out, "{help}")?,
+        _ => return Err(CliError::usage(format!("there is no command `{}`", args.command.join(" ")), "`shoal help` lists all")),
+    }
+    Ok(Exit::Ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_is_in_one_group_and_on_one_line() {
+        let mut command = grouped_command();
+        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        let mut all: Vec<&str> = command.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name).collect();
+        grouped.sort_unstable();
+        all.sort_unstable();
+        assert_eq!(grouped, all);
+        let text = command.render_help().to_string();
+        assert_eq!(text.lines().filter(|line| line.chars().count() > 80).collect::<Vec<_>>(), [""; 0]);
+    }
+}

@@ -33,6 +33,9 @@ RESULTS = peers.HOME / "results"
 
 
 def record(file, facts):
+    # The records of `routes` have no peer.
+    if (peer := facts.get("peer", "shoal")) in peers.SHOAL_BUILDS:
+        facts = {**facts, "build": peers.shoal_build(peer)}
     RESULTS.mkdir(parents=True, exist_ok=True)
     with open(RESULTS / file, "a") as lines:
         lines.write(json.dumps(facts) + "\n")
@@ -331,17 +334,14 @@ def control(pid, what):
 
 def tables(arguments):
     envoy = str(peers.HOME / "bin/envoy")
-    versions = [["nginx", "-v"], ["haproxy", "-v"], [envoy, "--version"], ["varnishd", "-V"], [str(peers.shoal_binary()), "version"], ["rustc", "--version"]]
+    versions = [["nginx", "-v"], ["haproxy", "-v"], [envoy, "--version"], ["varnishd", "-V"], ["rustc", "--version"]]
     for line in machine.facts(versions):
         print(f"- {line}")
-    manifest = (peers.HERE.parent / "Cargo.toml").read_text()
-    profile = re.search(r"^\[profile\.dist\]\n((?:.+\n)*)", manifest, re.MULTILINE)
-    print(f"- shoal's profile: {', '.join(profile.group(1).split(chr(10))[:-1]) if profile else 'the default'}\n")
     parts = ((report.rounds, "rounds.jsonl", (SCENARIOS,)), (report.idle, "idle.jsonl", ()), (report.routes, "routes.jsonl", ()))
     for part, file, more in parts:
         records = report.read(RESULTS / file)
         if records:
-            print("\n".join(part(records, *more)))
+            print("\n".join([*part(records, *more), "", *report.builds(records)]))
 
 
 def main():

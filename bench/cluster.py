@@ -7,7 +7,7 @@
             to a live node fails. Then all are killed and started from their disks, without the seed.
   rolling   three nodes are restarted one after the other, five times, under callers that heed the drain: no request fails.
   limits    five nodes in two regions are asked for three times what one limit allows, and what gets through is counted behind them:
-            within 2 % in any ten seconds, and within the bound of docs/limits.md while nodes are killed and stopped.
+            within 2 % in any ten seconds, and within the bound of docs/how/limits.md while nodes are killed and stopped.
   cut       the same five, and the two regions are cut from each other for half a minute: both sides serve, admit no more than is
             stated, see who is gone, and come together again without a wave of refusals.
 

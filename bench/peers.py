@@ -5,10 +5,13 @@ nothing that the scenario does not ask for: Envoy runs without its request ids a
 connections always, nginx buffers nothing on disk, shoal's access log is off except where it is measured.
 """
 
+import functools
+import hashlib
 import json
 import os
 import pathlib
 import shutil
+import subprocess
 
 from scenarios import AUDIENCE, ISSUER, KEYS, TENANT
 
@@ -25,9 +28,24 @@ TRACES = HOME / "run/origin.traces.log"
 ISSUER_PEM, ISSUER_JWKS, REQUESTS = (HOME / "callers" / name for name in ("issuer.pem", "issuer.json", "requests"))
 
 
-def shoal_binary():
+# The builds of shoal that can take part: the variable that names another binary, and the folder of the usual one.
+SHOAL_BUILDS = {"shoal": ("SHOAL", "optimised"), "shoal-install": ("SHOAL_INSTALL", "release")}
+BUILT_BY = {"optimised": "deploy/build.sh, as releases are", "release": "cargo, as by `cargo install`", "debug": "cargo without optimisation"}
+
+
+def shoal_binary(peer: str = "shoal") -> pathlib.Path:
     target = os.environ.get("CARGO_TARGET_DIR", HERE.parent / "target")
-    return pathlib.Path(os.environ.get("SHOAL", pathlib.Path(target) / "optimised/shoal"))
+    variable, folder = SHOAL_BUILDS[peer]
+    return pathlib.Path(os.environ.get(variable, pathlib.Path(target) / folder / "shoal"))
+
+
+@functools.cache
+def shoal_build(peer: str) -> str:
+    """Names the binary that is measured. A binary does not know how it was built, so its folder has to say that."""
+    binary = shoal_binary(peer)
+    version = subprocess.run([binary, "version"], capture_output=True, text=True, check=True).stdout.strip()
+    built_by = BUILT_BY.get(binary.parent.name, "an unknown command")
+    return f"{version}, built by {built_by}, SHA-256 {hashlib.sha256(binary.read_bytes()).hexdigest()[:12]}"
 
 
 def route(index):
@@ -353,13 +371,13 @@ pool = {{ max_connections = 1024, max_idle = 512 }}
 {routes}"""
 
 
-def shoal(scenario, port, origin, metrics):
+def shoal(scenario, port, origin, metrics, peer="shoal"):
     tls = f'{{ cert = "{CERT}", key = "{KEY}" }}' if scenario.tls else '"none"'
     http = '"h2"' if scenario.h2 else '"h1"'
     log = '{ to = "off" }'
     admin = "enabled = false"
     if scenario.watched:
-        log = f'{{ to = {{ file = "{log_of("shoal")}" }}, success = "100%", errors = "100%" }}'
+        log = f'{{ to = {{ file = "{log_of(peer)}" }}, success = "100%", errors = "100%" }}'
         admin = f'bind = "127.0.0.1:{metrics}"\nmetrics = "open"'
     config = f"""
 [node]
@@ -381,13 +399,14 @@ access_log = {log}
 """
     if scenario.traced:
         config += f'otlp = {{ endpoint = "http://127.0.0.1:{origin}", sample = "{scenario.traced}" }}\n'
-    return [str(shoal_binary()), "run", "-c", write(f"shoal.{scenario.name}.toml", config)]
+    return [str(shoal_binary(peer)), "run", "-c", write(f"{peer}.{scenario.name}.toml", config)]
 
 
-PEERS = {"nginx": nginx, "haproxy": haproxy, "envoy": envoy, "varnish": varnish, "shoal": shoal}
+PEERS = {"nginx": nginx, "haproxy": haproxy, "envoy": envoy, "varnish": varnish, "shoal": shoal, "shoal-install": functools.partial(shoal, peer="shoal-install")}
 
 
 def taking_part(scenario, names):
-    """Varnish is measured only as a cache, HAProxy and Envoy only as proxies."""
+    """Varnish is measured only as a cache, HAProxy and Envoy only as proxies, and only one build of shoal as a cluster."""
     absent = ("haproxy", "envoy") if scenario.cached else ("varnish",)
+    absent += ("shoal-install",) if scenario.nodes > 1 else ()
     return [name for name in names if name not in absent]

@@ -39,6 +39,16 @@ def of_last_runs(records: list[dict]) -> list[dict]:
     return [record for record in records if record.get("run") == last[record["scenario"]]]
 
 
+def builds(records: list[dict]) -> list[str]:
+    """The builds of shoal that the tables of these records are about."""
+    if "scenario" in records[0]:
+        records = of_last_runs(records)
+    else:
+        records = list({(record.get("kind"), record.get("peer"), record.get("routes")): record for record in records}.values())
+    ours = [record for record in records if record.get("peer", "shoal").startswith("shoal")]
+    return sorted({f"- {record.get('peer', 'shoal')} is {record.get('build', 'a build that was not recorded')}" for record in ours})
+
+
 def rounds(records, scenarios):
     records = of_last_runs(records)
     kept = [record for record in records if usable(record)]

@@ -72,7 +72,7 @@ SCENARIOS = {
         Scenario("s9", "hits of a cache, 1 KiB", cached=True),
         Scenario(
             "s10",
-            f"the design's load: s7n with RS256 tokens of {KEYS:,} callers, a cluster of three, 1 % traced, 20 % POST, 2 KiB",
+            f"a full load: s7n with RS256 tokens of {KEYS:,} callers, a cluster of three, 1 % traced, 20 % POST, 2 KiB",
             tls=True,
             routes=ROUTES,
             limit=True,

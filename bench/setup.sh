@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Fills $BENCH_HOME (default ~/.cache/shoal-bench) with what bench.py needs: the peers, throw-away certificates, the
-# load generator, the files that the origin answers with; and builds shoal as releases have it.
+# load generator, the files that the origin answers with; and builds shoal as releases have it and as `cargo install` does.
 # May be run again: what is there already is kept.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -39,5 +39,8 @@ fi
 
 cargo build --release --locked --quiet --manifest-path "$here/load/Cargo.toml" --target-dir "$home/target"
 cp "$home/target/release/load" "$home/bin/load"
-[ "${1:-}" = "--peers-only" ] || "$here/../deploy/build.sh"
+if [ "${1:-}" != "--peers-only" ]; then
+    cargo build --release --locked --manifest-path "$here/../Cargo.toml" --package shoal
+    "$here/../deploy/build.sh"
+fi
 echo "ready: $home"

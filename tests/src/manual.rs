@@ -1,11 +1,31 @@
-//! The recipes of the manual, so that tests run them as they are written.
+//! The recipes of the manual, so that tests run them as they are written. Pages are named from `docs/`.
 
-/// The first block of code on a page, named from `docs/`, that has this text.
+/// The first block of code on a page that has this text.
 pub fn recipe(page: &str, text: &str) -> String {
+    let found = all_blocks(page).into_iter().find(|(_, code)| code.contains(text));
+    found.unwrap_or_else(|| panic!("no block of {page} has `{text}`")).1
+}
+
+/// The blocks of code on a page that are in this language.
+pub fn blocks(page: &str, language: &str) -> Vec<String> {
+    all_blocks(page).into_iter().filter(|(named, _)| named == language).map(|(_, code)| code).collect()
+}
+
+/// The pages that the book has before its reference.
+pub fn guides() -> Vec<String> {
+    let summary = read("SUMMARY.md");
+    let (guides, _) = summary.split_once("# Reference").expect("the book has a reference");
+    guides.split("](").skip(1).filter_map(|rest| rest.split(')').next()).map(String::from).collect()
+}
+
+/// Each with its language.
+fn all_blocks(page: &str) -> Vec<(String, String)> {
+    let content = read(page);
+    let blocks = content.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
+    blocks.map(|(language, code)| (language.to_string(), code.to_string())).collect()
+}
+
+fn read(page: &str) -> String {
     let file = format!("{}/../docs/{page}", env!("CARGO_MANIFEST_DIR"));
-    let content = std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{file}: {error}"));
-    let mut blocks = content.split("```").skip(1).step_by(2);
-    let block = blocks.find(|block| block.contains(text)).unwrap_or_else(|| panic!("no block of {page} has `{text}`"));
-    // The first line names the language.
-    block.split_once('\n').map_or(block, |(_, code)| code).to_string()
+    std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{file}: {error}"))
 }

@@ -8,7 +8,7 @@ use super::{
     value_schema::{KeySchema, TableSchema, ValueSchema, join_with_or},
 };
 use crate::ByteSize;
-use std::fmt::Write;
+use std::{collections::BTreeMap, fmt::Write};
 
 /// Returns the page, with the type, default and description of every key.
 pub fn manual() -> String {
@@ -18,13 +18,18 @@ pub fn manual() -> String {
     let keys = (root.keys)();
     let plain: Vec<ManualRow> = keys.iter().filter(|key| key.schema.table().is_none()).map(|key| row(key, key.name.to_string())).collect();
     page += &markdown_table(&plain);
+    // A nested table is listed once, and readers look for it under the route first.
+    let mut sections: Vec<_> = keys.iter().enumerate().collect();
+    sections.sort_by_key(|(_, key)| key.name != "route");
     let mut listed = Vec::new();
-    for key in keys {
+    let mut texts = BTreeMap::new();
+    for (position, key) in sections {
         let Some(table) = key.schema.table() else { continue };
         let header = table_header(key.name, &key.schema);
-        page += &format!("\n## `{header}`\n\n{}\n", join_doc_lines(key.doc));
-        page += &markdown_table(&section_rows(&table, "", &header, &mut listed));
+        let rows = markdown_table(&section_rows(&table, "", &header, &mut listed));
+        texts.insert(position, format!("\n## `{header}`\n\n{}\n{rows}", join_doc_lines(key.doc)));
     }
+    page.extend(texts.into_values());
     page
 }
 
@@ -176,7 +181,7 @@ const INTRODUCTION: &str = r#"# Configuration
 
 This page lists every key.
 `shoal check FILE` reports all mistakes in a file with their lines; `shoal config schema` prints a JSON Schema for editors.
-More about [routes and retries](routing.md), [headers](headers.md), [TLS](tls.md), [limits](limits.md), [API keys](keys.md), [health checks](health.md), [clusters](cluster.md) and [operation](operating.md).
+The guides explain [routes](routing.md), [timeouts and retries](timeouts.md), [headers](headers.md), [TLS](tls.md), [limits](limits.md), [API keys](keys.md), [health checks](health.md), [clusters](cluster.md) and [operation](operating.md).
 
 A small configuration:
 

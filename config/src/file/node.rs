@@ -86,8 +86,8 @@ section! {
     AdminTokenTable {
         /// Bearer token; use 32 random characters.
         token: Secret = required,
-        /// `metrics` reads `/metrics`, `viewer` reads everything, `client-admin` manages clients and their keys, `config-admin` reads
-        /// everything and changes the cluster's configuration, `operator` reads everything and controls nodes, `admin` has all rights.
+        /// `metrics` reads `/metrics`, `viewer` reads all but tokens and the audit log, `client-admin` manages clients, their keys and users,
+        /// `config-admin` is a viewer that changes the cluster's configuration, `operator` one that controls nodes, and `admin` has all rights.
         roles: OneOrMany<AdminRole> = required,
         /// Confines `config-admin` to these documents, such as `["orders*"]`; `*` stands for any characters. Default: all documents.
         documents: OneOrMany<SharedStr>,

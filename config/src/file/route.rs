@@ -112,7 +112,7 @@ section! {
         /// Settings of single operations of the document, by `operationId` or as `"POST /orders"`.
         operations: SpannedMap<OperationTable> = {},
         /// Whether text in responses is compressed with zstd, Brotli or gzip, as the caller's `Accept-Encoding` asks. Unsafe where a response
-        /// has both a secret and text from the request: see routing.md.
+        /// has both a secret and text from the request: see [compression](websites.md#compress-responses).
         compress: bool = false,
         /// Whether responses to GET are stored and served again, as their `Cache-Control` allows. A table also says how.
         cache: CacheChoice = false,

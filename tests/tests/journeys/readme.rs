@@ -1,8 +1,13 @@
-//! The first steps of the README, run as they are written. Only the addresses differ: each test has one of loopback to itself.
+//! The README's examples and the tutorial, pasted into a shell as they are written. Only the addresses differ: each test has one of
+//! loopback to itself.
 
 #![expect(clippy::disallowed_methods, reason = "the commands are processes, with real files and ports")]
 
-use shoal_tests::{manual::recipe, peers::shoal_program, wait::within};
+use shoal_tests::{
+    manual::{blocks, guides, recipe},
+    peers::shoal_program,
+    wait::{until, within},
+};
 use std::{
     fs,
     net::Ipv4Addr,
@@ -10,12 +15,9 @@ use std::{
     path::Path,
     process::{Output, Stdio},
 };
-use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::{Child, Command},
-};
+use tokio::process::{Child, Command};
 
-/// A folder in which a reader has saved the README's configuration.
+/// A reader's shell in an empty folder.
 struct Reader {
     folder: tempfile::TempDir,
     ip: Ipv4Addr,
@@ -26,22 +28,13 @@ impl Reader {
     fn new(number: u8) -> Option<Self> {
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let path = format!("{}:{}", shoal_program()?.parent()?.display(), std::env::var("PATH").unwrap_or_default());
-        let reader = Self { folder: tempfile::tempdir().expect("a folder"), ip: Ipv4Addr::new(127, 100 + high % 100, low, number), path };
-        let text = format!("{}\n[admin]\nbind = \"{}:9901\"\n", reader.block("[listen.main]"), reader.ip);
-        fs::write(reader.folder.path().join("shoal.toml"), text).expect("a file");
-        Some(reader)
-    }
-
-    fn block(&self, text: &str) -> String {
-        let ip = self.ip.to_string();
-        let block = recipe("../README.md", text).replace("127.0.0.1", &ip).replace("0.0.0.0", &ip);
-        block.replace("http.server 3000", &format!("http.server 3000 --bind {ip}"))
+        Some(Self { folder: tempfile::tempdir().expect("a folder"), ip: Ipv4Addr::new(127, 100 + high % 100, low, number), path })
     }
 
     fn shell(&self, line: &str) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", line]).current_dir(self.folder.path()).env_clear().stdin(Stdio::null()).kill_on_drop(true);
-        command.env("PATH", &self.path).env("HOME", self.folder.path()).env("PYTHONUNBUFFERED", "1");
+        command.env("PATH", &self.path).env("HOME", self.folder.path());
         command
     }
 
@@ -49,45 +42,73 @@ impl Reader {
         self.shell(line).output().await.expect("there is a shell")
     }
 
-    /// Starts a server, and returns what it has printed until it serves.
-    async fn start(&self, line: &str) -> (Child, String) {
-        // The shell becomes the last program of the line, which so ends with the test.
-        let (before, last) = line.rsplit_once("&& ").map_or((String::new(), line), |(before, last)| (format!("{before}&& "), last));
-        let mut child = self.shell(&format!("{before}exec {last} 2>&1")).stdout(Stdio::piped()).spawn().expect("there is a shell");
-        let (mut lines, mut printed) = (BufReader::new(child.stdout.take().expect("a pipe")).lines(), String::new());
-        while !printed.contains("Serving HTTP") && !printed.contains("  serves") {
-            let next = within(line, lines.next_line()).await.expect("text");
-            printed += &(next.unwrap_or_else(|| panic!("`{line}` has ended: {printed}")) + "\n");
-        }
-        tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-        (child, printed)
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.path().join(name)).unwrap_or_default()
+    }
+
+    /// Returns what the commands have printed, and the commands that have failed. What they leave running is ended.
+    async fn paste(&self, commands: &str) -> (String, Vec<String>) {
+        let traps = "trap 'kill -KILL $(jobs -p) 2>/dev/null || true' EXIT\ntrap 'echo \"$BASH_COMMAND\" >> failed' ERR\n";
+        fs::write(self.folder.path().join("pasted"), traps.to_string() + &commands.replace("127.0.0.1", &self.ip.to_string()))
+            .expect("a file");
+        self.run("timeout 600 bash pasted > printed 2>&1 || echo \"the shell has ended with $?\" >> printed").await;
+        (self.read("printed"), self.read("failed").lines().map(String::from).collect())
+    }
+
+    /// Starts a node with these variables, and returns what it has printed until it serves.
+    async fn start(&self, variables: &str) -> (Child, String) {
+        let text = format!("[listen.main]\nbind = '{0}:8080'\n[admin]\nbind = '{0}:9901'\n", self.ip);
+        fs::write(self.folder.path().join("shoal.toml"), text).expect("a file");
+        let node = self.shell(&format!("exec env {variables} shoal run > printed 2>&1")).spawn().expect("there is a shell");
+        until("the node to serve", || self.read("printed").contains("  serves")).await;
+        (node, self.read("printed"))
     }
 }
 
 #[tokio::test]
-async fn the_commands_of_the_readme_work_as_they_stand() {
+async fn the_examples_of_the_readme_work_when_they_are_pasted() {
     let Some(reader) = Reader::new(201) else { return };
-    let (mut servers, mut printed) = (Vec::new(), String::new());
-    for line in (reader.block("shoal check") + &reader.block("shoal members")).lines() {
-        let command = line.split(" #").next().unwrap_or_default().trim();
-        match command.strip_suffix('&') {
-            Some(server) => servers.push(reader.start(server).await),
-            None => {
-                let output = reader.run(command).await;
-                assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
-                printed += &String::from_utf8_lossy(&output.stdout);
-            }
-        }
-    }
-    for part in ["HTTP/1.1 200", "\nhi\n", "10/s", &format!("http://{}:9901/", reader.ip), "serving"] {
+    let commands = ["shoal check", "shoal status", "shoal sim"].map(|text| recipe("../README.md", text)).concat();
+    let (printed, failed) = reader.paste(&commands.replace("[listen.main]", "[admin]\nbind = '127.0.0.1:9901'\n[listen.main]")).await;
+    assert_eq!(failed, [""; 0], "{printed}");
+    for part in ["HTTP/1.1 200", "\nhi\n", "10/s", "all is well: 1 node, 1 service", &format!("http://{}:9901/", reader.ip)] {
         assert!(printed.contains(part), "no `{part}` in {printed}");
+    }
+}
+
+#[tokio::test]
+async fn the_tutorial_prints_what_it_shows() {
+    let Some(reader) = Reader::new(204) else { return };
+    let (printed, failed) = reader.paste(&blocks("tutorial.md", "sh").concat()).await;
+    // The tutorial stops its service, and `status` then reports a problem.
+    assert_eq!(failed, ["wait $SERVICE", "shoal status"], "{printed}");
+    let mut rest = printed.as_str();
+    for shown in blocks("tutorial.md", "text") {
+        rest = rest.split_once(shown.trim_end()).unwrap_or_else(|| panic!("no `{shown}` in {printed}")).1;
+    }
+    assert!(rest.contains("\ntwo ") && !printed.contains("the shell has ended"), "{printed}");
+}
+
+#[tokio::test]
+async fn the_first_configuration_of_each_guide_is_a_whole_file_that_passes_the_check() {
+    let Some(reader) = Reader::new(205) else { return };
+    // Its configuration names a document, which the block before it writes.
+    reader.run(&recipe("openapi.md", "orders.yaml")).await;
+    let examples: Vec<_> = guides().into_iter().filter_map(|page| Some((blocks(&page, "toml").into_iter().next()?, page))).collect();
+    assert!(examples.len() > 30, "{} examples", examples.len());
+    for (text, page) in examples {
+        fs::write(reader.folder.path().join("shoal.toml"), &text).expect("a file");
+        let mut check = reader.shell("shoal check");
+        check.envs(text.split("env = \"").skip(1).filter_map(|rest| rest.split('"').next()).map(|name| (name, "5a".repeat(32))));
+        let output = check.output().await.expect("there is a shell");
+        assert!(output.status.success(), "{page}: {}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     }
 }
 
 #[tokio::test]
 async fn the_made_up_token_is_in_a_private_file_while_the_node_runs() {
     let Some(reader) = Reader::new(202) else { return };
-    let (mut node, _) = reader.start("env XDG_RUNTIME_DIR=$HOME/run shoal run").await;
+    let (mut node, _) = reader.start("XDG_RUNTIME_DIR=$HOME/run").await;
     let file = reader.folder.path().join(format!("run/shoal/admin-{}-9901.token", reader.ip));
     let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
     assert_eq!((mode(&file), mode(file.parent().expect("a folder"))), (0o600, 0o700));
@@ -102,6 +123,6 @@ async fn the_made_up_token_is_in_a_private_file_while_the_node_runs() {
 #[tokio::test]
 async fn a_node_that_cannot_write_its_token_starts_and_says_so() {
     let Some(reader) = Reader::new(203) else { return };
-    let (_node, printed) = reader.start("env HOME=$HOME/shoal.toml shoal run").await;
+    let (_node, printed) = reader.start("HOME=$HOME/shoal.toml").await;
     assert!(printed.contains("commands need it in SHOAL_TOKEN: ") && printed.contains("cannot be written"), "{printed}");
 }

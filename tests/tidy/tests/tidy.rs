@@ -7,8 +7,12 @@
 
 #[path = "tidy/builds.rs"]
 mod builds;
+#[path = "tidy/deployment.rs"]
+mod deployment;
 #[path = "tidy/layers.rs"]
 mod layers;
+#[path = "tidy/manual.rs"]
+mod manual;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,6 +70,7 @@ const PURE: &[&str] = &["config/", "cluster/", "actors/"];
 const SHELLS: &[&str] = &["loader.rs", "gossip.rs", "peers.rs", "store.rs", "redis.rs", "actor.rs", "world.rs"];
 /// Further files that may wait, in folders of decision modules.
 const SHELL_PARTS: &[&str] = &[
+    "actors/tests/actor/",
     "cluster/src/gossip/fuzzing.rs",
     "cluster/src/gossip/ring.rs",
     "cluster/src/gossip/tests.rs",
@@ -85,7 +90,7 @@ const WAITING: &[&str] = &["tokio", "ractor", "chitchat", "tonic", "redis", "asy
 const WORD_OF_THE_FILE: &str = "redis";
 
 /// A longer file has to be split, unless it stands in `LONG` with the reason.
-const LINES_MAX: usize = 700;
+const LINES_MAX: usize = 600;
 const LONG: &[&str] = &[];
 
 /// Module names that say nothing about their content.
@@ -254,7 +259,8 @@ fn only_the_rejections_know_status_codes() {
 /// Mistakes that are made on purpose, for the simulator to find.
 #[test]
 fn every_planted_mistake_is_looked_for_and_told_of() {
-    let (list, page) = (read("simulations/src/mistakes.rs"), read("docs/contributing/simulator.md"));
+    let list = read("simulations/src/mistakes.rs");
+    let page = read("docs/contributing/simulator.md");
     let mut found = Vec::new();
     for file in rust().filter(|file| !file.path.starts_with("simulations/") && !file.path.starts_with("tests/")) {
         let planted = file.text.split("planted(\"").skip(1).filter_map(|rest| rest.split('"').next());
@@ -299,125 +305,6 @@ fn no_path_of_a_machine_is_written_down() {
         }
     }
     none(found, "the repository works in any folder");
-}
-
-#[test]
-fn every_relative_link_leads_somewhere() {
-    let mut found = Vec::new();
-    for file in texts().filter(|file| file.path.ends_with(".md")) {
-        let folder = Path::new(&file.path).parent().unwrap_or(Path::new(""));
-        for (number, target) in links(&file.text) {
-            let outside = target.contains("://") || target.starts_with('#') || target.starts_with("mailto:");
-            let path = target.split(['#', '?']).next().unwrap_or_default();
-            if !outside && !root().join(folder).join(path).exists() {
-                found.push(format!("{}:{number} leads to {target}", file.path));
-            }
-        }
-    }
-    none(found, "the page or file does not exist");
-}
-
-#[test]
-fn the_readme_names_every_page_and_no_other() {
-    let readme = read("README.md");
-    let named: BTreeSet<String> = readme
-        .split(|c: char| !(c.is_ascii_alphanumeric() || "/._-".contains(c)))
-        .map(|word| word.trim_end_matches('.'))
-        .filter(|word| word.starts_with("docs/") && word.ends_with(".md"))
-        .map(String::from)
-        .collect();
-    let pages: BTreeSet<String> = tree().into_iter().filter(|path| path.starts_with("docs/") && path.ends_with(".md")).collect();
-    assert_eq!(named, pages, "left: named by README.md; right: in docs/");
-}
-
-#[test]
-fn alerts_and_dashboards_are_about_metrics_that_there_are() {
-    let page = read("docs/metrics.md");
-    let rows: BTreeMap<&str, &str> =
-        page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`')).filter(|(name, _)| name.contains('_')).collect();
-    let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let is_label = |name: &str| rows.values().any(|row| row.contains(&format!("`{name}`")));
-    let mut found = Vec::new();
-    let files = ["deploy/alerts.yml", "deploy/grafana/shoal.json"].map(|file| (file, read(file)));
-    for (file, number, line) in files.iter().flat_map(|(file, text)| numbered(text).map(move |(number, line)| (file, number, line))) {
-        let names = line.match_indices("shoal_").chain(line.match_indices("http_"));
-        for (at, _) in names.filter(|(at, _)| !line[..*at].ends_with(word)) {
-            let (name, rest) = line[at..].split_at(line[at..].find(|c| !word(c)).unwrap_or(line.len() - at));
-            let of_histogram = ["_bucket", "_count", "_sum"].iter().find_map(|end| name.strip_suffix(end));
-            let Some(row) = rows.get(name).or_else(|| rows.get(of_histogram?)) else {
-                if is_label(name) {
-                    continue;
-                }
-                found.push(format!("{file}:{number}: {name} is not in docs/metrics.md"));
-                continue;
-            };
-            let matchers = rest.strip_prefix('{').and_then(|rest| rest.split('}').next()).unwrap_or_default();
-            for label in matchers.split(',').filter_map(|matcher| matcher.split(['=', '!']).next()).filter(|label| !label.is_empty()) {
-                let of_bucket = label == "le" && name.ends_with("_bucket");
-                // These come from Prometheus.
-                let of_scrape = label == "job" || label == "instance" || (label == "exported_service" && row.contains("`service`"));
-                if !of_bucket && !of_scrape && !row.contains(&format!("`{label}`")) {
-                    found.push(format!("{file}:{number}: {name} has no label {label}"));
-                }
-            }
-        }
-    }
-    none(found, "they name metrics and labels of docs/metrics.md");
-}
-
-#[test]
-fn every_alert_says_what_to_do() {
-    let alerts = read("deploy/alerts.yml");
-    let mut found = Vec::new();
-    let rules: Vec<&str> = alerts.split("- alert: ").skip(1).collect();
-    assert!(rules.len() >= 10, "{} rules", rules.len());
-    for rule in rules {
-        let name = rule.lines().next().unwrap_or_default();
-        let lacking = ["expr: ", "severity: ", "summary: \"", "runbook: \""].into_iter().filter(|part| !rule.contains(part));
-        found.extend(lacking.map(|part| format!("deploy/alerts.yml: {name} has no {part}")));
-        if !rule.contains("shoal_") {
-            found.push(format!("deploy/alerts.yml: {name} is about no metric of a node"));
-        }
-    }
-    none(found, "each alert says what it is and what to do");
-}
-
-#[test]
-fn hosted_pipelines_provide_what_the_checks_need() {
-    let user_namespaces = "sysctl --write kernel.apparmor_restrict_unprivileged_userns=0";
-    let mut found = Vec::new();
-    for (file, history, run) in [
-        (".github/workflows/ci.yml", "fetch-depth: 0", "bash .ci/run\n"),
-        (".github/workflows/nightly.yml", "fetch-depth: 0", "bash .ci/run all\n"),
-        ("deploy/azure-pipelines.yml", "fetchDepth: '0'", "bash .ci/run\n"),
-        ("deploy/azure-pipelines.yml", "fetchDepth: '0'", "bash .ci/run all\n"),
-    ] {
-        let text = read(file);
-        let (before, _) = text.split_once(run).unwrap_or_else(|| panic!("{file} has no {run}"));
-        let steps = before.rsplit("steps:").next().unwrap_or_default();
-        let lacking = [history, user_namespaces].into_iter().filter(|step| !steps.contains(step));
-        found.extend(lacking.map(|step| format!("{file} has no `{step}` before `{}`", run.trim())));
-    }
-    none(found, "the previous release is built from the history, and bubblewrap needs user namespaces");
-}
-
-#[test]
-fn the_manual_names_the_addresses_that_a_release_pushes_to() {
-    let release = read(".github/workflows/release.yml");
-    let after = |start: &str| release.split_once(start).and_then(|(_, rest)| rest.lines().next()).expect("the workflow pushes both");
-    let image = after("IMAGE: ").replace("${{ github.repository }}", "OWNER/shoal");
-    // Helm adds the name of the chart.
-    let chart = format!("{}/shoal", after(".tgz\" \"oci://").trim_end_matches('"').replace("${IMAGE,,}", &image));
-    assert!(read("docs/kubernetes.md").contains(&format!("helm install shoal oci://{chart} ")), "the chart is at {chart}");
-    let mut found = Vec::new();
-    for file in texts().filter(|file| file.path.ends_with(".md")) {
-        for (number, line) in numbered(&file.text) {
-            let addresses = line.match_indices("ghcr.io/OWNER").filter_map(|(at, _)| line[at..].split([' ', ':', '`']).next());
-            let wrong = addresses.filter(|address| *address != image && *address != chart);
-            found.extend(wrong.map(|address| format!("{}:{number} says {address}", file.path)));
-        }
-    }
-    none(found, &format!("a release is at {image} and {chart}"));
 }
 
 #[test]
@@ -576,7 +463,8 @@ fn code(text: &str) -> String {
 }
 
 fn block_comment(text: &str) -> usize {
-    let (mut depth, mut at) = (0, 0);
+    let mut depth = 0;
+    let mut at = 0;
     while at < text.len() {
         if text[at..].starts_with("/*") {
             depth += 1;
@@ -657,19 +545,4 @@ fn attributes(code: &str) -> impl Iterator<Item = (usize, &str)> {
 
 fn says_path(line: &str, path: &str) -> bool {
     line.match_indices(path).any(|(at, _)| !line[..at].ends_with(|c: char| c.is_alphanumeric() || "._-}".contains(c)))
-}
-
-/// Targets of inline links outside fenced code, with their line.
-fn links(markdown: &str) -> Vec<(usize, String)> {
-    let mut fenced = false;
-    let mut links = Vec::new();
-    for (number, line) in numbered(markdown) {
-        if line.trim_start().starts_with("```") {
-            fenced = !fenced;
-        } else if !fenced {
-            let targets = line.split("](").skip(1).filter_map(|after| after.split([')', ' ']).next());
-            links.extend(targets.map(|target| (number, target.to_string())));
-        }
-    }
-    links
 }

@@ -11,8 +11,9 @@ use shoal_tests::{
 /// The statuses for tokens with these claims, on a route for the role `clerk`. `address` is the issuer of the recipe.
 async fn statuses<const COUNT: usize>(address: &str, tokens: [Value; COUNT]) -> Vec<u16> {
     let key = SigningKey::new("a");
-    let (issuer, origin) = (Issuer::start(&[&key]).await, Origin::ok().await);
-    let provider = recipe("authentication.md", address).replace(address, &issuer.url());
+    let issuer = Issuer::start(&[&key]).await;
+    let origin = Origin::ok().await;
+    let provider = recipe("jwt.md", address).replace(address, &issuer.url());
     let gateway = Gateway::start(&(provider + &route(&origin, "roles = \"clerk\""))).await;
     let mut statuses = Vec::new();
     for claims in tokens {
@@ -39,7 +40,8 @@ async fn zitadels_roles_are_the_names_of_members() {
 
 #[tokio::test]
 async fn a_secret_of_bytes_is_given_in_base64() {
-    let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
+    let origin = Origin::ok().await;
+    let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("secret");
     std::fs::write(&file, format!("{}8=\r\n", "/".repeat(42))).expect("a file");
     let provider = format!("[auth.partner]\ntype = \"jwt\"\nsecret = {{ file = {file:?} }}\nsecret_encoding = \"base64\"\n");

@@ -78,7 +78,8 @@ fn first_segments(path: &str) -> Vec<&str> {
     if !path.starts_with('{') {
         return first_word(0).into_iter().collect();
     }
-    let (mut depth, mut segments) = (0, Vec::new());
+    let mut depth = 0;
+    let mut segments = Vec::new();
     for (at, c) in path.char_indices() {
         depth += i32::from(c == '{') - i32::from(c == '}');
         match (depth, c) {

@@ -1,0 +1,88 @@
+//! Checks the links of all pages, and that the book is complete and stays short.
+
+use super::{none, numbered, read, root, texts, tree};
+use std::{collections::BTreeSet, path::Path};
+
+/// Words are counted as `wc -w` counts them.
+const GUIDE_WORDS_MAX: usize = 1_200;
+const BOOK_WORDS_MAX: usize = 70_000;
+
+/// The parts of the book whose pages are no guides.
+const FOR_LOOKING_UP: [&str; 2] = ["Reference", "How it works"];
+
+/// They are generated, and do not count for the book's words.
+const LISTS: [&str; 2] = ["configuration.md", "metrics.md"];
+
+#[test]
+fn every_relative_link_leads_to_a_file_and_a_heading() {
+    let mut found = Vec::new();
+    for file in texts().filter(|file| file.path.ends_with(".md")) {
+        let folder = Path::new(&file.path).parent().unwrap_or(Path::new(""));
+        for (number, target) in links(&file.text).into_iter().filter(|(_, to)| !to.contains("://") && !to.starts_with("mailto:")) {
+            let (path, anchor) = target.split_once('#').unwrap_or((&target, ""));
+            let path = if path.is_empty() { file.path.clone() } else { folder.join(path).display().to_string() };
+            if !root().join(&path).exists() || !anchor.is_empty() && !anchors(&read(&path)).any(|known| known == anchor) {
+                found.push(format!("{}:{number} leads to {target}", file.path));
+            }
+        }
+    }
+    none(found, "the file or the heading does not exist");
+}
+
+#[test]
+fn the_book_has_every_page_and_contributors_are_led_to_theirs() {
+    let in_book = pages().into_iter().map(|(_, page)| format!("docs/{page}"));
+    let for_contributors = links(&read("CONTRIBUTING.md")).into_iter().map(|(_, to)| to).filter(|to| to.starts_with("docs/contributing/"));
+    let named: BTreeSet<String> = in_book.chain(for_contributors.map(|to| to.split('#').take(1).collect())).collect();
+    let is_page = |path: &String| path.starts_with("docs/") && path.ends_with(".md") && path != "docs/SUMMARY.md";
+    let pages: BTreeSet<String> = tree().into_iter().filter(is_page).collect();
+    none(named.symmetric_difference(&pages).cloned().collect(), "docs/SUMMARY.md or CONTRIBUTING.md names each page of docs/");
+}
+
+#[test]
+fn guides_and_the_whole_book_stay_short() {
+    let mut found = Vec::new();
+    let mut all = 0;
+    for (part, page) in pages().into_iter().filter(|(_, page)| !LISTS.contains(&page.as_str())) {
+        let words = read(&format!("docs/{page}")).split_whitespace().count();
+        all += words;
+        if words > GUIDE_WORDS_MAX && !FOR_LOOKING_UP.contains(&part.as_str()) {
+            found.push(format!("{page} has {words} words"));
+        }
+    }
+    none(found, &format!("a guide has at most {GUIDE_WORDS_MAX} words: move bounds and rare cases into the reference"));
+    assert!(all < BOOK_WORDS_MAX, "the book has {all} words");
+}
+
+/// The pages of the book, each with the title of its part.
+fn pages() -> Vec<(String, String)> {
+    let summary = read("docs/SUMMARY.md");
+    let part_of = |line: usize| summary.lines().take(line).filter_map(|line| line.strip_prefix("# ")).last().unwrap_or_default();
+    links(&summary).into_iter().map(|(line, page)| (part_of(line).to_string(), page)).collect()
+}
+
+/// The lines outside fenced code, with their numbers.
+fn prose(markdown: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut fenced = false;
+    numbered(markdown).filter(move |(_, line)| {
+        let is_fence = line.trim_start().starts_with("```");
+        fenced ^= is_fence;
+        !fenced && !is_fence
+    })
+}
+
+/// Targets of inline links, with their line.
+fn links(markdown: &str) -> Vec<(usize, String)> {
+    let mut links = Vec::new();
+    for (number, line) in prose(markdown) {
+        let targets = line.split("](").skip(1).filter_map(|after| after.split([')', ' ']).next());
+        links.extend(targets.map(|target| (number, target.to_string())));
+    }
+    links
+}
+
+/// As GitHub and mdBook derive them from headings.
+fn anchors(markdown: &str) -> impl Iterator<Item = String> {
+    let headings = prose(markdown).filter(|(_, line)| line.starts_with('#')).map(|(_, line)| line.trim_start_matches('#').trim());
+    headings.map(|heading| heading.to_lowercase().replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), ""))
+}

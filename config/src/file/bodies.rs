@@ -148,7 +148,8 @@ impl<T: ConfigValue> ConfigValue for ByJsonPath<T> {
 impl<T: ConfigValue> ByJsonPath<T> {
     fn add(&mut self, before: &[JsonStep], table: &DeTable<'_>, r: &mut ConfigReader<'_>) {
         for (key, value) in table {
-            let (at, node) = (r.span(key.span()), TomlNode { value: value.get_ref(), at: r.span(value.span()) });
+            let at = r.span(key.span());
+            let node = TomlNode { value: value.get_ref(), at: r.span(value.span()) };
             let Some(path) = parse_json_path(key.get_ref()).map_or_else(|error| error.report(at, key.get_ref(), r), Some) else { continue };
             let steps = [before, &path.0].concat();
             match node.value {

@@ -150,7 +150,8 @@ impl Expanded {
     /// Texts that may stand for this one where variables are unknown, the most likely first. Each differs between variables as far as it can,
     /// so that two keys do not seem to have the same value.
     fn stand_ins(&self, keys: &[String], schema: &ValueSchema) -> Vec<String> {
-        let (name, number) = (self.text(), self.joined(|name, _| number_placeholder(name)));
+        let name = self.text();
+        let number = self.joined(|name, _| number_placeholder(name));
         let mut texts = match (&self.parts[..], keys.last().map_or("", String::as_str)) {
             // These keys take any text, which is looked at later.
             ([_], "limit") => vec![format!("{number}/s per client_ip")],

@@ -346,7 +346,8 @@ impl Documents {
     /// Adds the documents to what was read from the node's own file, if that asks for them. If the current ones cannot be served with
     /// it, those that are served stay.
     pub(crate) async fn begin_reload(self: &Arc<Self>, own: GatewayConfig) -> Result<OwnReload<'_>, Unusable> {
-        let (turn, own) = (self.serving.turn.lock().await, Arc::new(own));
+        let turn = self.serving.turn.lock().await;
+        let own = Arc::new(own);
         self.composer.forget_assembled();
         let served = self.gateway();
         // The admin API keeps the providers' names from its start, and with documents the same name would mean one of `main`.

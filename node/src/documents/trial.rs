@@ -216,7 +216,8 @@ impl Trial {
     }
 
     async fn tell_members(&self, call: Call) {
-        let (members, call) = (super::lock(&self.members).clone(), &call);
+        let members = super::lock(&self.members).clone();
+        let call = &call;
         join_all(members.into_iter().map(|name| async move { self.documents.call::<Value>(&name, call.clone()).await })).await;
     }
 

@@ -18,7 +18,8 @@ pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
     let is_new = node.status.awaits_configuration() && node.cluster_node.as_ref().is_some_and(|cluster| cluster.expects_peers());
     let is_behind = node.documents.is_source() && (is_new || node.records.catching_up().is_some());
     node.status.set_behind(is_behind);
-    let (node, first) = (node.clone(), node.snapshot.load().gateway.revision.clone());
+    let first = node.snapshot.load().gateway.revision.clone();
+    let node = node.clone();
     async move {
         if !is_behind {
             return;

@@ -115,7 +115,8 @@ impl Usage {
 
     pub(super) async fn fetch_catalog(self: &Arc<Self>, member: &str) -> Result<(), AskFailure> {
         for _ in 0..ANSWERS_MAX {
-            let (position, asked) = (self.state.lock().await.catalog.files.position_at(member), self.now());
+            let position = self.state.lock().await.catalog.files.position_at(member);
+            let asked = self.now();
             let asking = timeout(FETCH_TIMEOUT, self.ask_peer::<ChangedValues>(member, Question::Catalog(position)));
             let changes = asking.await.unwrap_or_else(|_| Err(AskFailure::Unreachable("it does not respond in time".into())))?;
             let member = Arc::<str>::from(member);

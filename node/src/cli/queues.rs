@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     admin::{QueueReport, request_story::text, watch::rounded},
+    lifecycle::problem_counts::count,
     queues::Books,
 };
 use serde_json::{Value, json};
@@ -147,7 +148,9 @@ pub(super) fn backlog_lines(list: &Value, mut line: impl FnMut(&QueueReport, Str
     let reports = list.as_array().into_iter().flatten().filter_map(|report| serde_json::from_value::<QueueReport>(report.clone()).ok());
     let of_report = |report: QueueReport| {
         let (waiting, dead) = report.waiting.zip(report.dead).filter(|(waiting, dead)| waiting + dead > 0 && !report.is_in_broker)?;
-        line(&report, format!("{waiting} waiting messages and {dead} dead letters of queue {}", report.queue)).map(|line| line + "\n")
+        let waiting = count(waiting as usize, "waiting message");
+        let dead = count(dead as usize, "dead letter");
+        line(&report, format!("{waiting} and {dead} of queue {}", report.queue)).map(|line| line + "\n")
     };
     reports.filter_map(of_report).collect()
 }

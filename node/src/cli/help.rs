@@ -24,18 +24,22 @@ pub(super) struct Args {
 }
 
 /// The whole command line. clap has no headings for commands, so their list is part of the template.
+///
+/// Scripts find the commands under `Commands:`, up to the next line that ends with a colon. So the titles of groups have none.
 pub(super) fn grouped_command() -> Command {
     let command = Cli::command();
     let heading = command.get_styles().get_header();
     let literal = command.get_styles().get_literal();
     let mut template = StyledStr::from("{about}\n\n{usage-heading} {usage}\n");
+    let _ = writeln!(template, "\n{heading}Commands:{heading:#}");
     for (title, names) in GROUPS {
-        let _ = writeln!(template, "\n{heading}{title}:{heading:#}");
+        let _ = writeln!(template, "\n{heading}{title}{heading:#}");
         for name in *names {
             let about = command.find_subcommand(name).and_then(Command::get_about).expect("a group has commands with a summary");
             let _ = writeln!(template, "  {literal}{name:<14}{literal:#}{about}");
         }
     }
+    let _ = writeln!(template, "\n{heading}Options:{heading:#}\n{{options}}");
     template.push_str("\n`shoal help COMMAND` shows the options of a command.\n");
     command.help_template(template)
 }
@@ -65,5 +69,15 @@ mod tests {
         assert_eq!(grouped, all);
         let text = command.render_help().to_string();
         assert_eq!(text.lines().filter(|line| line.chars().count() > 80).collect::<Vec<_>>(), [""; 0]);
+    }
+
+    #[test]
+    fn commands_and_flags_are_under_the_headings_of_earlier_releases() {
+        let text = grouped_command().render_help().to_string();
+        let headings: Vec<&str> = text.lines().filter(|line| line.ends_with(':')).collect();
+        assert_eq!(headings, ["Commands:", "Options:"]);
+        let (commands, options) = text.split_once("\nOptions:\n").unwrap();
+        assert!(commands.contains("\nFirst steps\n  demo "), "{text}");
+        assert!(options.contains("  -V, --version "), "{text}");
     }
 }

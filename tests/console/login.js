@@ -20,14 +20,18 @@ async function visit(browser, name, path) {
 }
 
 async function sessionCookies(page) {
-  return (await page.context().cookies(origin)).filter(({ name }) => !name.endsWith('+start'));
+  return (await page.context().cookies(origin)).filter(({ name }) => !name.includes('+start'));
 }
 
 async function tenTabs(browser) {
   const context = await browser.newContext({ ignoreHTTPSErrors: true });
   const tabs = await Promise.all(Array.from({ length: 10 }, () => context.newPage()));
   const address = (number) => `${origin}/tabs/${number}?next=%2Fa%20b`;
-  const atTheirPages = async () => (await Promise.all(tabs.map(text))).filter((it, number) => it === 'ann' && tabs[number].url() === address(number)).length;
+  const atTheirPages = async () => {
+    const seen = await Promise.all(tabs.map(async (tab) => `${tab.url()}: ${await text(tab)}`));
+    const astray = seen.filter((it, number) => it !== `${address(number)}: ann`);
+    return [tabs.length - astray.length, ...astray].join('\n');
+  };
   await Promise.all(tabs.map((tab, number) => tab.goto(address(number))));
   for (const tab of tabs) await signIn(tab, 'ann');
   console.log(`tabs that have waited at the issuer and are at their pages: ${await atTheirPages()}`);
@@ -52,7 +56,6 @@ async function logout(browser, page) {
   console.log(`a copy of the cookie: ${await statuses()}`);
   const begun = Date.now();
   await page.evaluate(() => location.assign('/login/logout'));
-  await page.waitForSelector('[name=logout]');
   let seen = await statuses();
   while (seen.includes(200) && Date.now() - begun < 20_000) seen = await statuses();
   console.error(`the logout holds on all nodes after ${Date.now() - begun} ms`);

@@ -9,7 +9,7 @@ mod seal;
 #[cfg(test)]
 mod tests;
 
-pub use pending_login::{Browser, CallbackStep, PendingLogin};
+pub use pending_login::{Browser, CallbackStep, PENDING_MAX, PendingLogin};
 pub use seal::SessionSeal;
 
 use super::{claims::Claims, identity::Identity, token_records::IssuedTokens, token_verifier::identity_of};

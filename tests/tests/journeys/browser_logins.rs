@@ -103,6 +103,35 @@ async fn chromium_signs_in_and_out_across_three_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn tabs_that_begin_without_a_cookie_do_not_undo_the_logins_of_each_other() {
+    let authority = Authority::new();
+    let (_origin, shop) = shop().await;
+    let Some(mut issuer) = Issuer::start(&authority).await else { return };
+    let gateway = Gateway::start(&[shop, provider("staff", &issuer, &authority, ""), greeting("/**", "")].concat()).await;
+    issuer.add_site(SITE, gateway.main()).await;
+    let mut ann = Visitor::new("ann", gateway.main(), &authority);
+    let mut tabs = vec![ann.clone(); 10];
+    let mut addresses = Vec::new();
+    for tab in &mut tabs {
+        addresses.push(tab.open_until("/cart", "/auth?").await.fields.get("location").expect("a redirect").to_string());
+    }
+    // Each time the first tab is at the issuer, the cookie of another tab arrives.
+    let mut next = addresses[0].clone();
+    ann.cookies.clone_from(&tabs[0].cookies);
+    for late in tabs[1..].chunks(5) {
+        let answer = ann.open_until(&next, "/login/callback?").await;
+        let Some(callback) = answer.fields.get("location") else { break };
+        next = callback.into();
+        ann.cookies.extend(late.iter().flat_map(|tab| tab.cookies.clone()));
+    }
+    assert_eq!(ann.open(&next).await.text(), "ann");
+    for address in &addresses[1..] {
+        assert_eq!(ann.open(address).await.text(), "ann");
+    }
+    assert_eq!(ann.cookies.len(), 2, "cookies do not pile up: {:?}", ann.cookies.keys());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
     let authority = Authority::new();
     let (origin, shop) = shop().await;

@@ -1,7 +1,7 @@
 //! A login that is under way, and what becomes of its callback.
 //!
-//! A browser has one small cookie for all its tabs. All else travels sealed in `state`, so that tabs neither overwrite each other nor pile
-//! up cookies.
+//! A browser has one small cookie for all its tabs, and all else travels sealed in `state`, so that cookies do not pile up. Tabs that begin
+//! at once, before there is such a cookie, each get one with a name of its own, so that they do not overwrite each other.
 
 use aws_lc_rs::{constant_time, digest};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A callback that comes later begins the login again.
-const PENDING_MAX: u64 = 60 * 60;
+pub const PENDING_MAX: u64 = 60 * 60;
 
 /// So many logins, each within `LOOP_PAUSE` of the one before, are a loop. Browsers give up after twenty redirects.
 const LOOP_LOGINS: u32 = 3;
@@ -18,7 +18,7 @@ const LOOP_PAUSE: u64 = 10;
 /// Issuers bound the length of `state`.
 const RETURN_MAX: usize = 1_024;
 
-/// What the cookie for logins under way says.
+/// What a cookie for logins under way says.
 #[derive(Clone)]
 pub struct Browser {
     id: String,
@@ -60,6 +60,16 @@ impl Browser {
         Some(Self { id: id.into(), logins: parts.next()?.parse().ok()?, last: parts.next()?.parse().ok()? })
     }
 
+    /// Tells its cookie from those of other tabs.
+    pub fn label(&self) -> &str {
+        self.id.get(..6).unwrap_or(&self.id)
+    }
+
+    /// Of several, the one that has counted the last login goes on.
+    pub fn latest(all: &[Self]) -> Option<&Self> {
+        all.iter().max_by_key(|browser| browser.last)
+    }
+
     pub fn is_in_loop(&self, now: u64) -> bool {
         self.logins >= LOOP_LOGINS && now.abs_diff(self.last) <= LOOP_PAUSE
     }
@@ -97,14 +107,14 @@ impl PendingLogin {
     }
 
     /// `session` is the id of the one that the browser has now, if it has not ended.
-    pub fn at_callback(&self, browser: Option<&Browser>, session: Option<u64>, now: u64) -> CallbackStep {
+    pub fn at_callback(&self, browsers: &[Browser], session: Option<u64>, now: u64) -> CallbackStep {
         let is_same = |browser: &Browser| constant_time::verify_slices_are_equal(browser.id.as_bytes(), self.browser.as_bytes()).is_ok();
         if session.is_some() && session != self.replaces {
             CallbackStep::Return
-        } else if !browser.is_some_and(is_same) {
-            CallbackStep::BeginAgain("the browser has not sent back the cookie of its login; it may block cookies")
         } else if now.saturating_sub(self.began) > PENDING_MAX {
             CallbackStep::BeginAgain("the login was begun more than an hour ago")
+        } else if !browsers.iter().any(is_same) {
+            CallbackStep::BeginAgain("the browser has not sent back the cookie of its login; it may block cookies")
         } else {
             CallbackStep::Exchange
         }

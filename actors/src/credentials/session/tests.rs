@@ -106,14 +106,15 @@ fn a_seal_opens_only_for_its_host_and_purpose_and_outlasts_the_change_to_another
 
 #[test]
 fn a_code_is_exchanged_only_for_the_browser_that_has_begun_and_only_once() {
-    let own = Browser::new(&"a".repeat(43));
-    let other = Browser::new(&"b".repeat(43));
-    let pending = PendingLogin::new("/cart", "secret".into(), (&own, Some(1)), false, NOW);
-    assert_eq!(pending.at_callback(Some(&own), None, NOW), CallbackStep::Exchange);
-    assert_eq!(pending.at_callback(Some(&own), Some(1), NOW), CallbackStep::Exchange);
-    assert_eq!(pending.at_callback(Some(&own), Some(2), NOW), CallbackStep::Return);
-    for (browser, age) in [(Some(&other), 0), (None, 0), (Some(&own), 3_601)] {
-        assert!(matches!(pending.at_callback(browser, None, NOW + age), CallbackStep::BeginAgain(_)));
+    let both = ["a", "b"].map(|letter| Browser::new(&letter.repeat(43)));
+    let (other, own) = both.split_at(1);
+    let pending = PendingLogin::new("/cart", "secret".into(), (&own[0], Some(1)), false, NOW);
+    assert_eq!(pending.at_callback(own, None, NOW), CallbackStep::Exchange);
+    assert_eq!(pending.at_callback(&both, None, NOW), CallbackStep::Exchange);
+    assert_eq!(pending.at_callback(own, Some(1), NOW), CallbackStep::Exchange);
+    assert_eq!(pending.at_callback(own, Some(2), NOW), CallbackStep::Return);
+    for (browsers, age) in [(other, 0), (&[], 0), (own, 3_601)] {
+        assert!(matches!(pending.at_callback(browsers, None, NOW + age), CallbackStep::BeginAgain(_)));
     }
 }
 

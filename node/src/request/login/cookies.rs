@@ -1,4 +1,4 @@
-//! The cookies of logins: `NAME` has the session, `NAME+1` and so on its further parts, and `NAME+start` is for logins under way.
+//! The cookies of logins: `NAME` has the session, `NAME+1` and so on its further parts, and `NAME+start-LABEL` is for logins under way.
 //!
 //! With TLS their names begin with `__Host-`, so that no other host of the domain can set them.
 
@@ -7,8 +7,8 @@ use crate::{
     live::auth::{HeaderEdit, LiveLogin},
     request::{RequestContext, cookies::take_cookies},
 };
-use actors::credentials::session::{Browser, Session, SessionFault};
-use config::{LOGIN_COOKIE_PREFIX, SESSION_MAX};
+use actors::credentials::session::{Browser, PENDING_MAX, Session, SessionFault};
+use config::LOGIN_COOKIE_PREFIX;
 use http::{HeaderMap, HeaderValue, header};
 
 const HOST_PREFIX: &str = "__Host-";
@@ -16,6 +16,11 @@ const HOST_PREFIX: &str = "__Host-";
 /// Browsers drop a cookie whose name and value have more than 4,096 bytes.
 const PART_SIZE: usize = 3_900;
 const PARTS_MAX: usize = 5;
+
+const START: &str = "start-";
+
+/// One response removes so many cookies of other tabs, because proxies bound the size of its head. The rest expire.
+const REMOVED_MAX: usize = 16;
 
 /// Names and values. They are secrets, so they cannot be printed.
 #[derive(Clone, Default)]
@@ -46,8 +51,10 @@ impl CookieJar<'_> {
         self.sent.0.iter().find(|(own, value)| *own == name.as_bytes() && !value.is_empty()).map(|(_, value)| &**value)
     }
 
-    pub(super) fn browser(&self) -> Option<Browser> {
-        Browser::parse(self.get("start")?)
+    pub(super) fn browsers(&self) -> Vec<Browser> {
+        let prefix = self.name(START);
+        let sent = self.sent.0.iter().filter(|(name, _)| name.starts_with(prefix.as_bytes()));
+        sent.filter_map(|(_, value)| Browser::parse(value)).collect()
     }
 
     /// The session, whatever its age, and whether its seal is current. The first part begins with the number of parts.
@@ -62,7 +69,17 @@ impl CookieJar<'_> {
     }
 
     pub(super) fn set_browser(&self, browser: &Browser, context: &mut RequestContext) {
-        self.set("start", &browser.to_string(), SESSION_MAX.as_secs(), context);
+        self.set(&format!("{START}{}", browser.label()), &browser.to_string(), PENDING_MAX, context);
+    }
+
+    /// Changes the cookie that counts logins, and removes those of other tabs.
+    pub(super) fn keep_one_browser(&self, change: impl FnOnce(&Browser) -> Browser, context: &mut RequestContext) {
+        let browsers = self.browsers();
+        let Some(kept) = Browser::latest(&browsers) else { return };
+        self.set_browser(&change(kept), context);
+        for other in browsers.iter().filter(|other| other.label() != kept.label()).take(REMOVED_MAX) {
+            self.set(&format!("{START}{}", other.label()), "", 0, context);
+        }
     }
 
     /// `Err` says why it cannot be set, for operators.

@@ -14,7 +14,12 @@ use crate::{
         rejection::{LoginRefusal, notice_page, signed_out},
     },
 };
-use actors::credentials::{claims::Claims, session::SessionMark, token_verifier::TokenRefusal, unix_seconds};
+use actors::credentials::{
+    claims::Claims,
+    session::{Browser, SessionMark},
+    token_verifier::TokenRefusal,
+    unix_seconds,
+};
 use bytes::Bytes;
 use cluster::{offload, replica::Record};
 use http::{Method, Response};
@@ -40,9 +45,7 @@ pub(super) async fn by_user(visit: &LoginVisit, context: &mut RequestContext) ->
     for used in &visit.logins {
         let jar = visit.jar(used);
         jar.remove_session(context);
-        if let Some(browser) = jar.browser() {
-            jar.set_browser(&browser.without_logins(), context);
-        }
+        jar.keep_one_browser(Browser::without_logins, context);
         if let Ok((session, _)) = jar.session() {
             at_issuer.get_or_insert(used);
             let end = move |records: &ReplicatedRecords, provider: &str| {

@@ -119,8 +119,9 @@ async fn begin(visit: &LoginVisit, used: &UsedLogin, to: &str, is_second: bool, 
             policy.path
         )));
     }
-    if let Some(browser) = jar.browser().filter(|browser| browser.is_in_loop(now)) {
-        jar.set_browser(&browser.without_logins(), context);
+    let browser = Browser::latest(&jar.browsers()).cloned();
+    if browser.as_ref().is_some_and(|browser| browser.is_in_loop(now)) {
+        jar.keep_one_browser(Browser::without_logins, context);
         let why = jar.session().err().map_or("the session is not enough for the page", |fault| fault.text());
         return Err(invalid(format!("the browser has just signed in three times, and still: {why}")));
     }
@@ -128,14 +129,12 @@ async fn begin(visit: &LoginVisit, used: &UsedLogin, to: &str, is_second: bool, 
     let seal = login.seal("state", visit.site.host());
     let random = || outbound.world.random_u64();
     let secret = || seal.secret([random(), random()]).ok_or_else(|| unavailable(NO_KEYRING));
-    let browser = match jar.browser() {
+    let browser = match browser {
         Some(browser) => browser,
-        None => {
-            let browser = Browser::new(&secret()?);
-            jar.set_browser(&browser, context);
-            browser
-        }
+        None => Browser::new(&secret()?),
     };
+    // Also one that the browser has, so that it lasts as long as this login may take.
+    jar.set_browser(&browser, context);
     let pending = PendingLogin::new(to, secret()?, (&browser, visit.session_id(used, now)), is_second, now);
     let state = seal.close(random(), &pending).ok_or_else(|| unavailable(NO_KEYRING))?;
     let callback = visit.page_address(used, "callback");
@@ -163,7 +162,7 @@ async fn callback(visit: &LoginVisit, context: &mut RequestContext) -> PageResul
     let found = visit.logins.iter().find_map(|used| Some((used, open(used)?.0)));
     let (used, pending) = found.ok_or_else(|| invalid("`state` is missing, damaged, or was not made by this cluster for this host"))?;
     let now = unix_seconds(context.wall_time());
-    let why = match pending.at_callback(visit.jar(used).browser().as_ref(), visit.session_id(used, now), now) {
+    let why = match pending.at_callback(&visit.jar(used).browsers(), visit.session_id(used, now), now) {
         CallbackStep::Return => None,
         CallbackStep::BeginAgain(why) => Some(why.to_string()),
         CallbackStep::Exchange => complete(visit, used, &pending, context).await?,
@@ -213,9 +212,7 @@ async fn complete(
     let now = grant.issued;
     let session = Session::begin(id, grant, (login.name(), &login.policy), &used.wanted_claims(), &login.keys.issued);
     jar.set_session(&session, now, context).map_err(unavailable)?;
-    if let Some(browser) = jar.browser() {
-        jar.set_browser(&browser.after_login(now), context);
-    }
+    jar.keep_one_browser(|browser| browser.after_login(now), context);
     context.report.identity = Some(session.into_identity(&login.policy).into());
     login.count("completed");
     Ok(None)

@@ -1,15 +1,16 @@
 //! Every promise in every combination: one to three nodes whose routes have random features, with callers of all kinds, while operators do
 //! what operators do.
 //!
-//! `plan` draws a run from `features`, and `texts` writes its configuration. `caller`, `endpoint` and `operator` play it and write the
-//! `ledger`, by which `promises` judges it; `routes` is their plain model of the configuration. `known` lists what is not mended yet, and
-//! `coverage` counts the combinations.
+//! `plan` draws a run from `features`, and `texts` writes its configuration. `caller`, `endpoint`, `issuer` and `operator` play it and
+//! write the `ledger`, by which `promises` judges it; `routes` is their plain model of the configuration. `known` lists what is not mended
+//! yet, and `coverage` counts the combinations.
 
 mod caller;
 mod calls;
 mod coverage;
 mod endpoint;
 mod features;
+mod issuer;
 mod known;
 mod ledger;
 mod machines;

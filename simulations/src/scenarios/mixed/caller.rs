@@ -16,7 +16,7 @@ use bytes::Bytes;
 use flate2::read::GzDecoder;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{
-    Request, Response,
+    HeaderMap, Request, Response,
     body::Incoming,
     client::conn::{http1, http2},
 };
@@ -31,6 +31,7 @@ use tokio::{
 use turmoil::net::TcpStream;
 
 pub(super) const HOST: &str = "shop.test";
+pub(super) const SESSION_COOKIE: &str = "shoal-login-people=";
 
 /// How long a caller waits, and how long one does that leaves.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -88,7 +89,8 @@ pub(super) async fn send(ledger: SharedLedger, call: Call) -> Call {
 
 /// The value of `Authorization` for a caller with a token.
 pub(super) fn bearer(call: &Call) -> Option<String> {
-    let mut claims = json!({ "iss": "https://login.test", "aud": "api", "sub": call.subject()?, "exp": EPOCH.as_secs() + 86_400 });
+    let subject = call.subject().filter(|_| !call.is_of_browser())?;
+    let mut claims = json!({ "iss": "https://login.test", "aud": "api", "sub": subject, "exp": EPOCH.as_secs() + 86_400 });
     if call.who == Who::Jorg {
         claims["name"] = if call.habits.contains("accents") { "Jörg" } else { "Joerg" }.into();
     } else {
@@ -101,15 +103,16 @@ pub(super) fn bearer(call: &Call) -> Option<String> {
     Some(format!("Bearer {}", jsonwebtoken::encode(&Header::default(), &claims, &key).expect("any claims can be signed")))
 }
 
-pub(super) fn headers(call: &Call, api_key: Option<&str>) -> Vec<(&'static str, String)> {
+pub(super) fn headers(call: &Call, key: Option<&str>) -> Vec<(&'static str, String)> {
     let flag = |is_set: bool, value: &str| is_set.then(|| value.to_owned());
     let all = [
         ("x-case", Some(call.case.to_string())),
         ("authorization", bearer(call)),
-        ("x-api-key", api_key.map(String::from)),
+        ("x-api-key", key.filter(|_| !call.is_of_browser()).map(String::from)),
+        ("cookie", key.filter(|_| call.is_of_browser()).map(|session| format!("{SESSION_COOKIE}{session}"))),
         ("x-beta", flag(call.is_beta, "1")),
         ("x-shopper", flag(call.is_shopper, "shopper")),
-        ("origin", flag(call.case.is_multiple_of(5), "https://app.test")),
+        ("origin", flag(call.case.is_multiple_of(5) && !call.is_of_browser(), "https://app.test")),
         ("prefer", flag(call.prefers_async, "respond-async")),
         ("content-type", flag(call.is_write(), "application/json")),
         ("accept-encoding", flag(call.habits.contains("gzip"), "gzip")),
@@ -141,8 +144,20 @@ async fn exchange(call: &Call, headers: Vec<(&'static str, String)>) -> Result<A
     read(call, response).await
 }
 
+/// Takes the line that sets the session's cookie out of a response, and returns the cookie's value.
+pub(super) fn take_session(headers: &mut HeaderMap) -> Option<String> {
+    let lines = headers.get_all("set-cookie").iter().cloned();
+    let (own, others): (Vec<_>, Vec<_>) = lines.partition(|line| line.as_bytes().starts_with(SESSION_COOKIE.as_bytes()));
+    headers.remove("set-cookie");
+    for line in others {
+        headers.append("set-cookie", line);
+    }
+    Some(own.first()?.to_str().ok()?.strip_prefix(SESSION_COOKIE)?.split(';').next()?.to_owned())
+}
+
 async fn read(call: &Call, response: Response<Incoming>) -> Result<Answer, Box<dyn Error>> {
-    let (head, body) = response.into_parts();
+    let (mut head, body) = response.into_parts();
+    let session = take_session(&mut head.headers);
     let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).map(String::from);
     let mut bytes = body.collect().await?.to_bytes().to_vec();
     if header("content-encoding").is_some() && !bytes.is_empty() {
@@ -158,6 +173,7 @@ async fn read(call: &Call, response: Response<Incoming>) -> Result<Answer, Box<d
         made: header("x-made").and_then(|made| made.parse().ok()),
         message_id: header("x-shoal-message-id"),
         etag: header("etag"),
+        session,
         body,
         text: format!("{:?} {}", head.headers, String::from_utf8_lossy(&bytes)),
     })

@@ -12,6 +12,9 @@ use std::{fmt, time::Duration};
 /// What the callers of a run may do beside plain reads and writes.
 pub(super) const HABITS: [&str; 8] = ["accents", "conditions", "gzip", "h2", "keys", "leaving", "odd-paths", "ranges"];
 
+/// The habit of runs that have a login: some callers are browsers that have signed in.
+pub(super) const SESSIONS: &str = "sessions";
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Who {
     Nobody,
@@ -25,6 +28,10 @@ pub(super) enum Who {
     Jorg,
     /// Ann's token with another signature.
     Forger,
+    /// A browser whose session has what Ann's token has.
+    Dana,
+    /// A browser whose session has none of that, and which operators sign out.
+    Ole,
 }
 
 /// The hosts of callers. Routes with `allow` or `deny` admit only the office.
@@ -42,7 +49,7 @@ pub(super) struct Call {
     pub(super) team: usize,
     pub(super) from: Place,
     pub(super) who: Who,
-    /// The number of its API key.
+    /// The number of its API key or session.
     pub(super) key: Option<usize>,
     pub(super) method: Method,
     pub(super) path: String,
@@ -71,6 +78,8 @@ pub(super) struct Answer {
     pub(super) made: Option<usize>,
     pub(super) message_id: Option<String>,
     pub(super) etag: Option<String>,
+    /// The new value of the session's cookie, which `text` does not have.
+    pub(super) session: Option<String>,
     /// What the caller has now: the body if it is JSON, or the copy that a 304 has confirmed.
     pub(super) body: Value,
     /// Head and body.
@@ -154,7 +163,9 @@ impl Call {
                 );
             }
             "ranges" if !self.is_write() => self.range = Some(*rng.pick(&["0-9", "10-19"])),
-            "odd-paths" | "ranges" => return,
+            SESSIONS if self.who == Who::Ann => self.who = Who::Dana,
+            SESSIONS if self.who == Who::Jorg => self.who = Who::Ole,
+            "odd-paths" | "ranges" | SESSIONS => return,
             "conditions" if self.is_write() => return,
             _ => {}
         }
@@ -167,6 +178,10 @@ impl Call {
 
     pub(super) fn is_write(&self) -> bool {
         self.method != Method::GET
+    }
+
+    pub(super) fn is_of_browser(&self) -> bool {
+        matches!(self.who, Who::Dana | Who::Ole)
     }
 
     /// The path without double slashes.
@@ -183,11 +198,13 @@ impl Call {
         self.is_write().then(|| json!({ "case": self.case, "qty": qty, "price": 0 }).to_string())
     }
 
-    /// The subject of its token.
+    /// The subject of its token or session.
     pub(super) fn subject(&self) -> Option<&'static str> {
         match self.who {
             Who::Ann | Who::Forger => Some("ann"),
             Who::Jorg => Some("jorg"),
+            Who::Dana => Some("dana"),
+            Who::Ole => Some("ole"),
             Who::Nobody | Who::Acme | Who::Globex => None,
         }
     }

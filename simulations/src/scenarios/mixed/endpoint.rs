@@ -1,7 +1,8 @@
 //! The endpoints of both teams: a store with a version for each path, which writes into each answer what it was asked and by whom.
-//! The same host has sites that a mistaken change may point at, a collector of traces, a processor, and a mirror.
+//! The same host has sites that a mistaken change may point at, a collector of traces, a processor, a mirror, and the issuer.
 
 use super::{
+    issuer::{self, ISSUER_PORT},
     ledger::{Arrival, SharedLedger},
     routes::{Site, TEAMS},
 };
@@ -51,14 +52,14 @@ pub(super) fn name_of_credential(credential: &str) -> String {
 struct Endpoint {
     seed: u64,
     port: u16,
-    /// `None` for the collector, the processor and the mirror.
+    /// `None` for the collector, the processor, the mirror and the issuer.
     of: Option<(usize, Site)>,
     ledger: SharedLedger,
 }
 
 pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
     let sites = (0..TEAMS.len()).flat_map(|team| SITES.map(|site| (port(team, site), Some((team, site)))));
-    for (port, of) in sites.chain([(COLLECTOR_PORT, None), (PROCESSOR_PORT, None), (MIRROR_PORT, None)]) {
+    for (port, of) in sites.chain([COLLECTOR_PORT, PROCESSOR_PORT, MIRROR_PORT, ISSUER_PORT].map(|port| (port, None))) {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
         let endpoint = Endpoint { seed, port, of, ledger: ledger.clone() };
         tokio::spawn(async move {
@@ -99,6 +100,9 @@ impl Endpoint {
                 .status(if refuses { PROCESSOR_REFUSES } else { 200 })
                 .body(Full::default())
                 .map_err(io::Error::other);
+        }
+        if self.port == ISSUER_PORT {
+            return Ok(Response::new(Full::from(issuer::answer(head.uri.path(), &String::from_utf8_lossy(&body)).to_string())));
         }
         if self.port == MIRROR_PORT {
             return self.answer_copy(head, &body).await;

@@ -38,7 +38,7 @@ impl Feature {
 
 pub(super) const ENQUEUE: &[&str] = &["enqueue.prefer", "enqueue"];
 pub(super) const CACHE: &[&str] = &["cache", "cache.stale"];
-const AUTH: &[&str] = &["auth", "auth.token"];
+pub(super) const AUTH: &[&str] = &["auth", "auth.token", "auth.login"];
 
 pub(super) const FEATURES: &[Feature] = &[
     route("id", "id = '$ID'"),
@@ -71,6 +71,7 @@ pub(super) const FEATURES: &[Feature] = &[
     route("importance", "importance = 'low'"),
     route("auth", "auth = ['keys', 'staff']"),
     route("auth.token", "auth = 'staff'"),
+    route("auth.login", "auth = ['keys', 'staff', 'people']"),
     route("auth.optional", "auth.optional = ['keys', 'staff']"),
     route("scopes", "scopes = ['admin']").with(AUTH),
     route("roles", "roles = ['admin']").with(AUTH),

@@ -37,6 +37,8 @@ pub(super) struct Ledger {
     pub(super) is_away: [bool; TEAMS.len()],
     pub(super) keys: Vec<ApiKey>,
     pub(super) calls: Vec<Call>,
+    /// The requests for the pages of the login, which are no calls.
+    pub(super) login_requests: u64,
     pub(super) arrivals: Vec<Arrival>,
     /// The copies that the mirror has got.
     pub(super) mirrored: Vec<Arrival>,
@@ -59,6 +61,7 @@ pub(super) struct Ledger {
     pub(super) messages_kept: Option<u64>,
 }
 
+/// An API key, or the cookie of a session.
 pub(super) struct ApiKey {
     pub(super) who: Who,
     pub(super) id: String,
@@ -166,6 +169,10 @@ impl Ledger {
             answer.as_ref().filter(|_| !call.is_write() && call.range.is_none())
         {
             self.copies.insert(call.target(), (etag.clone(), body.clone()));
+        }
+        let renewed = answer.as_ref().and_then(|answer| answer.session.clone()).filter(|value| call.is_of_browser() && !value.is_empty());
+        if let Some((key, value)) = call.key.zip(renewed) {
+            self.keys[key].value = value;
         }
         call.ended = Some(now);
         call.answer = answer;

@@ -1,12 +1,13 @@
 //! The operators of a run: they set the cluster up, take the steps of the plan one after the other, and ask for the books at the end.
 //!
 //! This file has what the steps have in common. `changes` has the steps that change the configuration, `accidents` those that happen to
-//! nodes, `bans` the one that bans a caller, and `inspection` those that only look.
+//! nodes, `bans` the one that bans a caller, `logins` what concerns browsers, and `inspection` those that only look.
 
 mod accidents;
 mod bans;
 mod changes;
 mod inspection;
+mod logins;
 
 use super::{
     NODES,
@@ -81,6 +82,7 @@ impl Operator {
             self.machines.until_ready(node).await;
         }
         sleep(PAUSE).await;
+        self.sign_in().await?;
         self.ledger.lock().are_callers_active = true;
         for _ in 0..=QUOTA {
             self.shop(0).await;
@@ -166,14 +168,17 @@ impl Operator {
         self.send_all(calls.map(|call| Call { is_shopper: true, ..call })).await;
     }
 
-    /// The calls that show whether a node is up to date: for its documents, with a key that may be revoked, without credentials, and
-    /// beyond the quotas.
+    /// The calls that show whether a node is up to date: for its documents, with a key or session that may be revoked, without
+    /// credentials, and beyond the quotas.
     async fn probe(&self, node: usize) {
         let mut calls = Vec::new();
         for team in 0..TEAMS.len() {
             calls.push(Call::for_stamp(node, team));
             for aimed in (0..SLOTS.len()).map(|slot| Call::aimed(node, team, slot)) {
                 calls.extend([Who::Nobody, Who::Globex].map(|who| Call { who, from: Place::Office, ..aimed.clone() }));
+                if self.has_sessions() {
+                    calls.push(Call { who: Who::Ole, ..aimed.clone() });
+                }
                 calls.push(Call { is_shopper: true, ..aimed });
             }
         }
@@ -198,7 +203,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Revokes a key, whose caller goes on using it.
+    /// Revokes a key and ends a session, whose callers go on using them.
     async fn revoke(&mut self) {
         let node = self.some_node();
         let (key, id) = {
@@ -215,6 +220,7 @@ impl Operator {
             let due = std::array::from_fn(|node| if confirming.contains(&node) { before[node].min(shim::elapsed()) } else { before[node] });
             self.ledger.lock().keys[key].revoked = Some((asked, due));
         }
+        self.sign_out(node).await;
         self.probe_all().await;
     }
 

@@ -3,7 +3,7 @@
 //! All is drawn first and left out afterwards, so that a run without one of its elements has all the others.
 
 use super::{
-    calls::HABITS,
+    calls::{HABITS, SESSIONS},
     features::{FEATURES, Names, with_feature, without_features},
     routes::{Document, Route, SLOTS, TEAMS},
     texts,
@@ -83,7 +83,7 @@ impl Plan {
             nodes: 1 + rng.below(3),
             has_documents: !rng.one_in(4),
             has_traces: rng.one_in(4),
-            habits: HABITS.into_iter().filter(|_| rng.one_in(3)).collect(),
+            habits: HABITS.into_iter().filter(|_| rng.one_in(3)).chain(features.contains("auth.login").then_some(SESSIONS)).collect(),
             steps: (0..STEPS).map(|_| Step { action: ACTIONS[rng.below(ACTIONS.len())], seed: rng.draw() }).collect(),
             documents: draw_documents(&mut rng, &features),
             features,
@@ -176,7 +176,7 @@ pub(super) fn draw_route(rng: &mut SeededRng, team: usize, slot: usize, features
 
 /// The document with one route added, removed, drawn anew, or with one feature more or less.
 pub(super) fn draw_change(rng: &mut SeededRng, document: &Document, features: &Names) -> Document {
-    const PROTECTION: [&str; 5] = ["auth", "auth.token", "allow", "operations", "openapi"];
+    const PROTECTION: [&str; 6] = ["auth", "auth.token", "auth.login", "allow", "operations", "openapi"];
     let mut changed = document.clone();
     let slot = rng.below(SLOTS.len());
     let kind = rng.below(5);

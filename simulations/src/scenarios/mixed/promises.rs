@@ -8,6 +8,7 @@ mod answers;
 mod tests;
 
 use super::{
+    caller::SESSION_COOKIE,
     calls::{Call, Place, Who},
     endpoint::PROCESSOR_REFUSES,
     features::Names,
@@ -69,14 +70,14 @@ impl Finding {
 pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
     let mut found = ledger.findings.clone();
     for call in &ledger.calls {
-        let checks = [access, banned, secrets, stamp, success, undo, answers::own_answer, answers::fresh];
+        let checks = [access, banned, secrets, session_of_another, stamp, success, undo, answers::own_answer, answers::fresh];
         found.extend(checks.iter().filter_map(|check| check(ledger, call)));
     }
     for arrival in &ledger.arrivals {
-        found.extend([reaches_endpoint, answers::own_request].iter().filter_map(|check| check(ledger, arrival)));
+        found.extend([reaches_endpoint, session_passed_on, answers::own_request].iter().filter_map(|check| check(ledger, arrival)));
     }
     for copy in &ledger.mirrored {
-        found.extend([reaches_endpoint, answers::own_copy].iter().filter_map(|check| check(ledger, copy)));
+        found.extend([reaches_endpoint, session_passed_on, answers::own_copy].iter().filter_map(|check| check(ledger, copy)));
     }
     found.extend(ledger.unflagged.iter().filter_map(|(at, before, after)| opened(ledger, *at, before, after)));
     found.extend(accounts::messages(ledger).into_iter().chain(accounts::usage(ledger)).chain(accounts::quotas(ledger)));
@@ -157,6 +158,19 @@ fn secrets(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let is_unread = |document: &Document| call.path.contains("/key-") && !call.path.ends_with(&format!("/key-{}", document.secret));
     (!ledger.documents_for(call).any(is_unread))
         .then(|| Finding::of(ledger, call, Promise::Secrets, "shown to callers", format!("is shown a secret: …{found}…")))
+}
+
+/// A browser that is given another's session shows in its later calls.
+fn session_of_another(ledger: &Ledger, call: &Call) -> Option<Finding> {
+    (call.answer.as_ref()?.session.is_some() && !call.is_of_browser())
+        .then(|| Finding::of(ledger, call, Promise::Secrets, "session of another", "is given the cookie of a session".into()))
+}
+
+fn session_passed_on(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> {
+    arrival.header("cookie").filter(|cookies| cookies.contains(SESSION_COOKIE))?;
+    let involved = calls_of(ledger, arrival).first().map(|call| ledger.involved(call)).unwrap_or_default();
+    let evidence = format!("{} arrives with the cookie of a session", arrival.target);
+    Some(Finding { promise: Promise::Secrets, symptom: "session passed on", involved, at: arrival.at, evidence })
 }
 
 fn is_in_trouble(ledger: &Ledger, call: &Call) -> bool {

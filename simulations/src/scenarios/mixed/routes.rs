@@ -2,7 +2,7 @@
 
 use super::{
     calls::{Call, Place, Who},
-    features::{ENQUEUE, Names, has_any},
+    features::{AUTH, ENQUEUE, Names, has_any},
 };
 
 pub(super) const TEAMS: [&str; 2] = ["orders", "billing"];
@@ -75,7 +75,7 @@ impl Route {
 
     /// Whether the manual calls it protected for this call: it needs credentials, or has `allow`.
     pub(super) fn protects(&self, call: &Call) -> bool {
-        has_any(&self.features, &["auth", "auth.token", "allow"]) || self.guards_operation(call)
+        has_any(&self.features, AUTH) || self.has("allow") || self.guards_operation(call)
     }
 
     fn matches(&self, slot: usize, call: &Call) -> bool {
@@ -100,22 +100,23 @@ impl Route {
         self.has("operations") && !call.is_write() && self.item(call).is_some()
     }
 
-    /// Whether the caller may pass. `is_key_valid` counts only for callers with an API key.
+    /// Whether the caller may pass. `is_key_valid` counts only for callers with an API key or a session.
     pub(super) fn admits(&self, call: &Call, is_key_valid: bool) -> bool {
         let is_token = matches!(call.who, Who::Ann | Who::Jorg);
-        let is_known = is_token || matches!(call.who, Who::Acme | Who::Globex) && is_key_valid;
+        let has_key = matches!(call.who, Who::Acme | Who::Globex) || call.is_of_browser() && self.has("auth.login");
+        let is_known = is_token || has_key && is_key_valid;
         let is_identified = if self.guards_operation(call) {
             call.who == Who::Ann
         } else if self.has("auth.token") {
             is_token
         } else if self.has("auth.optional") {
-            is_known || call.who == Who::Nobody
+            is_known || call.who == Who::Nobody || call.is_of_browser()
         } else {
-            is_known || !self.has("auth")
+            is_known || !has_any(&self.features, AUTH)
         };
         is_identified
-            && (matches!(call.who, Who::Ann | Who::Acme) || !self.has("scopes"))
-            && (call.who == Who::Ann || !has_any(&self.features, &["roles", "claims", "require"]))
+            && (matches!(call.who, Who::Ann | Who::Dana | Who::Acme) || !self.has("scopes"))
+            && (matches!(call.who, Who::Ann | Who::Dana) || !has_any(&self.features, &["roles", "claims", "require"]))
             && !(self.has("require.query") && call.query.contains("K%C3%B6ln"))
             && !(self.has("process") && (call.query.contains("Bonn") || self.has_service() && call.is_write() && !call.is_valid))
             && (call.from == Place::Office || !has_any(&self.features, &["allow", "deny"]))

@@ -3,6 +3,7 @@
 use super::{
     endpoint::{COLLECTOR_PORT, MIRROR_PORT, PROCESSOR_PORT, STORE, port},
     features::{Names, feature},
+    issuer,
     routes::{Document, Route, SLOTS, TEAMS},
 };
 use crate::scenarios::cluster::{loopback, node_sections, plan::ClusterPlan};
@@ -78,11 +79,15 @@ pub(super) fn own_sections(plan: &ClusterPlan, node: usize, has_documents: bool,
     text
 }
 
-/// The providers, and the rule for bans.
+/// The providers, the rule for bans, and a route that keeps the pages of the login there whatever the teams do.
 pub(super) fn main_document() -> String {
     let staff =
         format!("type = 'jwt'\nissuer = 'https://login.test'\naudiences = 'api'\nrequire_exp = false\nsecret.file = '{SIGNING_FILE}'");
-    format!("[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n\n[ban.probing]\ncount = 418\nafter = '{STRIKES}/min'\n")
+    let people = format!("type = 'oidc'\nissuer = '{}'\nclient_id = 'shop'\nclient_secret.file = '{SIGNING_FILE}'", issuer::address());
+    format!(
+        "[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n\n[auth.people]\n{people}\n\n\
+         [ban.probing]\ncount = 418\nafter = '{STRIKES}/min'\n\n[[route]]\nmatch = '/account'\nauth = 'people'\nrespond.body = 'yours'\n"
+    )
 }
 
 /// The schema and the OpenAPI document that a team's routes may name.

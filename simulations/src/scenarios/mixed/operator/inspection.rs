@@ -3,7 +3,7 @@
 use super::{
     super::{
         caller::{HOST, headers, send},
-        calls::{Call, Place},
+        calls::{Call, Place, SESSIONS},
         endpoint::PROCESSOR_REFUSES,
         features::Names,
         ledger::NEVER,
@@ -27,7 +27,8 @@ const USAGE: &str = "/v1/usage?by=none&since=2025-12-30&until=2026-01-03";
 
 impl Operator {
     pub(super) async fn explain(&mut self) {
-        let habits: Names = self.machines.plan.habits.iter().copied().filter(|habit| ["accents", "odd-paths"].contains(habit)).collect();
+        let habits: Names =
+            self.machines.plan.habits.iter().copied().filter(|habit| ["accents", "odd-paths", SESSIONS].contains(habit)).collect();
         for _ in 0..EXPLAINED {
             let node = self.some_node();
             let team = self.rng.below(TEAMS.len());

@@ -60,7 +60,7 @@ fn is_same_request(one: &Call, other: &Call) -> bool {
 
 /// A report that says it is complete has all calls that were answered, and none that was not sent.
 pub(super) fn usage(ledger: &Ledger) -> Option<Finding> {
-    let reported = ledger.usage?;
+    let reported = ledger.usage?.saturating_sub(ledger.login_requests);
     let answered = ledger.calls.iter().filter(|call| call.answer.is_some()).count() as u64;
     let involved: Names = ledger.actions(Duration::ZERO, NEVER);
     let evidence =

@@ -37,7 +37,7 @@ fn stored(by: &str, version: u64) -> Value {
 }
 
 fn answered(ledger: &mut Ledger, call: Call, at: Duration, status: u16, body: Value) -> &mut Answer {
-    let answer = Answer { status, made: None, message_id: None, etag: None, text: body.to_string(), body };
+    let answer = Answer { status, made: None, message_id: None, etag: None, session: None, text: body.to_string(), body };
     ledger.calls.push(Call { case: ledger.calls.len(), sent: at, ended: Some(at), answer: Some(answer), ..call });
     ledger.calls.last_mut().and_then(|call| call.answer.as_mut()).expect("it was just added")
 }
@@ -51,6 +51,16 @@ fn arrives(ledger: &mut Ledger, team: usize, site: Site, header: (&'static str, 
 fn a_caller_without_the_scope_must_not_be_served() {
     let check = |who| symptoms(&["auth", "scopes"], |ledger| _ = answered(ledger, read(who), s(1), 200, Value::Null));
     assert_eq!((check(Who::Ann), check(Who::Jorg)), (vec![], vec!["not admitted"]));
+}
+
+#[test]
+fn a_session_counts_only_where_its_login_does_and_its_cookie_goes_only_to_browsers() {
+    let check =
+        |feature, who| symptoms(&[feature], |ledger| answered(ledger, read(who), s(1), 200, Value::Null).session = Some("renewed".into()));
+    assert_eq!((check("auth.login", Who::Dana), check("auth", Who::Dana)), (vec![], vec!["not admitted"]));
+    assert_eq!(check("auth.login", Who::Ann), ["session of another"]);
+    let check = |cookie| symptoms(&[], |ledger| arrives(ledger, 0, Site::Right, ("cookie", cookie)));
+    assert_eq!((check("theme=dark"), check("shoal-login-people=1.a")), (vec![], vec!["session passed on"]));
 }
 
 #[test]

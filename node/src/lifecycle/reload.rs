@@ -132,7 +132,9 @@ impl ConfigFiles {
             }
         };
         let gateway = reload.gateway.clone();
-        if let Some(error) = missing_section(&running.gateway(), &gateway).filter(|_| !allow_empty) {
+        // The routes and listeners of objects are added later, and stay as long as the file asks for them.
+        let served = if gateway.kubernetes.is_some() { running.switch.base() } else { running.gateway() };
+        if let Some(error) = missing_section(&served, &gateway).filter(|_| !allow_empty) {
             running.count_rejected_revision();
             return (ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error) }, watched(running, files));
         }

@@ -2,6 +2,7 @@
 
 use super::websocket::{echo, echoing};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use node::lifecycle::reload::{ConfigFiles, ReloadOutcome};
 use serde_json::{Value, json};
 use shoal_tests::{
     Caller, Origin, ask,
@@ -18,6 +19,7 @@ use std::{
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
+use tokio::sync::mpsc;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 const ROUTES: &str = "/apis/gateway.networking.k8s.io/v1/namespaces/shop/httproutes";
@@ -229,6 +231,24 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
     let opened = json!({ "objects": [ingress("admin", "/web/admin/secrets", ("proxy-body-size", "1m"))], "impact": true });
     assert_eq!(node.post("/v1/objects/diff", opened).await.json()["same"], false);
     get(&node, "/web/admin/secrets").await.refuses(503, "E5310");
+
+    // The node's own file has no route, and is reloaded all the same. One that has lost `[kubernetes]` is incomplete.
+    let path = seat.state_dir().join("shoal.toml");
+    let whole = format!("{}[defaults]\nresponse.set.x-reloaded = 'yes'\n", seat.text());
+    let environment = Arc::new([("TOKEN".to_owned(), node.running().admin_token().reveal().to_owned())].into());
+    let files = ConfigFiles { path, environment };
+    let reload = async |text: &str| {
+        std::fs::write(&files.path, text).expect("it can be written");
+        let (report, mut outcomes) = mpsc::unbounded_channel();
+        tokio::select! {
+            () = files.watch(node.running(), mpsc::channel(1).1, |outcome| _ = report.send(outcome)) => unreachable!("it watches on"),
+            outcome = outcomes.recv() => outcome.expect("it reports"),
+        }
+    };
+    let half = reload(whole.split("[listen.https]").next().expect("a first part")).await;
+    assert!(matches!(half, ReloadOutcome::Rejected { error: Some(why), .. } if why.contains("it has no route")));
+    assert!(matches!(reload(&whole).await, ReloadOutcome::Applied { .. }));
+    assert_eq!(get(&node, "/web").await.fields.get("x-reloaded"), Some("yes"));
 
     until("the copy of the objects", || seat.state_dir().join("kubernetes.json").exists()).await;
     api.stop_api().await;

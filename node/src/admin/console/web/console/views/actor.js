@@ -67,7 +67,7 @@ export function actorView([node = "", id = ""]) {
   const inside = answer.value?.inside;
   return {
     title: `Actor ${id}`,
-    actions: mayDrill && answer.value && inTree.value && drills(id, inTree.value.items[0]?.below?.actors ?? 0),
+    actions: mayDrill && answer.value && loaded(inTree, ({ items }) => drills(id, items[0]?.below?.actors ?? 0)),
     body: [
       section("State", shoal`actors inspect ${id}` + atNode(node), loaded(answer, (actor) => facts([
         ["node", link(["actors", node])], ["kind", actor.kind], ["state", actorState(actor)], ["restarts", whole(actor.restarts)], ["mailbox", mailbox(actor)],

@@ -288,8 +288,9 @@ async fn whatever_fails_below_the_cluster_costs_no_request_and_comes_back() {
         a.until_page(&path, |actor| actor["restarts"].as_u64() > Some(0) && actor["state"] == "running").await;
     }
     all_see_all(&[&a, &b, &c]).await;
-    let views = a.until_page("/v1/views", |views| views["disagree"] == json!([])).await;
-    assert!(views["views"].as_array().expect("a list").iter().all(|view| view["told_by"] == "itself"), "{views:#}");
+    // Gossip may tell of a member before the link to it is back.
+    let all_tell = |views: &Value| views.as_array().expect("a list").iter().all(|view| view["told_by"] == "itself");
+    a.until_page("/v1/views", |views| views["disagree"] == json!([]) && all_tell(&views["views"])).await;
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     let served = calling.await.expect("no request fails");
     assert!(served > 10, "{served} requests are no load");

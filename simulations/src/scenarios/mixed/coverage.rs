@@ -72,7 +72,8 @@ impl Coverage {
     pub(crate) fn report(&self) -> (String, bool) {
         let names = || FEATURES.iter().map(|feature| feature.name);
         let pairs = names().enumerate().flat_map(|(at, one)| names().skip(at + 1).map(move |other| (one, other)));
-        let pairs: Vec<(&str, &str)> = pairs.filter(|(one, other)| can_stand_together(one, other)).collect();
+        // Asking the product about each pair takes a minute without optimisation, so a shorter sweep counts those that it refuses, too.
+        let pairs: Vec<(&str, &str)> = pairs.filter(|(one, other)| self.runs < ROUND || can_stand_together(one, other)).collect();
         let meetings: Vec<(&str, &str)> =
             ACTIONS.into_iter().chain([VIEW]).flat_map(|action| names().map(move |name| (action, name))).collect();
         let mut text = String::new();

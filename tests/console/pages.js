@@ -4,6 +4,7 @@
 //   node pages.js offers LINK [ADDRESS HEADING]…      the menu, and the buttons of each
 //   node pages.js replay LINK QUEUE ROUTE             replays the dead letters of a queue, and purges a route
 //   node pages.js overtaken LINK DOCUMENT             somebody else changes a document while it is edited
+//   node pages.js away LINK                           the first answers about usage lack a member, and later ones are whole
 const { PHONE, checkAccessibility, settled } = require('./looks.js');
 const { visit } = require('./visit.js');
 
@@ -95,4 +96,20 @@ async function overtaken(page) {
   console.log(JSON.stringify((await served()).slice(-10)));
 }
 
-visit(link, { look, text, offers, replay, overtaken }[scenario]);
+async function away(page) {
+  await settled(page, 'Overview');
+  const usage = (url) => url.pathname.endsWith('/v1/usage');
+  await page.route(usage, async (route) => {
+    const response = await route.fetch();
+    await route.fulfill({ response, json: { ...(await response.json()), silent: [{ name: 'eu-2', why: 'it does not respond in time' }] } });
+  });
+  await page.reload();
+  const warning = page.getByText('No answer from eu-2');
+  await warning.waitFor();
+  console.log('the member is named');
+  await page.unroute(usage);
+  await warning.waitFor({ state: 'detached' });
+  console.log('the warning is gone');
+}
+
+visit(link, { look, text, offers, replay, overtaken, away }[scenario]);

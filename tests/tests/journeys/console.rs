@@ -181,6 +181,18 @@ async fn the_certificate_of_a_listener_is_listed() {
 }
 
 #[tokio::test]
+async fn the_overview_stops_naming_a_member_once_it_answers_again() {
+    let (gateway, _folder) = serving("[[route]]\nmatch = '/'\nrespond = {}\n", "first").await;
+    assert_eq!(get(gateway.main(), "/").await.status, 200);
+    // Without counts, the console asks for them again anyway.
+    let has_counts = async || admin(&gateway, "GET /v1/usage?since=90d&by=day", json!({})).await["items"].get(0).cloned();
+    eventually_some("the request to be counted", has_counts).await;
+    let link = link_as(&gateway.admin_token(), &gateway).await;
+    let Some(seen) = open_pages(&["away", &link]).await else { return };
+    assert_eq!(seen, "the member is named\nthe warning is gone\n");
+}
+
+#[tokio::test]
 async fn what_a_role_may_not_do_is_not_offered() {
     let origin = Origin::ok().await;
     let (gateway, _folder) = serving(&shop(&origin), "").await;

@@ -15,6 +15,9 @@ import { stamp } from "./format.js";
 const TIMEOUT_MS = 15_000;
 const RETRY_MS = 2000;
 
+/** An answer that lacks the part of a member is asked for again after this time, also one that is otherwise read once. */
+const INCOMPLETE_MS = 5000;
+
 /** A large answer is asked for less often, so that it takes the node about a hundredth of its time. */
 const BYTES_PER_MS = 40;
 
@@ -77,10 +80,18 @@ async function ask(path, entry) {
   redraw();
 }
 
+/**
+ * The members whose part is missing in an answer.
+ * @param {Entry} entry
+ */
+const silentIn = (entry) => /** @type {{ silent?: Silent[] } | undefined} */ (entry.value)?.silent ?? [];
+
 /** @param {Entry} entry */
-function isDue({ error, every, at, bytes }) {
+function isDue(entry) {
+  const { error, every, at, bytes } = entry;
   const mayPass = error && (error.status === 0 || error.status >= 500);
-  return Date.now() - at >= (mayPass ? RETRY_MS : Math.max(every, bytes / BYTES_PER_MS));
+  const interval = silentIn(entry).length > 0 ? Math.min(every, INCOMPLETE_MS) : every;
+  return Date.now() - at >= (mayPass ? RETRY_MS : Math.max(interval, bytes / BYTES_PER_MS));
 }
 
 function askWhatIsDue() {
@@ -111,7 +122,7 @@ export function reread() {
 
 /** The members whose part is missing in any answer that the view has read so far. */
 export function missingMembers() {
-  const all = [...entries.values()].flatMap(({ isRead, value }) => (isRead && /** @type {{ silent?: Silent[] } | undefined} */ (value)?.silent) || []);
+  const all = [...entries.values()].filter(({ isRead }) => isRead).flatMap(silentIn);
   return [...new Map(all.map((member) => [member.name, member])).values()];
 }
 

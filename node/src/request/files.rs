@@ -4,6 +4,7 @@
 
 mod body;
 mod lookup;
+mod spelling;
 
 pub(crate) use body::FileBody;
 

@@ -3,7 +3,7 @@
 //! A file is judged by where it really is, after all links: within the folder, and not among the node's own files. The folder itself may be
 //! a link, which is followed anew for each request, because deployments switch versions that way.
 
-use super::body::PIECE_MAX;
+use super::{body::PIECE_MAX, spelling::is_as_stored};
 use crate::{
     cache::key::{CacheKey, KeyWriter},
     live::snapshot::LiveFiles,
@@ -96,6 +96,9 @@ impl FileSearch {
             return Err(ErrorKind::NotFound.into());
         }
         let (file, stamp) = self.disk.open_to_serve(&real)?;
+        if !is_as_stored(root, name, |path| self.disk.stamp(path).is_ok(), |folder| self.disk.list(folder)) {
+            return Err(ErrorKind::NotFound.into());
+        }
         let mut content = (stamp.length <= PIECE_MAX).then(|| vec![0; stamp.length as usize]);
         content.iter_mut().try_for_each(|content| file.read_at(0, content))?;
         let content_type = content_type_of(name).unwrap_or("application/octet-stream");

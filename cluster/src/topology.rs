@@ -9,6 +9,7 @@ use crate::{
     member::{ClusterView, Member, MemberLiveness, MemberSource, MemberState},
     stable_hash::stable_hash,
 };
+use config::ColdSort as _;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 mod next_hops;
@@ -53,9 +54,9 @@ fn recently_lost<'a>(me: &str, mut gone: Vec<&'a Member>) -> impl Iterator<Item 
         MemberLiveness::Gone { since } => Some(since),
         MemberLiveness::Alive | MemberLiveness::Left => None,
     };
-    gone.sort_by_key(|member| std::cmp::Reverse(since(member)));
+    gone.cold_sort_by_key(|member| std::cmp::Reverse(since(member)));
     gone.truncate(4 * GONE_DIALED);
-    gone.sort_by_key(|member| score(me, &member.name));
+    gone.cold_sort_by_key(|member| score(me, &member.name));
     gone.into_iter().take(GONE_DIALED)
 }
 
@@ -86,7 +87,7 @@ pub fn choose_representatives<'a>(region: &str, members: impl Iterator<Item = &'
         .map(|member| (readiness(member), u64::MAX - score(region, &member.name), member))
         .filter(|(readiness, ..)| *readiness < 3)
         .collect();
-    ranked.sort_by_key(|(readiness, score, member)| (*readiness, *score, &member.name));
+    ranked.cold_sort_by_key(|(readiness, score, member)| (*readiness, *score, &member.name));
 
     let mut chosen: Vec<&Member> = Vec::with_capacity(REPRESENTATIVES);
     // Zones are only spread among equally ready members: an additional zone is not worth a representative that is about

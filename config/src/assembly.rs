@@ -10,7 +10,8 @@ pub use held::{DocumentInputs, Fallbacks, HeldDocument, HeldDocuments, HeldState
 pub use newer_protection::NewerProtection;
 
 use crate::{
-    ConfigProblem, ConfigSource, Document, GatewayConfig, LoadResult, MAIN_DOCUMENT, Revision, catch_panic,
+    ColdCollect as _, ColdSort as _, ConfigProblem, ConfigSource, Document, GatewayConfig, LoadResult, MAIN_DOCUMENT, Revision,
+    catch_panic,
     check::{self, NodeSections, Part, SharedTables},
     check_document_name,
     documents::{CarriedFiles, document_path},
@@ -75,7 +76,7 @@ impl Assembler {
             if let Some(gateway) = &mut loaded.gateway {
                 // The files that the current versions name are watched, and kept from callers.
                 gateway.files.extend(failed.into_iter().flat_map(|earlier| earlier.files));
-                gateway.files.sort();
+                gateway.files.cold_sort();
                 gateway.files.dedup();
                 return loaded;
             }
@@ -165,7 +166,7 @@ impl<'s> DocumentSources<'s> {
         let earlier = |name: &str| sources.held.and_then(|(_, served)| served.inputs.0.get(name).cloned()).unwrap_or_default();
         let kept =
             sources.named(HeldState::Kept).into_iter().map(|name| (Arc::clone(&name), RecordingSource::repeating(earlier(&name), source)));
-        Self { live: RecordingSource::new(source), kept: kept.collect() }
+        Self { live: RecordingSource::new(source), kept: kept.cold_collect() }
     }
 
     fn of(&self, document: &str) -> &RecordingSource<'s> {
@@ -194,7 +195,7 @@ impl<'a> OwnFile<'a> {
 fn assemble(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut DocumentCache) -> (LoadResult, BTreeMap<Arc<str>, bool>) {
     let source = DocumentSources::new(sources, source);
     let mut r = ConfigReader::new(&source.live);
-    r.kept = source.kept.iter().map(|(name, source)| (Arc::clone(name), source as &dyn ConfigSource)).collect();
+    r.kept = source.kept.iter().map(|(name, source)| (Arc::clone(name), source as &dyn ConfigSource)).cold_collect();
     r.closing.documents = sources.named(HeldState::Closed);
     let built = catch_panic(|| {
         let gateway = build(sources, &source, cache, &mut r);
@@ -212,7 +213,7 @@ fn assemble(sources: Sources<'_>, source: &dyn ConfigSource, cache: &mut Documen
         (None, vec![ConfigProblem::reading_failed(sources.own.path(), &why)])
     });
     let mut files = r.referenced_files;
-    files.sort();
+    files.cold_sort();
     files.dedup();
     let gateway = gateway.map(|gateway| GatewayConfig { files: files.clone(), ..gateway });
     (LoadResult { gateway, problems, files, folders: r.searched_folders.into_iter().collect() }, with_node_values)

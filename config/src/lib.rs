@@ -10,6 +10,7 @@ mod allowances;
 mod assembly;
 mod bodies;
 mod check;
+mod cold;
 mod convert;
 mod descriptor_table;
 mod diff;
@@ -46,6 +47,7 @@ pub use bodies::{
     convert_openapi, yaml_options,
 };
 pub use check::key_vault_access;
+pub use cold::{ColdCollect, ColdSort};
 pub use convert::{
     CONVERT_SIZE_MAX, Conversion, ConversionCounts, ConvertError, convert_kong, convert_nginx, is_kong, is_nginx, with_plain_variables,
 };

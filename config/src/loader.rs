@@ -3,7 +3,7 @@
 //! This is the only module of the crate that reads files and the environment, and it does so only through a [`ConfigSource`].
 
 use crate::{
-    ConfigProblem, GatewayConfig,
+    ColdCollect as _, ColdSort as _, ConfigProblem, GatewayConfig,
     allowances::follow_links,
     file::{ConfigReader, Root, io_error_text},
     problem::codes,
@@ -57,7 +57,7 @@ pub struct OsSource {
 
 impl OsSource {
     pub fn new(env: impl IntoIterator<Item = (String, String)>) -> Self {
-        Self { env: env.into_iter().collect() }
+        Self { env: env.into_iter().cold_collect() }
     }
 }
 
@@ -213,7 +213,7 @@ impl<'r, 's> FileLoader<'r, 's> {
             }
         };
         found.retain(|path| path.file_name().and_then(|file| file.to_str()).is_some_and(|file| !file.starts_with('.') && glob(name, file)));
-        found.sort();
+        found.cold_sort();
         if found.is_empty() {
             self.reader.problems.warning(codes::EMPTY_INCLUDE, pattern.at, format!("`{}` matches no file", pattern.value));
         }

@@ -1,6 +1,6 @@
 //! Records what is read from files and variables, so that a result can be used again for as long as they stay the same.
 
-use crate::ConfigSource;
+use crate::{ColdSort as _, ConfigSource};
 use std::{
     cell::RefCell,
     collections::BTreeMap,
@@ -82,7 +82,7 @@ impl<'s> RecordingSource<'s> {
         let ask = || match question {
             Question::Read(path) => self.source.read(path).map_or_else(failed, |content| Answer::Content(content.into())),
             Question::List(folder) => self.source.list(folder).map_or_else(failed, |mut paths| {
-                paths.sort();
+                paths.cold_sort();
                 Answer::Paths(paths)
             }),
             Question::RealPath(path) => self.source.real_path(path).map_or_else(failed, Answer::Path),

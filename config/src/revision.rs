@@ -1,6 +1,6 @@
 //! Hashes the content of a configuration.
 
-use crate::Revision;
+use crate::{ColdSort as _, Revision};
 use fnv::FnvHasher;
 use std::hash::Hasher;
 
@@ -13,7 +13,7 @@ impl Revision {
 
     /// Documents are hashed as they are written: what is built from them differs between nodes, in paths and variables.
     pub(crate) fn from_hashes(mut hashes: Vec<u64>) -> Self {
-        hashes.sort_unstable();
+        hashes.cold_sort();
         let bytes: Vec<u8> = hashes.iter().flat_map(|hash| hash.to_be_bytes()).collect();
         let hash = format!("{:016x}", fnv(&bytes));
         Self(hash[..12].into())

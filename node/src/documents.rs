@@ -19,6 +19,7 @@ pub(crate) mod spec;
 mod transfer;
 mod trial;
 mod trial_watch;
+mod unified_diff;
 mod verdict;
 
 pub(crate) use change::{ChangeError, ChangeRequest, Expectation};

@@ -2,7 +2,7 @@
 
 use aws_lc_rs::digest;
 use bytes::Bytes;
-use config::DocumentContent;
+use config::{ColdCollect as _, DocumentContent};
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{collections::BTreeMap, fmt};
@@ -73,7 +73,7 @@ pub fn encode_content(content: &DocumentContent) -> Bytes {
 pub fn decode_content(bytes: &[u8]) -> Option<DocumentContent> {
     let StoredContent { main, files } = StoredContent::decode(bytes).ok()?;
     let content =
-        DocumentContent { main: main.into(), files: files.into_iter().map(|(path, bytes)| (path.into(), bytes.into())).collect() };
+        DocumentContent { main: main.into(), files: files.into_iter().map(|(path, bytes)| (path.into(), bytes.into())).cold_collect() };
     content.validate().is_ok().then_some(content)
 }
 

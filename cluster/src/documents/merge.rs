@@ -5,6 +5,7 @@
 
 use super::{BlobId, Contents, DocumentList, DocumentRevision, Head, ListEntry, ServedVersion, by_document::ByDocument};
 use crate::{hybrid_clock::Hlc, planted};
+use config::ColdSort as _;
 use std::{
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
@@ -91,7 +92,7 @@ impl Heads {
         let undecided = self.all.beside(&list.0).filter(|(_, heads, entry)| heads.iter().any(|head| is_unknown(head, *entry)));
         let undecided: Vec<Arc<str>> = undecided.map(|(document, ..)| document.clone()).collect();
         let mut waiting: Vec<Arc<Head>> = undecided.iter().filter_map(|document| self.successor(document, &list).cloned()).collect();
-        waiting.sort_by(|a, b| a.order().cmp(&b.order()));
+        waiting.cold_sort_by(|a, b| a.order().cmp(&b.order()));
         let mut add = |list: &mut DocumentList, changes: &[Arc<Head>]| {
             let mut next = list.clone();
             changes.iter().for_each(|change| next.serve(change));
@@ -135,7 +136,7 @@ impl Merged {
             |head: &Arc<Head>, entry: Option<&ListEntry>| entry.and_then(|it| it.served.as_ref()).is_some_and(|it| it.revision == head.id);
         let others = self.heads.all.beside(&self.list.0).filter(|(_, heads, entry)| !heads.iter().all(|head| is_served(head, *entry)));
         let mut conflicts: Vec<_> = others.flat_map(|(document, ..)| self.conflicts_of(document)).collect();
-        conflicts.sort_by(|a, b| a.change.revision.document.cmp(&b.change.revision.document));
+        conflicts.cold_sort_by(|a, b| a.change.revision.document.cmp(&b.change.revision.document));
         conflicts
     }
 

@@ -3,7 +3,10 @@
 //! A document with an error at this node is first *kept*: it stays as the node has served it, with the secrets that it had then. If there
 //! is no such version, or it no longer fits, the document is *closed*: its routes keep their places and answer 503 (`check/closed.rs`).
 
-use crate::{ConfigProblem, Document, GatewayConfig, MAIN_DOCUMENT, Route, RouteId, SourceLocation, recording_source::ExternalInputs};
+use crate::{
+    ColdCollect as _, ConfigProblem, Document, GatewayConfig, MAIN_DOCUMENT, Route, RouteId, SourceLocation,
+    recording_source::ExternalInputs,
+};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -113,7 +116,7 @@ impl HeldDocuments {
     }
 
     pub(super) fn names(&self, state: HeldState) -> BTreeSet<Arc<str>> {
-        self.documents.keys().filter(|name| self.is(name, state)).cloned().collect()
+        self.documents.keys().filter(|name| self.is(name, state)).cloned().cold_collect()
     }
 }
 

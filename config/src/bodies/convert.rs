@@ -8,7 +8,7 @@ use super::{
     openapi::{server_urls, split_url, written_operations},
 };
 use crate::{
-    ConfigProblem, ConfigSource,
+    ColdCollect as _, ConfigProblem, ConfigSource,
     file::{ConfigReader, bodies::compile_document},
     pattern::{parse_match, route_id_from_match},
     source_text::Span,
@@ -70,7 +70,7 @@ impl Conversion<'_> {
         let needs: Vec<_> =
             operations.iter().map(|it| (format!("{} {}", it.method, it.path), security(&it.operation.value["security"]))).collect();
         let schemes: BTreeSet<&str> =
-            needs.iter().flat_map(|(_, security)| alternatives(security)).flatten().map(|(scheme, _)| scheme).collect();
+            needs.iter().flat_map(|(_, security)| alternatives(security)).flatten().map(|(scheme, _)| scheme).cold_collect();
         let providers = self.providers(&schemes);
         self.route(&name, &needs.iter().map(|(key, security)| (&**key, security)).collect(), &providers);
 
@@ -88,7 +88,7 @@ impl Conversion<'_> {
         let members = operations.iter().flat_map(|it| it.operation.members()).chain(self.root.members());
         let of_gateways = ["x-kong-", "x-amazon-apigateway-", "x-google-", "x-tyk-", "x-apisix-"];
         let extensions: BTreeSet<_> =
-            members.map(|(key, _)| key).filter(|key| of_gateways.iter().any(|start| key.starts_with(start))).collect();
+            members.map(|(key, _)| key).filter(|key| of_gateways.iter().any(|start| key.starts_with(start))).cold_collect();
         self.left_out("the settings of other gateways", extensions.into_iter().map(String::from).collect());
         let unchecked = self.document.operations.iter().filter(|it| !it.unchecked.is_empty()).map(|it| it.name.to_string());
         self.left_out("checks that `shoal check` names", self.document.skipped.iter().cloned().chain(unchecked).collect());
@@ -261,7 +261,7 @@ fn access(security: &Value, providers: &BTreeMap<&str, String>) -> (Access, bool
 }
 
 fn list<'t>(texts: impl Iterator<Item = &'t str>) -> String {
-    format!("[{}]", texts.collect::<BTreeSet<_>>().into_iter().map(quoted).collect::<Vec<_>>().join(", "))
+    format!("[{}]", texts.cold_collect::<BTreeSet<_>>().into_iter().map(quoted).collect::<Vec<_>>().join(", "))
 }
 
 /// A string of JSON is one of TOML, except that TOML has to escape DEL.

@@ -2,7 +2,8 @@
 
 use super::{ConfigDefinitions, NodeSections, SharedDefinitions, node, place};
 use crate::{
-    GatewayApiSettings, IngressSettings, ListenerConfig, ListenerName, OBJECT_PREFIX, ObjectSettings, ObjectsConfig, Route, UnderscoreRule,
+    ColdCollect as _, GatewayApiSettings, IngressSettings, ListenerConfig, ListenerName, OBJECT_PREFIX, ObjectSettings, ObjectsConfig,
+    Route, UnderscoreRule,
     file::{
         ConfigReader,
         defaults::DefaultsTable,
@@ -133,7 +134,7 @@ fn labels(written: &SpannedList<Arc<str>>, r: &mut ConfigReader<'_>) -> Vec<Arc<
 }
 
 fn texts(written: &SpannedMap<Arc<str>>) -> BTreeMap<Arc<str>, Arc<str>> {
-    written.0.iter().map(|(key, value)| (Arc::clone(key), Arc::clone(value))).collect()
+    written.0.iter().map(|(key, value)| (Arc::clone(key), Arc::clone(value))).cold_collect()
 }
 
 /// Keeps what the parts of objects may use of the configuration, and keeps their names free.

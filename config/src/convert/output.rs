@@ -5,7 +5,7 @@ use super::{
     ledger::Ledger,
     toml_text::{Keys, Table, write_comment},
 };
-use crate::{ConfigProblem, Severity, load_text, loader::WithoutExternalValues, problem::codes};
+use crate::{ColdSort as _, ConfigProblem, Severity, load_text, loader::WithoutExternalValues, problem::codes};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -84,7 +84,7 @@ impl Output {
         self.head.insert(1, LEGEND.into());
         self.head.extend(ledger.take_comments());
         let rank = |table: &Table| ["[node", "[listen", "[auth", "[limit"].iter().position(|kind| table.header.starts_with(kind));
-        self.tables.sort_by_key(|table| rank(table).unwrap_or(usize::MAX));
+        self.tables.cold_sort_by_key(|table| rank(table).unwrap_or(usize::MAX));
         let mut text = self.repaired(&mut ledger)?;
         self.share_defaults();
         let (shorter, _) = self.text();

@@ -5,7 +5,7 @@
 mod moved_operations;
 mod moved_requests;
 
-use crate::{GatewayConfig, HostPattern, LimitMode, ListenerName, PathSegment, Route, RoutingRequest, ValueMatch};
+use crate::{ColdCollect as _, GatewayConfig, HostPattern, LimitMode, ListenerName, PathSegment, Route, RoutingRequest, ValueMatch};
 use http::{HeaderMap, Method};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -39,7 +39,7 @@ pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> 
 /// Returns the ids of the operations that are opened although their route is not. One that a route lacks counts as the route itself.
 fn opened_operations(was: &Route, is: &Route) -> Vec<Arc<str>> {
     fn by_id(route: &Route) -> BTreeMap<&str, &Route> {
-        route.inner_routes().filter(|inner| inner.operation.is_some()).map(|inner| (inner.id.as_str(), &**inner)).collect()
+        route.inner_routes().filter(|inner| inner.operation.is_some()).map(|inner| (inner.id.as_str(), &**inner)).cold_collect()
     }
     let is_opened = |was: &Route, is: &Route| was.is_protected() && has_lost_protection(was, is);
     if is_opened(was, is) {
@@ -49,7 +49,7 @@ fn opened_operations(was: &Route, is: &Route) -> Vec<Arc<str>> {
     let after = by_id(is);
     // An operation that has left an enforced document is refused.
     let refuses_others = after.values().filter_map(|route| route.operation.as_ref()).any(|it| it.document.used.mode == LimitMode::Enforce);
-    let ids: BTreeSet<&str> = after.keys().chain(before.keys().filter(|_| !refuses_others)).copied().collect();
+    let ids: BTreeSet<&str> = after.keys().chain(before.keys().filter(|_| !refuses_others)).copied().cold_collect();
     ids.into_iter().filter(|id| is_opened(before.get(id).unwrap_or(&was), after.get(id).unwrap_or(&is))).map(Arc::from).collect()
 }
 

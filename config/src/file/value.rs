@@ -7,7 +7,7 @@ use super::{
     variables,
 };
 use crate::{
-    AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ConfigOrigin, EndpointProtocol, EntraCloud,
+    AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ColdSort as _, ConfigOrigin, EndpointProtocol, EntraCloud,
     ExternalAuthProtocol, FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, PartitionPolicy,
     ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, ShownPart, StrictScope, Strictness,
     TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
@@ -431,7 +431,7 @@ impl<T: ConfigValue> ConfigValue for SpannedMap<T> {
             let value = r.with_key(&name, |r| variables::read::<T>(TomlNode { value: value.get_ref(), at }, r));
             named.extend(value.map(|value| (name, Spanned { value, at })));
         }
-        named.sort_by_key(|(name, _)| name.at);
+        named.cold_sort_by_key(|(name, _)| name.at);
         Some(Self(named))
     }
 }

@@ -1,10 +1,10 @@
 //! The configuration as JSON for operators: all values in effect, and where each part is defined. Secrets are masked.
 
 use crate::{
-    AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, GatewayConfig, HeaderEditValue, HeaderEdits,
-    HostPattern, LinkRewrite, NetworkRules, ObjectRules, PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart,
-    RedirectAction, RequestRewrite, ResponseRewrite, Revision, Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations,
-    RouteRefusal, RouteRules, RouteVersions, TokensConfig, ValueMatch,
+    AccessRules, AuthProvider, AuthRule, ColdSort as _, Deadlines, DirectResponse, ForwardAction, GatewayConfig, HeaderEditValue,
+    HeaderEdits, HostPattern, LinkRewrite, NetworkRules, ObjectRules, PathPattern, PathRewrite, PathSegment, PathTemplate,
+    PathTemplatePart, RedirectAction, RequestRewrite, ResponseRewrite, Revision, Route, RouteAction, RouteImportance, RouteMatcher,
+    RouteOperations, RouteRefusal, RouteRules, RouteVersions, TokensConfig, ValueMatch,
 };
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
@@ -81,7 +81,7 @@ impl GatewayConfig {
                 part.to_string()
             };
             let mut parts: Vec<String> = parts.map(text).collect();
-            parts.sort_unstable();
+            parts.cold_sort();
             parts.into()
         }
         let mut common = json!({

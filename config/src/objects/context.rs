@@ -10,7 +10,7 @@ use super::{
     status::Problem,
     text, text_or,
 };
-use crate::{CertificateFiles, ObjectSettings, check::SharedDefinitions, documents::ObjectFiles};
+use crate::{CertificateFiles, ColdSort as _, ObjectSettings, check::SharedDefinitions, documents::ObjectFiles};
 use serde_json::Value;
 use std::{cell::RefCell, collections::HashMap, path::PathBuf, sync::Arc};
 
@@ -83,7 +83,7 @@ impl<'a> Context<'a> {
 
     pub(super) fn finish(self) -> (Dependencies, Vec<Problem>) {
         let mut seen = self.seen.into_inner();
-        seen.sort_unstable();
+        seen.cold_sort();
         seen.dedup();
         let stamps: Vec<u64> = seen.iter().map(|dependency| self.inputs.stamp(dependency)).collect();
         (seen.into_iter().zip(stamps).collect(), self.notes.into_inner())
@@ -116,7 +116,7 @@ impl<'a> Context<'a> {
     pub(super) fn all(&self, kind: ObjectKind, namespace: &Arc<str>) -> Vec<&'a Arc<Body>> {
         self.depend_on(Dependency::All(kind, Arc::clone(namespace)));
         let mut all: Vec<_> = self.inputs.store.all(kind, namespace).collect();
-        all.sort_by_key(|body| body.age());
+        all.cold_sort_by_key(|body| body.age());
         all
     }
 

@@ -12,8 +12,8 @@ use super::{
     translator::Translated,
 };
 use crate::{
-    AuthProvider, Endpoint, GatewayConfig, HostCertificates, HostPattern, Limit, ListenerConfig, ListenerTls, ObjectSettings,
-    ObjectsConfig, Route, ServiceConfig, ServiceName, ValueMatch, documents::ObjectFiles,
+    AuthProvider, ColdCollect as _, Endpoint, GatewayConfig, HostCertificates, HostPattern, Limit, ListenerConfig, ListenerTls,
+    ObjectSettings, ObjectsConfig, Route, ServiceConfig, ServiceName, ValueMatch, documents::ObjectFiles,
 };
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -141,7 +141,7 @@ impl Merger {
             telemetry,
             listeners,
             services: sum.services,
-            limits: base.limits.iter().cloned().chain(sum.limits.into_values()).collect(),
+            limits: base.limits.iter().cloned().chain(sum.limits.into_values()).cold_collect(),
             providers: [of_routes, &sum.providers, of_operators].concat(),
             routes: Arc::new(base.routes.with_routes(sum.routes)),
             carried,

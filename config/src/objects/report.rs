@@ -6,7 +6,9 @@ use super::{
     Object, ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore, Translator, context::Dependency, items, members, text, text_or,
     translator::is_mild,
 };
-use crate::{CertificateCheck, ConvertError, RouteRefusal, convert::toml_text::write_comment, loader::WithoutExternalValues};
+use crate::{
+    CertificateCheck, ColdCollect as _, ConvertError, RouteRefusal, convert::toml_text::write_comment, loader::WithoutExternalValues,
+};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -90,7 +92,7 @@ pub fn convert_objects(documents: &[Value], host: &dyn ObjectHost, now: Instant)
     for _ in 0..4 {
         translator.translate(&store, (&base, true), host, now);
         let named = translator.dependencies().filter_map(|it| if let Dependency::Object(key) = it { Some(key) } else { None });
-        let missing: BTreeSet<ObjectKey> = named.filter(|key| store.get(key).is_none()).cloned().collect();
+        let missing: BTreeSet<ObjectKey> = named.filter(|key| store.get(key).is_none()).cloned().cold_collect();
         for ObjectKey { kind, namespace, name } in missing.iter().filter(|key| matches!(key.kind, ObjectKind::Service | ObjectKind::Secret))
         {
             store.put_draft(*kind, &json!({ "metadata": { "namespace": namespace, "name": name }, "spec": { "type": ASSUMED } }));
@@ -103,7 +105,7 @@ pub fn convert_objects(documents: &[Value], host: &dyn ObjectHost, now: Instant)
 fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
     let mut store = ObjectStore::default();
     let objects = objects_of(documents);
-    let keys: BTreeSet<ObjectKey> = objects.iter().map(|(kind, object)| ObjectKey::of(*kind, object)).collect();
+    let keys: BTreeSet<ObjectKey> = objects.iter().map(|(kind, object)| ObjectKey::of(*kind, object)).cold_collect();
     for (kind, object) in objects.into_iter().filter(|(kind, _)| *kind != ObjectKind::GatewayClass) {
         let (mut object, key) = (object.clone(), ObjectKey::of(kind, object));
         let is_name = |name: &str| {

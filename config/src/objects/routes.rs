@@ -14,6 +14,7 @@ use super::{
     text, text_or, texts,
     translator::Outcome,
 };
+use crate::ColdSort as _;
 use rule::RuleTranslation;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +60,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
             parents.push((reference, &*parent.gateway, attached.err()));
         }
     }
-    outcome.attached.sort();
+    outcome.attached.cold_sort();
     outcome.attached.dedup();
 
     let any_path = [json!({})];

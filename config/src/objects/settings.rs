@@ -9,7 +9,7 @@ use super::{
     table::{Entry, Table},
     text, texts,
 };
-use crate::{allowances::SharedKind, documents::ObjectFiles, file::closest_match, file::value::ConfigName, strip_bom};
+use crate::{ColdSort as _, allowances::SharedKind, documents::ObjectFiles, file::closest_match, file::value::ConfigName, strip_bom};
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
 use toml::de::{DeTable, DeValue};
@@ -159,7 +159,7 @@ fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, String> {
             }
         }
     }
-    found.sort_by_key(|(at, _)| *at);
+    found.cold_sort_by_key(|(at, _)| *at);
     if found.is_empty() || found.len() > 1_000 {
         return Err(format!("`{FILE}` of {map} has {} keys, and needs from 1 to 1,000", found.len()));
     }

@@ -13,7 +13,10 @@ use super::{
     takings,
     tls_policy::{self, PolicyUse},
 };
-use crate::{CertificateFiles, GatewayConfig, HeldState, HostPattern, MAIN_DOCUMENT, ObjectSettings, documents::ObjectFiles};
+use crate::{
+    CertificateFiles, ColdCollect as _, ColdSort as _, GatewayConfig, HeldState, HostPattern, MAIN_DOCUMENT, ObjectSettings,
+    documents::ObjectFiles,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -163,7 +166,7 @@ impl Translator {
     pub fn unfetched(&self, store: &mut ObjectStore) -> Vec<ObjectKey> {
         let of_data =
             self.dependencies().filter_map(|it| if let Dependency::Object(key) = it { key.kind.has_data().then_some(key) } else { None });
-        let named: BTreeSet<&ObjectKey> = of_data.collect();
+        let named: BTreeSet<&ObjectKey> = of_data.cold_collect();
         store.retain_data(|key| named.contains(key));
         named.into_iter().filter(|key| store.unfetched_version(key).is_some()).cloned().collect()
     }
@@ -189,7 +192,7 @@ impl Translator {
     pub(super) fn problems(&self) -> Vec<(ObjectKey, Problem)> {
         let of_objects = self.objects.iter().flat_map(|it| it.all_notes().map(|note| (it.body.key.clone(), note.clone())));
         let mut parents: Vec<_> = self.gateways.parents.iter().collect();
-        parents.sort_by_key(|(key, _)| *key);
+        parents.cold_sort_by_key(|(key, _)| *key);
         let of_parents = parents.into_iter().flat_map(|(key, parent)| parent.problems().into_iter().map(move |it| (key.clone(), it)));
         of_objects.chain(of_parents).chain(self.merged.iter().flat_map(|merged| takings::find(merged))).collect()
     }
@@ -266,7 +269,7 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
     let ingress = inputs.settings.ingress.as_ref();
     let kinds = gateway.iter().flat_map(|_| [ObjectKind::HttpRoute, ObjectKind::GrpcRoute]).chain(ingress.map(|_| ObjectKind::Ingress));
     let mut bodies: Vec<&Arc<Body>> = kinds.flat_map(|kind| inputs.store.all(kind, "")).collect();
-    bodies.sort_by(|a, b| a.age().cmp(&b.age()));
+    bodies.cold_sort_by(|a, b| a.age().cmp(&b.age()));
     let controller = gateway.map(|gateway| gateway.controller()).unwrap_or_default();
     let mut has_changed = objects.len() != bodies.len();
     let mut earlier = std::mem::replace(objects, Vec::with_capacity(bodies.len())).into_iter().peekable();

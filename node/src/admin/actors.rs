@@ -11,6 +11,7 @@ use super::{
 use actors::runtime::inspect::{
     ActorActivity, ActorIncarnation, ActorInspection, ActorPath, ActorSlot, ActorState, ActorStatus, Drill, ExitReason, TreeEntry,
 };
+use config::ColdSort as _;
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use std::{
@@ -103,7 +104,7 @@ impl AdminRequest<'_> {
     fn stopped_ancestor(&self, id: &ActorPath) -> Option<StoppedAncestor> {
         let mut views: Vec<ActorStatus> = self.backend.actors().into_iter().filter(|view| view.id != *id && view.id.covers(id)).collect();
         views.retain(|view| view.state != ActorState::Running);
-        views.sort_by_key(|view| view.id.depth());
+        views.cold_sort_by_key(|view| view.id.depth());
         let ActorStatus { id, state, restarts_at: until, .. } = views.into_iter().next()?;
         Some(StoppedAncestor {
             id: id.to_string(),

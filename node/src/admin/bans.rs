@@ -9,7 +9,7 @@ use crate::{
     telemetry::metrics::{BANS, BANS_OVERFLOWED},
 };
 use cluster::bans::{Ban, BanSubject, BanTime, TEXT_MAX, parse_network, subject_text};
-use config::{BAN_DURATION_MAX, OPERATOR_BAN, format_duration, parse_duration};
+use config::{BAN_DURATION_MAX, ColdCollect as _, OPERATOR_BAN, format_duration, parse_duration};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -143,7 +143,7 @@ pub(super) fn update_metrics(node: &Node) {
     let bans = &node.requests.bans;
     let metrics = &node.telemetry.metrics;
     let names = snapshot.gateway.bans.iter().map(|rule| &*rule.name);
-    let mut counts: BTreeMap<&str, u32> = names.chain([OPERATOR_BAN]).map(|name| (name, 0)).collect();
+    let mut counts: BTreeMap<&str, u32> = names.chain([OPERATOR_BAN]).map(|name| (name, 0)).cold_collect();
     let table = bans.table();
     for (key, _) in table.current(node.world.now()) {
         counts.get_mut(key.rule.as_deref().unwrap_or(OPERATOR_BAN)).into_iter().for_each(|count| *count += 1);

@@ -14,7 +14,7 @@ use crate::{
     telemetry::metrics::{CACHE_NOT_STORED, CACHE_REQUESTS},
 };
 use cluster::{member::MemberLiveness, purges::Purge};
-use config::{AdminRole, GatewayConfig, HostPattern, ListenerConfig, RegionTier, Route, RoutingRequest};
+use config::{AdminRole, ColdSort as _, GatewayConfig, HostPattern, ListenerConfig, RegionTier, Route, RoutingRequest};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, Method};
 use serde::{Deserialize, Serialize};
@@ -183,7 +183,7 @@ impl PendingPurge {
                 }
             }
         }
-        confirmed.sort_unstable();
+        confirmed.cold_sort();
         json!({ "confirmed": confirmed, "unconfirmed": unconfirmed })
     }
 }
@@ -217,7 +217,7 @@ pub(super) fn cache_json(node: &Node) -> Value {
         }
     }
     let mut routes: Vec<RouteCacheReport> = routes.into_values().map(|(_, report)| report).collect();
-    routes.sort_by(|a, b| a.route.cmp(&b.route));
+    routes.cold_sort_by(|a, b| a.route.cmp(&b.route));
     let tier = node.cluster_node.as_ref().map_or(RegionTier::None, |_| snapshot.gateway.cache.region);
     json!({
         "memory": cache.store.memory(),

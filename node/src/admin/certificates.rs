@@ -2,6 +2,7 @@
 
 use super::{AdminError, AdminRequest, AdminResult, pages::json_response_of};
 use crate::{live::acme::NameStatus, node::Node, protocol::tls::ServerTls, records::clients::format_date};
+use config::ColdCollect as _;
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::SystemTime};
@@ -29,7 +30,7 @@ pub(super) fn certificates_json(node: &Node) -> Value {
     let wall = node.world.wall_time();
     let (settings, admin) = (node.listeners.settings(), node.listeners.admin_tls.load_full());
     let listeners = settings.iter().filter_map(|it| Some((format!("listen.{}", it.listener.name), it.tls.as_deref()?)));
-    let mut users: BTreeMap<String, &ServerTls> = listeners.collect();
+    let mut users: BTreeMap<String, &ServerTls> = listeners.cold_collect();
     users.extend(admin.as_deref().map(|tls| ("admin".to_string(), tls)));
 
     let mut items = Vec::new();

@@ -25,7 +25,7 @@ use cluster::{
     member::MemberLiveness,
     replica::{Record, RecordId, RecordKind},
 };
-use config::AdminRole;
+use config::{AdminRole, ColdSort as _};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -90,7 +90,7 @@ impl AdminRequest<'_> {
         let mut names = records.keys.client_names();
         names.retain(|name| filter.finds(name));
         // A name that was revoked and given again has several records.
-        names.sort_unstable();
+        names.cold_sort();
         names.dedup();
         let count = names.len();
         let names = first_by_id(names, |name| name, page.after.as_deref(), page.limit + 1);

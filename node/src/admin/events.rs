@@ -11,6 +11,7 @@ use crate::{
     telemetry::events::{Event, EventKind, EventLog},
 };
 use actors::credentials::record_content::unix_millis;
+use config::ColdSort as _;
 use serde_json::{Value, json};
 use std::{
     cmp::Reverse,
@@ -45,7 +46,7 @@ impl EventFilter {
 pub(super) fn find(events: &EventLog, node: &str, filter: &EventFilter, wall: SystemTime) -> Value {
     let mut found = events.all();
     found.retain(|(_, event)| filter.matches(event, node, wall));
-    found.sort_by_key(|(id, event)| Reverse((event.at, *id)));
+    found.cold_sort_by_key(|(id, event)| Reverse((event.at, *id)));
     let more = found.len() > filter.limit;
     found.truncate(filter.limit);
     let items: Vec<Value> = found.iter().map(|(id, event)| event_json(*id, event, node)).collect();
@@ -116,7 +117,7 @@ impl MergedEvent {
 
 /// Joins what several nodes have reported about the same thing. `items` have their corrected times.
 fn join_reports(mut items: Vec<(i64, Value)>) -> Vec<MergedEvent> {
-    items.sort_by_key(|(at, _)| *at);
+    items.cold_sort_by_key(|(at, _)| *at);
     let (mut merged, mut latest) = (Vec::<MergedEvent>::new(), HashMap::<[String; 3], usize>::new());
     for (at, item) in items {
         let key = ["kind", "what", "about"].map(|member| text(&item[member]));

@@ -5,6 +5,7 @@ use crate::{
     membership::member_pages::MemberAnswer,
     telemetry::recent_requests::{RecentRequests, RequestKind},
 };
+use config::ColdSort as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
@@ -67,7 +68,7 @@ fn joined(rows: impl Iterator<Item = EqualFailures>) -> (Vec<EqualFailures>, boo
     }
     let mut rows: Vec<EqualFailures> = by_cause.into_values().collect();
     // The times have the same form, so their order as text is their order in time.
-    rows.sort_by(|a, b| b.newest.ts.cmp(&a.newest.ts));
+    rows.cold_sort_by(|a, b| b.newest.ts.cmp(&a.newest.ts));
     let more = rows.len() > ROWS_MAX;
     rows.truncate(ROWS_MAX);
     (rows, more)

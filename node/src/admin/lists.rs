@@ -7,7 +7,7 @@ use super::{
     upstreams::EndpointCounts,
 };
 use crate::node::Node;
-use config::{Route, RouteAction};
+use config::{ColdSort as _, Route, RouteAction};
 use http::header;
 use serde_json::{Value, json};
 
@@ -53,7 +53,7 @@ pub(super) fn first_by_id<T>(mut all: Vec<T>, id: impl Fn(&T) -> &str, after: Op
         all.select_nth_unstable_by(count, |a, b| id(a).cmp(id(b)));
         all.truncate(count);
     }
-    all.sort_unstable_by(|a, b| id(a).cmp(id(b)));
+    all.cold_sort_by(|a, b| id(a).cmp(id(b)));
     all
 }
 

@@ -19,6 +19,7 @@ use crate::{
     telemetry::{histogram::REQUEST_BOUNDS, metrics::RouteTotals},
 };
 use cluster::lock;
+use config::ColdSort as _;
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::HashMap, sync::Mutex, time::Instant};
 
@@ -63,9 +64,9 @@ impl Overview {
         let totals = counted_routes(node, snapshot).map(|(id, totals)| (id.unwrap_or_default(), numbers(&totals)));
         let (span, mut rows) = window.advance(totals, now);
         let count = rows.len();
-        rows.sort_by_key(|(_, numbers)| Reverse(numbers[CLASSES - 1]));
+        rows.cold_sort_by_key(|(_, numbers)| Reverse(numbers[CLASSES - 1]));
         let erring = rows.iter().take(ERRING_MAX).filter(|(_, numbers)| numbers[CLASSES - 1] > 0).count();
-        rows[erring..].sort_by_key(|(_, numbers)| Reverse(numbers[..CLASSES].iter().sum::<u64>()));
+        rows[erring..].cold_sort_by_key(|(_, numbers)| Reverse(numbers[..CLASSES].iter().sum::<u64>()));
         let row = |(id, numbers): &(&str, Counts<ROUTE_NUMBERS>)| json!({ "route": (!id.is_empty()).then_some(id), "responses": numbers[..CLASSES], "durations": numbers[CLASSES..] });
         json!({
             "for_ms": span.as_millis() as u64,
@@ -87,7 +88,7 @@ impl Overview {
         let used: HashMap<_, _> = used.into_iter().collect();
         let mut rows: Vec<_> =
             all.iter().map(|live| (used.get(live.limit.name.as_str()).copied().unwrap_or_default(), &live.limit)).collect();
-        rows.sort_by_key(|([granted, refused, shadow_refused], _)| Reverse((*refused, *shadow_refused, *granted)));
+        rows.cold_sort_by_key(|([granted, refused, shadow_refused], _)| Reverse((*refused, *shadow_refused, *granted)));
         let items = rows.iter().take(ROWS_MAX).map(|([granted, refused, shadow_refused], limit)| {
             json!({
                 "name": limit.name, "allows": allowance(limit), "mode": limit.mode,

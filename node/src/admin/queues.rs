@@ -13,7 +13,7 @@ use crate::{
         QUEUE_AVAILABLE, QUEUE_DEAD, QUEUE_LOST, QUEUE_OLDEST, QUEUE_PAUSED, QUEUE_SIZE, QUEUE_STRANDED, QUEUE_USED, QUEUE_WAITING,
     },
 };
-use config::QueueStore;
+use config::{ColdSort as _, QueueStore};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::SystemTime};
@@ -187,6 +187,6 @@ fn merge(answers: Vec<MemberAnswer>) -> Value {
         }
     }
     reports.extend(stranded.flatten().unwrap_or_default());
-    reports.sort_by(|a, b| (&a.queue, &a.node).cmp(&(&b.queue, &b.node)));
+    reports.cold_sort_by(|a, b| (&a.queue, &a.node).cmp(&(&b.queue, &b.node)));
     json!({ "items": reports, "silent": silent })
 }

@@ -6,6 +6,7 @@ use crate::{
     membership::member_pages::MemberAnswer,
     telemetry::recent_requests::{RecentRequests, RequestKind},
 };
+use config::ColdSort as _;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -93,7 +94,7 @@ fn read(record: &[u8]) -> Option<Value> {
 
 fn newest_first(mut records: Vec<Value>, limit: usize) -> Vec<Value> {
     // The times have the same form, so their order as text is their order in time.
-    records.sort_by(|a, b| b["ts"].as_str().cmp(&a["ts"].as_str()));
+    records.cold_sort_by(|a, b| b["ts"].as_str().cmp(&a["ts"].as_str()));
     records.truncate(limit);
     records
 }

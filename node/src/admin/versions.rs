@@ -6,7 +6,7 @@ use crate::{
     node::Node,
     usage::{AskFailure, CallerCalls, time_text},
 };
-use config::ApiConfig;
+use config::{ApiConfig, ColdCollect as _, ColdSort as _};
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -53,7 +53,7 @@ fn each_version(apis: &mut Value) -> impl Iterator<Item = (String, &mut Value)> 
 /// The most frequent first.
 fn callers_json(all: &[CallerCalls], api: &str, version: &str) -> Vec<Value> {
     let mut callers: Vec<_> = all.iter().filter(|calls| calls.api == api && calls.version == version).collect();
-    callers.sort_by_key(|calls| Reverse(calls.calls));
+    callers.cold_sort_by_key(|calls| Reverse(calls.calls));
     let shown =
         |it: &CallerCalls| json!({ "caller": it.caller, "calls": it.calls, "first": time_text(it.first), "last": time_text(it.last) });
     callers.into_iter().map(shown).collect()
@@ -102,7 +102,7 @@ fn merge(answers: Vec<MemberAnswer>) -> Value {
 
 fn add_callers(known: &mut Value, more: &Value) {
     let Some(callers) = known["callers"].as_array_mut() else { return };
-    let positions: BTreeMap<String, usize> = callers.iter().map(|known| text(&known["caller"])).zip(0..).collect();
+    let positions: BTreeMap<String, usize> = callers.iter().map(|known| text(&known["caller"])).zip(0..).cold_collect();
     for caller in list(&more["callers"]) {
         let Some(same) = positions.get(&text(&caller["caller"])).map(|at| &mut callers[*at]) else {
             callers.push(caller.clone());
@@ -113,7 +113,7 @@ fn add_callers(known: &mut Value, more: &Value) {
         same["first"] = json!(text(&same["first"]).min(text(&caller["first"])));
         same["last"] = json!(text(&same["last"]).max(text(&caller["last"])));
     }
-    callers.sort_by_key(|caller| Reverse(caller["calls"].as_u64()));
+    callers.cold_sort_by_key(|caller| Reverse(caller["calls"].as_u64()));
 }
 
 fn list(value: &Value) -> &[Value] {

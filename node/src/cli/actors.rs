@@ -8,6 +8,7 @@ use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     admin_client::{AdminClient, percent_encoded},
 };
+use config::ColdSort as _;
 use serde_json::{Value, json};
 
 /// The largest page of the admin API.
@@ -67,7 +68,7 @@ pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal
         Verb::Top { args, count } => {
             let mut actors = args.admin.list(&format!("/v1/actors?limit={PAGE}"), context)?;
             // The sort is stable, so actors that are equally busy stay in the order of the tree.
-            actors.sort_by_key(|actor| std::cmp::Reverse((actor["mailbox"]["depth"].as_u64(), actor["busy"]["for_ms"].as_u64())));
+            actors.cold_sort_by_key(|actor| std::cmp::Reverse((actor["mailbox"]["depth"].as_u64(), actor["busy"]["for_ms"].as_u64())));
             actors.truncate(*count);
             args.show(json!(actors), terminal, |_| text::table_text(&actors))
         }

@@ -6,7 +6,8 @@
 use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
 use crate::{StartProblem, check_files, request::limits::key_text::key_part_name};
 use ::config::{
-    AuthProvider, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode, LimitScope, Route, format_duration,
+    AuthProvider, ColdCollect as _, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode, LimitScope, Route,
+    format_duration,
 };
 use serde_json::{Value, json};
 use std::{
@@ -190,7 +191,7 @@ fn login_addresses(provider: &AuthProvider, gateway: &GatewayConfig) -> BTreeSet
         };
         (provider.name.to_string(), format!("{origin}{}", login.path))
     };
-    gateway.routes_of_provider(provider).map(address).collect()
+    gateway.routes_of_provider(provider).map(address).cold_collect()
 }
 
 /// Every limit once: first the named ones, then those that are defined on a route.

@@ -7,6 +7,7 @@ use super::{
     upstreams::report_silent,
 };
 use crate::telemetry::events::EventKind;
+use config::ColdSort as _;
 use serde_json::{Value, json};
 use std::{
     collections::{HashSet, VecDeque},
@@ -173,7 +174,7 @@ fn cells(item: &Value, members: usize, is_one_day: bool) -> [String; 4] {
     let time = text(&item["ts"]).replace('T', " ");
     let time = time.get(if is_one_day { 11..23 } else { 0..23 }).unwrap_or(&time).to_string();
     let mut nodes: Vec<String> = list(&item["nodes"]).iter().map(text).collect();
-    nodes.sort_unstable();
+    nodes.cold_sort();
     let nodes = match nodes.len() {
         0..=2 => nodes.join(", "),
         all if all == members => format!("all {all}"),

@@ -11,6 +11,7 @@ use super::{
     count, error,
     table::aligned,
 };
+use config::{ColdCollect as _, ColdSort as _};
 use serde_json::{Map, Value, json};
 use std::{
     collections::BTreeSet,
@@ -280,7 +281,7 @@ pub(super) fn keys(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_
         Verb::List { client, admin, output } => {
             let of = client.as_ref().map(|client| format!("&client={}", percent_encoded(client))).unwrap_or_default();
             let mut all = admin.list(&format!("/v1/apikeys?limit=500{of}"), context)?;
-            all.sort_by_key(|key| ["client", "made", "id"].map(|member| value_text(&key[member]).to_string()));
+            all.cold_sort_by_key(|key| ["client", "made", "id"].map(|member| value_text(&key[member]).to_string()));
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", Value::from(all))?,
                 OutputFormat::Text => write!(terminal.out, "{}", table(&all))?,
@@ -349,7 +350,7 @@ pub(super) fn clients(verb: &ClientVerb, context: &CliContext, terminal: &mut Te
     match verb {
         ClientVerb::List { admin, output } => {
             let mut all = admin.list("/v1/clients?limit=500", context)?;
-            all.sort_by_key(|client| value_text(&client["name"]).to_string());
+            all.cold_sort_by_key(|client| value_text(&client["name"]).to_string());
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", Value::from(all))?,
                 OutputFormat::Text => write!(terminal.out, "{}", clients_table(&all))?,
@@ -419,7 +420,7 @@ fn conflicts(pages: Vec<Value>) -> Vec<Value> {
     let mut all: Vec<Value> =
         pages.into_iter().flat_map(|mut page| page["items"].as_array_mut().map(std::mem::take).unwrap_or_default()).collect();
     let place = |conflict: &Value| ["when", "at", "about"].map(|member| conflict[member].to_string());
-    all.sort_by_key(|conflict| std::cmp::Reverse(place(conflict)));
+    all.cold_sort_by_key(|conflict| std::cmp::Reverse(place(conflict)));
     all.dedup();
     all
 }
@@ -439,8 +440,8 @@ fn conflicts_text(conflicts: &[Value]) -> String {
 fn difference(conflict: &Value) -> String {
     let lost = &conflict["lost"];
     let won = &conflict["won"];
-    let members = |of: &Value| of.as_object().into_iter().flat_map(Map::keys).cloned().collect::<BTreeSet<_>>();
-    let differ = members(lost).into_iter().chain(members(won)).collect::<BTreeSet<_>>();
+    let members = |of: &Value| of.as_object().into_iter().flat_map(Map::keys).cloned().cold_collect::<BTreeSet<_>>();
+    let differ = members(lost).into_iter().chain(members(won)).cold_collect::<BTreeSet<_>>();
     let shown = |value: &Value| if value.is_null() { "none".to_string() } else { value.to_string() };
     let differ = differ.iter().filter(|name| lost[name] != won[name]);
     differ.map(|name| format!("{name} {} to {}", shown(&lost[name]), shown(&won[name]))).collect::<Vec<_>>().join(", ")

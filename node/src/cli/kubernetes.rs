@@ -22,6 +22,7 @@ use ::{
     config::{Secret, format_duration, is_dns_label},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use config::ColdCollect as _;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -317,7 +318,7 @@ impl SecretStore {
     }
 
     fn object(&self, name: &str, parts: &[(&str, &Secret)]) -> Value {
-        let data: BTreeMap<&str, String> = parts.iter().map(|(key, value)| (*key, BASE64.encode(value.reveal()))).collect();
+        let data: BTreeMap<&str, String> = parts.iter().map(|(key, value)| (*key, BASE64.encode(value.reveal()))).cold_collect();
         json!({
             "apiVersion": "v1",
             "kind": "Secret",

@@ -10,6 +10,7 @@ use crate::{
     admin::request_story::{or_dash, text},
     telemetry::mirror_report::{CopyResult, DifferenceReport, MirrorReport},
 };
+use config::ColdSort as _;
 use std::cmp::Reverse;
 
 #[derive(clap::Args, Debug)]
@@ -74,7 +75,7 @@ fn differences_text(mirror: &MirrorReport) -> String {
 fn table(differences: &[&DifferenceReport]) -> String {
     let row = |it: &&DifferenceReport| {
         let mut clients = Vec::from_iter(&it.clients);
-        clients.sort_by_key(|(_, count)| Reverse(**count));
+        clients.cold_sort_by_key(|(_, count)| Reverse(**count));
         let clients: Vec<_> = clients.iter().map(|(name, count)| format!("{name} {count}")).collect();
         let difference = format!("{}{}", it.difference, if it.checked == 0 && !it.is_noise { " (may be noise)" } else { "" });
         let path = if it.path.is_empty() { "(whole answer)" } else { &it.path };

@@ -11,6 +11,7 @@ use crate::{
     lifecycle::problem_counts::count,
     queues::Books,
 };
+use config::ColdCollect as _;
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
@@ -212,7 +213,7 @@ fn queues_text(reports: &[QueueReport]) -> String {
         rows.extend(nodes.iter().map(row));
         let queue = &nodes[0].queue;
         let has_some = |it: &&QueueReport| it.waiting > Some(0) || it.dead > Some(0);
-        let states: BTreeSet<_> = nodes.iter().filter(has_some).map(|it| &*it.state).collect();
+        let states: BTreeSet<_> = nodes.iter().filter(has_some).map(|it| &*it.state).cold_collect();
         let advice = states.into_iter().filter_map(|state| match state {
             "paused" => Some(format!("{queue} is paused and has messages; `shoal queues resume {queue}` delivers them")),
             "unconfigured" => {

@@ -4,6 +4,7 @@ use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, duration, pause, table::aligned,
     upstreams::report_silent,
 };
+use config::{ColdCollect as _, ColdSort as _};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -69,7 +70,7 @@ fn between(before: &Value, now: &Value) -> (BTreeMap<String, RouteTraffic>, Vec<
         }
         bounds = page["bounds_ms"].as_array().into_iter().flatten().filter_map(Value::as_f64).collect();
         let earlier: BTreeMap<_, _> =
-            earlier["routes"].as_array().into_iter().flatten().map(|known| (known["route"].as_str(), known)).collect();
+            earlier["routes"].as_array().into_iter().flatten().map(|known| (known["route"].as_str(), known)).cold_collect();
         for route in page["routes"].as_array().into_iter().flatten() {
             let known = earlier.get(&route["route"].as_str()).copied();
             let more = |member: &str| -> Vec<u64> {
@@ -124,7 +125,7 @@ fn table(routes: &BTreeMap<String, RouteTraffic>, bounds: &[f64]) -> String {
         return "no requests\n".to_string();
     }
     let mut sorted: Vec<_> = routes.iter().collect();
-    sorted.sort_by(|a, b| b.1.per_second.total_cmp(&a.1.per_second));
+    sorted.cold_sort_by(|a, b| b.1.per_second.total_cmp(&a.1.per_second));
     let quantile = |of: &RouteTraffic, share| match (of.quantile(share, bounds), bounds.last()) {
         (Some(bound), _) => format!("≤ {bound}ms"),
         (None, last) => format!("> {}ms", last.copied().unwrap_or_default()),

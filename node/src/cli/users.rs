@@ -7,6 +7,7 @@ use super::{
     password::{read_new_password, read_password},
     table::aligned,
 };
+use config::ColdSort as _;
 use serde_json::{Map, Value, json};
 
 #[derive(clap::Subcommand, Debug)]
@@ -108,7 +109,7 @@ pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal
         }
         Verb::List { admin, output } => {
             let mut all = admin.list("/v1/users?limit=500", context)?;
-            all.sort_by_key(|user| value_text(&user["name"]).to_string());
+            all.cold_sort_by_key(|user| value_text(&user["name"]).to_string());
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", Value::from(all))?,
                 OutputFormat::Text => write!(terminal.out, "{}", table(&all))?,

@@ -19,6 +19,7 @@ use crate::{
     telemetry::{impact_report::ImpactReport, metrics::CONFIG_CHANGES},
 };
 use cluster::{WorkQueue, documents::Head, offload_in_order, store::StoreError};
+use config::{ColdCollect as _, ColdSort as _};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::{
@@ -188,7 +189,7 @@ impl Documents {
             false => self.draft_offloaded(&again).await.map_err(|error| self.overtaken(error, &request.document))?,
         };
         // A route that is new with this change may have lost its provider during the trial.
-        let protected: BTreeSet<&Arc<str>> = draft.head.revision.protected.iter().collect();
+        let protected: BTreeSet<&Arc<str>> = draft.head.revision.protected.iter().cold_collect();
         let unprotected = tried.head.revision.protected.iter().filter(|id| !protected.contains(id));
         let opened: Vec<Arc<str>> = draft.diff.opened.iter().chain(unprotected).cloned().collect();
         if !opened.is_empty() && !request.allow_open {
@@ -297,7 +298,8 @@ impl Documents {
         let mut serving = Vec::new();
         let mut with_files = Vec::new();
         let mut missing = [survey.away, skipped].concat();
-        let empty: BTreeSet<Arc<str>> = survey.present.iter().filter(|it| it.status.serves_nothing).map(|it| it.name.clone()).collect();
+        let empty: BTreeSet<Arc<str>> =
+            survey.present.iter().filter(|it| it.status.serves_nothing).map(|it| it.name.clone()).cold_collect();
         for (name, uptake) in join_all(survey.present.into_iter().map(|member| wait(member.name))).await {
             match uptake {
                 Ok(Uptake::Serves) => serving.push(name),
@@ -307,9 +309,9 @@ impl Documents {
                 Err(error) => missing.push((name, error.sentence())),
             }
         }
-        serving.sort();
-        with_files.sort();
-        missing.sort();
+        serving.cold_sort();
+        with_files.cold_sort();
+        missing.cold_sort();
         (report["served_by"], report["serving_files"], report["missing"]) = (json!(serving), json!(with_files), notes_json(&missing));
         let id = head.id;
         let document = head.revision.document.clone();

@@ -3,7 +3,7 @@
 use super::lock;
 use crate::live::snapshot::Confinements;
 use cluster::documents::{BlobId, Contents, DocumentList, Head, Heads, Library, Merged, ServedVersion};
-use config::{Assembler, ConfigProblem, ConfigSource, Fallbacks, GatewayConfig, LoadResult, NewerProtection};
+use config::{Assembler, ColdCollect as _, ConfigProblem, ConfigSource, Fallbacks, GatewayConfig, LoadResult, NewerProtection};
 use std::{
     collections::BTreeSet,
     path::PathBuf,
@@ -158,7 +158,7 @@ impl Composer {
             }
             Err(unusable) => return Err(unusable.summary()),
         };
-        let consented: BTreeSet<&Arc<str>> = changes.iter().flat_map(|change| &change.revision.opened).collect();
+        let consented: BTreeSet<&Arc<str>> = changes.iter().flat_map(|change| &change.revision.opened).cold_collect();
         let seen_protected = changes.iter().flat_map(|change| &change.revision.protected);
         let now_open = seen_protected.filter(|id| after.routes.get(id).is_some_and(|route| !route.is_protected())).cloned();
         let before = self.check(before, None).ok();
@@ -215,7 +215,7 @@ impl Composer {
     pub(super) fn newer_protection(&self, served: &GatewayConfig, current: &Contents, reads_current: bool) -> Option<Arc<NewerProtection>> {
         let content = |name: &str| self.library.content(*current.get(name)?);
         let names = current.keys().cloned().chain(served.carried.documents().map(|document| document.name));
-        let outdated: BTreeSet<Arc<str>> = names.filter(|name| served.carried.content(name) != content(name).as_ref()).collect();
+        let outdated: BTreeSet<Arc<str>> = names.filter(|name| served.carried.content(name) != content(name).as_ref()).cold_collect();
         let (_, source) = (self.own_source)(served).filter(|_| !outdated.is_empty() && !served.routes.is_empty())?;
         let current = self.documents(current).ok().filter(|_| reads_current);
         Some(Arc::new(lock(&self.assembler).newer_protection(served, outdated, current.as_deref(), &*source)))

@@ -7,6 +7,7 @@ use super::{
 use crate::{membership::member_pages::PageFailure, telemetry::impact_report::ImpactReport};
 use bytes::Bytes;
 use cluster::{documents::BlobId, member::MemberLiveness};
+use config::ColdSort as _;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -190,7 +191,7 @@ impl Documents {
                 Err(error) => survey.away.push((name, if is_alive { error.sentence() } else { "it is gone".into() })),
             }
         }
-        survey.present.sort_by_key(|Participant { status, region: its, .. }| {
+        survey.present.cold_sort_by_key(|Participant { status, region: its, .. }| {
             (!status.follows, status.hold.is_some(), !status.is_ready, status.connections == 0, *its != region)
         });
         survey.present.push(Participant { name: self.name.clone(), region, status: self.member_status() });

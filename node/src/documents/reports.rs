@@ -6,6 +6,7 @@ use super::{
     lock,
     members::{Participant, notes_json},
     serving::HeldNote,
+    unified_diff::hunks,
 };
 use crate::{
     records::clients::format_date,
@@ -13,7 +14,7 @@ use crate::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use cluster::documents::{BlobId, Conflict, ConflictReason, Head};
-use config::{ConfigProblem, DocumentContent};
+use config::{ColdCollect as _, ColdSort as _, ConfigProblem, DocumentContent};
 use serde_json::{Map, Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -116,7 +117,7 @@ impl Documents {
         places
             .filter_map(|(kind, place)| Some((kind, place.document()?)))
             .for_each(|(kind, name)| parts.entry(name).or_default()[kind] += 1);
-        let changing: BTreeSet<Arc<str>> = lock(&self.changing).keys().cloned().collect();
+        let changing: BTreeSet<Arc<str>> = lock(&self.changing).keys().cloned().cold_collect();
         let one = |name: &Arc<str>| {
             let mut shown = self.summary(&current, name)?;
             let counts = self.is_source().then(|| parts.get(&**name).copied().unwrap_or_default());
@@ -157,7 +158,8 @@ impl Documents {
         let current = self.current();
         let names = current.merged.heads.documents().filter(|name| document.is_none_or(|document| ***name == *document));
         let key = |head: &Head| format!("{:016x}{}", !head.revision.stamp, head.id.short());
-        let all: BTreeMap<String, Arc<Head>> = names.flat_map(|name| self.library.history(name)).map(|head| (key(&head), head)).collect();
+        let all: BTreeMap<String, Arc<Head>> =
+            names.flat_map(|name| self.library.history(name)).map(|head| (key(&head), head)).cold_collect();
         let one = |(key, head): (String, Arc<Head>)| {
             let conflict = current.merged.conflicts_of(&head.revision.document).into_iter().find(|conflict| conflict.change.id == head.id);
             let is_served = current.merged.list.version(&head.revision.document).is_some_and(|served| served.revision == head.id);
@@ -183,14 +185,14 @@ impl Documents {
             current.merged.conflicts().iter().map(|conflict| conflict_json(conflict, &current)).collect::<Value>()
         });
         let (items, mut survey) = tokio::join!(conflicts, self.survey());
-        survey.present.sort_by(|a, b| a.name.cmp(&b.name));
+        survey.present.cold_sort_by(|a, b| a.name.cmp(&b.name));
         let members = survey.present.iter().map(member_json);
         json!({ "items": items, "members": members.collect::<Value>(), "older": survey.older, "silent": notes_json(&survey.away) })
     }
 
     pub(super) fn log_conflicts(&self, before: Option<&Version>, now: &Version) {
         let known: BTreeSet<BlobId> =
-            before.iter().flat_map(|before| before.merged.conflicts()).map(|conflict| conflict.change.id).collect();
+            before.iter().flat_map(|before| before.merged.conflicts()).map(|conflict| conflict.change.id).cold_collect();
         for conflict in now.merged.conflicts().iter().filter(|conflict| !known.contains(&conflict.change.id)) {
             let why = conflict_json(conflict, now)["why"].as_str().map(String::from).unwrap_or_default();
             self.log("conflict", conflict.change.id.short(), format!("not served: {}; {why}", describe(&conflict.change)));
@@ -206,7 +208,8 @@ impl Documents {
         let Some(seen) = seen.filter(|seen| self.is_source() || seen.merged.heads.latest().is_some()) else { return };
         let metrics = &self.node.telemetry.metrics;
         let held = HeldNote::all(&self.gateway());
-        let labels: BTreeSet<[&str; 2]> = held.iter().map(|note| [&*note.document, if note.closed { "closed" } else { "kept" }]).collect();
+        let labels: BTreeSet<[&str; 2]> =
+            held.iter().map(|note| [&*note.document, if note.closed { "closed" } else { "kept" }]).cold_collect();
         metrics.remove_series(&CONFIG_DOCUMENT_HELD, |values| !labels.contains(&[&*values[0], &*values[1]]));
         labels.iter().for_each(|values| metrics.gauge(&CONFIG_DOCUMENT_HELD, values).set(1.0));
         metrics.gauge(&CONFIG_HELD, &[]).set(f64::from(u8::from(is_held || !held.is_empty())));
@@ -240,7 +243,7 @@ fn content_diff(before: Option<&Arc<DocumentContent>>, after: Option<&Arc<Docume
     };
     let before = files(before);
     let after = files(after);
-    let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+    let keys: BTreeSet<_> = before.keys().chain(after.keys()).cold_collect();
     let one = |key: &Option<Arc<str>>| {
         let [old, new] = [before.get(key), after.get(key)].map(|file| file.map_or(&[][..], |(_, bytes)| bytes));
         let (path, _) = after.get(key).or(before.get(key)).filter(|_| old != new)?;
@@ -260,9 +263,9 @@ fn file_diff(path: &str, old: &[u8], new: &[u8], [before, after]: [&str; 2]) -> 
         .for_each(|(line, one)| *surplus.entry(line).or_default() += one);
     match surplus.values().map(|count| count.unsigned_abs()).sum::<usize>() {
         differing if differing > DIFFERING_MAX => format!("{path}: {differing} lines differ\n"),
-        _ => {
-            let diff = similar::TextDiff::configure().timeout(Duration::from_secs(2)).diff_lines(old, new);
-            diff.unified_diff().context_radius(2).header(&format!("{path} ({before})"), &format!("{path} ({after})")).to_string()
-        }
+        _ => match hunks(old, new) {
+            hunks if hunks.is_empty() => hunks,
+            hunks => format!("--- {path} ({before})\n+++ {path} ({after})\n{hunks}"),
+        },
     }
 }

@@ -6,6 +6,7 @@
 use super::Documents;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cluster::documents::{BlobId, Library};
+use config::ColdSort as _;
 use std::{sync::Arc, time::Duration};
 
 pub(super) const BLOBS_PAGE: &str = "blobs";
@@ -80,7 +81,7 @@ impl Documents {
         let mut sources: Vec<Arc<str>> = self.other_members().into_iter().filter(|it| it.is_alive).map(|it| it.name).collect();
         let first = usize::try_from(self.world.random_u64() % sources.len().max(1) as u64).unwrap_or_default();
         sources.rotate_left(first);
-        sources.sort_by_key(|name| **name != *author);
+        sources.cold_sort_by_key(|name| **name != *author);
         let mut missing = ids.to_vec();
         for source in sources.iter().take(SOURCES_MAX) {
             for some in missing.chunks(ASKED_MAX) {

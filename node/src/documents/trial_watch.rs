@@ -9,7 +9,7 @@ use crate::{
     outbound::upstream::Upstreams,
     telemetry::answer_counts::AnswerCounts,
 };
-use config::{GatewayConfig, Route, ServiceName};
+use config::{ColdCollect as _, GatewayConfig, Route, ServiceName};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -33,7 +33,7 @@ impl TrialWatch {
     /// To be called right before the draft is served. Blocks.
     pub(super) fn begin(served: &Snapshot, draft: &GatewayConfig, upstreams: &Upstreams) -> Self {
         let diff = config::diff(served.gateway.without_objects(), draft);
-        let changed_services: BTreeSet<&str> = diff.services.changed.iter().map(|name| &**name).collect();
+        let changed_services: BTreeSet<&str> = diff.services.changed.iter().map(|name| &**name).cold_collect();
         let leads_to_changed = |route: &&Arc<Route>| services(route).iter().any(|it| changed_services.contains(it.name.as_str()));
         let mut changed: Vec<&Arc<Route>> =
             diff.routes.added.iter().chain(&diff.routes.changed).filter_map(|id| draft.routes.get(id)).collect();
@@ -79,11 +79,11 @@ impl TrialWatch {
         let of_any: u64 = failures.iter().filter(|(service, _)| !self.used.contains(*service)).map(|(_, count)| count).sum();
         let of_route = |id: &str| {
             let route = self.served.routes.get(id).or_else(|| self.served.routes.get(without_version(id)));
-            let names: BTreeSet<&ServiceName> = route.into_iter().flat_map(|route| services(route)).map(|it| &it.name).collect();
+            let names: BTreeSet<&ServiceName> = route.into_iter().flat_map(|route| services(route)).map(|it| &it.name).cold_collect();
             of_any + names.into_iter().filter_map(|name| failures.get(name)).sum::<u64>()
         };
         let failing = answers.iter().filter(|(_, answers)| answers.failed > 0);
-        failing.map(|(id, _)| (id.clone(), of_route(id))).filter(|(_, count)| *count > 0).collect()
+        failing.map(|(id, _)| (id.clone(), of_route(id))).filter(|(_, count)| *count > 0).cold_collect()
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
         histogram::REQUEST_BOUNDS,
     },
 };
-use config::{Endpoint, GatewayConfig, Route, RouteAction, ServiceConfig, ServiceName};
+use config::{ColdSort as _, Endpoint, GatewayConfig, Route, RouteAction, ServiceConfig, ServiceName};
 use std::{
     collections::{BTreeMap, HashSet},
     ops::RangeInclusive,
@@ -142,7 +142,7 @@ pub(super) fn rise(evidence: &Evidence, foretold: impl Fn(Option<&str>, &RangeIn
                 [Share(_, 0), Share(_, 0)] => usual(None).to_vec(),
                 known => known.to_vec(),
             };
-            usual.sort_by_key(|share| share.1 == 0);
+            usual.cold_sort_by_key(|share| share.1 == 0);
             let compared = 1 + usize::from(usual[1].1 > 0);
             let foretold = foretold(route, &class.statuses);
             usual[..compared].iter().all(|usual| tried.exceeds(*usual, foretold)).then(|| {

@@ -16,7 +16,7 @@ use crate::{
     telemetry::events::{Event, EventKind},
 };
 use cluster::{FileStamp, World, offload, planted};
-use config::{ConfigSource, LoadResult};
+use config::{ColdSort as _, ConfigSource, LoadResult};
 use serde_json::json;
 use std::{
     collections::BTreeMap,
@@ -298,7 +298,7 @@ async fn wait_until_unchanged(world: &Arc<dyn World>, watched: &[PathBuf], mut l
 fn watched(running: &RunningNode, files: Vec<PathBuf>) -> Vec<PathBuf> {
     let mut watched = files;
     watched.extend(running.gateway().files.iter().cloned());
-    watched.sort();
+    watched.cold_sort();
     watched.dedup();
     watched
 }

@@ -7,7 +7,7 @@ use cluster::{
     Disk, World, offload,
     store::{NodeStore, StoreError},
 };
-use config::{ConfigSource, GatewayConfig, LoadResult};
+use config::{ColdCollect as _, ConfigSource, GatewayConfig, LoadResult};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, HashMap},
@@ -28,7 +28,7 @@ impl SavedConfiguration {
     /// `None` for a configuration that was not read from files.
     pub(crate) fn from_gateway(gateway: &GatewayConfig) -> Option<Self> {
         let (main, _) = gateway.sources.first()?;
-        Some(Self { main: main.clone(), texts: gateway.sources.iter().chain(&gateway.body_files).cloned().collect() })
+        Some(Self { main: main.clone(), texts: gateway.sources.iter().chain(&gateway.body_files).cloned().cold_collect() })
     }
 
     pub(crate) fn read(store: &NodeStore) -> Option<Self> {

@@ -3,7 +3,7 @@
 
 use crate::{live::snapshot::Snapshot, outbound::upstream::Upstreams};
 use actors::service::{EndpointState, RequestCounts};
-use config::ServiceName;
+use config::{ColdSort as _, ServiceName};
 use serde::{Deserialize, Serialize};
 use std::{
     cmp::Reverse,
@@ -118,7 +118,7 @@ impl EndpointWatch {
                 }
             }
         }
-        waiting.sort_by_key(|it| Reverse(it.sent - it.ended));
+        waiting.cold_sort_by_key(|it| Reverse(it.sent - it.ended));
         waiting.truncate(WAITING_MAX);
         waiting
     }

@@ -2,7 +2,7 @@
 //!
 //! Unlike the match of a route, such a path may have parameters within a segment. Segments are compared without their escapes.
 
-use crate::percent;
+use crate::{ColdSort as _, percent};
 use http::Method;
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
@@ -163,7 +163,7 @@ impl PathTree {
         });
         found.ok_or_else(|| {
             others.extend(others.contains(&Method::GET).then_some(Method::HEAD));
-            others.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+            others.cold_sort_by(|a, b| a.as_str().cmp(b.as_str()));
             others.dedup();
             others
         })

@@ -3,7 +3,7 @@
 //! Routes that want different values of one header or parameter never match the same request. With a route for each tenant, that is nearly
 //! every pair, so these pairs are not looked at.
 
-use crate::{RouteMatcher, ValueMatch};
+use crate::{ColdSort as _, RouteMatcher, ValueMatch};
 use std::collections::HashMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -54,7 +54,7 @@ impl<'m> RoutesByValue<'m> {
         routes.open.extend((routes.sorted..self.count).filter(|index| routes.exact.binary_search(index).is_err()));
         routes.sorted = self.count;
         let mut found = [&routes.open[..], routes.by_value.get(value).map_or(&[], Vec::as_slice)].concat();
-        found.sort();
+        found.cold_sort();
         Box::new(found.into_iter())
     }
 }

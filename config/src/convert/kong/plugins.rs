@@ -1,9 +1,12 @@
 //! Finds the plugins that run on a route, and converts those that are neither about callers nor transformers.
 
 use super::{Converter, entities::Entity, transformers::Edits};
-use crate::convert::{
-    ledger::Origin,
-    toml_text::{Keys, duration, text},
+use crate::{
+    ColdSort as _,
+    convert::{
+        ledger::Origin,
+        toml_text::{Keys, duration, text},
+    },
 };
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -96,7 +99,7 @@ impl Converter<'_> {
         };
         let applies = |plugin: &&Entity| is_for(plugin, "route", Some(route)) && is_for(plugin, "service", service);
         let mut all: Vec<&Entity> = self.entities.plugins.iter().filter(applies).collect();
-        all.sort_by_key(|plugin| (plugin.owners.contains_key("route"), plugin.owners.contains_key("service")));
+        all.cold_sort_by_key(|plugin| (plugin.owners.contains_key("route"), plugin.owners.contains_key("service")));
         let mut plugins = Plugins::new();
         let mut of_consumers = Vec::<Plugin>::new();
         for entity in all {

@@ -4,12 +4,15 @@ use super::{
     Converter,
     entities::{Entity, texts_of},
 };
-use crate::convert::{
-    expression::of_kong,
-    order::Rule,
-    paths::{Paths, escape},
-    secrets::may_be_secret,
-    toml_text::{Keys, Table},
+use crate::{
+    ColdSort as _,
+    convert::{
+        expression::of_kong,
+        order::Rule,
+        paths::{Paths, escape},
+        secrets::may_be_secret,
+        toml_text::{Keys, Table},
+    },
 };
 use serde_json::{Map, json};
 use std::cmp::Reverse;
@@ -27,7 +30,7 @@ impl Converter<'_> {
         for route in &self.entities.routes {
             self.route(route, &mut ranked);
         }
-        ranked.sort_by_key(|(rank, ..)| Reverse(*rank));
+        ranked.cold_sort_by_key(|(rank, ..)| Reverse(*rank));
         let all_paths: Vec<Paths> = ranked.iter().map(|(_, rule, _)| rule.paths.clone()).collect();
         let mut rules = Vec::new();
         for (index, (_, mut rule, base)) in ranked.into_iter().enumerate() {

@@ -2,7 +2,7 @@
 
 use super::syntax::{Directive, parse};
 use crate::{
-    ConfigSource,
+    ColdSort as _, ConfigSource,
     convert::{CONVERT_SIZE_MAX, ConvertError},
 };
 use std::{
@@ -99,7 +99,7 @@ impl Reader<'_> {
             };
             let fits = |name: &str| !name.starts_with('.') && pattern.is_match(name);
             paths.retain(|path| path.file_name().and_then(|name| name.to_str()).is_some_and(fits));
-            paths.sort();
+            paths.cold_sort();
         }
         // These patterns are not searched, and must not count as patterns without a match.
         if name.contains('[') || folder.to_string_lossy().contains(['*', '?', '[']) {

@@ -6,9 +6,12 @@ use super::{
     syntax::Directive,
     values::Variables,
 };
-use crate::convert::{
-    expression::{PathExpression, of_nginx},
-    paths::{ANY_REST, Paths, encode, is_plain, not_beginning_with},
+use crate::{
+    ColdSort as _,
+    convert::{
+        expression::{PathExpression, of_nginx},
+        paths::{ANY_REST, Paths, encode, is_plain, not_beginning_with},
+    },
 };
 use std::{
     cmp::Reverse,
@@ -102,7 +105,7 @@ impl<'a> Converter<'a> {
         }
 
         let mut families: Vec<(u8, Vec<Location<'a>>)> = vec![(0, redirects)];
-        own.sort_by_key(|it| Reverse(if it.modifier == Modifier::Expression { 0 } else { it.paths.start().len() }));
+        own.cold_sort_by_key(|it| Reverse(if it.modifier == Modifier::Expression { 0 } else { it.paths.start().len() }));
         for mut location in own {
             let start = location.paths.start().to_string();
             let longer: Vec<&str> = after_expressions.iter().filter_map(|it| it.strip_prefix(&start)).filter(|it| !it.is_empty()).collect();
@@ -129,7 +132,7 @@ impl<'a> Converter<'a> {
             family.push(location);
             families.push((rank, family));
         }
-        families.sort_by_key(|(rank, _)| *rank);
+        families.cold_sort_by_key(|(rank, _)| *rank);
         families.into_iter().flat_map(|(_, family)| family).collect()
     }
 

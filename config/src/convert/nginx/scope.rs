@@ -4,7 +4,7 @@ use super::{
     directives::{BlockKind, Treatment, treatment},
     syntax::Directive,
 };
-use crate::convert::ledger::Ledger;
+use crate::{ColdSort as _, convert::ledger::Ledger};
 use std::{collections::BTreeMap, rc::Rc};
 
 /// The directives of one block that have to be converted.
@@ -81,7 +81,7 @@ impl<'a> Scope<'a> {
     pub(super) fn all(&self, names: &[&str]) -> Vec<&'a Directive> {
         let of = |block: &Rc<Block<'a>>| names.iter().flat_map(|name| block.all(name)).copied().collect::<Vec<_>>();
         let mut found = self.0.iter().rev().map(of).find(|found| !found.is_empty()).unwrap_or_default();
-        found.sort_by_key(|directive| directive.origin.serial);
+        found.cold_sort_by_key(|directive| directive.origin.serial);
         found
     }
 

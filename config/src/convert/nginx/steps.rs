@@ -7,10 +7,13 @@ use super::{
     scope::{Block, Scope},
     syntax::Directive,
 };
-use crate::convert::{
-    order::Rule,
-    paths::Paths,
-    toml_text::{Keys, Table},
+use crate::{
+    ColdCollect as _, ColdSort as _,
+    convert::{
+        order::Rule,
+        paths::Paths,
+        toml_text::{Keys, Table},
+    },
 };
 use regex::Regex;
 use serde_json::json;
@@ -72,7 +75,7 @@ fn method_groups(steps: &[&Directive]) -> Vec<Vec<String>> {
     let conditions: Vec<&Directive> = steps.iter().copied().filter(|step| holds_for(step, OTHER_METHOD).is_some()).collect();
     let named = conditions.iter().flat_map(|it| &it.args).flat_map(|arg| arg.split(|it: char| !it.is_ascii_uppercase()));
     let further: BTreeSet<&str> =
-        named.filter(|word| word.len() > 2 && !METHODS.contains(word) && !["TRACE", "CONNECT"].contains(word)).collect();
+        named.filter(|word| word.len() > 2 && !METHODS.contains(word) && !["TRACE", "CONNECT"].contains(word)).cold_collect();
     let way = |method: &str| conditions.iter().map(|condition| holds_for(condition, method)).collect::<Vec<_>>();
     // A route for GET also takes HEAD, unless another one names it.
     let decides = |condition: &&Directive| !condition.block.iter().all(is_harmless);
@@ -85,7 +88,7 @@ fn method_groups(steps: &[&Directive]) -> Vec<Vec<String>> {
         }
     }
     for group in &mut groups {
-        group.sort();
+        group.cold_sort();
     }
     groups.push(Vec::new());
     groups
@@ -150,7 +153,7 @@ impl<'a> Converter<'a> {
             let has_steps = !is_internal && !matches!(location.modifier, Modifier::Server | Modifier::AddsSlash);
             let mut steps = [&inherited[..], if has_steps { &location.scope.own().in_order[..] } else { &[] }].concat();
             // nginx chooses this block before it runs the others.
-            steps[inherited.len()..].sort_by_key(|step| step.name() != "limit_except");
+            steps[inherited.len()..].cold_sort_by_key(|step| step.name() != "limit_except");
             for methods in method_groups(&steps) {
                 if let Some(way) = self.follow(Way::new(&location, methods, &closed), &steps, None, &mut rules) {
                     let keys = match location.modifier {

@@ -1,6 +1,7 @@
 //! Reads times, sizes, and texts with variables.
 
 use super::{scope::Scope, syntax::Directive};
+use crate::ColdCollect as _;
 use regex::{Captures, Regex};
 use serde_json::{Value, json};
 use std::{
@@ -37,7 +38,7 @@ impl Variables {
         }
         let name = |set: &Directive| set.arg(0).trim_start_matches('$').to_ascii_lowercase();
         let conditions = scope.blocks().flat_map(|block| block.all("if")).flat_map(|condition| &condition.block);
-        let changing: BTreeSet<String> = conditions.filter(|inner| inner.name() == "set").map(name).collect();
+        let changing: BTreeSet<String> = conditions.filter(|inner| inner.name() == "set").map(name).cold_collect();
         for block in scope.blocks() {
             let ends = ["break", "rewrite"].iter().flat_map(|name| block.all(name)).filter(|it| it.args.is_empty() || it.has_arg("break"));
             let end = ends.map(|it| it.origin.serial).min().unwrap_or(usize::MAX);

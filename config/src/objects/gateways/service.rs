@@ -1,7 +1,7 @@
 //! The Service that leads to a Gateway. Its `targetPort`s record which ports of the pods the Gateway has, so that all pods agree on them.
 
 use crate::{
-    GatewayApiSettings,
+    ColdSort as _, GatewayApiSettings,
     objects::{
         ObjectKey, ObjectKind, ObjectStore, items, members, object::CLASS_LABEL, port_number, shortened, stable_hash, status::Problem,
         text, texts,
@@ -54,7 +54,7 @@ pub(super) struct ServiceState {
 impl<'a> GatewayServices<'a> {
     pub(super) fn new(settings: &'a GatewayApiSettings, history: &mut PortHistory, store: &ObjectStore) -> Self {
         let mut all: Vec<_> = store.gateway_services().filter(|service| service.key.namespace == settings.service_namespace).collect();
-        all.sort_by_key(|service| service.age());
+        all.cold_sort_by_key(|service| service.age());
         let mut unused = BTreeMap::new();
         let mut owners = BTreeMap::new();
         for (key, service) in all.iter().map(|it| (&it.key, it.value())).filter(|(_, it)| it["labels"][CLASS_LABEL] == *settings.class) {

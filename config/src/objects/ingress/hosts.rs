@@ -2,7 +2,7 @@
 
 use super::{annotations::Annotations, snippet};
 use crate::{
-    GatewayConfig, HostPattern, IngressSettings,
+    ColdSort as _, GatewayConfig, HostPattern, IngressSettings,
     objects::{ObjectKey, ObjectKind, ObjectStore, items, object::Body, takings::HostOwners, text, text_or},
 };
 use serde_json::Value;
@@ -74,7 +74,7 @@ impl IngressHosts {
     /// `base` has the hosts of the file's own routes.
     pub(in crate::objects) fn update(&mut self, store: &ObjectStore, settings: &IngressSettings, are_shared: bool, base: &GatewayConfig) {
         let mut all: Vec<_> = store.all(ObjectKind::Ingress, "").collect();
-        all.sort_by_key(|body| body.age());
+        all.cold_sort_by_key(|body| body.age());
         let earlier = std::mem::take(self).summaries;
         let mut owners = HostOwners::default();
         for route in base.routes.iter().filter(|route| !are_shared && route.matcher.host != HostPattern::Any) {

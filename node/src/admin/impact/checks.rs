@@ -9,7 +9,7 @@ use crate::{
     request::{ForeseenChecks, Rejection},
     telemetry::request_sample::{BodyShape, SampledRequest},
 };
-use config::BodySchema;
+use config::{BodySchema, ColdSort as _};
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
 /// The most reasons for which one request counts.
@@ -53,7 +53,7 @@ impl Schemas {
                 None => checked.open.push(OpenRule::opaque(String::new(), "a body whose shape is not kept", self.digest(schema))),
             }
         }
-        checked.refusals.sort_by(|a, b| a.reason.cmp(&b.reason));
+        checked.refusals.cold_sort_by(|a, b| a.reason.cmp(&b.reason));
         checked.refusals.dedup();
         checked.refusals.truncate(REASONS_MAX);
         checked
@@ -69,7 +69,7 @@ impl Checked {
     pub(super) fn open_beyond(&self, other: &Self) -> Vec<String> {
         let new = self.open.iter().filter(|rule| !other.open.iter().any(|met| rule.follows_from(met)));
         let mut names: Vec<String> = new.map(rule_text).collect();
-        names.sort_unstable();
+        names.cold_sort();
         names.dedup();
         names.truncate(REASONS_MAX);
         names

@@ -7,6 +7,7 @@ use crate::{
     bodies::shape::of_json,
     telemetry::request_sample::{FieldHash, Shape},
 };
+use config::ColdSort as _;
 use fnv::FnvHasher;
 use serde_json::{Map, Value};
 use std::{
@@ -86,7 +87,7 @@ impl Fit {
     /// The same for two results that hold for the same values.
     fn digest(&self) -> u64 {
         let mut rules: Vec<_> = self.open.iter().map(|rule| digest_of((rule.part, &rule.keyword, rule.value.to_string()))).collect();
-        rules.sort_unstable();
+        rules.cold_sort();
         digest_of(self.faults.is_empty().then_some(rules))
     }
 }

@@ -1,6 +1,6 @@
 //! Names the changes of a draft that a replay does not show, because it ends before an endpoint is chosen and asked.
 
-use config::{GatewayConfig, Route, ServiceConfig};
+use config::{ColdCollect as _, GatewayConfig, Route, ServiceConfig};
 use std::collections::{BTreeSet, HashMap};
 
 pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<String> {
@@ -47,5 +47,5 @@ fn bodies(route: &Route) -> BTreeSet<String> {
     let of = |route: &Route| serde_json::json!([route.request.body, route.response.body, route.response.max_body]).to_string();
     let own = of(route);
     let inner = route.inner_routes().map(|inner| (&inner.id, of(inner))).filter(|(_, changes)| *changes != own);
-    inner.map(|(id, changes)| format!("{id} {changes}")).chain([own.clone()]).collect()
+    inner.map(|(id, changes)| format!("{id} {changes}")).chain([own.clone()]).cold_collect()
 }

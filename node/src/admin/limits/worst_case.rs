@@ -1,7 +1,7 @@
 //! The most that a limit admits for one key while nodes or regions cannot reach each other. `docs/how/limits.md` explains the numbers.
 
 use cluster::member::{ClusterView, MemberLiveness};
-use config::{Limit, LimitScope, PartitionPolicy, Quota, Rate, StrictMode, StrictScope};
+use config::{ColdCollect as _, Limit, LimitScope, PartitionPolicy, Quota, Rate, StrictMode, StrictScope};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ impl ClusterSize {
     /// Members that are gone count too, because they may still serve. Those that have left do not.
     pub(super) fn of(view: &ClusterView) -> Self {
         let there = || view.members.values().filter(|member| member.liveness != MemberLiveness::Left);
-        let regions: BTreeSet<_> = there().map(|member| &member.info.region).collect();
+        let regions: BTreeSet<_> = there().map(|member| &member.info.region).cold_collect();
         Self { nodes: there().count().max(1) as u64, regions: regions.len().max(1) as u64 }
     }
 

@@ -1,5 +1,6 @@
 //! Turns counters that only grow into what was counted in the last seconds.
 
+use config::ColdSort as _;
 use std::{
     collections::HashMap,
     time::{Duration, Instant},
@@ -48,7 +49,7 @@ impl<const N: usize> CountWindow<N> {
             (name, earlier.map_or(counts, |earlier| std::array::from_fn(|at| counts[at] - earlier[at])))
         });
         let mut grown: Vec<_> = grown.filter(|(_, counts)| *counts != [0; N]).collect();
-        grown.sort_unstable_by_key(|(name, _)| *name);
+        grown.cold_sort_by_key(|(name, _)| *name);
         (now.saturating_duration_since(before.at), grown)
     }
 }

@@ -7,7 +7,7 @@ use super::{
     write_document, write_file,
 };
 use crate::cli::{CliContext, CliError, Exit, Terminal, error};
-use ::config::MAIN_DOCUMENT;
+use ::config::{ColdCollect as _, ColdSort as _, MAIN_DOCUMENT};
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -68,9 +68,9 @@ pub(in crate::cli) fn export(args: &ExportArgs, context: &CliContext, terminal: 
 /// `main` comes first. A document that does not fit yet, or would open a route, is tried again after the others.
 pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let mut waiting = read(args, context, terminal)?;
-    waiting.sort_by_key(|document| document.name != MAIN_DOCUMENT);
+    waiting.cold_sort_by_key(|document| document.name != MAIN_DOCUMENT);
     let listed = args.change.node.admin.list("/v1/documents?limit=500", context)?;
-    let served: BTreeMap<String, String> = listed.iter().map(|it| (word(&it["document"]), word(&it["revision"]))).collect();
+    let served: BTreeMap<String, String> = listed.iter().map(|it| (word(&it["document"]), word(&it["revision"]))).cold_collect();
     // Before anything is changed.
     for document in &waiting {
         let revision = served.get(&document.name).map(String::as_str);

@@ -22,6 +22,7 @@ use crate::cli::{
     admin_client::{AdminClient, percent_encoded},
     count, error,
 };
+use config::ColdCollect as _;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -198,7 +199,7 @@ fn reject_problems(name: &str, problems: &[RowProblem], terminal: &mut Terminal<
 
 fn renaming_warning(rows: &[KeyRow]) -> Option<String> {
     let renamed: BTreeSet<_> =
-        rows.iter().filter(|row| row.client != row.name.written).map(|row| (&row.name.written, &row.client)).collect();
+        rows.iter().filter(|row| row.client != row.name.written).map(|row| (&row.name.written, &row.client)).cold_collect();
     let (written, name) = renamed.first()?;
     let others = if renamed.len() > 1 { format!(", and so for {} other clients", renamed.len() - 1) } else { String::new() };
     Some(format!("client `{written}` is called `{name}` here{others}, because names are used in headers and paths"))

@@ -4,6 +4,7 @@ use crate::cli::{
     count,
     table::{list, word},
 };
+use config::{ColdCollect as _, ColdSort as _};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
@@ -59,7 +60,7 @@ struct Findings(Vec<Finding>);
 impl Findings {
     /// Adds nothing if there are no names.
     fn add<N: AsRef<str> + Ord>(&mut self, level: Level, what: &str, names: impl IntoIterator<Item = N>, next: &'static str) {
-        let names: BTreeSet<N> = names.into_iter().collect();
+        let names: BTreeSet<N> = names.into_iter().cold_collect();
         if names.is_empty() {
             return;
         }
@@ -72,7 +73,7 @@ impl Findings {
 impl StatusPages {
     pub(super) fn summary(&self) -> String {
         let members: Vec<_> = self.members.iter().filter(|member| member["seen"] != "left").collect();
-        let regions: BTreeSet<_> = members.iter().map(|member| word(&member["region"])).collect();
+        let regions: BTreeSet<_> = members.iter().map(|member| word(&member["region"])).cold_collect();
         let place = if regions.len() > 1 { format!(" in {} regions", regions.len()) } else { String::new() };
         let services = self.of_nodes("services").map(|services| number(&services["count"])).max().unwrap_or_default();
         let rate = |traffic: &Value| {
@@ -96,7 +97,7 @@ impl StatusPages {
         self.requests(&mut found);
         self.queues(&mut found);
         self.credentials(&mut found);
-        found.0.sort_by_key(|finding| finding.level);
+        found.0.cold_sort_by_key(|finding| finding.level);
         found.0
     }
 

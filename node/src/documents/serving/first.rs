@@ -10,7 +10,7 @@ use cluster::{
     World,
     documents::{BlobId, CrashGuard, StartChoice},
 };
-use config::{ConfigOrigin, GatewayConfig};
+use config::{ColdCollect as _, ConfigOrigin, GatewayConfig};
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex},
@@ -104,7 +104,8 @@ impl Composer {
 
 fn after_crashes(guard: &CrashGuard, crashed: &Version, served: Option<&Version>, retry_at: Instant) -> Hold {
     let content = |version: Option<&Version>, name: &str| version.and_then(|version| version.contents.get(name).copied());
-    let names: BTreeSet<&Arc<str>> = crashed.contents.keys().chain(served.into_iter().flat_map(|served| served.contents.keys())).collect();
+    let names: BTreeSet<&Arc<str>> =
+        crashed.contents.keys().chain(served.into_iter().flat_map(|served| served.contents.keys())).cold_collect();
     let differing = names.into_iter().filter(|name| content(Some(crashed), name) != content(served, name));
     let suspects: Vec<_> = differing.map(|name| (name.clone(), content(Some(crashed), name))).collect();
     let named: Vec<&str> = suspects.iter().take(5).map(|(name, _)| &**name).collect();

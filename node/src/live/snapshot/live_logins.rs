@@ -3,8 +3,8 @@
 use super::LiveProvider;
 use crate::live::auth::{LiveAuthMethod, LiveLogin};
 use config::{
-    AccessLogFormat, ClaimUse, GatewayConfig, HostPattern, LOGIN_COOKIE_PREFIX, ListenerName, LogPart, MAIN_DOCUMENT, RoutingRequest,
-    RoutingTable,
+    AccessLogFormat, ClaimUse, ColdCollect as _, GatewayConfig, HostPattern, LOGIN_COOKIE_PREFIX, ListenerName, LogPart, MAIN_DOCUMENT,
+    RoutingRequest, RoutingTable,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -36,7 +36,7 @@ impl LiveLogins {
             .into_iter()
             .flat_map(|template| &template.parts)
             .filter_map(|it| if let LogPart::Claim(it) = it { Some(it) } else { None });
-        let logged: BTreeSet<_> = log.claims.iter().chain(in_format).map(|name| (Box::from(&**name), None)).collect();
+        let logged: BTreeSet<_> = log.claims.iter().chain(in_format).map(|name| (Box::from(&**name), None)).cold_collect();
         let mut all = BTreeMap::<Arc<str>, _>::new();
         for provider in providers {
             if let LiveAuthMethod::Login(login) = &provider.method {

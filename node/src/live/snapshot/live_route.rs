@@ -12,8 +12,8 @@ use crate::{
 };
 use actors::{limiter::LimitPolicy, overload::RouteLoad};
 use config::{
-    AuthMethod, AuthRule, BalancePolicy, DirectResponse, KeyPart, LimitMode, LinkRewrite, RedirectAction, ReportedCost, Route, RouteAction,
-    RouteId, SplitShare,
+    AuthMethod, AuthRule, BalancePolicy, ColdSort as _, DirectResponse, KeyPart, LimitMode, LinkRewrite, RedirectAction, ReportedCost,
+    Route, RouteAction, RouteId, SplitShare,
 };
 use http::HeaderValue;
 use std::{
@@ -253,7 +253,7 @@ impl LiveRoute {
         let mut own: Vec<_> = providers.iter().filter(|live| route.has_provider(&live.provider.name)).cloned().collect();
         if route.auth_rule == AuthRule::All {
             let written_at = |live: &LiveProvider| route.providers.iter().position(|provider| provider.name == live.provider.name);
-            own.sort_by_key(|live| (matches!(live.method, LiveAuthMethod::External(_)), written_at(live)));
+            own.cold_sort_by_key(|live| (matches!(live.method, LiveAuthMethod::External(_)), written_at(live)));
         }
         let has_cookie = |to: &RouteService| matches!(to.service.service.balance, BalancePolicy::Cookie { .. });
         let sets_cookie = matches!(&action, LiveAction::Forward(forward) if forward.split.iter().any(has_cookie));

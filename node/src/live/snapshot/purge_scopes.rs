@@ -1,7 +1,7 @@
 //! Says whose responses the routes of a document may purge by a tag: those of all, unless a confined operator has written the document.
 
 use arc_swap::ArcSwap;
-use config::{GatewayConfig, is_within_confinement};
+use config::{ColdCollect as _, GatewayConfig, is_within_confinement};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -20,12 +20,16 @@ pub(crate) struct PurgeScopes {
 
 impl PurgeScopes {
     pub(super) fn prepare(gateway: &GatewayConfig, previous: Option<&Self>) -> Self {
-        let with_cache =
-            gateway.routes.iter().filter(|route| route.has_cache()).filter_map(|route| route.place.document()).collect::<BTreeSet<_>>();
+        let with_cache = gateway
+            .routes
+            .iter()
+            .filter(|route| route.has_cache())
+            .filter_map(|route| route.place.document())
+            .cold_collect::<BTreeSet<_>>();
         Self {
             confinements: previous.map(|previous| previous.confinements.clone()).unwrap_or_default(),
             has_objects: gateway.objects.is_some(),
-            with_cache: with_cache.into_iter().map(Arc::from).collect(),
+            with_cache: with_cache.into_iter().map(Arc::from).cold_collect(),
         }
     }
 

@@ -11,6 +11,7 @@ use cluster::{
     remembered_peers::RememberedPeers,
     store::KnownPeer,
 };
+use config::ColdCollect as _;
 use std::{
     collections::BTreeSet,
     sync::{Arc, MutexGuard},
@@ -39,7 +40,7 @@ impl ClusterNode {
         let view = self.gossip.view();
         let remembered = self.remembered_peers(&view);
         let regions: BTreeSet<_> =
-            remembered.missing().map(|peer| &peer.region).filter(|region| !view.regions.contains_key(*region)).collect();
+            remembered.missing().map(|peer| &peer.region).filter(|region| !view.regions.contains_key(*region)).cold_collect();
         MissedNodes { in_region: remembered.missing().filter(|peer| peer.region == view.region).count(), regions: regions.len() }
     }
 

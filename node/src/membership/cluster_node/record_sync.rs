@@ -19,6 +19,7 @@ use cluster::{
     planted,
     replica::{BRANCHES, Record, RecordId, batches, differing_leaves, hour_of},
 };
+use config::ColdCollect as _;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -415,7 +416,7 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
         }),
         "versions" => records.with_replica(|replica| {
             let mut into = BytesMut::new();
-            let leaves: BTreeSet<u16> = leaves().collect();
+            let leaves: BTreeSet<u16> = leaves().cold_collect();
             for (id, version) in leaves.into_iter().flat_map(|leaf| replica.versions(leaf)).take(VERSIONS_MAX / VERSION_LENGTH) {
                 into.put_slice(&id.0);
                 into.put_u64_le(version);
@@ -426,7 +427,7 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
             let ids = of.chunks_exact(16).take(ASKED_MAX).filter_map(|id| id.try_into().ok().map(RecordId));
             records.with_replica(|replica| replica.batch(ids, REPLY_MAX))
         }
-        "whole" => records.with_replica(|replica| replica.encode_leaves(&leaves().collect::<BTreeSet<_>>(), REPLY_MAX)),
+        "whole" => records.with_replica(|replica| replica.encode_leaves(&leaves().cold_collect::<BTreeSet<_>>(), REPLY_MAX)),
         "keeps" => {
             let (id, stamp) = of.split_first_chunk::<16>()?;
             let stamp = Hlc::from_bits(u64::from_be_bytes(stamp.try_into().ok()?));

@@ -2,7 +2,7 @@
 
 use super::{ClusterNode, background_tasks::PUBLISH_INTERVAL};
 use cluster::{gossip::Membership, lock, resolve};
-use config::SeedAddress;
+use config::{ColdCollect as _, SeedAddress};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 /// Interval of the search for unknown nodes, without and with a link. It never stops, because two halves of a cluster that have forgotten
@@ -19,7 +19,7 @@ impl ClusterNode {
         loop {
             let seeds = self.seed_addresses().await;
             let view = self.gossip.view();
-            let known: BTreeSet<SocketAddr> = view.alive().map(|member| member.info.address).collect();
+            let known: BTreeSet<SocketAddr> = view.alive().map(|member| member.info.address).cold_collect();
             let unknown: Vec<SocketAddr> = seeds.into_iter().filter(|seed| !known.contains(seed)).take(SEEDS_MAX).collect();
             self.peers.dial_seeds(unknown);
             let mut changes = self.peers.changes();

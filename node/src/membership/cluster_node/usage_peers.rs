@@ -4,6 +4,7 @@ use super::{ClusterNode, peer_handler::HOPS};
 use crate::usage::{AskFailure, UsageMember, UsagePeers};
 use bytes::Bytes;
 use cluster::{BoxFuture, gossip::Membership as _, member::MemberState, peers::AskRequest};
+use config::ColdCollect as _;
 use std::{collections::BTreeMap, sync::Arc};
 
 pub(super) const PAGE_PATH: &str = "/usage";
@@ -21,7 +22,7 @@ impl UsagePeers for ClusterNode {
     }
 
     fn linked(&self) -> BTreeMap<Arc<str>, u64> {
-        self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link.peer.generation)).collect()
+        self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link.peer.generation)).cold_collect()
     }
 
     fn gone(&self) -> Vec<(Arc<str>, String)> {

@@ -9,6 +9,7 @@ use actors::credentials::record_content::{
     API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json, unix_millis,
 };
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
+use config::ColdSort as _;
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
 
@@ -71,7 +72,7 @@ fn secrets_of(records: &ReplicatedRecords, owner: RecordId) -> Vec<(Record, ApiK
         let keys = replica.iter().filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
         keys.filter_map(|record| Some((proof_of(&record).filter(|proof| *proof.owner == *owner)?.made, record))).collect()
     });
-    found.sort_by_key(|(made, record)| (*made, record.id));
+    found.cold_sort_by_key(|(made, record)| (*made, record.id));
     let terms = |record: &Record| from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
     found.into_iter().map(|(_, record)| (terms(&record), record)).map(|(terms, record)| (record, terms)).collect()
 }

@@ -10,7 +10,7 @@ use actors::credentials::{
     record_content::{API_KEY_PROOF_GROUP, ApiKeyProof, ApiKeyTerms, from_json},
 };
 use cluster::replica::{Record, RecordId, RecordKind};
-use config::AdminRole;
+use config::{AdminRole, ColdSort as _};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ pub(crate) fn tokens(records: &ReplicatedRecords) -> Vec<Value> {
     let is_listed = |record: &Record| is_operators(record) && !sessions::is_over(record, records.wall());
     let all: Vec<Record> = records.with_replica(|replica| replica.iter().filter(is_listed).collect());
     let mut json: Vec<Value> = all.iter().filter_map(|record| key_json(records, record)).collect();
-    json.sort_by_key(|token| ["client", "made"].map(|member| token[member].to_string()));
+    json.cold_sort_by_key(|token| ["client", "made"].map(|member| token[member].to_string()));
     json
 }
 

@@ -77,6 +77,12 @@ impl ConfigProblem {
         Self::warning(codes::UNMAPPED_PATH, place, message, help)
     }
 
+    /// Creates the warning that this system does not tell a node how much memory it uses.
+    pub fn memory_not_measured(place: SourceLocation) -> Self {
+        let message = "`memory` of [node] has no effect here, because this system has no /proc/self/status".to_string();
+        Self::warning(codes::MEMORY_NOT_MEASURED, place, message, "run the node on Linux, or remove the key")
+    }
+
     /// Creates the error for a panic while the configuration with the main file `path` was read.
     pub(crate) fn reading_failed(path: &Path, why: &str) -> Self {
         let place = SourceLocation { file: Arc::new(path.to_path_buf()), line: 1, column: 1 };

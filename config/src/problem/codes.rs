@@ -330,6 +330,9 @@ codes! {
     /// A processor is shown a body only as a whole, so the request waits until all of it has come, and one of more than 64 MiB is refused.
     /// Large uploads and streams of gRPC need a route whose processors are shown only heads.
     WHOLE_BODIES = "W4033";
+    /// A node learns how much memory it uses from /proc/self/status, which only Linux has. On this system, `memory` of `[node]` has no
+    /// effect: the node refuses nothing when its memory grows.
+    MEMORY_NOT_MEASURED = "W4034";
 }
 
 #[cfg(test)]

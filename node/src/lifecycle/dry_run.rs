@@ -23,6 +23,7 @@ use actors::{
 use cluster::World;
 use config::{AuthMethod, ConfigProblem, GatewayConfig, SourceLocation};
 use std::{
+    path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -43,8 +44,8 @@ pub struct DryRun {
 /// What the files say that a configuration refers to.
 #[derive(Default)]
 pub struct FileReport {
-    /// Certificates of listeners and of the admin API that end soon, files of passwords or keys that should be changed, and paths of gRPC
-    /// methods that are not served.
+    /// Certificates of listeners and of the admin API that end soon, files of passwords or keys that should be changed, paths of gRPC
+    /// methods that are not served, and a bound of memory that this system cannot keep.
     pub warnings: Vec<ConfigProblem>,
     /// Everything that would fail a start, or keep limits from being counted in Redis.
     pub problems: Vec<StartProblem>,
@@ -91,6 +92,7 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
     warnings.extend(prepared.snapshot.iter().flat_map(password_file_warnings));
     warnings.extend(prepared.snapshot.iter().flat_map(|snapshot| keys_of_wrong_size(snapshot, wall)));
     warnings.extend(prepared.snapshot.iter().flat_map(unmapped_paths));
+    warnings.extend(memory_without_effect(&gateway, &*world));
     let mut problems = prepared.into_problems();
     if let Some(Err(error)) = gateway.redis.as_ref().map(|settings| redis::check_files(settings, &scratch.roots, &*world)) {
         problems.push(StartProblem { place: None, error: StartError::Tls { part: "[redis]".to_string(), error } });
@@ -128,6 +130,14 @@ fn expiring_certificates(gateway: &GatewayConfig, prepared: &Preparation, wall: 
         check("[admin]", &SourceLocation { file: Arc::new(file.clone()), line: 1, column: 1 }, tls);
     }
     found
+}
+
+fn memory_without_effect(gateway: &GatewayConfig, world: &dyn World) -> Option<ConfigProblem> {
+    if gateway.node.memory.is_none() || world.disk().read(Path::new("/proc/self/status")).is_ok() {
+        return None;
+    }
+    let (file, _) = gateway.sources.first()?;
+    Some(ConfigProblem::memory_not_measured(SourceLocation { file: Arc::new(file.clone()), line: 1, column: 1 }))
 }
 
 fn password_file_warnings(snapshot: &Snapshot) -> Vec<ConfigProblem> {

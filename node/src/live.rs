@@ -9,6 +9,7 @@ pub(crate) mod connection_counts;
 pub(crate) mod current_snapshot;
 pub(crate) mod drain;
 pub(crate) mod endpoint_watch;
+pub(crate) mod failed_handshakes;
 pub(crate) mod full_addresses;
 pub(crate) mod grpc_methods;
 pub(crate) mod grpc_reflection;

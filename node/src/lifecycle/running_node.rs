@@ -4,12 +4,13 @@
 use super::{switch::ConfigurationSwitch, tasks::NodeTasks};
 use crate::{
     admin::NodeBackend,
-    live::{drain::ShutdownMode, reload_request::ReloadRequest, start_error::StartError},
+    live::{drain::ShutdownMode, failed_handshakes::FailedHandshake, reload_request::ReloadRequest, start_error::StartError},
     node::Node,
+    records::clients::format_date,
 };
 use actors::runtime::root_watchdog::RootWatchdog;
-use cluster::World;
-use config::{ConfigDiff, GatewayConfig, ListenerName, Secret};
+use cluster::{World, lock};
+use config::{ColdSort as _, ConfigDiff, GatewayConfig, ListenerName, Secret};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::mpsc;
 
@@ -69,6 +70,26 @@ impl RunningNode {
     /// Open connections on all listeners.
     pub fn connection_count(&self) -> usize {
         self.node.listeners.connections.total()
+    }
+
+    /// The node's events and its last failed TLS handshakes, one on a line and in the order of time.
+    pub fn timeline(&self) -> String {
+        let mut lines = Vec::new();
+        for (_, event) in self.node.telemetry.events.all() {
+            lines.push(format!("{} {}: {}\n", format_date(event.at), event.kind.name(), event.text));
+        }
+        for listener in self.node.listeners.lock().values() {
+            let listener = listener.borrow();
+            for FailedHandshake { at, caller, reason } in lock(&listener.failed_handshakes).recent() {
+                lines.push(format!(
+                    "{} listener {}: the TLS handshake with {caller} has failed: {reason}\n",
+                    format_date(*at),
+                    listener.name
+                ));
+            }
+        }
+        lines.cold_sort();
+        lines.concat()
     }
 
     /// Counts a revision that was not applied.

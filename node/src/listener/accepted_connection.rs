@@ -11,20 +11,22 @@ use crate::{
         auth::read_certificate,
         connection_counts::CountedConnection,
         drain::DrainStage,
+        failed_handshakes::FailedHandshake,
         listeners::{ListenerSettings, LiveListener},
     },
-    protocol::caller_address::address_text,
+    protocol::{caller_address::address_text, tls::describe_caller_handshake_error},
     request::{
         connection::{ConnectionContext, TlsSession},
         connection_timer::ConnectionTimer,
         environment::RequestEnvironment,
     },
     telemetry::{
+        log,
         metrics::{ConnectionEnd, ConnectionRefusal},
         unreadable_requests::UnreadableCause,
     },
 };
-use cluster::BoxStream;
+use cluster::{BoxStream, lock};
 use futures_util::FutureExt as _;
 use std::{
     io,
@@ -121,8 +123,23 @@ impl AcceptedConnection {
             let rewound: BoxStream = Box::new(PrefixedStream::new(std::mem::take(&mut head), stream));
             let accepting = TlsAcceptor::from(server.config()).accept(rewound);
             let within = settings.listener.bounds.tls_handshake;
-            let accepted = tokio::time::timeout(within, accepting).await.map_err(|_elapsed| ConnectionRefusal::Slow)?;
-            let accepted = accepted.map_err(|_| ConnectionRefusal::TlsHandshake)?;
+            let accepted = match tokio::time::timeout(within, accepting).await {
+                Ok(Ok(accepted)) => accepted,
+                Ok(Err(error)) => {
+                    // Health checks of load balancers connect and close, which is not worth a line.
+                    let has_left = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
+                    let reason = describe_caller_handshake_error(&error);
+                    if !has_left {
+                        self.log_failed_handshake(address, &reason);
+                    }
+                    self.keep_failed_handshake(address, reason);
+                    return Err(ConnectionRefusal::TlsHandshake);
+                }
+                Err(_elapsed) => {
+                    self.keep_failed_handshake(address, "it took longer than `bounds.tls_handshake`".to_owned());
+                    return Err(ConnectionRefusal::Slow);
+                }
+            };
             let session = accepted.get_ref().1;
             alpn_h2 = Some(session.alpn_protocol() == Some(b"h2"));
             tls = Some(TlsSession {
@@ -145,6 +162,9 @@ impl AcceptedConnection {
             (Some(true), _, true) => true,
             (Some(_), http1, _) => {
                 if !http1 {
+                    let reason = "the caller has not chosen HTTP/2 by ALPN, and the listener serves nothing else";
+                    self.log_failed_handshake(address, reason);
+                    self.keep_failed_handshake(address, reason.to_owned());
                     return Err(ConnectionRefusal::TlsHandshake);
                 }
                 false
@@ -185,6 +205,17 @@ impl AcceptedConnection {
             _counted: self.counted,
         });
         Ok(Some((io, caller, h2)))
+    }
+
+    fn log_failed_handshake(&self, caller: SocketAddr, reason: &str) {
+        let may_log = lock(&self.listener.failed_handshakes).may_log(reason, self.environment.world.now());
+        if may_log {
+            log::write_line(format_args!("listener {}: the TLS handshake with {caller} has failed: {reason}", self.listener.name));
+        }
+    }
+
+    fn keep_failed_handshake(&self, caller: SocketAddr, reason: String) {
+        lock(&self.listener.failed_handshakes).keep(FailedHandshake { at: self.environment.world.wall_time(), caller, reason });
     }
 }
 

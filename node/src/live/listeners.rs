@@ -4,6 +4,7 @@ use crate::{
     live::{
         connection_counts::ConnectionCounts,
         drain::{DrainStage, DrainState},
+        failed_handshakes::FailedHandshakes,
     },
     protocol::tls::ServerTls,
     telemetry::metrics::ListenerMetrics,
@@ -44,6 +45,7 @@ pub(crate) struct LiveListener {
     pub(crate) open_connections: AtomicUsize,
     /// Whether connections may still arrive. False once the listener is closed and everything in its backlog is accepted.
     pub(crate) is_accepting: AtomicBool,
+    pub(crate) failed_handshakes: Mutex<FailedHandshakes>,
 }
 
 pub(crate) struct ListenerSettings {

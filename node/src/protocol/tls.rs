@@ -20,7 +20,7 @@ mod upstream;
 
 pub(crate) use chain_order::ordered_chain;
 pub use error::TlsError;
-pub(crate) use handshake_error::describe_handshake_error;
+pub(crate) use handshake_error::{describe_caller_handshake_error, describe_handshake_error};
 pub(crate) use issued::{IssuedCertificate, IssuedCertificates};
 pub(crate) use pem::plain_pem;
 pub use upstream::{SystemRoots, UpstreamTls};

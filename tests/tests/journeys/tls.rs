@@ -15,6 +15,7 @@ use shoal_tests::{
     request,
     wait::until,
 };
+use std::time::{Duration, Instant};
 
 async fn secure(authority: &Authority, keys: &str, names: &[&str]) -> (Gateway, Origin) {
     let origin = Origin::ok().await;
@@ -143,17 +144,35 @@ async fn what_is_no_tls_is_ended() {
 }
 
 #[tokio::test]
+async fn a_failed_handshake_keeps_its_reason() {
+    let (gateway, _origin) = secure(&Authority::new(), "", &["shop.test"]).await;
+    let mut plain = Caller::connect(gateway.main()).await;
+    plain.send(request("GET /", &[], "")).await;
+    assert!(Authority::new().try_call(gateway.main(), "shop.test", None).await.is_err());
+    drop(Caller::connect(gateway.main()).await);
+    let named = format!("listener main: the TLS handshake with {} has failed: the caller does not speak TLS", plain.local());
+    for reason in [&named, "the caller has ended it with the alert", "the caller has closed the connection"] {
+        until(reason, || gateway.running().timeline().contains(reason)).await;
+    }
+}
+
+#[tokio::test]
 async fn a_handshake_that_takes_too_long_is_ended() {
     let authority = Authority::new();
     let origin = Origin::ok().await;
     let files = authority.issue("gateway", &["shop.test"]);
-    let keys = format!("tls = {}\nbounds = {{ tls_handshake = \"200ms\" }}", files.toml());
+    // Longer than the default, so that the time shows which of the two has ended it.
+    let keys = format!("tls = {}\nbounds = {{ tls_handshake = \"6s\" }}", files.toml());
     let gateway = Gateway::start(&(listener(&keys) + &in_front_of(&origin.url(), ""))).await;
+    let connected = Instant::now();
     let mut silent = Caller::connect(gateway.main()).await;
     let mut begun = Caller::connect(gateway.main()).await;
     begun.send([0x16, 3, 1, 2, 0, 1]).await;
-    silent.end().await;
-    begun.end().await;
+    let end = async |caller: &mut Caller| {
+        caller.end().await;
+        assert!(connected.elapsed() >= Duration::from_secs(6), "it was ended after {:?}", connected.elapsed());
+    };
+    tokio::join!(end(&mut silent), end(&mut begun));
     until("both to be forgotten", || gateway.connections() == 0).await;
 }
 

@@ -19,7 +19,7 @@ use config::ListenerName;
 use std::{
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize},
     },
     time::Duration,
@@ -154,6 +154,7 @@ fn live_listener(node: &Node, settings: Arc<ListenerSettings>, address: SocketAd
         drain: DrainState::default(),
         open_connections: AtomicUsize::new(0),
         is_accepting: AtomicBool::new(true),
+        failed_handshakes: Mutex::default(),
     })
 }
 

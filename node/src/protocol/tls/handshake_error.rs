@@ -1,6 +1,6 @@
-//! Describes why a TLS handshake with an endpoint failed, so that an operator knows what to change.
+//! Describes why a TLS handshake with an endpoint or a caller failed, so that an operator knows what to change.
 //!
-//! Texts that come from the endpoint are shortened, and control characters in them are escaped.
+//! Texts that come from the other side are shortened, and control characters in them are escaped.
 
 use super::pem::format_time;
 use rustls::{CertificateError, Error, InvalidMessage};
@@ -21,6 +21,19 @@ pub(crate) fn describe_handshake_error(error: &io::Error) -> String {
         Error::InvalidCertificate(error) => describe_certificate_error(error),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the endpoint does not speak TLS at this port".to_owned(),
         other => sanitize(&other.to_string()),
+    }
+}
+
+/// The same for a handshake in which this node is the server.
+pub(crate) fn describe_caller_handshake_error(error: &io::Error) -> String {
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => "the caller does not speak TLS".to_owned(),
+        Some(Error::NoCertificatesPresented) => "the caller has sent no certificate".to_owned(),
+        Some(Error::InvalidCertificate(why)) => format!("the caller's certificate is not accepted: {}", sanitize(&why.to_string())),
+        Some(Error::AlertReceived(alert)) => format!("the caller has ended it with the alert {alert:?}"),
+        Some(Error::PeerIncompatible(why)) => format!("the caller offers nothing that the listener accepts: {why:?}"),
+        None if error.kind() == io::ErrorKind::UnexpectedEof => "the caller has closed the connection".to_owned(),
+        _ => sanitize(&error.to_string()),
     }
 }
 

@@ -181,6 +181,16 @@ impl Default for PeerOptions {
     }
 }
 
+impl PeerOptions {
+    /// Gives peers so much more time to answer, and to be silent.
+    pub fn with_extra_time(mut self, extra: Duration) -> Self {
+        self.ask += extra;
+        self.silence_timeouts.silent += extra;
+        self.silence_timeouts.dead += extra;
+        self
+    }
+}
+
 /// The status of a link for operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkStatus {

@@ -53,7 +53,7 @@ use cluster::{
     store::{DocumentStore, NodeStore},
 };
 use config::{GatewayConfig, Secret};
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 /// How many keys of limits have a bucket of their own at the same time: about 90 MB if all of them are used.
 const LIMIT_KEYS: usize = 1_000_000;
@@ -75,6 +75,8 @@ pub struct StartOptions {
     pub demo: Option<Arc<dyn DemoControl>>,
     /// The threads for callers' connections.
     pub workers: WorkerSet,
+    /// Is added to the time that other members have to answer. Tests on a busy machine set it.
+    pub extra_answer_time: Duration,
 }
 
 /// Starts a node. When this returns, every address is bound and answers.
@@ -126,7 +128,7 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
         }
     }
     let gateway = rollout.snapshot.gateway.clone();
-    let join = JoinOptions { insecure_dev: options.insecure_dev, token: options.token };
+    let join = JoinOptions { insecure_dev: options.insecure_dev, token: options.token, extra_answer_time: options.extra_answer_time };
     outbound.configure_redis(&gateway);
     let cache = Arc::new(ResponseCache::new(&world, &gateway.cache, &metrics, gateway.cluster.is_some()));
     let cluster_node = ClusterNode::open(&world, &gateway, &join, node_store.as_ref(), &limiter, &keys, &cache).await;

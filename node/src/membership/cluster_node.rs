@@ -126,6 +126,7 @@ const LEAVE_WAIT: Duration = Duration::from_millis(300);
 pub(crate) struct JoinOptions {
     pub(crate) insecure_dev: bool,
     pub(crate) token: Option<Secret>,
+    pub(crate) extra_answer_time: Duration,
 }
 
 /// The parts of a node that its peers are told of, or that they change.
@@ -187,6 +188,8 @@ pub(crate) struct ClusterNode {
     /// Those of the keyring, for messages in brokers.
     pub(crate) signing_keys: arc_swap::ArcSwap<SigningKeys>,
     tier_peers: TierPeers,
+    /// Is added to the timeouts of questions to other members. It is zero outside tests.
+    extra_answer_time: Duration,
     /// Whether a peer has ever sent a message about purges.
     has_purging_peers: AtomicBool,
     other_caches: Mutex<cluster::purges::OtherCaches>,
@@ -310,7 +313,7 @@ impl ClusterNode {
                 authenticator.clone(),
                 me,
                 Arc::new(peer_handler::ClusterPeerHandler(cluster_node.clone())),
-                peers::PeerOptions::default(),
+                peers::PeerOptions::default().with_extra_time(options.extra_answer_time),
             ),
             gossip: Arc::new(Gossip::new(
                 world.clone(),
@@ -325,6 +328,7 @@ impl ClusterNode {
             cache: cache.clone(),
             signing_keys: Arc::new(keyring.as_ref().map(SigningKeys::of_cluster).unwrap_or_default()).into(),
             tier_peers: TierPeers::default(),
+            extra_answer_time: options.extra_answer_time,
             has_purging_peers: AtomicBool::new(false),
             other_caches: Mutex::default(),
             remote_decisions: RemoteDecisions::new(node_config.name.clone(), node_config.region.clone()),

@@ -11,7 +11,7 @@ use cluster::{
     topology,
     visibility::{Visibility, VisibilityMatrix},
 };
-use config::SeedAddress;
+use config::{ColdCollect as _, SeedAddress};
 use serde_json::{Map, Value, json};
 use std::{
     collections::BTreeMap,
@@ -28,14 +28,15 @@ pub(super) const SEES_PATH: &str = "/v1/sees";
 impl ClusterBackend for ClusterNode {
     fn members(&self, now: Instant) -> Vec<Value> {
         let view = self.operator_view();
-        let links: BTreeMap<Arc<str>, LinkStatus> = self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link)).collect();
+        let links: BTreeMap<Arc<str>, LinkStatus> =
+            self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link)).cold_collect();
         let ours = view.members.get(&view.me).map(|me| me.info.configuration.clone());
         view.members.values().map(|member| member_json(&view, member, links.get(&member.name), ours.as_deref(), now)).collect()
     }
 
     fn visible_members(&self, _now: Instant) -> Value {
         let view = self.operator_view();
-        let generations: BTreeMap<&str, u64> = view.alive().map(|member| (&*member.name, member.generation)).collect();
+        let generations: BTreeMap<&str, u64> = view.alive().map(|member| (&*member.name, member.generation)).cold_collect();
         json!({ "by": view.me, "sees": visibility_json(&view), "generations": generations })
     }
 
@@ -176,7 +177,7 @@ impl ClusterNode {
     pub(super) async fn ask_member(&self, member: Arc<str>, path: &str, query: &str) -> MemberAnswer {
         let ask = AskRequest { to: member.to_string(), path: path.into(), query: query.into(), hops_left: HOPS };
         let asked = self.world.wall_time();
-        let page = match tokio::time::timeout(ANSWER_TIMEOUT, self.forward_ask(None, ask)).await {
+        let page = match tokio::time::timeout(ANSWER_TIMEOUT + self.extra_answer_time, self.forward_ask(None, ask)).await {
             Err(_) => Err("it does not respond in time".to_string()),
             Ok(Err(why)) => Err(why.to_string()),
             Ok(Ok(reply)) if reply.status == 404 => Err("its release does not have this page".to_string()),

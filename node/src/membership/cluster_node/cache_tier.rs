@@ -51,7 +51,10 @@ struct TierPeer {
     failed: Notify,
 }
 
-struct PeerLease(Exchange);
+struct PeerLease {
+    exchange: Exchange,
+    transfer_time: Duration,
+}
 
 impl TierPeers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Arc<TierPeer>>> {
@@ -107,7 +110,7 @@ impl ClusterNode {
         Some(match reply.kind() {
             ReplyKind::Nothing | ReplyKind::Wait => TierAnswer::Nothing,
             ReplyKind::Unstorable => TierAnswer::Unstorable,
-            ReplyKind::Fetch => TierAnswer::Fetch(Box::new(PeerLease(exchange))),
+            ReplyKind::Fetch => TierAnswer::Fetch(Box::new(PeerLease { exchange, transfer_time: TRANSFER_TIME + self.extra_answer_time })),
             ReplyKind::Response => {
                 let began = asked.checked_sub(Duration::from_micros(reply.fetched_ago))? + Duration::from_micros(reply.fetched_after);
                 TierAnswer::Found(SharedItem::decode(reply.response, began.min(self.world.now()), &self.cache)?)
@@ -173,12 +176,12 @@ impl TierLease for PeerLease {
             Err(FetchFailure::Unstorable(_)) => reply(ReplyKind::Unstorable),
             Err(FetchFailure::Error | FetchFailure::TimedOut) => reply(ReplyKind::Nothing),
         };
-        let Self(mut exchange) = *self;
+        let Self { mut exchange, transfer_time } = *self;
         let hand_over = async move {
             exchange.send(&reply.encode_to_vec()).await;
             exchange.finish().await;
         };
-        Box::pin(async move { _ = timeout(TRANSFER_TIME, hand_over).await })
+        Box::pin(async move { _ = timeout(transfer_time, hand_over).await })
     }
 }
 

@@ -11,6 +11,7 @@ pub(super) const PAGE_PREFIX: &str = "/documents/";
 impl ClusterNode {
     pub(crate) async fn document_page(&self, member: &str, page: &str, query: &str, within: Duration) -> Result<Bytes, PageFailure> {
         let ask = AskRequest { to: member.into(), path: format!("{PAGE_PREFIX}{page}"), query: query.into(), hops_left: HOPS };
+        let within = within + self.extra_answer_time;
         match tokio::time::timeout(within, self.ask_with_retries(ask)).await {
             Ok(Ok(reply)) if reply.status == 200 => Ok(reply.body),
             // An older release takes the query for a page of its admin API, and may refuse that before it looks at the path.

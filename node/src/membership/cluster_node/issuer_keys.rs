@@ -65,7 +65,8 @@ impl ClusterNode {
         let fetching = self.chosen_member(source).filter(|member| *member != self.gossip.view().me)?;
         let query = serde_json::to_string(&KeysQuery { source: source.to_string(), ids: ids.to_vec() }).ok()?;
         let ask = AskRequest { to: fetching.to_string(), path: PAGE_PATH.into(), query, hops_left: super::peer_handler::HOPS };
-        let AskReply { status: 200, body, .. } = tokio::time::timeout(REPLY_TIMEOUT, self.forward_ask(None, ask)).await.ok()?.ok()? else {
+        let within = REPLY_TIMEOUT + self.extra_answer_time;
+        let AskReply { status: 200, body, .. } = tokio::time::timeout(within, self.forward_ask(None, ask)).await.ok()?.ok()? else {
             return None;
         };
         Some(match serde_json::from_slice(&body).ok()? {

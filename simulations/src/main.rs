@@ -9,6 +9,9 @@
 //! limiters without nodes. `history` records a run, `invariants` checks it, and `trace` is compared between runs.
 //! `mistakes` checks that the invariants can fail. `fuzz` tests decoders and runs no nodes.
 
+// Without the shim, which needs Linux, no scenario can be played.
+#![cfg(any(target_os = "linux", not(test)))]
+
 mod faults;
 mod fuzz;
 mod gossip_network;

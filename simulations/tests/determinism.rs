@@ -1,5 +1,7 @@
 //! The same seed gives the same run, and another seed another one. Tested through the binary that people use.
 
+#![cfg(target_os = "linux")]
+
 use std::process::{Command, Output};
 
 fn shoal_sim(args: &[&str]) -> Output {

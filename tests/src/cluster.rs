@@ -34,6 +34,8 @@ use tokio::runtime::{Builder, Runtime};
 /// How long certificates are valid, unless a test is about that.
 const LIFE: Duration = Duration::from_secs(60 * 60);
 
+const EXTRA_ANSWER_TIME: Duration = Duration::from_secs(7);
+
 /// Interval between two attempts to open a store that a node is writing.
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -222,6 +224,13 @@ impl Seat {
         self
     }
 
+    /// Has it wait so long for other members and for the cache of its region that a busy machine changes nothing. The simulator tests the
+    /// real times.
+    pub fn with_long_waits(mut self) -> Self {
+        self.given.extra_answer_time = EXTRA_ANSWER_TIME;
+        self
+    }
+
     pub fn insecure(mut self) -> Self {
         self.given.insecure_dev = true;
         self
@@ -255,7 +264,8 @@ impl Seat {
     }
 
     async fn try_start_on(&self, world: Arc<dyn World>) -> Result<Node, StartError> {
-        let gateway = gateway::read(&self.text()).unwrap_or_else(|problems| panic!("{problems}\nin\n{}", self.text()));
+        let mut gateway = gateway::read(&self.text()).unwrap_or_else(|problems| panic!("{problems}\nin\n{}", self.text()));
+        gateway.cache.wait += self.given.extra_answer_time;
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
         let started = runtime.spawn(node::lifecycle::startup::start_with_options(world, gateway, self.given.clone()));
         let started = within("the start of a node", started).await.expect("a start does not panic");
@@ -396,6 +406,9 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
+        if let Some(running) = &self.running {
+            crate::failure::print_timeline(running);
+        }
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -95,6 +95,9 @@ impl Gateway {
 impl Drop for Gateway {
     fn drop(&mut self) {
         let running = self.running.write().ok().and_then(|mut running| running.take());
+        if let Some(running) = &running {
+            crate::failure::print_timeline(running);
+        }
         if let Some(running) = running.and_then(Arc::into_inner)
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -122,9 +125,14 @@ pub fn read(text: &str) -> Result<config::GatewayConfig, String> {
 
 /// The same with further environment variables.
 pub fn read_with(text: &str, variables: &[(&str, &str)]) -> Result<config::GatewayConfig, String> {
+    read_as(Path::new("test.toml"), text, variables)
+}
+
+/// The same for the text of this file, from whose folder relative paths start.
+pub(crate) fn read_as(file: &Path, text: &str, variables: &[(&str, &str)]) -> Result<config::GatewayConfig, String> {
     let variables = [("TOKEN", TOKEN), ("SCRAPER", SCRAPER)].into_iter().chain(variables.iter().copied());
     let source = OsSource::new(variables.map(|(name, value)| (name.to_string(), value.to_string())));
-    let LoadResult { gateway, problems, .. } = config::load_text(Path::new("test.toml"), &whole(text), &source);
+    let LoadResult { gateway, problems, .. } = config::load_text(file, &whole(text), &source);
     gateway.ok_or_else(|| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
 }
 

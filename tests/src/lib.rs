@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod conformance;
 pub mod dns;
 pub mod etcd;
+mod failure;
 pub mod gateway;
 pub mod h1;
 pub mod h2;

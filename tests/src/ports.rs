@@ -2,6 +2,7 @@
 //!
 //! The system would give a free port to the next server of another test, which would then get the calls that are meant to be refused.
 //! A socket that is bound and does not listen prevents that. Servers can still bind its port by number, because they set `SO_REUSEADDR`, too.
+//! Only Linux allows that, so elsewhere a port is let go at once.
 
 use std::{cell::RefCell, io, net::SocketAddr, sync::Once};
 use tokio::net::{TcpListener, TcpSocket};
@@ -21,6 +22,13 @@ pub fn listen() -> TcpListener {
     listen_at(unused_address()).expect("the port is kept for this test")
 }
 
+/// Whether loopback has more addresses than 127.0.0.1, as on Linux. If not, as on macOS, the current test is noted as skipped.
+pub fn has_more_addresses() -> bool {
+    let Err(error) = bound(([127, 100, 0, 2], 0).into()) else { return true };
+    crate::skipped::note("all of 127.0.0.0/8 on loopback", &error);
+    false
+}
+
 /// Listens with a long backlog: a short one silently loses connections.
 pub(crate) fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
     bound(address)?.listen(4096)
@@ -30,7 +38,9 @@ pub(crate) fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
 pub(crate) fn keep(address: SocketAddr) -> io::Result<SocketAddr> {
     let socket = bound(address)?;
     let address = socket.local_addr()?;
-    KEPT.with_borrow_mut(|kept| kept.push(socket));
+    if cfg!(target_os = "linux") {
+        KEPT.with_borrow_mut(|kept| kept.push(socket));
+    }
     Ok(address)
 }
 
@@ -45,6 +55,7 @@ fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use tokio::net::TcpStream;

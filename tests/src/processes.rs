@@ -5,6 +5,7 @@ use crate::{
     gateway::TOKEN,
     h1::Head,
     peers::{Peer, beside_build, missing, printed},
+    ports::has_more_addresses,
     wait::{look_for, within},
 };
 use std::{
@@ -29,15 +30,19 @@ impl Release {
 
     /// The release before this one, which `.ci/run released` has built from the history. `None` if it has not.
     pub fn previous() -> Option<Self> {
-        Self::at("released/d26372c1/shoal", "the previous release, which `bash .ci/run released` builds")
+        Self::at("released-4e6c157f/shoal", "the previous release, which `bash .ci/run released` builds")
     }
 
     /// The last release without documents, likewise.
     pub fn before_documents() -> Option<Self> {
-        Self::at("released/63ca578/shoal", "an earlier release, which `bash .ci/run released` builds")
+        Self::at("released-63ca578/shoal", "an earlier release, which `bash .ci/run released` builds")
     }
 
     fn at(path: &str, what: &str) -> Option<Self> {
+        // Each of its nodes has an address to itself.
+        if !has_more_addresses() {
+            return None;
+        }
         let program = beside_build(path);
         if program.exists() { Some(Self(program)) } else { missing(what, &Error::from(ErrorKind::NotFound)) }
     }
@@ -158,6 +163,12 @@ impl ProcessNode {
         let address: SocketAddr = (self.ip, 9901).into();
         let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {TOKEN}\r\ncontent-length: {}\r\n", body.len());
         ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await
+    }
+}
+
+impl Drop for ProcessNode {
+    fn drop(&mut self) {
+        crate::failure::print(|| format!("the log of {}:\n{}", self.name, self.logged()));
     }
 }
 

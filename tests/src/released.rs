@@ -2,7 +2,7 @@
 
 use crate::{
     Gateway,
-    gateway::{TOKEN, read},
+    gateway::{TOKEN, read_as},
     peers::{printed, shoal},
     processes::is_ready,
     wait::eventually,
@@ -14,7 +14,7 @@ use cluster::{
 use node::{StartOptions, world::RealWorld};
 use std::{
     fs, io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -22,7 +22,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The port of the service in the documents of format 3.
+/// The port of the service in the documents of formats 3 and 4.
 pub const BILLING_PORT: u16 = 25744;
 
 /// The stored data of one format, and a folder for a node that uses it.
@@ -73,22 +73,59 @@ impl ReleasedData {
     /// Starts a node from the state directory, with the clock at this time in seconds since 1970, so that nothing has ended since.
     pub async fn start_at(&self, seconds: u64) -> Gateway {
         copy_folder(&self.source.join("state"), &self.state_dir()).expect("a copy");
-        self.start(UNIX_EPOCH + Duration::from_secs(seconds)).await
+        self.start(&self.configuration(), UNIX_EPOCH + Duration::from_secs(seconds)).await
     }
 
     /// Restores the backup into an empty folder, and starts a node from it today. `None` where `shoal` is not built.
     pub async fn start_restored(&self) -> Option<Gateway> {
-        let file = self.folder.path().join("shoal.toml");
-        fs::write(&file, self.configuration()).expect("a file");
-        let [backup, passphrase, file] =
-            [self.source.join("backup"), self.source.join("passphrase"), file].map(|it| it.display().to_string());
-        printed(&shoal(&["restore", &backup, "-c", &file, "--passphrase-file", &passphrase], &[("TOKEN", TOKEN)], "").await?);
-        Some(self.start(SystemTime::now()).await)
+        self.start_restored_at(crate::tokens::now()).await
     }
 
-    async fn start(&self, wall: SystemTime) -> Gateway {
+    /// The same with the clock at this time.
+    pub async fn start_restored_at(&self, seconds: u64) -> Option<Gateway> {
+        fs::write(self.file(), self.configuration()).expect("a file");
+        let [backup, passphrase, file] =
+            [self.source.join("backup"), self.source.join("passphrase"), self.file()].map(|it| it.display().to_string());
+        printed(&shoal(&["restore", &backup, "-c", &file, "--passphrase-file", &passphrase], &[("TOKEN", TOKEN)], "").await?);
+        Some(self.start(&self.configuration(), UNIX_EPOCH + Duration::from_secs(seconds)).await)
+    }
+
+    /// Starts a node from the state directory of a pod. It reaches no API server, and its Gateways listen at this address.
+    pub async fn start_pod_at(&self, seconds: u64, gateways: Ipv4Addr) -> Gateway {
+        copy_folder(&self.source.join("pod"), &self.state_dir()).expect("a copy");
+        fs::write(self.folder.path().join("pod.token"), "unused").expect("a file");
+        let text = format!(
+            "[node]\nstate_dir = {:?}\n[listen.main]\nbind = '127.0.0.1:0'\nserve = ['health']\n\
+             [admin]\nbind = '127.0.0.1:0'\ntoken = {{ env = 'TOKEN' }}\n\
+             [kubernetes]\nserver = 'http://127.0.0.1:25798'\ntoken = 'pod.token'\ningress = {{ listen = ['main'] }}\n\
+             gateway = {{ bind = '{gateways}:25784', service = {{ namespace = 'gateway', selector = {{ app = 'shoal' }}, type = 'ClusterIP' }} }}\n",
+            self.state_dir()
+        );
+        self.start(&text, UNIX_EPOCH + Duration::from_secs(seconds)).await
+    }
+
+    /// What a command for the admin API of such a node prints. Panics unless it ends with one of these codes.
+    pub async fn command(node: &Gateway, line: &str, exit_codes: &[i32]) -> String {
+        let environment = [("SHOAL_ADMIN", &*node.admin().to_string()), ("SHOAL_TOKEN", TOKEN)];
+        let output = shoal(&line.split(' ').collect::<Vec<_>>(), &environment, "").await.expect("it is built");
+        assert!(
+            output.status.code().is_some_and(|code| exit_codes.contains(&code)),
+            "shoal {line}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout).expect("text")
+    }
+
+    fn file(&self) -> PathBuf {
+        self.folder.path().join("shoal.toml")
+    }
+
+    async fn start(&self, text: &str, wall: SystemTime) -> Gateway {
+        if self.source.join("site").exists() {
+            copy_folder(&self.source.join("site"), &self.folder.path().join("site")).expect("a copy");
+        }
         let world = LonelyWorld { real: RealWorld::new(), begun: Instant::now(), wall, stand_ins: self.stand_ins.clone() };
-        let gateway = read(&self.configuration()).unwrap_or_else(|problems| panic!("{problems}"));
+        let gateway = read_as(&self.file(), text, &[]).unwrap_or_else(|problems| panic!("{problems}"));
         let variables = [("TOKEN", TOKEN.to_string()), ("BILLING", format!("http://127.0.0.1:{BILLING_PORT}"))];
         let environment = Arc::new(variables.map(|(name, value)| (name.to_string(), value)).into());
         let started = node::start_with_options(Arc::new(world), gateway, StartOptions { environment, ..StartOptions::default() }).await;

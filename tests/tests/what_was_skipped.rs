@@ -5,7 +5,10 @@
 
 #[expect(clippy::print_stdout, reason = "printing is what this program is for")]
 fn main() {
-    let notes = shoal_tests::skipped::take_notes();
+    let mut notes = shoal_tests::skipped::take_notes();
+    if !cfg!(target_os = "linux") {
+        notes.insert("all tests of the simulator need Linux".into());
+    }
     if notes.is_empty() {
         return;
     }

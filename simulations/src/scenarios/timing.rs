@@ -222,3 +222,51 @@ fn an_idle_connection_is_kept_as_long_as_the_bound_says() {
         assert!(said.is_empty() && took < ms(1_000), "{said:?} after {took:?}");
     });
 }
+
+#[test]
+fn a_caller_that_stands_still_is_ended_when_its_bound_says() {
+    let cases = [
+        ("head_timeout", ""),
+        ("head_timeout", "GET / HTTP/1.1\r\nhost: "),
+        ("head_timeout", "GET / HTTP/1.1\r\nhost: a\r\n\r\nGET /second"),
+        ("body_idle", "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nhello"),
+    ];
+    for (bound, sent) in cases {
+        play(1, format!("bounds = {{ {bound} = \"700ms\" }}\n{}", forwarding("")), async move |site| {
+            let (said, took) = timed(async {
+                let mut caller = site.connect(0).await;
+                caller.send(sent).await;
+                caller.rest().await
+            })
+            .await;
+            assert_eq!(said.contains("HTTP/1.1 408 "), !sent.is_empty(), "{sent:?}: {said}");
+            assert!((ms(700)..ms(1_000)).contains(&took), "{bound}, {sent:?}: after {took:?}");
+        });
+    }
+}
+
+#[test]
+fn a_silent_authorisation_service_has_the_time_that_its_provider_says() {
+    let provider = format!("[auth.sso]\ntype = \"external\"\nurl = \"http://{ENDPOINT}/silent\"\ntimeout = \"100ms\"\n");
+    play(1, provider + &forwarding(""), async |site| {
+        let (status, took) = timed(site.get(0, "/", "")).await;
+        assert!(status == 503 && (ms(100)..ms(100) + AT_ONCE).contains(&took), "{status} after {took:?}");
+    });
+}
+
+#[test]
+fn work_in_the_background_that_one_node_has_charged_is_not_charged_by_another_a_second_later() {
+    play(3, forwarding("cost.tokens = 'openai'"), async |site| {
+        // The endpoint answers with the body of the request.
+        let body = r#"{"id":"1","background":true,"usage":{"total_tokens":500}}"#;
+        for node in 0..3 {
+            let mut caller = site.connect(node).await;
+            caller.send(&format!("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\n\r\n{body}", body.len())).await;
+            assert_eq!(caller.answer().await.0, 200);
+            sleep(ms(1_000)).await;
+            let metrics = site.metrics(node).await;
+            let is_minimum = |line: &str| line.starts_with("shoal_cost_requests_total") && line.contains("minimum") && line.ends_with(" 1");
+            assert_eq!(metrics.lines().any(is_minimum), node > 0, "node {node}");
+        }
+    });
+}

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Answer, ask,
     cluster::{Cluster, Node, all_see_all},
+    ports::has_more_addresses,
     regions::RegionLink,
     request,
     wait::eventually,
@@ -162,6 +163,9 @@ async fn an_operator_bans_a_network_and_is_told_what_is_wrong_with_an_order() {
 
 #[tokio::test]
 async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afterwards() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::new();
     let link = RegionLink::new();
     let a = seat(&cluster, "a", "eu").start_on(link.world(US)).await;

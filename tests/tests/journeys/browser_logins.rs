@@ -6,6 +6,7 @@ use shoal_tests::{
     certificates::Authority,
     cluster::{Cluster, Node, all_see_all, together},
     issuer::Issuer,
+    ports::has_more_addresses,
     regions::RegionLink,
     visitor::{SITE, Visitor},
     wait::eventually,
@@ -267,6 +268,9 @@ async fn the_issuer_and_an_operator_end_sessions_on_all_nodes_and_another_site_d
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_is_over() {
+    if !has_more_addresses() {
+        return;
+    }
     const EU: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
     const US: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
     let authority = Authority::new();

@@ -4,6 +4,7 @@ use serde_json::json;
 use shoal_tests::{
     Answer, ask,
     cluster::{Cluster, Node, all_see_all},
+    ports::has_more_addresses,
     regions::RegionLink,
     request,
     wait::eventually,
@@ -69,6 +70,9 @@ async fn until_answer(nodes: &[&Node], token: &str, status: u16) {
 
 #[tokio::test]
 async fn all_nodes_refuse_a_token_that_one_has_revoked() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::new();
     let [a, b, c] = two_regions(&cluster, &RegionLink::new()).await;
     let all = [&a, &b, &c];
@@ -82,6 +86,9 @@ async fn all_nodes_refuse_a_token_that_one_has_revoked() {
 
 #[tokio::test]
 async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::new();
     let link = RegionLink::new();
     let [a, b, c] = two_regions(&cluster, &link).await;
@@ -119,6 +126,9 @@ async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
 /// Each side makes its own keys, and the same client.
 #[tokio::test]
 async fn regions_that_have_never_met_accept_each_others_tokens_once_they_do() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::new();
     let link = RegionLink::new();
     link.cut();

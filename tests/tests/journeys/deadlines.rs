@@ -118,7 +118,7 @@ async fn an_answer_that_stands_still_is_ended() {
 async fn a_route_overrides_what_its_service_says_key_by_key() {
     let origin = silent().await;
     let text = format!(
-        "[service.up]\nendpoints = [\"{}\"]\ndeadlines = {{ first_byte = \"10s\", total = \"20s\" }}\n\
+        "[service.up]\nendpoints = [\"{}\"]\ndeadlines = {{ first_byte = \"1h\", total = \"2h\" }}\n\
          [[route]]\nmatch = \"/**\"\nservice = \"up\"\ndeadlines = {{ first_byte = \"150ms\" }}\n",
         origin.url()
     );

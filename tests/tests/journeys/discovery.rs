@@ -5,6 +5,7 @@ use shoal_tests::{
     Gateway, NameServer, Origin, ask,
     dns::{Data, Says},
     get,
+    ports::has_more_addresses,
     wait::{eventually, eventually_some, until, within},
 };
 use std::{
@@ -81,6 +82,9 @@ async fn asks_all(gateway: &Gateway, origins: &[&Origin]) {
 
 #[tokio::test]
 async fn every_address_of_a_name_is_an_endpoint() {
+    if !has_more_addresses() {
+        return;
+    }
     let origins = Origin::siblings::<2>().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(60, &["127.0.0.1", "127.0.0.2"]));
@@ -93,6 +97,9 @@ async fn every_address_of_a_name_is_an_endpoint() {
 
 #[tokio::test]
 async fn addresses_change_under_load_and_no_request_fails() {
+    if !has_more_addresses() {
+        return;
+    }
     let origins = Origin::siblings::<3>().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(1, &["127.0.0.1", "127.0.0.2"]));
@@ -127,6 +134,9 @@ async fn addresses_change_under_load_and_no_request_fails() {
 
 #[tokio::test]
 async fn what_servers_fail_to_say_takes_no_address_away() {
+    if !has_more_addresses() {
+        return;
+    }
     let origins = Origin::siblings::<2>().await;
     for (what, says) in [("SERVFAIL", Some(Says::ServerFailure)), ("silence", Some(Says::Silence)), ("NXDOMAIN", None)] {
         let names = NameServer::start().await;
@@ -187,6 +197,9 @@ async fn srv_records_bring_ports_and_weights_and_there_is_no_endpoint_before_the
 
 #[tokio::test]
 async fn a_reload_keeps_the_addresses_and_their_connections() {
+    if !has_more_addresses() {
+        return;
+    }
     let origins = Origin::siblings::<2>().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(1, &["127.0.0.1", "127.0.0.2"]));
@@ -206,6 +219,9 @@ async fn a_reload_keeps_the_addresses_and_their_connections() {
 
 #[tokio::test]
 async fn killing_the_services_actor_takes_no_address_away() {
+    if !has_more_addresses() {
+        return;
+    }
     let origins = Origin::siblings::<2>().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(1, &["127.0.0.1", "127.0.0.2"]));

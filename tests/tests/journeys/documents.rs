@@ -9,9 +9,9 @@ mod trials;
 use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Caller, Origin,
-    cluster::{Cluster, Node, Seat, all_see_all},
+    cluster::{Cluster, Node, Seat, all_see_all, together},
     get,
-    ports::unused_address,
+    ports::{has_more_addresses, unused_address},
     regions::RegionLink,
     wait::{eventually, until},
 };
@@ -37,7 +37,8 @@ async fn start(seats: &[Seat; 3], link: &RegionLink) -> [Node; 3] {
 }
 
 async fn three(cluster: &Cluster, config: &str) -> [Node; 3] {
-    start(&cluster.three().map(|seat| seat.with(&own_file(config))), &RegionLink::new()).await
+    let seats = cluster.three().map(|seat| seat.with(&own_file(config)));
+    together(seats.map(Seat::with_long_waits)).await.1
 }
 
 /// `target` is the name of the document, and perhaps a query.
@@ -107,6 +108,9 @@ async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_r
 
 #[tokio::test]
 async fn changes_go_on_while_links_end_with_their_certificates() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::called("shop", Duration::from_secs(15), 1);
     let seats = [cluster.founder("a", "eu"), cluster.enrolled("b", "eu"), cluster.founder("c", "us")];
     let nodes = start(&seats.map(|seat| seat.with(&own_file("trial = [\"node 1s\"]"))), &RegionLink::new()).await;
@@ -119,6 +123,9 @@ async fn changes_go_on_while_links_end_with_their_certificates() {
 
 #[tokio::test]
 async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::new();
     let good = Origin::ok().await;
     let bad = Origin::saying("500 Internal Server Error", "no").await;
@@ -268,6 +275,9 @@ async fn of_two_operators_who_change_a_document_at_once_one_is_told() {
 
 #[tokio::test]
 async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_list_the_rest() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::new();
     let link = RegionLink::new();
     let origin = Origin::ok().await;

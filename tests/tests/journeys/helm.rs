@@ -46,6 +46,9 @@ impl Place {
         let mut cluster = KubernetesCluster::start().await?;
         cluster.start_controllers().await?;
         let cluster = Arc::new(cluster);
+        if !shoal_tests::ports::has_more_addresses() {
+            return None;
+        }
         Some(Self { kubelet: Kubelet::start(cluster.clone(), program).await?, cluster, folder: TempDir::new().expect("a folder") })
     }
 

@@ -6,6 +6,7 @@ use shoal_tests::{
     cluster::{Cluster, together},
     gateway, get, in_front_of,
     kubernetes::{KubernetesCluster, pod_network},
+    ports::has_more_addresses,
     wait::{eventually, eventually_some, until, within},
 };
 use std::{
@@ -120,6 +121,9 @@ async fn rests(gateway: SocketAddr, origin: &Origin) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_while_pods_come_and_go_and_the_api_server_is_away() {
+    if !has_more_addresses() {
+        return;
+    }
     let Some(mut cluster) = shop().await else { return };
     let origins = Origin::siblings::<3>().await;
     let port = origins[0].address.port();

@@ -9,6 +9,7 @@ use shoal_tests::{
     certificates::{Authority, Files},
     cluster::{Cluster, Node, Seat, all_see_all},
     kubernetes::{KubernetesCluster, pod_network},
+    ports::has_more_addresses,
     wait::{eventually, eventually_some, until},
     websocket::hello,
 };
@@ -126,6 +127,9 @@ async fn call_until(is_over: Arc<AtomicBool>, authority: Arc<Authority>, address
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_of_another() {
+    if !has_more_addresses() {
+        return;
+    }
     let changes: usize = std::env::var("SHOAL_CHANGES").map_or(100, |number| number.parse().expect("a number"));
     let Some((api, text)) = shop().await else { return };
     let authority = Arc::new(Authority::new());

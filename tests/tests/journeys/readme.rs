@@ -26,6 +26,9 @@ struct Reader {
 
 impl Reader {
     fn new(number: u8) -> Option<Self> {
+        if !shoal_tests::ports::has_more_addresses() {
+            return None;
+        }
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let path = format!("{}:{}", shoal_program()?.parent()?.display(), std::env::var("PATH").unwrap_or_default());
         Some(Self { folder: tempfile::tempdir().expect("a folder"), ip: Ipv4Addr::new(127, 100 + high % 100, low, number), path })

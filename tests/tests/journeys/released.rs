@@ -1,6 +1,7 @@
 //! What a released version has stored opens whole: as a state directory, and as a backup.
 
 mod format_3;
+mod format_4;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use shoal_tests::{Answer, Gateway, ask, released::ReleasedData, request};

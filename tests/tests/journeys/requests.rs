@@ -5,7 +5,7 @@ use shoal_tests::{
     Origin,
     cluster::{Cluster, Node, together},
     get, peers,
-    ports::unused_address,
+    ports::{has_more_addresses, unused_address},
 };
 
 /// Runs `shoal requests` at a node. `None` if `shoal` was not built.
@@ -21,6 +21,9 @@ async fn requests(node: &Node, arguments: &[&str]) -> Option<(bool, String)> {
 
 #[tokio::test]
 async fn the_id_in_an_error_leads_to_the_whole_story_at_any_of_five_nodes() {
+    if !has_more_addresses() {
+        return;
+    }
     let good = Origin::ok().await;
     let mut bad = unused_address();
     // On 127.0.0.1, one of the five nodes may get the port that was free.

@@ -18,13 +18,21 @@ async fn bounded(bounds: &str) -> (Gateway, Origin) {
     (gateway, origin)
 }
 
+/// Fails if `work` takes so long that the default of `head_timeout` or `body_idle` could have ended it. `work` has to start that timer.
+async fn before_the_default<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_millis(9_500), work).await.expect("the setting ends it, and not its default of 10 s or more")
+}
+
 #[tokio::test]
 async fn a_head_that_takes_too_long_is_408() {
     let (gateway, origin) = bounded("head_timeout = \"200ms\"").await;
     for begun in ["G", "GET / HTTP/1.1\r\n", "GET / HTTP/1.1\r\nhost: shop.test\r\nx-a: "] {
-        let mut caller = Caller::connect(gateway.main()).await;
-        caller.send(begun).await;
-        let said = String::from_utf8_lossy(&caller.end().await).into_owned();
+        let said = before_the_default(async {
+            let mut caller = Caller::connect(gateway.main()).await;
+            caller.send(begun).await;
+            String::from_utf8_lossy(&caller.end().await).into_owned()
+        })
+        .await;
         // One byte could still be the beginning of something else than HTTP/1.1, which has no 408.
         assert!(said.starts_with("HTTP/1.1 408 ") || (begun.len() == 1 && said.is_empty()), "{begun:?}: {said}");
     }
@@ -51,16 +59,18 @@ async fn a_second_head_has_as_long_as_the_first() {
     let (gateway, _origin) = bounded("head_timeout = \"200ms\", keep_alive = \"60s\"").await;
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(caller.get("/").await.status, 200);
-    caller.send("GET /slow HTTP/1.1\r\n").await;
-    let said = String::from_utf8_lossy(&caller.end().await).into_owned();
+    let said = before_the_default(async {
+        caller.send("GET /slow HTTP/1.1\r\n").await;
+        String::from_utf8_lossy(&caller.end().await).into_owned()
+    })
+    .await;
     assert!(said.starts_with("HTTP/1.1 408 "), "{said}");
 }
 
 #[tokio::test]
 async fn a_connection_that_asks_for_nothing_is_ended() {
     let (gateway, _origin) = bounded("head_timeout = \"200ms\"").await;
-    let mut caller = Caller::connect(gateway.main()).await;
-    assert_eq!(caller.end().await, b"");
+    assert_eq!(before_the_default(async { Caller::connect(gateway.main()).await.end().await }).await, b"");
     until("the connection to be forgotten", || gateway.connections() == 0).await;
 }
 
@@ -97,13 +107,15 @@ async fn an_idle_connection_of_http_2_is_kept_as_long_as_the_bound_says() {
 #[tokio::test]
 async fn a_connection_of_http_2_that_asks_for_nothing_is_ended() {
     let (gateway, _origin) = bounded("head_timeout = \"200ms\"").await;
-    let mut caller = Framed::connect(gateway.main()).await;
-    caller.end().await;
-    let mut begun = Framed::connect(gateway.main()).await;
-    // A header block that is never completed.
-    let begin = Frame { flags: h2::END_STREAM, ..Frame::request(1, "GET", "/", false) };
-    begun.send(&begin).await.expect("the gateway reads");
-    begun.end().await;
+    before_the_default(async { Framed::connect(gateway.main()).await.end().await }).await;
+    before_the_default(async {
+        let mut begun = Framed::connect(gateway.main()).await;
+        // A header block that is never completed.
+        let begin = Frame { flags: h2::END_STREAM, ..Frame::request(1, "GET", "/", false) };
+        begun.send(&begin).await.expect("the gateway reads");
+        begun.end().await
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -111,8 +123,7 @@ async fn a_body_that_stands_still_is_408() {
     let (gateway, origin) = bounded("body_idle = \"200ms\"").await;
     for (fields, piece) in [("content-length: 10", "hello"), ("transfer-encoding: chunked", "5\r\nhello\r\n")] {
         let mut caller = Caller::connect(gateway.main()).await;
-        caller.send(request("POST /", &[fields], piece)).await;
-        caller.answer().await.refuses(408, "E4080");
+        before_the_default(caller.ask(request("POST /", &[fields], piece))).await.refuses(408, "E4080");
         caller.end().await;
     }
     assert!(origin.requests().iter().all(|request| !request.complete));

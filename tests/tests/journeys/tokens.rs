@@ -146,24 +146,15 @@ async fn limits_count_by_a_claim() {
     assert_eq!(bearer(&gateway, &token("b", "bob")).await.status, 200);
 }
 
-/// A node asks for itself if another takes over three seconds, as it may on a busy machine. So this takes a few rounds if need be.
 #[tokio::test]
 async fn one_node_asks_an_issuer_for_all() {
-    let mut fetches = Vec::new();
-    while fetches.last() != Some(&1) {
-        assert!(fetches.len() < 4, "rotations have taken {fetches:?} fetches");
-        fetches.push(fetches_after_a_rotation().await);
-    }
-}
-
-async fn fetches_after_a_rotation() -> usize {
     let old = SigningKey::new("old");
     let new = SigningKey::new("new");
     let issuer = Issuer::start(&[&old]).await;
     let origin = Origin::ok().await;
     let cluster = Cluster::new();
     let rest = [provider(&issuer, ""), route(&origin, ""), "[listen.main]\nbind = \"127.0.0.1:0\"\n".to_string()].concat();
-    let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
+    let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest).with_long_waits())).await;
     let ask_all = async |token: String| {
         let request = format!("GET / HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {token}\r\n\r\n");
         let answers = nodes.iter().map(|node| ask(node.main(), request.clone()));
@@ -173,5 +164,5 @@ async fn fetches_after_a_rotation() -> usize {
     let before = issuer.fetches();
     issuer.rotate(&[&new]);
     assert_eq!(ask_all(new.sign(&issuer.claims(json!({})))).await, [200, 200, 200]);
-    issuer.fetches() - before
+    assert_eq!(issuer.fetches() - before, 1);
 }

@@ -105,10 +105,19 @@ impl Site {
     }
 
     pub(super) async fn admin(&self, node: usize, method: Method, path: &str, body: Value) -> (u16, Value) {
-        let mut admin = AdminClient::connect((turmoil::lookup(NODES[node]), ADMIN_PORT).into(), TOKEN).await.expect("the node listens");
         let body = if body.is_null() { String::new() } else { body.to_string() };
+        let (status, answer) = Self::admin_text(node, method, path, body).await;
+        (status, serde_json::from_str(&answer).expect("it answers in JSON"))
+    }
+
+    pub(super) async fn metrics(&self, node: usize) -> String {
+        Self::admin_text(node, Method::GET, "/metrics", String::new()).await.1
+    }
+
+    async fn admin_text(node: usize, method: Method, path: &str, body: String) -> (u16, String) {
+        let mut admin = AdminClient::connect((turmoil::lookup(NODES[node]), ADMIN_PORT).into(), TOKEN).await.expect("the node listens");
         let (status, answer) = admin.ask(method, path, body).await.expect("the admin API answers");
-        (status, serde_json::from_slice(&answer).expect("it answers in JSON"))
+        (status, String::from_utf8_lossy(&answer).into_owned())
     }
 
     /// The state in which a node sees a member.

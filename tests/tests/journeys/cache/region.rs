@@ -11,7 +11,7 @@ use shoal_tests::{
     cluster::{Cluster, Node, all_see_all, together},
     in_front_of, listener,
     peers::{printed, run, start},
-    ports::unused_address,
+    ports::{has_more_addresses, unused_address},
     regions::RegionLink,
     wait::{eventually, until},
 };
@@ -23,28 +23,15 @@ fn text(origin: &Origin, cache: &str) -> String {
 }
 
 async fn region(cluster: &Cluster, text: &str, is_ready: impl Fn(&Value) -> bool) -> [Node; 3] {
-    let (_seats, nodes) = together(["a", "b", "c"].map(|name| cluster.enrolled(name, "eu").with(text))).await;
+    let (_seats, nodes) = together(["a", "b", "c"].map(|name| cluster.enrolled(name, "eu").with(text).with_long_waits())).await;
     for node in &nodes {
         node.until_page("/v1/cache", &is_ready).await;
     }
     nodes
 }
 
-/// A node fetches for itself if the region takes over a second, as it may on a busy machine. So this takes a few rounds if need be, and
-/// returns the number of the one in which each response was fetched once.
-async fn share_responses(nodes: &[Node; 3], origin: &Origin, before_each: impl AsyncFn()) -> usize {
-    for round in 0..5 {
-        before_each().await;
-        let fetched = origin.count();
-        if all_get_the_same(nodes, round).await && origin.count() == fetched + 12 {
-            return round;
-        }
-    }
-    panic!("five rounds of twelve responses have taken {} fetches", origin.count());
-}
-
 /// Each of twelve responses is fetched by one node and then asked for at all.
-async fn all_get_the_same(nodes: &[Node; 3], round: usize) -> bool {
+async fn share_responses(nodes: &[Node; 3], origin: &Origin) {
     let kinds = [
         &[MINUTE][..],
         &[MINUTE, "pad: 300000"],
@@ -52,15 +39,13 @@ async fn all_get_the_same(nodes: &[Node; 3], round: usize) -> bool {
         &[MINUTE, "say: cache-control: public", "cookie: a"],
     ];
     for (number, fields) in kinds.iter().cycle().take(12).enumerate() {
-        let path = format!("/{round}/{number}");
+        let path = format!("/{number}");
         let first = body(nodes[number % 3].main(), &path, fields).await;
         for node in nodes {
-            if body(node.main(), &path, fields).await != first {
-                return false;
-            }
+            assert!(body(node.main(), &path, fields).await == first, "{} has another response for {path}", node.name);
         }
     }
-    true
+    assert_eq!(origin.count(), 12);
 }
 
 #[tokio::test]
@@ -68,11 +53,11 @@ async fn the_nodes_of_a_region_fetch_a_response_once() {
     let cluster = Cluster::new();
     let origin = counter().await;
     let nodes = region(&cluster, &text(&origin, ""), |page| page["peers"] == 2).await;
-    let round = share_responses(&nodes, &origin, async || ()).await;
+    share_responses(&nodes, &origin).await;
     let all = nodes[0].get("/v1/cluster/cache").await.json();
     assert_eq!((&all["routes"][0]["requests"]["miss"], all["nodes"].as_array().map(Vec::len)), (&json!(origin.count()), Some(3)), "{all}");
     for node in &nodes {
-        assert_eq!(status(&send(node.main(), &format!("GET /{round}/0"), &["cookie: a"]).await), "shoal; fwd=uri-miss; detail=credentials");
+        assert_eq!(status(&send(node.main(), "GET /0", &["cookie: a"]).await), "shoal; fwd=uri-miss; detail=credentials");
     }
 }
 
@@ -92,6 +77,9 @@ async fn misses_at_all_nodes_wait_for_one_fetch() {
 
 #[tokio::test]
 async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_purges_later() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::new();
     let origin = counter().await;
     let link = RegionLink::new();
@@ -131,8 +119,8 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
     };
     let text = text(&origin, &format!("region = \"redis\"\n[redis]\naddress = \"{store}\""));
     let nodes = region(&cluster, &text, |page| page["redis_connected"] == true).await;
-    let flush = async || drop(run("redis-cli", &["-h", "127.0.0.1", "-p", &port, "FLUSHALL"]).await);
-    let path = format!("/{}/0", share_responses(&nodes, &origin, flush).await);
+    share_responses(&nodes, &origin).await;
+    let path = "/0";
     let script = "local n = 0 for _, key in ipairs(redis.call('KEYS', '*cache*')) do \
                   n = n + (redis.call('HGET', key, 'response'):find('max-age', 1, true) and 1000 or 1) end return n";
     if let Some(output) = run("redis-cli", &["-h", "127.0.0.1", "-p", &port, "EVAL", script, "0"]).await {
@@ -141,7 +129,7 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
     nodes[0].post("/v1/cache/purge", json!({ "urls": [path] })).await;
     let fetched = origin.count();
     for node in &nodes {
-        assert_eq!(body(node.main(), &path, &[MINUTE]).await, (fetched + 1).to_string(), "the copy in Redis is older than the purge");
+        assert_eq!(body(node.main(), path, &[MINUTE]).await, (fetched + 1).to_string(), "the copy in Redis is older than the purge");
     }
 
     redis.signal("STOP").await;

@@ -68,10 +68,7 @@ async fn ten_routes_that_are_put_at_once_through_three_nodes_are_all_served() {
     let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
     let put = async |number: usize| {
         let spec = json!({ "match": format!("/{number}"), "respond": { "body": "ok" } });
-        let call = async || nodes[number % 3].call(&format!("PUT /v1/routes/r{number}?now={}", number >= 4), &spec.to_string()).await;
-        // On a busy machine a member may miss its three seconds. The change is then refused, and sent again as a pipeline would.
-        let answered = async || Some(call().await).filter(|answer| !answer.text().contains("no answer in"));
-        shoal_tests::wait::eventually_some("all members answer", answered).await
+        nodes[number % 3].call(&format!("PUT /v1/routes/r{number}?now={}", number >= 4), &spec.to_string()).await
     };
     for answer in futures_util::future::join_all((0..10).map(put)).await {
         assert_eq!(answer.status, 201, "{}", answer.text());

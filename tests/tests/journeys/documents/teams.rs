@@ -13,6 +13,7 @@ use shoal_tests::{
     certificates::Authority,
     cluster::{Cluster, Node, all_see_all},
     get,
+    ports::has_more_addresses,
     regions::RegionLink,
     request,
     wait::until,
@@ -55,6 +56,9 @@ fn with_secret(name: &str, body: &str, folder: &Path) -> String {
 
 #[tokio::test]
 async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_every_node_restarts() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::new();
     let folder = tempfile::tempdir().expect("a folder");
     let seats = cluster.three().map(|seat| seat.with(&allowing(folder.path())));
@@ -145,6 +149,9 @@ async fn a_node_that_returns_is_ready_only_with_the_documents_and_the_quotas_tha
 
 #[tokio::test]
 async fn waiting_messages_never_go_to_the_queue_of_another_document() {
+    if !has_more_addresses() {
+        return;
+    }
     let cluster = Cluster::new();
     let down = Origin::saying("503 Service Unavailable", "").await;
     let other = Origin::ok().await;

@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Answer, Gateway, Origin, ask,
     certificates::tls,
-    gateway::TOKEN,
-    peers::{shoal, shoal_program},
+    peers::shoal_program,
     ports::unused_address,
     processes::{ProcessNode, Release},
     released::{BILLING_PORT, ReleasedData},
@@ -33,11 +32,8 @@ impl Opened {
     }
 
     async fn command(&self, line: &str) -> String {
-        let environment = [("SHOAL_ADMIN", &*self.node.admin().to_string()), ("SHOAL_TOKEN", TOKEN)];
-        let output = shoal(&line.split(' ').collect::<Vec<_>>(), &environment, "").await.expect("it is built");
         // 7 says that the other two members have not answered.
-        assert!(matches!(output.status.code(), Some(0 | 7)), "shoal {line}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).expect("text")
+        ReleasedData::command(&self.node, line, &[0, 7]).await
     }
 
     async fn call(&self, line: &str, fields: &[&str], body: &str) -> Answer {
@@ -95,7 +91,7 @@ impl Opened {
 }
 
 /// Whether `new` has all that `old` has. Objects may have more members.
-fn has_all_of(new: &Value, old: &Value) -> bool {
+pub(super) fn has_all_of(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(_), Value::Object(old)) => old.iter().all(|(name, old)| new.get(name).is_some_and(|new| has_all_of(new, old))),
         (Value::Array(new), Value::Array(old)) => new.len() == old.len() && new.iter().zip(old).all(|(new, old)| has_all_of(new, old)),

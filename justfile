@@ -4,6 +4,10 @@
 default:
     @just --list --unsorted
 
+# What a commit waits for; words select journeys
+quick *words:
+    bash .ci/run quick {{words}}
+
 # Exactly what CI runs
 check:
     bash .ci/run

@@ -1,4 +1,4 @@
-# The same as .github/workflows/ for Azure DevOps: every change runs .ci/run, and every night `.ci/run all`; a tag such as v0.3.0 also pushes
+# The same as .github/workflows/ for Azure DevOps: every change runs .ci/run, and every night `.ci/run all`; a tag such as v0.4.0 also pushes
 # the image and the chart to an Azure container registry. Azure's own agents are x86_64; for arm64, run the stage `release` on a pool of yours
 # as well. The night and the release may take more than the 60 minutes that a free job of a private project gets.
 #
@@ -39,29 +39,26 @@ stages:
             fetchDepth: '0'
           - task: Cache@2
             inputs:
-              key: 'cargo | "$(Agent.OS)" | Cargo.lock'
+              key: 'cargo | "$(Agent.OS)" | Cargo.lock | .ci/* | tests/**/*.txt | tests/*/package-lock.json'
               restoreKeys: 'cargo | "$(Agent.OS)"'
-              path: target
+              path: $(Pipeline.Workspace)/shoal-ci
           # Tests run pods in bubblewrap, which needs user namespaces; Ubuntu 24.04 restricts them.
           - bash: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
             displayName: Allow user namespaces
           - bash: bash .ci/run
             displayName: Everything that a change has to pass
+            env:
+              SHOAL_CI_CACHE: $(Pipeline.Workspace)/shoal-ci
 
       - job: nightly
         condition: eq(variables['Build.Reason'], 'Schedule')
         pool:
           vmImage: ubuntu-24.04
-        timeoutInMinutes: '120'
+        timeoutInMinutes: '150'
         steps:
           - checkout: self
             # The previous release is built from the history.
             fetchDepth: '0'
-          - task: Cache@2
-            inputs:
-              key: 'cargo | "$(Agent.OS)" | Cargo.lock'
-              restoreKeys: 'cargo | "$(Agent.OS)"'
-              path: target
           # Tests run pods in bubblewrap, which needs user namespaces; Ubuntu 24.04 restricts them.
           - bash: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
             displayName: Allow user namespaces

@@ -24,8 +24,8 @@ jobs:
         with:
           path: |
             ~/.cargo/registry
-            target
-          key: cargo-${{ runner.os }}-${{ hashFiles('Cargo.lock') }}
+            ~/.cache/shoal-ci
+          key: cargo-${{ runner.os }}-${{ hashFiles('Cargo.lock', '.ci/*', 'tests/**/*.txt', 'tests/*/package-lock.json') }}
           restore-keys: cargo-${{ runner.os }}-
       # Tests run pods in bubblewrap, which needs user namespaces; Ubuntu 24.04 restricts them.
       - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0

@@ -1,0 +1,123 @@
+# Keeps what a run has installed or built of others in a folder outside the clone. .ci/run reads this file, and sets `target`.
+#
+# An entry is a folder that is named after all that it depends on. A list of checksums beside it is written last and checked at each use,
+# so an entry that is incomplete or damaged is made again. Anything in the cache may be deleted between two runs.
+
+# Entries of one name that are kept, for branches that differ.
+entries_max=3
+
+# Sets `cache`. Where that folder cannot be written, the run keeps its entries beside its build.
+open_cache() {
+    cache=${SHOAL_CI_CACHE:-${XDG_CACHE_HOME:-${HOME:-$target}/.cache}/shoal-ci}
+    if ! { mkdir -p "$cache" && touch "$cache/.used"; } 2>/dev/null; then
+        echo "$cache cannot be written, so nothing is kept outside the clone; SHOAL_CI_CACHE names another folder"
+        cache="$target/cache"
+        mkdir -p "$cache"
+    fi
+    cache=$(realpath "$cache")
+    export SHOAL_CI_CACHE=$cache
+}
+
+# entry_of NAME KEY: prints the folder for this key. Programs hold their own paths, and fit only the system that they were made for.
+entry_of() {
+    local hash
+    hash=$({ echo "$2" "$cache" && uname -sm && cat /etc/os-release; } 2>/dev/null | sha256sum)
+    echo "$cache/$1.${hash:0:16}"
+}
+
+# checksums ENTRY: of all files and links, but not of what Python compiles when a test imports it.
+checksums() (
+    cd "$1" &&
+        find . -name __pycache__ -prune -o -type f -print0 | LC_ALL=C sort -z | xargs -0 -r cksum &&
+        find . -name __pycache__ -prune -o \( -type l -o -type f -perm -u+x \) -printf '%p %l\n' | LC_ALL=C sort
+)
+
+is_whole() {
+    [ -s "$1.sums" ] || return 1
+    if ! checksums "$1" 2>/dev/null | cmp -s - "$1.sums"; then
+        echo "$1 is damaged, and is made again"
+        return 1
+    fi
+    touch "$1.sums"
+}
+
+# fill ENTRY COMMAND…: makes the entry anew. The command gets its folder as the last argument.
+fill() {
+    local entry=$1
+    rm -rf "$entry.sums" "$entry"
+    "${@:2}" "$entry"
+    checksums "$entry" >"$entry.new"
+    mv "$entry.new" "$entry.sums"
+    forget_old "${entry%.*}"
+}
+
+# forget_old PREFIX: removes the entries of one name that have been unused for longest.
+forget_old() {
+    local sums
+    ls -td "$1".*.sums | tail -n +$((entries_max + 1)) | while read -r sums; do
+        rm -rf "$sums" "${sums%.sums}"
+    done
+}
+
+# Runs in several clones may share the cache. The lock holds until the subshell that has taken it ends.
+lock_entry() {
+    exec 9>"${1%.*}.lock"
+    flock 9
+}
+
+# kept NAME KEY COMMAND…: links NAME beside the build to the entry for this key, which the command makes if there is none.
+kept() (
+    local entry
+    entry=$(entry_of "$1" "$2")
+    lock_entry "$entry"
+    if ! is_whole "$entry"; then
+        fill "$entry" "${@:3}"
+        echo "made $1"
+    fi
+    if [ "$(readlink "$target/$1")" != "$entry" ]; then
+        rm -rf "${target:?}/$1"
+        ln -s "$entry" "$target/$1"
+    fi
+)
+
+# Compiled crates are copied, because cargo writes beside them. It checks each of them itself, so this key only has to be a good guess.
+crates_entry() {
+    local key
+    key=$(
+        rustc -vV
+        cargo tree --locked --workspace --edges all --prefix none --format '{p} {f}' | grep -v '^shoal' | LC_ALL=C sort -u
+        sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml | grep -v '^#'
+        grep '^CFLAGS' .cargo/config.toml
+        env | grep -E '^(CARGO_(HOME|PROFILE_|BUILD_|ENCODED_)|SHOAL_CI_CARGO_CONFIG=|RUSTFLAGS=|CC=|CFLAGS=)' | LC_ALL=C sort || true
+    )
+    entry_of crates "$key"
+}
+
+# with_kept_crates COMMAND…: runs a build that begins with the crates of others from the cache. If the cache lacks them, a fresh clone puts
+# them there; an older build folder may hold anything.
+with_kept_crates() (
+    local entry is_fresh=true
+    [ ! -e "$target/debug/deps" ] || is_fresh=false
+    entry=$(crates_entry)
+    lock_entry "$entry"
+    if is_whole "$entry"; then
+        cp -au "$entry/." "$target/debug"
+        is_fresh=false
+    fi
+    exec 9>&-
+    "$@"
+    if $is_fresh; then
+        lock_entry "$entry"
+        fill "$entry" copy_crates_of_others
+        echo "kept the crates of others"
+    fi
+)
+
+# copy_crates_of_others FOLDER: our own crates are left out, and so are built in every fresh clone. Their files have the hashes of our packages.
+copy_crates_of_others() (
+    local ours
+    mkdir -p "$1"
+    cd "$target/debug"
+    ours=$(find .fingerprint -maxdepth 1 -name 'shoal*' | sed 's/.*-//')
+    find .fingerprint build deps -mindepth 1 -maxdepth 1 | grep -vF "$ours" | xargs -d '\n' cp -a --parents --target-directory "$1"
+)

@@ -43,3 +43,17 @@ fn every_command_that_installs_shoal_gives_it_the_tested_crates_and_the_flag_of_
     }
     none(found, &format!("write `cargo install --locked --path node` or `{with_flag} --locked --git ADDRESS shoal`"));
 }
+
+#[test]
+fn releases_optimise_every_crate_fully() {
+    let profiles = &super::manifest("Cargo.toml")["profile"];
+    assert_eq!(profiles["dist"]["opt-level"].as_integer(), Some(3));
+    let mut found = Vec::new();
+    for (package, inherited) in profiles["release"]["package"].as_table().expect("a table") {
+        let settings = profiles["dist"]["package"].get(package).unwrap_or(inherited);
+        if settings["opt-level"].as_integer() != Some(3) {
+            found.push(package.clone());
+        }
+    }
+    none(found, "`dist` inherits the level of `release`: set it to 3 in [profile.dist.package]");
+}

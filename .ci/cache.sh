@@ -25,11 +25,21 @@ entry_of() {
     echo "$cache/$1.${hash:0:16}"
 }
 
-# checksums ENTRY: of all files and links, but not of what Python compiles when a test imports it.
+# checksums ENTRY: of all files and links, but not of what Python has compiled.
 checksums() (
     cd "$1" &&
         find . -name __pycache__ -prune -o -type f -print0 | LC_ALL=C sort -z | xargs -0 -r cksum &&
         find . -name __pycache__ -prune -o \( -type l -o -type f -perm -u+x \) -printf '%p %l\n' | LC_ALL=C sort
+)
+
+compiled_checksums() (
+    cd "$1" && find . -path '*/__pycache__/*' -type f -print0 | xargs -0 -r cksum
+)
+
+# Python writes these files when a test imports a module, so one that differs is no damage. It is removed, and Python compiles it again.
+remove_changed_compiled() (
+    touch "$1.compiled"
+    cd "$1" && compiled_checksums . | { grep -vxFf "$1.compiled" || true; } | cut -d ' ' -f 3- | xargs -d '\n' -r rm -f
 )
 
 is_whole() {
@@ -38,6 +48,7 @@ is_whole() {
         echo "$1 is damaged, and is made again"
         return 1
     fi
+    remove_changed_compiled "$1"
     touch "$1.sums"
 }
 
@@ -46,6 +57,7 @@ fill() {
     local entry=$1
     rm -rf "$entry.sums" "$entry"
     "${@:2}" "$entry"
+    compiled_checksums "$entry" >"$entry.compiled"
     checksums "$entry" >"$entry.new"
     mv "$entry.new" "$entry.sums"
     forget_old "${entry%.*}"
@@ -55,7 +67,7 @@ fill() {
 forget_old() {
     local sums
     ls -td "$1".*.sums | tail -n +$((entries_max + 1)) | while read -r sums; do
-        rm -rf "$sums" "${sums%.sums}"
+        rm -rf "$sums" "${sums%.sums}" "${sums%.sums}.compiled"
     done
 }
 

@@ -157,6 +157,20 @@ async fn a_failed_handshake_keeps_its_reason() {
 }
 
 #[tokio::test]
+async fn what_openssl_offers_in_vain_is_named_in_plain_words() {
+    let (gateway, _origin) = secure(&Authority::new(), "", &["shop.test"]).await;
+    let address = gateway.main().to_string();
+    for (options, reason) in [
+        (&["-tls1_1", "-cipher", "DEFAULT@SECLEVEL=0"][..], "no version of TLS"),
+        (&["-tls1_2", "-cipher", "AES128-SHA"], "no cipher suite"),
+        (&["-alpn", "imap"], "no protocol by ALPN"),
+    ] {
+        let Some(_) = shoal_tests::peers::run("openssl", &[&["s_client", "-connect", &address], options].concat()).await else { return };
+        until(reason, || gateway.running().timeline().contains(reason)).await;
+    }
+}
+
+#[tokio::test]
 async fn a_handshake_that_takes_too_long_is_ended() {
     let authority = Authority::new();
     let origin = Origin::ok().await;

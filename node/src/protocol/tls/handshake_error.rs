@@ -3,7 +3,7 @@
 //! Texts that come from the other side are shortened, and control characters in them are escaped.
 
 use super::pem::format_time;
-use rustls::{CertificateError, Error, InvalidMessage};
+use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible, PeerMisbehaved};
 use rustls_pki_types::UnixTime;
 use std::io;
 use x509_parser::time::ASN1Time;
@@ -29,11 +29,46 @@ pub(crate) fn describe_caller_handshake_error(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => "the caller does not speak TLS".to_owned(),
         Some(Error::NoCertificatesPresented) => "the caller has sent no certificate".to_owned(),
-        Some(Error::InvalidCertificate(why)) => format!("the caller's certificate is not accepted: {}", sanitize(&why.to_string())),
+        Some(Error::InvalidCertificate(why)) => format!("the caller's certificate {}", describe_caller_certificate(why)),
         Some(Error::AlertReceived(alert)) => format!("the caller has ended it with the alert {alert:?}"),
-        Some(Error::PeerIncompatible(why)) => format!("the caller offers nothing that the listener accepts: {why:?}"),
+        Some(Error::PeerIncompatible(why)) => format!("the caller offers no {} that the listener accepts", incompatible_part(why)),
+        Some(Error::NoApplicationProtocol) => "the caller offers no protocol by ALPN that the listener serves".to_owned(),
+        Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
+            "the caller's server name (SNI) is no host name; it may have a port".to_owned()
+        }
         None if error.kind() == io::ErrorKind::UnexpectedEof => "the caller has closed the connection".to_owned(),
         _ => sanitize(&error.to_string()),
+    }
+}
+
+/// rustls names the first extension that it misses, which is seldom the cause.
+fn incompatible_part(why: &PeerIncompatible) -> String {
+    use PeerIncompatible as Why;
+    match why {
+        Why::SignatureAlgorithmsExtensionRequired
+        | Why::SupportedVersionsExtensionRequired
+        | Why::Tls12NotOffered
+        | Why::Tls12NotOfferedOrEnabled => "version of TLS".to_owned(),
+        Why::NoCipherSuitesInCommon | Why::NoKxGroupsInCommon => "cipher suite and key exchange".to_owned(),
+        Why::NoSignatureSchemesInCommon => "signature algorithm".to_owned(),
+        other => format!("parameters ({other:?})"),
+    }
+}
+
+/// Continues the words "the caller's certificate".
+fn describe_caller_certificate(error: &CertificateError) -> String {
+    match error {
+        CertificateError::ExpiredContext { not_after, .. } => format!("expired on {}", date(*not_after)),
+        CertificateError::NotValidYetContext { not_before, .. } => format!("is not valid before {}", date(*not_before)),
+        CertificateError::UnknownIssuer => "is from an authority that the listener does not trust".to_owned(),
+        CertificateError::BadSignature => "is signed by another authority than the trusted one of that name".to_owned(),
+        CertificateError::Other(other) if other.0.to_string() == "CaUsedAsEndEntity" => {
+            "is that of an authority (CA:TRUE), as self-signed ones often are".to_owned()
+        }
+        CertificateError::Other(other) if other.0.to_string() == "UnsupportedCertVersion" => {
+            "is not of X.509 version 3; issue it with an extension such as extendedKeyUsage".to_owned()
+        }
+        other => format!("is not accepted: {}", sanitize(&other.to_string())),
     }
 }
 

@@ -98,16 +98,17 @@ async function overtaken(page) {
 
 async function away(page) {
   await settled(page, 'Overview');
-  const usage = (url) => url.pathname.endsWith('/v1/usage');
-  await page.route(usage, async (route) => {
+  let isAway = true;
+  await page.route((url) => url.pathname.endsWith('/v1/usage'), async (route) => {
+    if (!isAway) return route.continue();
     const response = await route.fetch();
-    await route.fulfill({ response, json: { ...(await response.json()), silent: [{ name: 'eu-2', why: 'it does not respond in time' }] } });
+    return route.fulfill({ response, json: { ...(await response.json()), silent: [{ name: 'eu-2', why: 'it does not respond in time' }] } });
   });
   await page.reload();
   const warning = page.getByText('No answer from eu-2');
   await warning.waitFor();
   console.log('the member is named');
-  await page.unroute(usage);
+  isAway = false;
   await warning.waitFor({ state: 'detached' });
   console.log('the warning is gone');
 }

@@ -30,6 +30,7 @@ mod departed_peers;
 mod document_pages;
 mod gossip_run;
 mod issuer_keys;
+mod join_options;
 mod known_peers;
 mod limit_messages;
 mod load_messages;
@@ -96,8 +97,9 @@ use cluster::{
     remembered_peers::RememberedPeers,
     store::{NodeStore, StoreError},
 };
-use config::{GatewayConfig, Secret, SeedAddress};
+use config::{GatewayConfig, SeedAddress};
 use departed_peers::DepartedPeers;
+pub(crate) use join_options::JoinOptions;
 use limit_messages::MessageRoutes;
 pub(crate) use limit_messages::RemoteDecisionResult;
 use log_throttle::LogThrottle;
@@ -120,14 +122,6 @@ const BUILD: &str = env!("CARGO_PKG_VERSION");
 
 /// How long the messages that announce a leave have to get out.
 const LEAVE_WAIT: Duration = Duration::from_millis(300);
-
-/// How a node may join, beside what its configuration says.
-#[derive(Clone)]
-pub(crate) struct JoinOptions {
-    pub(crate) insecure_dev: bool,
-    pub(crate) token: Option<Secret>,
-    pub(crate) extra_answer_time: Duration,
-}
 
 /// The parts of a node that its peers are told of, or that they change.
 pub(crate) struct MemberEnvironment {

@@ -464,10 +464,13 @@ mod tests {
         drop(ending);
         let closed = async {
             for address in addresses {
-                while world.connect(address).await.is_ok() {}
+                // Without a pause, these connections would fill the backlog and take the processor from the node that ends.
+                while world.connect(address).await.is_ok() {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), closed).await.expect("the listener is closed");
+        tokio::time::timeout(Duration::from_secs(60), closed).await.expect("the listener is closed");
     }
 
     #[test]

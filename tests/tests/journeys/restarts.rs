@@ -11,7 +11,7 @@ use shoal_tests::{
     cluster::{Cluster, Node, Seat, all_see_all, together},
     get,
     processes::{ProcessNode, Release},
-    wait::{eventually, until, within},
+    wait::{PATIENCE, eventually, look_for, until, within},
 };
 use std::{
     path::Path,
@@ -75,11 +75,13 @@ async fn a_half_used_quota_is_not_overspent_right_after_one_two_or_all_of_five_p
             assert!(page["remaining"].as_u64().is_some_and(|left| left <= 150 + 150 / 8), "{}: {page}", node.name);
         }
         let mut more = served(&nodes, restarted, 150).await;
-        eventually("the rest of the quota", async || {
+        look_for(PATIENCE, async || {
             more += served(&nodes, restarted, nodes.len()).await;
-            more >= 150
+            (more >= 150).then_some(())
         })
         .await;
+        let status = nodes[0].order(&format!("GET /ratelimit/status?limit=plan&key={restarted}"), "").await.text();
+        assert!(more >= 150, "after {restarted} restarts, only {more} of the other 150 are admitted: {status}");
         eventually("refusals by all nodes", async || served(&nodes, restarted, nodes.len()).await == 0).await;
     }
 }

@@ -27,18 +27,18 @@ FREQUENCY = 1999
 
 # The innermost function on the stack whose file matches decides.
 STEPS = (
-    ("endpoint: sending and receiving", r"node/src/outbound/upstream/h1"),
-    ("endpoint: picking one, taking and returning its connection", r"actors/src/service|node/src/outbound/upstream"),
-    ("forward: everything else", r"node/src/request/forward"),
-    ("the head's checks", r"node/src/protocol/head_checks"),
-    ("the caller's address, host and path", r"node/src/protocol/(caller_address|request_target)"),
+    ("endpoint: sending and receiving", r"node/data_plane/src/outbound/upstream/h1"),
+    ("endpoint: picking one, taking and returning its connection", r"actors/src/service|node/data_plane/src/outbound/upstream"),
+    ("forward: everything else", r"node/data_plane/src/request/forward"),
+    ("the head's checks", r"node/data_plane/src/protocol/head_checks"),
+    ("the caller's address, host and path", r"node/data_plane/src/protocol/(caller_address|request_target)"),
     ("finding the route", r"config/src/"),
-    ("limits", r"node/src/request/limits|actors/src/limiter"),
-    ("rewriting", r"node/src/(request/transform|outbound/added_headers)"),
-    ("record: ids, trace, metrics, log", r"node/src/(request/context|telemetry)"),
-    ("journey: everything else", r"node/src/request"),
+    ("limits", r"node/data_plane/src/request/limits|actors/src/limiter"),
+    ("rewriting", r"node/data_plane/src/(request/transform|outbound/added_headers)"),
+    ("record: ids, trace, metrics, log", r"node/data_plane/src/(request/context|telemetry)"),
+    ("journey: everything else", r"node/data_plane/src/request"),
     ("caller: reading and writing HTTP", r"/(hyper|httparse)-[0-9]"),
-    ("caller: connection, deadlines, drain", r"node/src/(listener|live/drain)"),
+    ("caller: connection, deadlines, drain", r"node/data_plane/src/(listener|live/drain)"),
 )
 
 

@@ -1,7 +1,7 @@
 //! Cluster membership, the ownership of limits, stored state, and the [`World`] that a node runs in.
 //!
 //! A node reaches the outside only through its world: clock, random numbers, sockets, DNS, blocking work and disk.
-//! `node/src/world.rs` has the real one and `simulations` a simulated one, in which a seed decides what the network and
+//! `node/data_plane/src/world.rs` has the real one and `simulations` a simulated one, in which a seed decides what the network and
 //! the clock do.
 
 pub mod backoff;

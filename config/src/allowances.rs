@@ -67,7 +67,7 @@ pub(crate) struct Allowance {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum SharedKind {
+pub enum SharedKind {
     Provider,
     Limit,
     Host,
@@ -213,7 +213,7 @@ impl Allowances {
     }
 
     /// Checks that a Kubernetes object may name a provider, a limit or a host that is not of its namespace.
-    pub(crate) fn check_shared(&self, document: &str, kind: SharedKind, name: &str) -> Result<(), NotAllowed> {
+    pub fn check_shared(&self, document: &str, kind: SharedKind, name: &str) -> Result<(), NotAllowed> {
         type Patterns = fn(&Allowance) -> &Vec<Arc<str>>;
         let (key, action, patterns): (_, _, Patterns) = match kind {
             SharedKind::Provider => ("providers", "use the provider", |it| &it.providers),

@@ -3,7 +3,7 @@
 //! This happens while the configuration is read, so that `check` finds their mistakes and a reload notices their changes.
 
 mod formats;
-pub(crate) mod json_files;
+pub mod json_files;
 mod looking_pattern;
 mod openapi;
 mod schema;

@@ -59,7 +59,7 @@ mod webhook;
 pub use key_vault::key_vault_access;
 pub(crate) use links::Link;
 pub(crate) use node_sections::NodeSections;
-pub(crate) use object_part::{CheckedPart, ErrorServiceDraft, PartValues, RouteExtras, ShareDraft, check_object_part};
+pub use object_part::{CheckedPart, ErrorServiceDraft, PartValues, RouteExtras, ShareDraft, check_object_part};
 pub(crate) use part::{Part, SharedTables};
 
 use crate::{

@@ -7,7 +7,7 @@ use crate::{DescriptorEntry, EnvoyRate, Limit};
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 /// The maximum number of entries in a limit's descriptor.
-pub(crate) const ENTRIES_MAX: usize = 64;
+pub const ENTRIES_MAX: usize = 64;
 
 /// Maps Envoy descriptors to limits. A limit is identified by its index in the list that the table was built from.
 #[derive(Default, Debug)]
@@ -86,7 +86,7 @@ impl Values {
 
 /// Returns the sort key of a wildcard pattern. The one with most fixed characters comes first, so the order of files and documents does not
 /// matter.
-pub(crate) fn pattern_rank(pattern: &str) -> (Reverse<usize>, &str) {
+pub fn pattern_rank(pattern: &str) -> (Reverse<usize>, &str) {
     (Reverse(pattern.bytes().filter(|byte| *byte != b'*').count()), pattern)
 }
 

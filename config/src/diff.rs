@@ -14,7 +14,7 @@ pub use taken_ids::taken_ids;
 
 use crate::{
     AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, ObjectSettings, ProcessorConfig,
-    QueueConfig, Route, RouteAction, ServiceConfig, ValueMatch, gateway::UndescribedKeys, objects::WatchedObjects,
+    QueueConfig, Route, RouteAction, ServiceConfig, ValueMatch, gateway::UndescribedKeys, object_key::WatchedObjects,
 };
 use serde::Serialize;
 use serde_json::{Value, json};

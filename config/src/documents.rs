@@ -157,14 +157,14 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
 }
 
 /// Files that are held in memory. The content of a path never changes.
-pub(crate) type ObjectFiles = BTreeMap<PathBuf, Arc<[u8]>>;
+pub type ObjectFiles = BTreeMap<PathBuf, Arc<[u8]>>;
 
 /// The files of documents, and the keys of Secrets and ConfigMaps that Kubernetes objects name, by their paths.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct CarriedFiles {
     /// The documents of the configuration, sorted by name.
     documents: Arc<[Document]>,
-    pub(crate) of_objects: Arc<ObjectFiles>,
+    pub of_objects: Arc<ObjectFiles>,
 }
 
 impl CarriedFiles {

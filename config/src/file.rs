@@ -8,9 +8,9 @@ pub(crate) mod allowance;
 pub(crate) mod api;
 pub(crate) mod auth;
 pub(crate) mod ban;
-pub(crate) mod bodies;
+pub mod bodies;
 pub(crate) mod cache;
-pub(crate) mod choice;
+pub mod choice;
 pub(crate) mod cluster;
 pub(crate) mod config_settings;
 pub(crate) mod credentials;
@@ -49,7 +49,7 @@ mod variables;
 
 pub(crate) use cluster::{ClusterTable, ClusterTlsTable};
 pub(crate) use node::{AccessLogTable, AdminTable, LogFieldsChoice, NodeTable, OperatorTable, OutputTable, TelemetryTable};
-pub(crate) use reader::{ConfigReader, ConfigValue};
+pub use reader::{ConfigReader, ConfigValue};
 pub(crate) use route::{
     DeadlinesOverride, RedirectTable, RequestTable, RespondTable, ResponseTable, RetryOverride, RouteTable, SplitTable,
 };

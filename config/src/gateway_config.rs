@@ -74,9 +74,9 @@ pub struct GatewayConfig {
 #[derive(Clone, Debug)]
 pub struct ObjectsConfig {
     pub settings: Arc<ObjectSettings>,
-    pub(crate) shared: Arc<SharedDefinitions>,
+    pub shared: Arc<SharedDefinitions>,
     /// The same configuration without the parts from Kubernetes objects. Set only in a configuration that has such parts.
-    pub(crate) base: Option<Arc<GatewayConfig>>,
+    pub base: Option<Arc<GatewayConfig>>,
 }
 
 impl GatewayConfig {

@@ -54,7 +54,7 @@ impl NamedHeaders {
 
 /// The header names in the order in which they were met. Those of one part lie between a [`mark`](Self::mark) and the part's end.
 #[derive(Default)]
-pub(crate) struct HeaderNameLog {
+pub struct HeaderNameLog {
     named: Vec<Named>,
     /// Whether header names may have underscores. Kubernetes objects may use any name that HTTP allows.
     pub(crate) allows_underscores: bool,

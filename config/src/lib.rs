@@ -5,46 +5,46 @@
 //! configuration only if none is an error. `assembly.rs` takes these steps for the node's own file and for documents.
 //!
 //! This crate never opens a socket, reads the clock or waits. Only `source.rs` opens files.
+//!
+//! Other crates use what the root exports. The modules with the parts of the reader and the checker are public only for `translate`.
 
-mod allowances;
+pub mod allowances;
 mod assembly;
-mod bodies;
-mod check;
+pub mod bodies;
+pub mod check;
 mod cold;
-mod convert;
-mod descriptor_table;
+pub mod descriptor_table;
 mod diff;
-mod documents;
-mod envoy_yaml;
+pub mod documents;
 mod expression;
-mod file;
+pub mod file;
 mod findings;
 mod gateway;
 mod gateway_config;
 mod header_names;
 mod json_path;
 mod loader;
-mod names;
+pub mod names;
 pub mod networks;
-pub mod objects;
+pub mod object_key;
 mod pack;
 mod panics;
 mod path_pattern;
-mod pattern;
+pub mod pattern;
 pub mod percent;
-mod problem;
+pub mod problem;
 mod protection;
 mod quota;
 mod recording_source;
 mod request_values;
 mod revision;
-mod routing_table;
+pub mod routing_table;
 mod secret;
 mod sections;
-mod shared_definitions;
-mod source;
-mod source_text;
-mod spelling;
+pub mod shared_definitions;
+pub mod source;
+pub mod source_text;
+pub mod spelling;
 mod trespass;
 mod units;
 mod value_template;
@@ -59,10 +59,6 @@ pub use bodies::{
 };
 pub use check::key_vault_access;
 pub use cold::{ColdCollect, ColdSort};
-pub use convert::{
-    CONVERT_SIZE_MAX, Conversion, ConversionCounts, ConvertError, convert_kong, convert_nginx, convert_openapi, is_kong, is_nginx,
-    with_plain_variables,
-};
 pub use descriptor_table::DescriptorTable;
 pub use diff::{
     ConfigDiff, ResourceChanges, StartupSettings, asks_about_values, diff, diff_of_change, opened_by_change, opened_routes, taken_ids,
@@ -72,7 +68,6 @@ pub use documents::{
     CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, check_document_name, is_among, is_within_confinement,
     matches_document, with_plain_line_ends,
 };
-pub use envoy_yaml::{EnvoyYamlError, convert_envoy_limits};
 pub use expression::{Expression, Input, InputForm, InputRead, InputValue, RequestInputs};
 pub use file::{json_schema::json_schema, manual::manual};
 pub use gateway::*;

@@ -117,12 +117,12 @@ pub(crate) fn glob(pattern: &str, name: &str) -> bool {
 }
 
 /// Returns whether a text can be the name of a part, such as a service: 1 to 128 letters, digits and `-`, `_`, `.`, `~`.
-pub(crate) fn is_valid_name(text: &str) -> bool {
+pub fn is_valid_name(text: &str) -> bool {
     (1..=128).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'~'))
 }
 
 /// Derives the id of a route from its match: `GET shop.example.com/v1/{sku}` becomes `get-shop.example.com-v1-sku`.
-pub(crate) fn route_id_from_match(text: &str) -> String {
+pub fn route_id_from_match(text: &str) -> String {
     let mut id = String::new();
     for c in text.chars() {
         match c {

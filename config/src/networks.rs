@@ -23,7 +23,7 @@ pub fn allowed(allow: Vec<IpNet>, deny: &[IpNet]) -> Option<Vec<IpNet>> {
 }
 
 /// Subtracts the networks `others` from `pieces`. Returns `None` if that makes too many pieces.
-pub(crate) fn without_all(mut pieces: Vec<IpNet>, others: &[IpNet]) -> Option<Vec<IpNet>> {
+pub fn without_all(mut pieces: Vec<IpNet>, others: &[IpNet]) -> Option<Vec<IpNet>> {
     for other in others {
         if pieces.len() > PIECES_MAX {
             return None;

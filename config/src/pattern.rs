@@ -8,7 +8,7 @@ mod lookalikes;
 mod path;
 mod value_template;
 
-pub(crate) use limit::{BURST_MAX, is_inline_limit, parse_inline_limit, parse_key_part};
+pub use limit::{BURST_MAX, is_inline_limit, parse_inline_limit, parse_key_part};
 pub(crate) use lookalikes::{lookalikes, meant_placeholder};
 pub(crate) use path::{ParsedPathTemplate, parse_path, parse_path_template};
 pub(crate) use value_template::{is_claim_name, parse_value_template, placeholder};
@@ -22,13 +22,13 @@ use std::{ops::Range, sync::Arc};
 
 /// The parts of `[METHOD[,METHOD] ][HOST]/PATH`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ParsedMatch {
+pub struct ParsedMatch {
     pub(crate) methods: Vec<Method>,
     pub(crate) host: HostPattern,
     pub(crate) path: PathPattern,
 }
 
-pub(crate) fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
+pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
     const FORM: &str = "a match is written [METHOD[,METHOD] ][HOST]/PATH, as in `GET shop.example.com/v1/orders/{id}`";
     let (before, target) = match text.split_once(' ') {
         Some((methods, target)) => (Some(methods), target),
@@ -54,7 +54,7 @@ pub(crate) fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
     })
 }
 
-pub(crate) fn is_method(text: &str) -> bool {
+pub fn is_method(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_uppercase() || b == b'-')
 }
 
@@ -134,7 +134,7 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
 }
 
 /// Returns whether a text is an IPv4 address or a host name in lower case (RFC 1123, with underscores, which occur in practice).
-pub(crate) fn is_host(name: &str) -> bool {
+pub fn is_host(name: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_')

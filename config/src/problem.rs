@@ -3,7 +3,7 @@
 //! A problem contains the line that it refers to, so that it can be shown after the file has changed: on a terminal
 //! ([`ConfigProblem::render`]) or in an editor ([`ConfigProblem::to_json`]).
 
-pub(crate) mod codes;
+pub mod codes;
 mod invisible_characters;
 
 pub use codes::explain_code;
@@ -242,7 +242,7 @@ impl SpannedProblem {
 
 /// The problems found so far.
 #[derive(Debug, Default)]
-pub(crate) struct ProblemList {
+pub struct ProblemList {
     all: Vec<SpannedProblem>,
     errors: usize,
 }
@@ -331,7 +331,7 @@ impl ProblemList {
     }
 
     /// Returns the problems in the order of files and places. Each is there once, although a mistake in `[defaults]` is found at each route.
-    pub(crate) fn into_problems(mut self, texts: &SourceTexts) -> Vec<ConfigProblem> {
+    pub fn into_problems(mut self, texts: &SourceTexts) -> Vec<ConfigProblem> {
         self.all.sort_by_cached_key(|problem| (texts.order(problem.at.file), problem.at, problem.severity));
         for problem in &mut self.all {
             problem.withhold_external_value(texts);
@@ -382,7 +382,7 @@ impl FileMistake {
 
 /// An error within a string: where it is, and what would be right.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct PatternError {
+pub struct PatternError {
     pub(crate) code: &'static str,
     pub(crate) range: Range<usize>,
     pub(crate) message: String,

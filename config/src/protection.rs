@@ -151,7 +151,7 @@ impl<'r> Protection<'r> {
     }
 
     /// Whether this protection is stricter than that of a route without any protecting key.
-    pub(crate) fn has_guards(self) -> bool {
+    pub fn has_guards(self) -> bool {
         !Protection::of_defaults(&AccessRules::default(), &NetworkRules::default()).is_at_least_as_strict_as(self)
     }
 

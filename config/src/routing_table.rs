@@ -16,7 +16,7 @@ mod trie;
 pub use letter_case::lower_case;
 pub use precedence::{PrecedenceReason, RouteAlternative};
 pub(crate) use precedence::{precedence_order, predicate_precedence, specificity};
-pub(crate) use slots::{NO_SLOT, assign_slots};
+pub use slots::{NO_SLOT, assign_slots};
 pub(crate) use trie::SegmentHashBuilder;
 
 use crate::{ErrorPages, HostPattern, ListenerName, Route, RouteId, RouteMatcher, gateway::common_requests::is_same};
@@ -146,7 +146,7 @@ impl RoutingTable {
 
     /// Returns a routing table with `routes` and this table's responses to unrouted requests. Reuses the lookup index of `similar` if the
     /// ids and matches are the same.
-    pub(crate) fn with_routes(&self, routes: Vec<Arc<Route>>, similar: &Self) -> Self {
+    pub fn with_routes(&self, routes: Vec<Arc<Route>>, similar: &Self) -> Self {
         let is_found_alike = |(a, b): (&Arc<Route>, &Arc<Route>)| {
             let are_alike = |a: &RouteMatcher, b: &RouteMatcher| is_same(a, b) && a.is_of_ingress == b.is_of_ingress;
             Arc::ptr_eq(a, b) || (&a.id, a.index) == (&b.id, b.index) && are_alike(&a.matcher, &b.matcher)

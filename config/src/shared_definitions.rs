@@ -30,7 +30,7 @@ pub(crate) struct ProcessorDefinition {
 }
 
 /// The definitions and defaults of the node's file or documents that the routes of Kubernetes objects may use.
-pub(crate) struct SharedDefinitions {
+pub struct SharedDefinitions {
     pub(crate) limits: Vec<Definition<Limit>>,
     pub(crate) providers: Vec<Definition<AuthProvider>>,
     pub(crate) processors: Vec<Definition<ProcessorDefinition>>,

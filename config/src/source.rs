@@ -58,7 +58,7 @@ impl ConfigSource for OsSource {
 }
 
 /// A configuration source with the files of another source, or no files, and without variables, secrets and certificates.
-pub(crate) struct WithoutExternalValues<'s>(pub(crate) Option<&'s dyn ConfigSource>);
+pub struct WithoutExternalValues<'s>(pub Option<&'s dyn ConfigSource>);
 
 impl ConfigSource for WithoutExternalValues<'_> {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {

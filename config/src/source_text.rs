@@ -19,14 +19,14 @@ use std::{
 
 /// A byte range in a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) struct Span {
+pub struct Span {
     pub(crate) file: u32,
     pub(crate) start: u32,
     pub(crate) end: u32,
 }
 
 impl Span {
-    pub(crate) fn new(file: u32, range: Range<usize>) -> Self {
+    pub fn new(file: u32, range: Range<usize>) -> Self {
         // The loader refuses files of 4 GiB and more, so offsets fit.
         Self { file, start: range.start as u32, end: range.end as u32 }
     }
@@ -34,8 +34,8 @@ impl Span {
 
 /// A value with its place in a file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Spanned<T> {
-    pub(crate) value: T,
+pub struct Spanned<T> {
+    pub value: T,
     pub(crate) at: Span,
 }
 
@@ -85,7 +85,7 @@ impl FileNumbers {
 
 /// All files that were read.
 #[derive(Debug, Default)]
-pub(crate) struct SourceTexts {
+pub struct SourceTexts {
     /// All files with their numbers, in the order in which they were read.
     all: Vec<(u32, Arc<SourceText>)>,
     /// Positions in `all` of the files of documents.
@@ -118,7 +118,7 @@ pub(crate) struct TextsMark {
 
 impl SourceTexts {
     /// Adds a source file and returns its number.
-    pub(crate) fn add(&mut self, path: &Path, text: Arc<str>) -> u32 {
+    pub fn add(&mut self, path: &Path, text: Arc<str>) -> u32 {
         let lines = std::iter::once(0).chain(text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(at, _)| at as u32 + 1)).collect();
         let file = self.numbers.as_mut().map_or(self.all.len() as u32, |numbers| numbers.of(path));
         self.insert(file, Arc::new(SourceText { path: Arc::new(path.to_path_buf()), text, lines }));

@@ -1,7 +1,7 @@
 //! Finds the word that a misspelt one was meant to be.
 
 /// Returns the word that is most similar to `written`, if it is similar enough to be a misspelling.
-pub(crate) fn closest_match<'w>(written: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
+pub fn closest_match<'w>(written: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
     let length = written.chars().count();
     let distance_max = 1 + length / 3;
     let similar = words.into_iter().map(|word| (distance(written, word), word));

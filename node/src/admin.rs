@@ -77,18 +77,7 @@ use self::{
     reply::{AdminResponse, AdminResult, Reply},
     roles::Operator,
 };
-use crate::{
-    api::{
-        configuration::{ConfigDescription, RouteDescription, ServiceSummary},
-        upstreams::UpstreamReport,
-    },
-    documents::Documents,
-    live::bans::Bans,
-    membership::member_pages::ClusterBackend,
-    node::Node,
-    records::{ReplicatedRecords, audit::AuditEvent},
-    telemetry::{metrics, request_id::X_REQUEST_ID},
-};
+use crate::{documents::Documents, node::Node};
 use ::{
     actors::{
         credentials::{identity::Identity, token_verifier::TokenRefusal},
@@ -97,9 +86,19 @@ use ::{
     },
     cluster::replica::Record,
 };
+use api::{
+    configuration::{ConfigDescription, RouteDescription, ServiceSummary},
+    upstreams::UpstreamReport,
+};
 use bytes::Bytes;
 use cluster::lock;
 use config::{AdminRole, ProviderName};
+use data_plane::{
+    live::bans::Bans,
+    membership::member_pages::ClusterBackend,
+    records::{ReplicatedRecords, audit::AuditEvent},
+    telemetry::{metrics, request_id::X_REQUEST_ID},
+};
 use http::{HeaderValue, Method, Response, header, request::Parts};
 use serde_json::Value;
 use std::{

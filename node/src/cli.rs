@@ -55,16 +55,17 @@ mod usage;
 mod users;
 mod version;
 mod versions;
-mod workers;
 
 use crate::{
     StartError,
     lifecycle::problem_counts::{ProblemCounts, count},
-    outbound::key_vault::KeyVault,
-    world::{InheritedSockets, RealWorld},
 };
 use ::{cluster::World, config::ConfigProblem};
 use clap::{Command, FromArgMatches, Parser, Subcommand, ValueEnum};
+use data_plane::{
+    outbound::key_vault::KeyVault,
+    world::{InheritedSockets, RealWorld},
+};
 use std::{
     collections::HashMap,
     ffi::OsString,

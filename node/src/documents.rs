@@ -31,7 +31,10 @@ pub(crate) use follower::Follower;
 pub(crate) use reports::{draft_problems, hold_sentence};
 pub(crate) use serving::{Serving, held_sentence};
 
-use crate::{
+use api::impact_report::ImpactReport;
+use cluster::{BoxFuture, World, documents::Library, offload};
+use config::{ConfigDiff, ConfigOrigin, DocumentContent, GatewayConfig};
+use data_plane::{
     live::{
         connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, start_error::StartError, status::NodeStatus,
         supervision::Supervision,
@@ -43,11 +46,8 @@ use crate::{
     telemetry::{
         Telemetry,
         events::{Event, EventKind},
-        impact_report::ImpactReport,
     },
 };
-use cluster::{BoxFuture, World, documents::Library, offload};
-use config::{ConfigDiff, ConfigOrigin, DocumentContent, GatewayConfig};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, OnceLock, Weak},

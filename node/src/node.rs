@@ -1,9 +1,12 @@
 //! The parts of a node, put together for the code that starts it, changes it, or shows it to operators. Requests and tasks take the
 //! parts that they use.
 
-use crate::{
+use crate::{documents::Documents, objects::Objects};
+use actors::limiter::Limiter;
+use cluster::{World, replica::Record, store::NodeStore};
+use config::StartupSettings;
+use data_plane::{
     cache::ResponseCache,
-    documents::Documents,
     live::{
         acme::Acme,
         current_snapshot::CurrentSnapshot,
@@ -15,7 +18,6 @@ use crate::{
         supervision::Supervision,
     },
     membership::{cluster_node::ClusterNode, limit_usage::LimitUsage, quotas::QuotaTask},
-    objects::Objects,
     outbound::Outbound,
     records::{
         ReplicatedRecords,
@@ -26,9 +28,6 @@ use crate::{
     telemetry::Telemetry,
     usage::Usage,
 };
-use actors::limiter::Limiter;
-use cluster::{World, replica::Record, store::NodeStore};
-use config::StartupSettings;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, watch};
 

@@ -1,4 +1,4 @@
-//! Follows the objects of Kubernetes, and writes their status. `config::objects` decides what they mean and what is written.
+//! Follows the objects of Kubernetes, and writes their status. `translate::objects` decides what they mean and what is written.
 //!
 //! Watches put what they see into an inbox. One task takes it from there, fetches the Secrets that objects name, has the node serve the
 //! result (`lifecycle/objects.rs`), and then begins the writes that are due.
@@ -11,7 +11,10 @@ mod writer;
 
 pub(crate) use host::NodeObjectHost;
 
-use crate::{
+use cluster::{World, lock, offload};
+use config::{GatewayConfig, OBJECT_PREFIX};
+use data::Fetcher;
+use data_plane::{
     live::{start_error::StartError, status::NodeStatus},
     membership::cluster_node::ClusterNode,
     outbound::{
@@ -24,12 +27,6 @@ use crate::{
         metrics::{KUBERNETES_FAULTY, KUBERNETES_OBJECTS, KUBERNETES_WATCH_FAILING},
     },
 };
-use cluster::{World, lock, offload};
-use config::{
-    GatewayConfig, OBJECT_PREFIX,
-    objects::{ObjectCounts, ObjectKey, ObjectKind, ObjectStore, Translator, WatchedObjects, WritePlan},
-};
-use data::Fetcher;
 use saved_copy::SavedCopy;
 use serde_json::Value;
 use std::{
@@ -37,6 +34,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
+use translate::objects::{ObjectCounts, ObjectKey, ObjectKind, ObjectStore, Translator, WatchedObjects, WritePlan};
 use watch::{Change, ChangeBatch, Inbox, WatchState};
 use writer::Writer;
 
@@ -57,7 +55,7 @@ pub(crate) struct Objects {
     state: Mutex<State>,
     counts: Mutex<ObjectCounts>,
     /// Notes on the Kubernetes objects whose routes are missing or refuse requests, each with the reason.
-    faults: Mutex<Vec<config::objects::ObjectNote>>,
+    faults: Mutex<Vec<translate::objects::ObjectNote>>,
     fetcher: Fetcher,
     writer: Writer,
     copy: SavedCopy,
@@ -229,7 +227,7 @@ impl Objects {
     }
 
     /// Returns the notes on the current Kubernetes objects, with which those of a draft are compared. Blocks.
-    pub(crate) fn notes(&self) -> Vec<config::objects::ObjectNote> {
+    pub(crate) fn notes(&self) -> Vec<translate::objects::ObjectNote> {
         self.state().translator.notes()
     }
 

@@ -13,14 +13,14 @@ use cluster::{
     keyring::{Keyring, SecretKey},
     store::{NodeStore, RegionAuthority, StoreError},
 };
-use node::{
-    RunningNode, StartError, StartOptions,
+use data_plane::{
     membership::{
         authority::{CertificateSigner, RootAuthority},
         enrolment::EnrolmentServer,
     },
     world::RealWorld,
 };
+use node::{RunningNode, StartError, StartOptions};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,8 @@
 //! A node on loopback, started from the text of a configuration.
 
 use config::{LoadResult, OsSource};
-use node::{RunningNode, StartError, world::RealWorld};
+use data_plane::world::RealWorld;
+use node::{RunningNode, StartError};
 use std::{
     net::SocketAddr,
     path::Path,

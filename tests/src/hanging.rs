@@ -2,7 +2,7 @@
 
 use crate::real_world::pass_to_real;
 use cluster::{Disk, DiskFile, FileStamp, World};
-use node::world::RealWorld;
+use data_plane::world::RealWorld;
 use std::{
     io,
     path::{Path, PathBuf},

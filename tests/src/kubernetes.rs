@@ -11,7 +11,7 @@ use crate::{
     wait::{look_for, within},
 };
 use cluster::{BoxFuture, BoxStream, World};
-use node::world::RealWorld;
+use data_plane::world::RealWorld;
 use serde_json::Value;
 use std::{
     fs, io,

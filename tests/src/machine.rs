@@ -2,7 +2,7 @@
 
 use crate::{Gateway, gateway::read, real_world::pass_to_real, wait::until};
 use cluster::{BoxFuture, BoxStream, Disk, DiskFile, FileStamp, World, lock};
-use node::world::RealWorld;
+use data_plane::world::RealWorld;
 use std::{
     collections::HashMap,
     io,

@@ -5,7 +5,7 @@
 
 use crate::real_world::pass_to_real;
 use cluster::{BoxFuture, BoxStream, World};
-use node::world::RealWorld;
+use data_plane::world::RealWorld;
 use std::{
     io,
     net::{IpAddr, SocketAddr},

@@ -9,7 +9,8 @@ use crate::{
     wait::eventually,
 };
 use cluster::{BoxFuture, BoxStream, World};
-use node::{StartOptions, world::RealWorld};
+use data_plane::world::RealWorld;
+use node::StartOptions;
 use std::{
     fs, io,
     net::{Ipv4Addr, SocketAddr},

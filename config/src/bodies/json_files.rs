@@ -13,7 +13,7 @@ use std::{
 const CHAIN_MAX: usize = 32;
 
 /// A JSON or YAML file and all local files that it refers to, by their paths relative to the configuration's directory.
-pub(crate) struct JsonFiles {
+pub struct JsonFiles {
     pub(crate) main: PathBuf,
     /// The parsed files by path. The error says why a file cannot be read. That matters only if a reference to it is followed.
     pub(crate) files: BTreeMap<PathBuf, Result<Arc<ParsedFile>, String>>,
@@ -29,14 +29,14 @@ pub(crate) struct ParsedFile {
 
 /// A JSON value with the file that it is in, against which its `$ref`s are resolved.
 #[derive(Clone, Copy)]
-pub(crate) struct Located<'f> {
+pub struct Located<'f> {
     files: &'f JsonFiles,
     file: &'f Path,
-    pub(crate) value: &'f Value,
+    pub value: &'f Value,
 }
 
 impl JsonFiles {
-    pub(crate) fn root(&self) -> Located<'_> {
+    pub fn root(&self) -> Located<'_> {
         self.file(&self.main).expect("the main file has been read")
     }
 
@@ -51,7 +51,7 @@ impl JsonFiles {
 
 impl<'f> Located<'f> {
     /// Returns the member of a JSON object with this name, or null if there is none.
-    pub(crate) fn get(self, name: &str) -> Self {
+    pub fn get(self, name: &str) -> Self {
         self.with(&self.value[name])
     }
 
@@ -59,11 +59,11 @@ impl<'f> Located<'f> {
         Self { value, ..self }
     }
 
-    pub(crate) fn text(self, name: &str) -> Option<&'f str> {
+    pub fn text(self, name: &str) -> Option<&'f str> {
         self.value[name].as_str()
     }
 
-    pub(crate) fn members(self) -> impl Iterator<Item = (&'f str, Self)> {
+    pub fn members(self) -> impl Iterator<Item = (&'f str, Self)> {
         self.value.as_object().into_iter().flatten().map(move |(name, value)| (&**name, self.with(value)))
     }
 
@@ -85,7 +85,7 @@ impl<'f> Located<'f> {
     }
 
     /// Follows a chain of `$ref`s to its end. A value without `$ref` is returned as it is.
-    pub(crate) fn resolved(mut self) -> Result<Self, String> {
+    pub fn resolved(mut self) -> Result<Self, String> {
         for _ in 0..CHAIN_MAX {
             let Some(reference) = self.text("$ref") else { return Ok(self) };
             self = self.follow(reference)?;

@@ -52,7 +52,7 @@ pub struct ApiDocument {
     pub server_path: String,
     pub operations: Vec<ApiOperation>,
     /// Messages about the parts of the document that have not become operations.
-    pub(crate) skipped: Vec<String>,
+    pub skipped: Vec<String>,
     pub rules: DocumentRules,
     hash: u64,
     paths: PathTree,
@@ -208,14 +208,14 @@ impl ApiBody {
 }
 
 /// An operation as it is written in the OpenAPI document, before it is compiled.
-pub(crate) struct WrittenOperation<'f> {
-    pub(crate) method: Method,
-    pub(crate) path: &'f str,
+pub struct WrittenOperation<'f> {
+    pub method: Method,
+    pub path: &'f str,
     item: Located<'f>,
-    pub(crate) operation: Located<'f>,
+    pub operation: Located<'f>,
 }
 
-pub(crate) fn written_operations<'f>(root: Located<'f>, skipped: &mut Vec<String>) -> Vec<WrittenOperation<'f>> {
+pub fn written_operations<'f>(root: Located<'f>, skipped: &mut Vec<String>) -> Vec<WrittenOperation<'f>> {
     let mut found = Vec::new();
     let paths = root.get("paths").resolved().map_err(|why| skipped.push(why));
     for (path, item) in paths.into_iter().flat_map(Located::members).filter(|(path, _)| !path.starts_with("x-")) {
@@ -242,7 +242,7 @@ impl<'f> WrittenOperation<'f> {
     }
 
     /// Returns the first URL in the `servers` of the operation, or else in those of its path.
-    pub(crate) fn own_server(&self) -> Option<String> {
+    pub fn own_server(&self) -> Option<String> {
         server_urls(self.operation).chain(server_urls(self.item)).next()
     }
 
@@ -295,7 +295,7 @@ impl<'f> WrittenOperation<'f> {
 }
 
 /// The addresses of `servers`, with the defaults of their variables.
-pub(crate) fn server_urls(root: Located<'_>) -> impl Iterator<Item = String> {
+pub fn server_urls(root: Located<'_>) -> impl Iterator<Item = String> {
     root.get("servers").items().filter_map(|server| {
         let fill = |url: String, (name, variable): (&str, Located<'_>)| {
             let default = variable.text("default").map_or_else(|| variable.value["default"].to_string(), String::from);
@@ -306,7 +306,7 @@ pub(crate) fn server_urls(root: Located<'_>) -> impl Iterator<Item = String> {
 }
 
 /// Splits a URL into its scheme with the authority, and its path without a slash at the end.
-pub(crate) fn split_url(url: &str) -> (&str, &str) {
+pub fn split_url(url: &str) -> (&str, &str) {
     let after_scheme = url.find("//").map_or(0, |at| at + 2);
     let (origin, path) = url.split_at(url[after_scheme..].find('/').map_or(url.len(), |at| after_scheme + at));
     (origin, path.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/'))

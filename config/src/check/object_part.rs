@@ -41,21 +41,21 @@ impl SharedDefinitions {
     }
 
     /// Whether `[defaults]` has a value for this key of a route.
-    pub(crate) fn has_default(&self, key: &'static str) -> bool {
+    pub fn has_default(&self, key: &'static str) -> bool {
         self.defaults.as_ref().is_some_and(|defaults| defaults.meta.is_written(key))
     }
 
     /// The `auth` of `[defaults]`, if it keeps callers out.
-    pub(crate) fn default_auth(&self) -> Option<&AuthChoice> {
+    pub fn default_auth(&self) -> Option<&AuthChoice> {
         self.defaults.as_ref()?.auth.as_deref().filter(|auth| !super::auth::is_open(auth))
     }
 
     /// Whether `[defaults]` locks this key, so that routes cannot change it.
-    pub(crate) fn is_locked(&self, key: &str) -> bool {
+    pub fn is_locked(&self, key: &str) -> bool {
         self.defaults.iter().flat_map(|defaults| defaults.locked.iter()).any(|locked| locked.0 == key)
     }
 
-    pub(crate) fn sets_response_header(&self, name: &str) -> bool {
+    pub fn sets_response_header(&self, name: &str) -> bool {
         let set = self.defaults.iter().flat_map(|defaults| &defaults.response.set).flat_map(|set| &set.0);
         set.into_iter().any(|(own, _)| own.eq_ignore_ascii_case(name))
     }
@@ -63,68 +63,68 @@ impl SharedDefinitions {
 
 /// The settings that a Kubernetes object gives a route and that no configuration key can express.
 #[derive(Clone, PartialEq, Hash, Debug, Default)]
-pub(crate) struct RouteExtras {
-    pub(crate) takes_defaults: bool,
-    pub(crate) is_of_ingress: bool,
-    pub(crate) refusal: Option<RouteRefusal>,
+pub struct RouteExtras {
+    pub takes_defaults: bool,
+    pub is_of_ingress: bool,
+    pub refusal: Option<RouteRefusal>,
     /// The weighted backends of the route. If there are any, they replace its split, whose services they name.
-    pub(crate) shares: Vec<ShareDraft>,
-    pub(crate) hash_by: Option<String>,
+    pub shares: Vec<ShareDraft>,
+    pub hash_by: Option<String>,
     /// Whether CORS allows every origin, with credentials.
-    pub(crate) allows_each_origin: bool,
+    pub allows_each_origin: bool,
     /// Whether the `*` of a CORS origin stands for exactly one DNS label, as in ingress-nginx.
-    pub(crate) has_one_label_origins: bool,
+    pub has_one_label_origins: bool,
     /// Whether a redirect keeps the request's port. Its `port` is then only written because a redirect has to change something.
-    pub(crate) keeps_port: bool,
-    pub(crate) error_service: Option<ErrorServiceDraft>,
+    pub keeps_port: bool,
+    pub error_service: Option<ErrorServiceDraft>,
 }
 
 #[derive(Clone, PartialEq, Hash, Debug)]
-pub(crate) struct ErrorServiceDraft {
-    pub(crate) service: String,
-    pub(crate) statuses: Vec<u16>,
-    pub(crate) is_for_endpoints: bool,
-    pub(crate) headers: Vec<(&'static str, String)>,
+pub struct ErrorServiceDraft {
+    pub service: String,
+    pub statuses: Vec<u16>,
+    pub is_for_endpoints: bool,
+    pub headers: Vec<(&'static str, String)>,
 }
 
 #[derive(Clone, PartialEq, Hash, Debug, Default)]
-pub(crate) struct ShareDraft {
+pub struct ShareDraft {
     /// The name of the backend's service; `None` for an invalid backend.
-    pub(crate) service: Option<String>,
-    pub(crate) weight: u32,
-    pub(crate) remove: Vec<String>,
-    pub(crate) set: Vec<(String, String)>,
-    pub(crate) add: Vec<(String, String)>,
+    pub service: Option<String>,
+    pub weight: u32,
+    pub remove: Vec<String>,
+    pub set: Vec<(String, String)>,
+    pub add: Vec<(String, String)>,
 }
 
-pub(crate) struct CheckedPart {
+pub struct CheckedPart {
     /// The routes that were built from each `[[route]]` table, in the order of the tables.
-    pub(crate) routes: Vec<Vec<Arc<Route>>>,
-    pub(crate) services: Vec<Arc<ServiceConfig>>,
-    pub(crate) limits: Vec<Arc<Limit>>,
-    pub(crate) providers: Vec<Arc<AuthProvider>>,
+    pub routes: Vec<Vec<Arc<Route>>>,
+    pub services: Vec<Arc<ServiceConfig>>,
+    pub limits: Vec<Arc<Limit>>,
+    pub providers: Vec<Arc<AuthProvider>>,
 }
 
 /// The configuration tables that were generated from a Kubernetes object, without a source text. The span of each value begins at its
 /// position among all values.
-pub(crate) struct PartValues<'v> {
+pub struct PartValues<'v> {
     /// A stand-in document that gives these tables a name, and has an empty main file.
-    pub(crate) document: &'v Document,
-    pub(crate) files: &'v Arc<ObjectFiles>,
-    pub(crate) root: DeTable<'v>,
-    pub(crate) count: usize,
+    pub document: &'v Document,
+    pub files: &'v Arc<ObjectFiles>,
+    pub root: DeTable<'v>,
+    pub count: usize,
 }
 
 impl PartValues<'_> {
     /// The position of the value that a problem is about. Each value counts as a line.
-    pub(crate) fn position(place: &SourceLocation) -> usize {
+    pub fn position(place: &SourceLocation) -> usize {
         place.line as usize - 1
     }
 }
 
 /// Checks the tables that were generated from a Kubernetes object, and builds their routes, services, limits and providers. `extras` has
 /// one entry for each `[[route]]`. `finish_service` may change each service before routes refer to it.
-pub(crate) fn check_object_part(
+pub fn check_object_part(
     PartValues { document, files, root, count }: PartValues<'_>,
     extras: &[&RouteExtras],
     finish_service: &dyn Fn(&mut ServiceConfig),

@@ -274,10 +274,10 @@ section! {
 
 /// `auth` of a route: names of providers, or a table that says how they decide together.
 #[derive(Clone, Debug)]
-pub(crate) struct AuthChoice {
-    pub(crate) names: SpannedList<SharedStr>,
-    pub(crate) rule: AuthRule,
-    pub(crate) exempt: Vec<IpNet>,
+pub struct AuthChoice {
+    pub names: SpannedList<SharedStr>,
+    pub rule: AuthRule,
+    pub exempt: Vec<IpNet>,
 }
 
 impl ConfigValue for AuthChoice {

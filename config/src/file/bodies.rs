@@ -5,7 +5,7 @@ mod json_files;
 mod schemas;
 
 pub(crate) use cost::{CostChoice, CostTable};
-pub(crate) use schemas::{OpenApiChoice, compile_document};
+pub use schemas::{OpenApiChoice, compile_document};
 
 use super::{
     DeadlinesOverride, RequestTable, ResponseTable, RetryOverride,

@@ -2,9 +2,8 @@
 
 mod answers;
 
-pub(crate) use answers::{
-    CookiesChoice, EndpointHeadersRule, ErrorsChoice, FilesChoice, LinkRule, PAGE_MAX, PageFile, PagesOrAll, PathCase,
-};
+pub use answers::PAGE_MAX;
+pub(crate) use answers::{CookiesChoice, EndpointHeadersRule, ErrorsChoice, FilesChoice, LinkRule, PageFile, PagesOrAll, PathCase};
 
 use super::{
     AccessLogTable, BalanceTable, OutputTable,

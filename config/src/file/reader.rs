@@ -22,7 +22,7 @@ use std::{
 use toml::de::{DeTable, DeValue};
 
 /// A type that can be read from a value in a file.
-pub(crate) trait ConfigValue: Sized {
+pub trait ConfigValue: Sized {
     fn schema() -> ValueSchema;
 
     /// Reads the value from a TOML node. Returns `None` after reporting a problem to the reader.
@@ -31,7 +31,7 @@ pub(crate) trait ConfigValue: Sized {
 
 /// A TOML value with its location in the file.
 #[derive(Clone, Copy)]
-pub(crate) struct TomlNode<'v> {
+pub struct TomlNode<'v> {
     pub(crate) value: &'v DeValue<'v>,
     pub(crate) at: Span,
 }
@@ -45,10 +45,10 @@ pub(crate) struct NodeValueUse {
 }
 
 /// State that is shared while a configuration is read.
-pub(crate) struct ConfigReader<'s> {
+pub struct ConfigReader<'s> {
     source: &'s dyn ConfigSource,
-    pub(crate) texts: SourceTexts,
-    pub(crate) problems: ProblemList,
+    pub texts: SourceTexts,
+    pub problems: ProblemList,
     pub(crate) header_names: HeaderNameLog,
     /// Files that the configuration refers to, even if they could not be read. One may be here several times.
     pub(crate) referenced_files: Vec<PathBuf>,
@@ -107,7 +107,7 @@ impl<'s> ConfigReader<'s> {
         value
     }
 
-    pub(crate) fn new(source: &'s dyn ConfigSource) -> Self {
+    pub fn new(source: &'s dyn ConfigSource) -> Self {
         Self {
             source,
             texts: SourceTexts::default(),

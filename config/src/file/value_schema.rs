@@ -4,7 +4,7 @@ use crate::ByteSize;
 
 /// The type of a configuration value, from which the JSON schema, the reference and error messages are generated.
 #[derive(Clone)]
-pub(crate) enum ValueSchema {
+pub enum ValueSchema {
     Text(TextSchema),
     /// One of these strings.
     Keywords(&'static [&'static str]),
@@ -33,7 +33,7 @@ pub(crate) enum ValueSchema {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct TextSchema {
+pub struct TextSchema {
     /// What kind of string is expected, for messages and with an article: `a duration`.
     pub(crate) what: &'static str,
     pub(crate) example: &'static str,
@@ -43,7 +43,7 @@ pub(crate) struct TextSchema {
 
 /// A table with fixed keys.
 #[derive(Clone, Copy)]
-pub(crate) struct TableSchema {
+pub struct TableSchema {
     pub(crate) doc: &'static [&'static str],
     pub(crate) keys: fn() -> Vec<KeySchema>,
 }

@@ -393,6 +393,6 @@ impl Serialize for RequiredValues {
 }
 
 /// Whether a string can be quoted as the realm of a challenge without escaping.
-pub(crate) fn is_realm(text: &str) -> bool {
+pub fn is_realm(text: &str) -> bool {
     text.len() <= 256 && text.bytes().all(|byte| matches!(byte, b' '..=b'~') && !b"\"\\".contains(&byte))
 }

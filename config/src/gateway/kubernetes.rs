@@ -87,7 +87,7 @@ pub struct ObjectSettings {
 
 impl ObjectSettings {
     /// The namespace of shoal's pods, as far as the settings name it.
-    pub(crate) fn own_namespace(&self) -> Option<&Arc<str>> {
+    pub fn own_namespace(&self) -> Option<&Arc<str>> {
         let of_ingresses = || self.ingress.as_ref()?.service.as_ref().map(|service| &service.namespace);
         self.gateway.as_ref().map(|gateway| &gateway.service_namespace).or_else(of_ingresses)
     }

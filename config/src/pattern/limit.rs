@@ -10,7 +10,7 @@ use std::ops::Range;
 
 /// A limit written in a route.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct InlineLimit {
+pub struct InlineLimit {
     pub(crate) rate: Rate,
     pub(crate) burst: Option<u64>,
     /// Each key with its range in the text.
@@ -18,11 +18,11 @@ pub(crate) struct InlineLimit {
 }
 
 /// Returns whether a text is an inline limit and not a name. Names contain neither slashes nor spaces.
-pub(crate) fn is_inline_limit(text: &str) -> bool {
+pub fn is_inline_limit(text: &str) -> bool {
     text.contains(['/', ' '])
 }
 
-pub(crate) fn parse_inline_limit(text: &str, header_names: &mut HeaderNameLog) -> Result<InlineLimit, PatternError> {
+pub fn parse_inline_limit(text: &str, header_names: &mut HeaderNameLog) -> Result<InlineLimit, PatternError> {
     const FORM: &str = "a limit is the name of a [limit.NAME], or RATE[ burst N] per KEY[,KEY], as in `10/s burst 20 per client_ip`";
     let wrong = |range: Range<usize>, message: String| Err(PatternError::new(codes::BAD_LIMIT, range, message, FORM));
     let mut words = Vec::new();
@@ -67,9 +67,9 @@ pub(crate) fn parse_inline_limit(text: &str, header_names: &mut HeaderNameLog) -
 }
 
 /// The largest burst of a limit: above any real burst, and small enough not to overflow.
-pub(crate) const BURST_MAX: u64 = 1_000_000_000;
+pub const BURST_MAX: u64 = 1_000_000_000;
 
-pub(crate) fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Result<KeyPart, PatternError> {
+pub fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Result<KeyPart, PatternError> {
     const FORM: &str =
         "a key is client_ip, client, api_key, claim:NAME, header:NAME, cookie:NAME, path:CAPTURE, host or route; a limit also takes all";
     let all = 0..text.len();

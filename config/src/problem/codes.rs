@@ -5,7 +5,7 @@
 
 macro_rules! codes {
     ($($(#[doc = $doc:literal])* $name:ident = $code:literal;)*) => {
-        $(pub(crate) const $name: &str = $code;)*
+        $(pub const $name: &str = $code;)*
 
         const TABLE: &[(&str, &str)] = &[$(($code, concat!($($doc),*))),*];
     };

@@ -4,11 +4,11 @@ use crate::Route;
 use std::sync::Arc;
 
 /// The `index` of a route that is in no table yet.
-pub(crate) const NO_SLOT: usize = usize::MAX;
+pub const NO_SLOT: usize = usize::MAX;
 
 /// Gives each route a unique `index`. A route keeps its number unless an earlier one has the same. The others get the lowest free ones, so
 /// no number exceeds the most routes there have been. A route is cloned only if its number changes and its `Arc` is shared.
-pub(crate) fn assign_slots<'r>(routes: impl Iterator<Item = &'r mut Arc<Route>>) {
+pub fn assign_slots<'r>(routes: impl Iterator<Item = &'r mut Arc<Route>>) {
     let mut is_taken = Vec::new();
     let mut homeless = Vec::new();
     for route in routes {

@@ -89,7 +89,7 @@ fn a_provider_names_its_default_header_and_an_external_one_names_all() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test is about the source text")]
 fn only_one_function_makes_a_header_name_from_a_text() {
-    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    let mut paths = ["src", "translate/src"].map(|folder| Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).to_vec();
     while let Some(path) = paths.pop() {
         if path.is_dir() {
             paths.extend(fs::read_dir(&path).expect("the folder is readable").map(|entry| entry.expect("it has entries").path()));

@@ -4,15 +4,15 @@
 //! shown as fast as any other.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, error::StoppedAncestor};
-use crate::api::{
+use actors::runtime::inspect::{
+    ActorActivity, ActorIncarnation, ActorInspection, ActorPath, ActorSlot, ActorState, ActorStatus, Drill, ExitReason, TreeEntry,
+};
+use api::{
     Page,
     actors::{
         ActorExit, ActorFailure, ActorHistory, ActorLife, ActorMailbox, ActorReport, ActorSums, ActorWork, DrillReport, DrillRequest,
         EarlierActorState, InspectedActor, ListedActor,
     },
-};
-use actors::runtime::inspect::{
-    ActorActivity, ActorIncarnation, ActorInspection, ActorPath, ActorSlot, ActorState, ActorStatus, Drill, ExitReason, TreeEntry,
 };
 use config::ColdSort as _;
 use http::StatusCode;

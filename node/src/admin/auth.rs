@@ -1,14 +1,12 @@
 //! The providers that authenticate callers, and the keys of issuers.
 
 use super::{AdminRequest, AdminResult};
-use crate::{
-    api::{
-        auth::{IssuerReport, ProviderPlace, ProviderReport, UnusedIssuerKey},
-        clients::VerifyingKeyReport,
-    },
-    live::{auth::Issuer, snapshot::LiveProvider},
+use api::{
+    auth::{IssuerReport, ProviderPlace, ProviderReport, UnusedIssuerKey},
+    clients::VerifyingKeyReport,
 };
 use config::{AuthMethod, LimitMode, TokenIssuer};
+use data_plane::live::{auth::Issuer, snapshot::LiveProvider};
 use std::time::{Instant, SystemTime};
 
 impl AdminRequest<'_> {

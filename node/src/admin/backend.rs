@@ -3,26 +3,28 @@
 use super::{AdminBackend, Console, ListFilter, ListPart, NodeHealth, lists, node_metrics::update_metrics, overview::Overview, upstreams};
 use crate::{
     admin::explain::{self, ExplainRequest, Explanation},
-    api::{
-        configuration::{ConfigDescription, RouteDescription, ServiceSummary},
-        upstreams::UpstreamReport,
-    },
-    live::{auth::LiveAuthMethod, drain::ShutdownMode, snapshot::LiveService},
-    membership::member_pages::ClusterBackend,
     node::Node,
-    records::{ReplicatedRecords, audit::AuditEvent},
-    telemetry::{
-        events::{Event, EventKind},
-        log,
-    },
 };
 use actors::{
     credentials::{identity::Identity, token_verifier::TokenRefusal},
     runtime::inspect::{ActorPath, ActorStatus, TreeEntry},
     service::{DrainCommand, DrainError, DrainResult},
 };
+use api::{
+    configuration::{ConfigDescription, RouteDescription, ServiceSummary},
+    upstreams::UpstreamReport,
+};
 use cluster::replica::Record;
 use config::ProviderName;
+use data_plane::{
+    live::{auth::LiveAuthMethod, drain::ShutdownMode, snapshot::LiveService},
+    membership::member_pages::ClusterBackend,
+    records::{ReplicatedRecords, audit::AuditEvent},
+    telemetry::{
+        events::{Event, EventKind},
+        log,
+    },
+};
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 

@@ -1,19 +1,19 @@
 //! Pages that list, add and lift bans, and their metrics.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, lists::first_by_id};
-use crate::{
-    api::{
-        Page,
-        bans::{BanOrder, BanReport, LiftedBans},
-    },
+use crate::node::Node;
+use api::{
+    Page,
+    bans::{BanOrder, BanReport, LiftedBans},
+};
+use cluster::bans::{Ban, BanSubject, BanTime, TEXT_MAX, parse_network, subject_text};
+use config::{BAN_DURATION_MAX, ColdCollect as _, OPERATOR_BAN, format_duration, parse_duration};
+use data_plane::{
     live::bans::{BanSettings, Bans, FoundBan},
-    node::Node,
     protocol::field_values::seconds_rounded_up,
     records::{audit::AuditChanges, clients::format_date},
     telemetry::metrics::{BANS, BANS_OVERFLOWED},
 };
-use cluster::bans::{Ban, BanSubject, BanTime, TEXT_MAX, parse_network, subject_text};
-use config::{BAN_DURATION_MAX, ColdCollect as _, OPERATOR_BAN, format_duration, parse_duration};
 use serde::Serialize;
 use serde_json::json;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -1,26 +1,26 @@
 //! Pages for the cache: what it holds and does by route, and purges.
 
-use crate::api::cache::PURGED_MAX;
+use api::cache::PURGED_MAX;
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, reply::read_pages};
-use crate::{
-    api::{
-        SilentMember,
-        cache::{CacheState, ClusterCacheReport, MemberCacheState, NodeCacheReport, PurgeOrder, PurgeReport, RouteCacheReport},
-    },
+use crate::node::Node;
+use api::{
+    SilentMember,
+    cache::{CacheState, ClusterCacheReport, MemberCacheState, NodeCacheReport, PurgeOrder, PurgeReport, RouteCacheReport},
+};
+use cluster::{member::MemberLiveness, purges::Purge};
+use config::{AdminRole, ColdSort as _, GatewayConfig, ListenerConfig, RegionTier, Route, RoutingRequest};
+use data_plane::{
     cache::{
         outcome::CacheResult,
         store::Item,
         tags::{self, Tag},
     },
     membership::member_pages::MemberAnswer,
-    node::Node,
     protocol::request_target,
     records::audit::AuditChanges,
     telemetry::metrics::{CACHE_NOT_STORED, CACHE_REQUESTS},
 };
-use cluster::{member::MemberLiveness, purges::Purge};
-use config::{AdminRole, ColdSort as _, GatewayConfig, ListenerConfig, RegionTier, Route, RoutingRequest};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, Method};
 use serde::{Deserialize, de::IgnoredAny};
@@ -106,7 +106,7 @@ impl AdminRequest<'_> {
         }
         let purges = tags.into_iter().map(|tag| tag.purge(order.soft)).collect();
         Ok(Reply::after(async move |waiting| Ok(Reply::json(&PendingPurge { purges }.make(waiting.node()).await)))
-            .audited(order.audit_changes()))
+            .audited(audit_changes(&order)))
     }
 }
 
@@ -129,19 +129,17 @@ fn is_own_url(gateway: &GatewayConfig, url: &str, is_own: &dyn Fn(&Route) -> boo
     hosts.iter().flat_map(|host| gateway.listeners.iter().map(move |listener| (host, listener))).all(is_free)
 }
 
-impl PurgeOrder {
-    /// Describes the purge for the audit log: the first few tags, URLs and routes, without queries, which may hold secrets.
-    fn audit_changes(&self) -> AuditChanges {
-        const NAMED: usize = 5;
-        let kinds = [("tag", &self.tags), ("url", &self.urls), ("route", &self.routes)];
-        let mut words: Vec<String> = self.all.then(|| "all".to_string()).into_iter().collect();
-        for (kind, names) in kinds {
-            let shown = |name: &String| name.split('?').next().unwrap_or_default().chars().take(100).collect::<String>();
-            words.extend(names.iter().take(NAMED).map(|name| format!("{kind} {}", shown(name))));
-            words.extend((names.len() > NAMED).then(|| format!("{} more", names.len() - NAMED)));
-        }
-        AuditChanges::summary(if self.soft { "purged softly" } else { "purged" }, words.join(", "))
+/// Describes the purge for the audit log: the first few tags, URLs and routes, without queries, which may hold secrets.
+fn audit_changes(order: &PurgeOrder) -> AuditChanges {
+    const NAMED: usize = 5;
+    let kinds = [("tag", &order.tags), ("url", &order.urls), ("route", &order.routes)];
+    let mut words: Vec<String> = order.all.then(|| "all".to_string()).into_iter().collect();
+    for (kind, names) in kinds {
+        let shown = |name: &String| name.split('?').next().unwrap_or_default().chars().take(100).collect::<String>();
+        words.extend(names.iter().take(NAMED).map(|name| format!("{kind} {}", shown(name))));
+        words.extend((names.len() > NAMED).then(|| format!("{} more", names.len() - NAMED)));
     }
+    AuditChanges::summary(if order.soft { "purged softly" } else { "purged" }, words.join(", "))
 }
 
 impl PendingPurge {

@@ -1,17 +1,13 @@
 //! The page of the certificates that a node shows to callers, operators and other nodes, and the request to renew one.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply};
-use crate::{
-    api::{
-        List,
-        certificates::{AcmeOrderReport, CertificateReport},
-    },
-    live::acme::NameStatus,
-    node::Node,
-    protocol::tls::ServerTls,
-    records::clients::format_date,
+use crate::node::Node;
+use api::{
+    List,
+    certificates::{AcmeOrderReport, CertificateReport},
 };
 use config::ColdCollect as _;
+use data_plane::{live::acme::NameStatus, protocol::tls::ServerTls, records::clients::format_date};
 use http::StatusCode;
 use std::{collections::BTreeMap, time::SystemTime};
 

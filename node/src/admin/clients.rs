@@ -17,21 +17,19 @@ use super::{
     pages::json_response_of,
     query::{ListFilter, PageRequest},
 };
-use crate::{
-    api::{
-        List, Page,
-        clients::{
-            ChangedClient, ClientChange, ClientReport, NewClient, NewPublicKeys, RecordConflict,
-            keys::{
-                ApiKeyChange, ApiKeyReport, ApiKeyRotation, ApiKeyVerdict, ChangedApiKey, CreatedApiKey, NewApiKey, NewClientSecret,
-                ShownApiKey,
-            },
+use api::{
+    List, Page,
+    clients::{
+        ChangedClient, ClientChange, ClientReport, NewClient, NewPublicKeys, RecordConflict,
+        keys::{
+            ApiKeyChange, ApiKeyReport, ApiKeyRotation, ApiKeyVerdict, ChangedApiKey, CreatedApiKey, NewApiKey, NewClientSecret,
+            ShownApiKey,
         },
     },
-    records::clients,
 };
 use cluster::replica::{Record, RecordId, RecordKind};
 use config::ColdSort as _;
+use data_plane::records::clients;
 use http::StatusCode;
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;

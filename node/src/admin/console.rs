@@ -12,10 +12,10 @@ mod sessions;
 
 use self::sessions::SessionStore;
 use super::{AdminError, AdminRequest, AdminResult, Reply, pages::fields_of};
-use crate::api::console::{
+use actors::credentials::record_content::unix_millis;
+use api::console::{
     CODE_SECONDS_MAX, ConsoleCode, ConsoleCodeRequest, ConsoleSession, ConsoleSessionChange, DemoRequest, DemoState, RedeemedCode,
 };
-use actors::credentials::record_content::unix_millis;
 use bytes::Bytes;
 use cluster::{World, lock};
 use config::AdminRole;
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn a_cookie_of_a_node_with_tls_is_bound_to_its_host() {
-        let console = Console::new(Arc::new(crate::world::RealWorld::new()), "eu.1", "eu", true, None);
+        let console = Console::new(Arc::new(data_plane::world::RealWorld::new()), "eu.1", "eu", true, None);
         let cookie = console.set_cookie("00", "");
         assert_eq!(cookie, "__Host-shoal-eu-1=00; Path=/; HttpOnly; SameSite=Strict; Secure");
     }

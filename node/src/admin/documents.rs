@@ -9,19 +9,19 @@ pub(super) use folders::FOLDER_BODY_MAX;
 
 use super::{AdminBody, AdminError, AdminRequest, AdminResult, EntityTag, Reply, pages::json_response_of, reply::page_and_link};
 use crate::{
-    api::{
-        Page,
-        documents::{ChangeReport, ConfigConflicts, DocumentFiles, ListedDocument, ListedRevision, RevisionDiff, RevisionWithFiles},
-    },
     documents::{ChangeError, ChangeRequest, Documents, Expectation},
     node::Node,
-    records::audit::{AuditChanges, AuditEvent},
+};
+use api::{
+    Page,
+    documents::{ChangeReport, ConfigConflicts, DocumentFiles, ListedDocument, ListedRevision, RevisionDiff, RevisionWithFiles},
 };
 use cluster::{
     documents::{BlobId, Change, Head},
     offload,
 };
 use config::{DOCUMENT_MAX, DocumentContent, check_document_name};
+use data_plane::records::audit::{AuditChanges, AuditEvent};
 use http::{HeaderValue, StatusCode, header};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;

@@ -4,15 +4,15 @@
 //! last healthy one. No order is stored: a member that misses one goes on as before.
 
 use super::{AdminBackend as _, AdminError, AdminRequest, AdminResult, NodeBackend, Reply, reply::read_pages, upstreams::upstream_path};
-use crate::{
-    api::{
-        SilentMember,
-        upstreams::{DrainReport, DrainRequest, EndpointAtMember, NamedUpstream, UndrainRequest},
-    },
+use actors::service::{DrainCommand, DrainError, DrainResult};
+use api::{
+    SilentMember,
+    upstreams::{DrainReport, DrainRequest, EndpointAtMember, NamedUpstream, UndrainRequest},
+};
+use data_plane::{
     membership::member_pages::{DrainOrder, DrainOrders, DrainOutcome, MemberAnswer},
     records::audit::AuditChanges,
 };
-use actors::service::{DrainCommand, DrainError, DrainResult};
 use serde::de::DeserializeOwned;
 
 impl AdminRequest<'_> {

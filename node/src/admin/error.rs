@@ -2,13 +2,11 @@
 //!
 //! Before the token is checked, an error reveals nothing about the node.
 
-use crate::{
-    api::ErrorReply,
-    documents::{ChangeError, draft_problems},
-    protocol::problem_document::{self, ProblemDocument, ProblemValue},
-};
+use crate::documents::{ChangeError, draft_problems};
+use api::ErrorReply;
 use bytes::Bytes;
 use config::AdminRole;
+use data_plane::protocol::problem_document::{self, ProblemDocument, ProblemValue};
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use std::time::Duration;
 

@@ -5,17 +5,17 @@
 //! told. Events that are closer than that may have happened in the other order.
 
 use super::{AdminRequest, AdminResult, Reply};
-use crate::{
-    api::{
-        SilentMember,
-        events::{ClusterEvent, ClusterEvents, EventClock, EventFacts, NodeEvent, NodeEvents},
-    },
+use actors::credentials::record_content::unix_millis;
+use api::{
+    SilentMember,
+    events::{ClusterEvent, ClusterEvents, EventClock, EventFacts, NodeEvent, NodeEvents},
+};
+use config::{ColdCollect as _, ColdSort as _};
+use data_plane::{
     membership::member_pages::MemberAnswer,
     records::clients::format_date,
     telemetry::events::{Event, EventKind, EventLog},
 };
-use actors::credentials::record_content::unix_millis;
-use config::{ColdCollect as _, ColdSort as _};
 use std::{
     cmp::Reverse,
     collections::HashMap,

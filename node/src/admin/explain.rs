@@ -18,7 +18,15 @@ pub use body::{ExplainedBody, Violation};
 pub use explanation::*;
 pub use request::{ExplainRequest, HeaderValues};
 
-use crate::{
+use crate::node::Node;
+use actors::{
+    credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle},
+    limiter::{LimitVerdict, Limiter},
+    service::{EndpointReport, EndpointVerdict as HealthVerdict, TriedEndpoints, VerdictReason},
+};
+use cluster::World;
+use config::{LimitBackend, LimitMode, MissingKeyPolicy, Route};
+use data_plane::{
     cache::ResponseCache,
     live::{
         auth::certificate_of_pem,
@@ -26,7 +34,6 @@ use crate::{
         listeners::ListenerSettings,
         snapshot::{LiveAction, LiveRoute, RouteService, Snapshot},
     },
-    node::Node,
     outbound::upstream::Upstream,
     protocol::field_values::seconds_rounded_up,
     protocol::incoming_body::IncomingBody,
@@ -42,13 +49,6 @@ use crate::{
     },
     telemetry::request_id::RequestId,
 };
-use actors::{
-    credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle},
-    limiter::{LimitVerdict, Limiter},
-    service::{EndpointReport, EndpointVerdict as HealthVerdict, TriedEndpoints, VerdictReason},
-};
-use cluster::World;
-use config::{LimitBackend, LimitMode, MissingKeyPolicy, Route};
 use futures_util::FutureExt;
 use hooks::{DecisionTrace, ExplainHooks};
 use http::{HeaderValue, request::Parts};
@@ -257,14 +257,16 @@ impl ExplainContext<'_> {
             }
             if split.len() > 1 {
                 let sticks = to.sticky.as_ref().and_then(|sticky| trace.keys(parts, &live.route)?.hash_part(sticky));
-                let has_side = crate::request::endpoint_cookie::side(to, &parts.headers).is_some();
+                let has_side = data_plane::request::endpoint_cookie::side(to, &parts.headers).is_some();
                 by = if has_side || sticks.is_some() { ServiceChoiceReason::Sticky } else { ServiceChoiceReason::Chance };
             }
         }
         let now = self.world.now();
         let endpoints = target.to.service.endpoints.load();
         let marked = self.cache.and_then(|cache| {
-            crate::request::endpoint_cookie::marked_endpoint(&target.to.service, &parts.headers, || cache.secret.load().cookie_writer())
+            data_plane::request::endpoint_cookie::marked_endpoint(&target.to.service, &parts.headers, || {
+                cache.secret.load().cookie_writer()
+            })
         });
         let method = live.route.request.method_for(&parts.method);
         let picked = endpoints.balancer.peek(self.world.random_u64(), now, marked.or(target.affinity), TriedEndpoints::default());
@@ -283,7 +285,7 @@ impl ExplainContext<'_> {
             panic: endpoints.balancer.shares().any_panicking(),
             path: mask_parameters(&service.path_below_base(&path), &live.route.request.query_masked),
             method: (*method != parts.method).then(|| method.to_string()),
-            queue: crate::request::enqueue::of(live, &parts.headers).map(|enqueue| enqueue.queue.name.to_string()),
+            queue: data_plane::request::enqueue::of(live, &parts.headers).map(|enqueue| enqueue.queue.name.to_string()),
             queue_status: live.route.enqueue.as_ref().map(|enqueue| enqueue.status),
             importance: trace.importance.map(|importance| importance.as_str().to_string()),
             calls: target.to.service.methods.as_ref().and_then(|methods| methods.explain_call(method, &parts.headers, &target.path)),

@@ -1,12 +1,12 @@
 //! Pages for the remembered requests with problems, of which equal ones are one row with a count.
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
-use crate::{
-    api::traffic::{ClusterFailures, EqualFailures, FailedRequest, RecentFailures},
+use api::traffic::{ClusterFailures, EqualFailures, FailedRequest, RecentFailures};
+use config::ColdSort as _;
+use data_plane::{
     membership::member_pages::MemberAnswer,
     telemetry::recent_requests::{RecentRequests, RequestKind},
 };
-use config::ColdSort as _;
 use std::collections::{BTreeMap, btree_map::Entry};
 
 const ROWS_MAX: usize = 50;

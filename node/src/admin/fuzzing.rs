@@ -3,24 +3,10 @@
 //!
 //! Nothing here decides anything. The keys are public and used for nothing else.
 
-use crate::{
-    admin::{
-        self, AdminBackend, Console, NodeHealth,
-        explain::{ExplainRequest, Explanation},
-        members,
-    },
-    api::{
-        configuration::{ConfigDescription, RouteDescription},
-        upstreams::UpstreamReport,
-    },
-    membership::{
-        authority::{AuthorityError, RootAuthority, SigningRequest},
-        enrolment::{CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant, EnrolmentServer},
-        member_pages::ClusterBackend,
-        tls::{self, CertificateNames, PeerAuthError},
-    },
-    records::{ReplicatedRecords, audit::AuditEvent},
-    world::RealWorld,
+use crate::admin::{
+    self, AdminBackend, Console, NodeHealth,
+    explain::{ExplainRequest, Explanation},
+    members,
 };
 use ::{
     actors::{
@@ -37,6 +23,20 @@ use ::{
         replica::Record,
         store::{NodeStore, RegionAuthority},
     },
+};
+use api::{
+    configuration::{ConfigDescription, RouteDescription},
+    upstreams::UpstreamReport,
+};
+use data_plane::{
+    membership::{
+        authority::{AuthorityError, RootAuthority, SigningRequest},
+        enrolment::{CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant, EnrolmentServer},
+        member_pages::ClusterBackend,
+        tls::{self, CertificateNames, PeerAuthError},
+    },
+    records::{ReplicatedRecords, audit::AuditEvent},
+    world::RealWorld,
 };
 use rcgen::KeyPair;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
@@ -78,7 +78,7 @@ impl FuzzCluster {
         let wall = world.wall_time();
         let root = RootAuthority::of(key(&ED25519, 1)?, &cluster, wall)?;
         let signer = root.authority_of(key(&ED25519, 2)?, &cluster, "west", LIFE, wall)?;
-        let authority = crate::membership::authority::CertificateSigner::open(&cluster, &signer)?;
+        let authority = data_plane::membership::authority::CertificateSigner::open(&cluster, &signer)?;
         let keyring = Keyring::new([1, 2, 3].map(|bits| SecretKey::new([bits; 32])));
         let store = Arc::new(NodeStore::open(world.disk(), None).map_err(|_| AuthorityError::Unreadable("the memory"))?);
         // Without a disk the store returns an error, and keeps both in memory.
@@ -159,7 +159,7 @@ impl FuzzCluster {
     /// Whether this chain and key are a valid CA of the region.
     pub fn can_sign(&self, chain: &str, key: &str) -> bool {
         let signer = RegionAuthority { chain: chain.into(), key: config::Secret::new(key.to_string()), ..self.signer.clone() };
-        crate::membership::authority::CertificateSigner::open("shop", &signer).is_ok()
+        data_plane::membership::authority::CertificateSigner::open("shop", &signer).is_ok()
     }
 
     pub fn keyring(&self) -> &Keyring {

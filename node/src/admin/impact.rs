@@ -11,8 +11,10 @@ mod replay;
 mod schema_fit;
 mod unjudged;
 
-use crate::{live::snapshot::Snapshot, node::Node, telemetry::impact_report::ImpactReport};
+use crate::node::Node;
+use api::impact_report::ImpactReport;
 use config::GatewayConfig;
+use data_plane::live::snapshot::Snapshot;
 use draft::PreparedDraft;
 use replay::Replayer;
 use std::sync::Arc;

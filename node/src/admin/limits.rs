@@ -6,25 +6,25 @@
 mod worst_case;
 
 use super::{AdminError, AdminRequest, AdminResult, Reply};
-use crate::{
-    api::{
-        List, Page,
-        limits::{
-            LimitKeyAccount, LimitKeyAtNode, LimitKeyReset, LimitKeyStatus, LimitKeyToReset, LimitLease, LimitReport, LimitRequests,
-            LimitStrictness, RefusedLimitKey,
-        },
+use crate::node::Node;
+use actors::limiter::{KeyHash, LimitCheck, LimitCounts};
+use api::{
+    List, Page,
+    limits::{
+        LimitKeyAccount, LimitKeyAtNode, LimitKeyReset, LimitKeyStatus, LimitKeyToReset, LimitLease, LimitReport, LimitRequests,
+        LimitStrictness, RefusedLimitKey,
     },
+};
+use cluster::limits::{LimitKey, WindowStart};
+use config::{KeyPart, Limit, LimitScope, StrictMode, percent::decode_strictly};
+use data_plane::{
     live::snapshot::{EnvoyLimit, LiveLimit, Snapshot},
     membership::limit_usage::{KeyUsageReport, parse_limit_key, seconds},
-    node::Node,
     protocol::caller_address::address_key,
     records::audit::AuditChanges,
     request::limits::key_text::key_part_name,
     telemetry::refused_callers::{CALLERS_MAX, RefusalCount},
 };
-use actors::limiter::{KeyHash, LimitCheck, LimitCounts};
-use cluster::limits::{LimitKey, WindowStart};
-use config::{KeyPart, Limit, LimitScope, StrictMode, percent::decode_strictly};
 use serde::Serialize;
 use serde_json::json;
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Instant};

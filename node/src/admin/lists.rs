@@ -6,12 +6,10 @@ use super::{
     reply::page_and_link,
     upstreams::EndpointCounts,
 };
-use crate::{
-    api::{
-        Page,
-        configuration::{RouteDescription, ServicePlace, ServiceSummary},
-    },
-    node::Node,
+use crate::node::Node;
+use api::{
+    Page,
+    configuration::{RouteDescription, ServicePlace, ServiceSummary},
 };
 use config::{ColdSort as _, Route, RouteAction};
 use http::header;

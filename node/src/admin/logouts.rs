@@ -1,11 +1,9 @@
 //! Lets an operator end all sessions of a user.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, clients::reply_when_held};
-use crate::{
-    api::auth::{EndedSessions, LogoutOrder},
-    records::{audit::AuditChanges, clients::ChangeError},
-};
 use actors::credentials::session::SessionMark;
+use api::auth::{EndedSessions, LogoutOrder};
+use data_plane::records::{audit::AuditChanges, clients::ChangeError};
 
 const NAME_MAX: usize = 255;
 

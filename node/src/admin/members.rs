@@ -6,17 +6,13 @@ use super::{
     AdminBackend, AdminBody, AdminError, AdminRequest, AdminResult, Reply, page_match::AdminTarget, pages::fields_of, query::AdminQuery,
     roles::Operator,
 };
-use crate::{
-    api::{
-        Page,
-        members::{
-            ClusterMember, ForgottenMembers, GoneMembers, JoinReport, JoinRequest, LeaveReport, LeaveRequest, MemberViews, SeenMembers,
-        },
-    },
-    membership::member_pages::{ClusterBackend, ForgetRequest, MemberLocation, MemberPageReply, MemberPageRequest},
+use api::{
+    Page,
+    members::{ClusterMember, ForgottenMembers, GoneMembers, JoinReport, JoinRequest, LeaveReport, LeaveRequest, MemberViews, SeenMembers},
 };
 use bytes::Bytes;
 use config::SeedAddress;
+use data_plane::membership::member_pages::{ClusterBackend, ForgetRequest, MemberLocation, MemberPageReply, MemberPageRequest};
 use http::{Request, Response, StatusCode};
 use serde_json::Value;
 use std::time::Instant;

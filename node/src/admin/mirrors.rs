@@ -1,14 +1,12 @@
 //! Pages for mirrors: what has become of their copies, and where their answers differ.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, query, reply::read_pages};
-use crate::{
-    api::{
-        List,
-        mirrors::{ClusterMirrors, MirrorReport},
-    },
-    membership::member_pages::MemberAnswer,
-    node::Node,
+use crate::node::Node;
+use api::{
+    List,
+    mirrors::{ClusterMirrors, MirrorReport},
 };
+use data_plane::membership::member_pages::MemberAnswer;
 
 impl AdminRequest<'_> {
     pub(super) fn mirrors(self) -> AdminResult<List<MirrorReport>> {

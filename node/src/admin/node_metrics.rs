@@ -1,8 +1,14 @@
 //! Updates the metrics whose values are counted elsewhere, and removes those of what a revision no longer has.
 
-use crate::{
+use crate::node::Node;
+use actors::{
+    runtime::inspect::ActorStatus,
+    service::{EndpointVerdict, LEVELS_MAX, ServiceCounters},
+};
+use cluster::store::StoreError;
+use config::{ColdCollect as _, Limit, LimitBackend, LimitScope};
+use data_plane::{
     live::snapshot::{LiveRoute, LiveService, Snapshot, differing},
-    node::Node,
     outbound::key_vault::SecretStatus,
     telemetry::metrics::{
         ACME_CERT_NOT_AFTER, ACME_FAILURES, API_KEYS, API_KEYS_UNPROVABLE, AUDIT_FULL, BODY_MEMORY_USED, BREAKER_OPEN, CACHE_MEMORY,
@@ -10,12 +16,6 @@ use crate::{
         RATELIMIT_DECISIONS, RATELIMIT_IN_FLIGHT, RATELIMIT_STORE, RECORDS_FILL, RECORDS_TROUBLE, UPSTREAM_PANIC, VAULT_AGE, VAULT_FAILING,
     },
 };
-use actors::{
-    runtime::inspect::ActorStatus,
-    service::{EndpointVerdict, LEVELS_MAX, ServiceCounters},
-};
-use cluster::store::StoreError;
-use config::{ColdCollect as _, Limit, LimitBackend, LimitScope};
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, HashMap, HashSet},

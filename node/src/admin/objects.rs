@@ -1,11 +1,9 @@
 //! Says what objects of Kubernetes would change if they were applied, and what would become of this node's recent requests.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, documents::read_object, impact};
-use crate::{
-    api::documents::{DraftImpact, KubernetesNote, ObjectsDiff, ObjectsDraft},
-    node::Node,
-};
-use config::objects::{ObjectNote, objects_of};
+use crate::node::Node;
+use api::documents::{DraftImpact, KubernetesNote, ObjectsDiff, ObjectsDraft};
+use translate::objects::{ObjectNote, objects_of};
 
 impl AdminRequest<'_> {
     pub(super) fn diff_objects(self) -> AdminResult<ObjectsDiff> {

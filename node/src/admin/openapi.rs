@@ -7,8 +7,9 @@ use super::{
     page_table::{AdminOperation, AdminPage, PageScope, SchemaOf, pages},
     query::PageRequest,
 };
-use crate::{api::ErrorReply, usage::Column};
+use api::ErrorReply;
 use config::AdminRole;
+use data_plane::usage::Column;
 use schemars::{Schema, SchemaGenerator, generate::SchemaSettings, transform::RecursiveTransform};
 use serde_json::{Map, Value, json};
 

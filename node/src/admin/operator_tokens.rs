@@ -3,9 +3,10 @@
 //! The same provider may let callers of routes in. Only the claims that an entry names make an operator of one of them.
 
 use super::{AccessPolicy, AdminBackend, AdminError, access::bearer_token, roles::Operator};
-use crate::{live::auth::LiveAuthMethod, node::Node};
+use crate::node::Node;
 use actors::credentials::{identity::Identity, token_verifier::TokenRefusal};
 use config::{OperatorRule, ProviderName};
+use data_plane::live::auth::LiveAuthMethod;
 use http::HeaderMap;
 use std::sync::Arc;
 

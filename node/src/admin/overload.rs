@@ -1,13 +1,11 @@
 //! Says whether a service is or was overloaded, and what is done about it.
 
 use super::watch::rounded;
-use crate::{
-    api::upstreams::{OverloadEpisode, OverloadLimit, OverloadReport},
-    live::snapshot::LiveService,
-};
 use actors::overload::LoadStatus;
+use api::upstreams::{OverloadEpisode, OverloadLimit, OverloadReport};
 use cluster::load::LoadLimit;
 use config::{Importance, LimitMode};
+use data_plane::live::snapshot::LiveService;
 use std::time::{Duration, Instant};
 
 /// How long an overload is still described in words after it has ended.

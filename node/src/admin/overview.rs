@@ -12,14 +12,14 @@ use super::{
     traffic::{bounds_ms, counted_routes},
     upstreams::{EndpointCounts, upstream_report},
 };
-use crate::{
-    api::traffic::{NodeOverview, OverviewLimit, OverviewLimits, OverviewServices, OverviewTraffic, RouteResponses},
-    live::snapshot::Snapshot,
-    node::Node,
-    telemetry::{histogram::REQUEST_BOUNDS, metrics::RouteTotals},
-};
+use crate::node::Node;
+use api::traffic::{NodeOverview, OverviewLimit, OverviewLimits, OverviewServices, OverviewTraffic, RouteResponses};
 use cluster::lock;
 use config::ColdSort as _;
+use data_plane::{
+    live::snapshot::Snapshot,
+    telemetry::{histogram::REQUEST_BOUNDS, metrics::RouteTotals},
+};
 use std::{cmp::Reverse, collections::HashMap, sync::Mutex, time::Instant};
 
 /// The most rows in each list of the overview.

@@ -1,12 +1,10 @@
 //! Handlers of the pages about the configuration and the metrics, and what all handlers need to read bodies and write responses.
 
 use super::{AdminBody, AdminError, AdminRequest, AdminResult, BODY_MAX, EntityTag, Reply, explain::Explanation, metrics};
-use crate::{
-    api::configuration::{ConfigDescription, ReloadOptions, ReloadReport},
-    live::reload_request::{ReloadRequest, ReloadResult},
-    node::Node,
-};
+use crate::node::Node;
+use api::configuration::{ConfigDescription, ReloadOptions, ReloadReport};
 use bytes::Bytes;
+use data_plane::live::reload_request::{ReloadRequest, ReloadResult};
 use http::{HeaderValue, Response, StatusCode, header};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};

@@ -9,21 +9,19 @@ mod requests;
 mod services;
 
 use super::{AdminRequest, AdminResult, Reply, watch::rounded};
-use crate::records::clients::format_date;
-use crate::{
-    api::{
-        List,
-        problems::{ClusterProblems, NodeProblem},
-    },
-    node::Node,
-    telemetry::{
-        events::{Event, EventKind},
-        metrics::PROBLEMS,
-        problems::{CurrentProblem, FoundProblems, KindFacts, ProblemChange, ProblemKind},
-    },
-};
+use crate::node::Node;
 use actors::runtime::inspect::ActorState;
+use api::{
+    List,
+    problems::{ClusterProblems, NodeProblem},
+};
 use cluster::{lock, offload};
+use data_plane::records::clients::format_date;
+use data_plane::telemetry::{
+    events::{Event, EventKind},
+    metrics::PROBLEMS,
+    problems::{CurrentProblem, FoundProblems, KindFacts, ProblemChange, ProblemKind},
+};
 use std::{
     collections::BTreeMap,
     sync::Arc,

@@ -1,8 +1,8 @@
 //! Query parameters of admin pages. An unknown parameter is refused.
 
 use super::{error::AdminError, events::EventFilter, limits::parameters, requests::RequestFilter};
-use crate::telemetry::events::EventKind;
 use config::percent::decode_strictly;
+use data_plane::telemetry::events::EventKind;
 use http::Uri;
 use std::{borrow::Cow, time::Duration};
 

@@ -3,16 +3,16 @@
 mod orders;
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
-use crate::{
-    api::queues::{ClusterQueues, NodeQueues, QueueReport},
+use crate::node::Node;
+use api::queues::{ClusterQueues, NodeQueues, QueueReport};
+use config::{ColdSort as _, QueueStore};
+use data_plane::{
     membership::member_pages::MemberAnswer,
-    node::Node,
     queues::QueueStatus,
     telemetry::metrics::{
         QUEUE_AVAILABLE, QUEUE_DEAD, QUEUE_LOST, QUEUE_OLDEST, QUEUE_PAUSED, QUEUE_SIZE, QUEUE_STRANDED, QUEUE_USED, QUEUE_WAITING,
     },
 };
-use config::{ColdSort as _, QueueStore};
 use std::{collections::BTreeMap, time::SystemTime};
 
 const UNAVAILABLE: &str = "unavailable";

@@ -1,15 +1,11 @@
 //! What a handler returns: content of the type that the OpenAPI document names for its operation, at once or after a wait.
 
 use super::{AdminError, NodeBackend, pages::json_response_of, query::PageRequest, server::serve_peer_page};
-use crate::{
-    api::{ByMember, Page, SilentMember},
-    membership::member_pages::MemberAnswer,
-    node::Node,
-    records::audit::AuditChanges,
-    telemetry::request_id::RequestId,
-};
+use crate::node::Node;
+use api::{ByMember, Page, SilentMember};
 use bytes::Bytes;
 use cluster::BoxFuture;
+use data_plane::{membership::member_pages::MemberAnswer, records::audit::AuditChanges, telemetry::request_id::RequestId};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;

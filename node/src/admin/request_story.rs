@@ -1,7 +1,7 @@
 //! Tells in words what became of one request.
 
-use crate::{
-    api::requests::{RecentRequest, RequestAttempt},
+use api::requests::{RecentRequest, RequestAttempt};
+use data_plane::{
     bodies::cost::CostBasis,
     cache::outcome::{CacheResult, NotStored},
     protocol::error_codes,

@@ -1,13 +1,10 @@
 //! Pages for recent requests: those that this node remembers, and those of all members.
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
-use crate::{
-    admin::request_story,
-    api::requests::{ClusterRequests, FoundRequests, RecentRequest},
-    membership::member_pages::MemberAnswer,
-    telemetry::recent_requests::RecentRequests,
-};
+use crate::admin::request_story;
+use api::requests::{ClusterRequests, FoundRequests, RecentRequest};
 use config::ColdSort as _;
+use data_plane::{membership::member_pages::MemberAnswer, telemetry::recent_requests::RecentRequests};
 use std::collections::BTreeSet;
 
 /// Which requests are asked for. Each member is compared only if it is set.

@@ -5,12 +5,12 @@
 //! replicated in the same way. Tokens of a provider are in `operator_tokens`, users with a password in `sign_in`.
 
 use super::{AdminError, is_read, page_table::AdminPage};
-use crate::records::{
+use actors::credentials::identity::Identity;
+use config::{AdminRole, AdminToken, OperatorRule, SourceLocation};
+use data_plane::records::{
     clients::{CONFINED_SCOPE, PEER},
     passwords::PasswordUser,
 };
-use actors::credentials::identity::Identity;
-use config::{AdminRole, AdminToken, OperatorRule, SourceLocation};
 use http::Method;
 use std::sync::Arc;
 

@@ -10,10 +10,10 @@ use super::{
     reply::Waiting,
     sign_in, with_common_headers,
 };
-use crate::{live::drain::DrainStage, membership::member_pages::AdminPages, telemetry::request_id::RequestId};
 use bytes::Bytes;
 use cluster::{BoxFuture, BoxStream, Listener, WorkQueue, offload, offload_in_order};
 use config::Secret;
+use data_plane::{live::drain::DrainStage, membership::member_pages::AdminPages, telemetry::request_id::RequestId};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};

@@ -3,11 +3,9 @@
 //! Checking a password takes a while, so it happens before the request is handled, which carries the result along.
 
 use super::{AccessPolicy, AdminError, page_match::AdminTarget, page_table::PageScope, roles::Operator};
-use crate::{
-    node::Node,
-    records::passwords::{PasswordError, PasswordUser},
-};
+use crate::node::Node;
 use base64::{Engine, engine::general_purpose::STANDARD};
+use data_plane::records::passwords::{PasswordError, PasswordUser};
 use http::{HeaderMap, header, request::Parts};
 use std::{
     net::{Ipv4Addr, SocketAddr},

@@ -1,13 +1,13 @@
 mod access;
 
 use super::*;
-use crate::{
-    api::members::{ClusterMember, SeenMembers},
+use ::actors::runtime::inspect::{ActorInspection, ActorSlot};
+use api::members::{ClusterMember, SeenMembers};
+use config::Secret;
+use data_plane::{
     membership::member_pages::{ForgetRequest, MemberLocation, MemberPageReply, MemberPageRequest},
     world::RealWorld,
 };
-use ::actors::runtime::inspect::{ActorInspection, ActorSlot};
-use config::Secret;
 use http::{Request, StatusCode};
 use serde_json::json;
 use std::{sync::LazyLock, time::Duration};

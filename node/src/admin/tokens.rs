@@ -1,15 +1,13 @@
 //! Pages for the tokens of operators and for the audit log.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, clients::cut_to_page, reply::page_and_link};
-use crate::{
-    api::{
-        List, Page,
-        auth::{AuditLogPage, NewToken},
-        clients::keys::{ApiKeyReport, ChangedApiKey, CreatedApiKey},
-    },
-    records::{audit, clients},
+use api::{
+    List, Page,
+    auth::{AuditLogPage, NewToken},
+    clients::keys::{ApiKeyReport, ChangedApiKey, CreatedApiKey},
 };
 use config::{AdminRole, check_confinement};
+use data_plane::records::{audit, clients};
 use http::{StatusCode, header};
 use serde::Deserialize as _;
 use serde_json::Value;

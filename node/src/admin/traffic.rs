@@ -1,16 +1,16 @@
 //! The page for traffic by route, and pages that have the answers of all members side by side.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, reply::by_member};
-use crate::{
-    api::{
-        ByMember,
-        traffic::{NodeTraffic, RouteResponses},
-    },
+use crate::node::Node;
+use actors::credentials::record_content::unix_millis;
+use api::{
+    ByMember,
+    traffic::{NodeTraffic, RouteResponses},
+};
+use data_plane::{
     live::snapshot::Snapshot,
-    node::Node,
     telemetry::{histogram::REQUEST_BOUNDS, metrics::RouteTotals},
 };
-use actors::credentials::record_content::unix_millis;
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 

@@ -1,19 +1,17 @@
 //! Pages for services and their endpoints: their health and load.
 
 use super::{AdminRequest, AdminResult, Reply, overload::overload_report, reply::by_member};
-use crate::{
-    api::{
-        ByMember,
-        upstreams::{
-            EndpointOutcomes, NamedUpstream, ProbeCounts, UpstreamEndpoint, UpstreamFailure, UpstreamLevel, UpstreamName, UpstreamReport,
-        },
-    },
-    live::snapshot::LiveService,
-};
 use actors::service::{
     EndpointReport, EndpointVerdict, LastError, LevelCapacity, RequestCounts, discovery::DiscoveryState, endpoint_list::LocatedEndpoint,
 };
+use api::{
+    ByMember,
+    upstreams::{
+        EndpointOutcomes, NamedUpstream, ProbeCounts, UpstreamEndpoint, UpstreamFailure, UpstreamLevel, UpstreamName, UpstreamReport,
+    },
+};
 use config::{Locality, NodeConfig};
+use data_plane::live::snapshot::LiveService;
 use std::{
     collections::HashSet,
     time::{Duration, Instant},

@@ -4,9 +4,12 @@ use super::{
     AdminError, AdminRequest, AdminResult, Reply,
     query::{refused, unknown},
 };
-use crate::{
-    api::usage::UsageTable,
-    node::Node,
+use crate::node::Node;
+use api::usage::UsageTable;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use config::percent::decode_strictly;
+use data_plane::{
     telemetry::metrics::{USAGE_STORED, USAGE_TOGETHER, USAGE_TROUBLE, USAGE_WITHOUT_COPIES},
     usage::{
         QueryParameters, UsageQuery,
@@ -14,9 +17,6 @@ use crate::{
         usage_table,
     },
 };
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use bytes::Bytes;
-use config::percent::decode_strictly;
 use http::{HeaderValue, Response, header};
 
 /// The longest cursor of a usage report. No key of a row is longer.

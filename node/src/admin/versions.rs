@@ -1,13 +1,13 @@
 //! Pages for APIs with several versions: who still calls which.
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
-use crate::{
-    api::usage::{ClusterVersions, VersionCaller, VersionUsage, VersionedApi},
+use crate::node::Node;
+use api::usage::{ClusterVersions, VersionCaller, VersionUsage, VersionedApi};
+use config::{ApiConfig, ColdCollect as _, ColdSort as _};
+use data_plane::{
     membership::member_pages::MemberAnswer,
-    node::Node,
     usage::{AskFailure, CallerCalls, time_text},
 };
-use config::{ApiConfig, ColdCollect as _, ColdSort as _};
 use serde_json::json;
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 

@@ -8,17 +8,17 @@ pub(crate) mod refusal_watch;
 pub(crate) mod view_watch;
 
 use super::overload;
-use crate::{
-    live::{current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, supervision::Supervision},
-    membership::cluster_node::ClusterNode,
-    records::clients::format_date,
-    telemetry::events::{Event, EventKind, EventLog},
-};
 use actor_watch::ActorWatch;
 use actors::service::{EndpointReport, EndpointVerdict};
 use certificate_watch::{CertificateChange, CertificateWatch};
 use cluster::{World, offload};
 use config::ServiceName;
+use data_plane::{
+    live::{current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, supervision::Supervision},
+    membership::cluster_node::ClusterNode,
+    records::clients::format_date,
+    telemetry::events::{Event, EventKind, EventLog},
+};
 use endpoint_watch::{EndpointChange, EndpointWatch};
 use pause_watch::{Pause, PauseWatch};
 use refusal_watch::{RefusalBurst, RefusalChange, RefusalWatch};

@@ -8,7 +8,7 @@ use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     admin_client::{AdminClient, Received, percent_encoded},
 };
-use crate::api::actors::{ActorHistory, ActorReport, InspectedActor};
+use api::actors::{ActorHistory, ActorReport, InspectedActor};
 use config::ColdSort as _;
 use std::cmp::Reverse;
 

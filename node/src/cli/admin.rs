@@ -10,7 +10,7 @@ use super::{
     },
     table::{aligned, cut_note},
 };
-use crate::api::{
+use api::{
     auth::{AuditLogEntry, AuditLogPage, AuditedValue, NewToken},
     clients::keys::{ApiKeyReport, ChangedApiKey},
 };

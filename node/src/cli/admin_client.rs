@@ -1,10 +1,14 @@
 //! Sends an operator's command to a running node's admin API, and turns a failure into a message for the operator.
 
-pub(super) use crate::outbound::http_client::HostAddress;
+pub(super) use data_plane::outbound::http_client::HostAddress;
 
 use super::{CliContext, CliError, Exit, Terminal, block_on, error, local_node};
-use crate::api::{ErrorReply, Page};
-use crate::{
+use api::{ErrorReply, Page};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use cluster::World;
+use config::{EndpointProtocol, EndpointTls};
+use data_plane::{
     outbound::{
         http_client::{BodyLimit, HttpClientError, HttpResponse, HttpTarget},
         upstream::ConnectError,
@@ -12,10 +16,6 @@ use crate::{
     protocol::tls::{SystemRoots, UpstreamTls, describe_handshake_error},
     world::resolve::NameServers,
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
-use bytes::Bytes;
-use cluster::World;
-use config::{EndpointProtocol, EndpointTls};
 use http::{HeaderName, Method, Request, StatusCode, header};
 use http_body_util::Full;
 use serde::{Serialize, de::DeserializeOwned};

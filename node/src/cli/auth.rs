@@ -7,7 +7,7 @@ use super::{
     keys::changes::{MissingMembersArgs, replication_text},
     table::aligned,
 };
-use crate::api::auth::{EndedSessions, IssuerReport, LogoutOrder, ProviderReport};
+use api::auth::{EndedSessions, IssuerReport, LogoutOrder, ProviderReport};
 use http::Method;
 
 /// The end of the error message with which a node of 0.3.0 refuses the `wait` parameter of a logout. It has ended no session then.

@@ -12,12 +12,12 @@ use super::{
     duration, error,
     signals::Signals,
 };
-use crate::{queues, records::clients::format_date, usage};
 use ::cluster::{
     Disk,
     store::{Backup, BackupError, BackupLabel, PASSPHRASE_MIN},
 };
 use config::{Secret, format_duration, strip_bom};
+use data_plane::{queues, records::clients::format_date, usage};
 use folder::BackupFolder;
 use serde::Serialize;
 use serde_json::json;
@@ -275,8 +275,8 @@ impl From<BackupError> for CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::RealWorld;
     use ::cluster::World;
+    use data_plane::world::RealWorld;
 
     #[test]
     fn a_passphrase_file_may_have_a_byte_order_mark_and_a_line_end() {

@@ -6,7 +6,7 @@ use super::{
     keys::text::escaped,
     table::aligned,
 };
-use crate::api::bans::{BanOrder, BanReport, BannedCaller, LiftedBans};
+use api::bans::{BanOrder, BanReport, BannedCaller, LiftedBans};
 use http::Method;
 use serde_json::json;
 

@@ -6,11 +6,9 @@ use super::{
     cluster_pages::report_silent,
     table::{aligned, escaped, size},
 };
-use crate::{
-    api::cache::{ClusterCacheReport, MemberCacheState, PurgeOrder, PurgeReport, RouteCacheReport},
-    cache::outcome::{CacheResult, NotStored},
-};
+use api::cache::{ClusterCacheReport, MemberCacheState, PurgeOrder, PurgeReport, RouteCacheReport};
 use config::ColdSort as _;
+use data_plane::cache::outcome::{CacheResult, NotStored};
 use http::Method;
 use std::{cmp::Reverse, fmt::Write as _};
 

@@ -6,7 +6,7 @@ use super::{
     keys::text::{escaped, minute},
     table::aligned,
 };
-use crate::api::certificates::CertificateReport;
+use api::certificates::CertificateReport;
 use http::Method;
 use serde_json::{Map, Value};
 

@@ -4,11 +4,12 @@
 //! node is restarted.
 
 use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
-use crate::{StartProblem, check_files, request::limits::key_text::key_part_name};
+use crate::{StartProblem, check_files};
 use ::config::{
     AuthProvider, ColdCollect as _, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode, LimitScope, Route,
     format_duration,
 };
+use data_plane::request::limits::key_text::key_part_name;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeSet, HashSet},

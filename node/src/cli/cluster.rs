@@ -3,10 +3,6 @@
 //! Both commands work on the `state_dir` of a node, whether or not the node is running.
 
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, block_on, duration, error};
-use crate::membership::{
-    authority::{AuthorityError, NODE_LIFE, RootAuthority},
-    enrolment::{EnrolRefusal, EnrolmentServer},
-};
 use ::{
     cluster::{
         join_token::JoinRole,
@@ -14,6 +10,10 @@ use ::{
         store::{NodeStore, RegionAuthority, StoreError},
     },
     config::{ClusterConfig, GatewayConfig, format_duration, is_dns_label, strip_bom},
+};
+use data_plane::membership::{
+    authority::{AuthorityError, NODE_LIFE, RootAuthority},
+    enrolment::{EnrolRefusal, EnrolmentServer},
 };
 use serde_json::json;
 use std::{
@@ -130,7 +130,7 @@ fn create_cluster(
     let (node, region, wall) = (&gateway.node.name, &gateway.node.region, world.wall_time());
     let root = RootAuthority::create(&cluster.name, wall)?;
     let signer = root.create_region_authority(&cluster.name, region, life, wall)?;
-    let credentials = crate::membership::authority::CertificateSigner::open(&cluster.name, &signer)?.issue_first(node, wall)?;
+    let credentials = data_plane::membership::authority::CertificateSigner::open(&cluster.name, &signer)?.issue_first(node, wall)?;
     // API keys that this node has created before stay valid only with the same pepper.
     let pepper = memory.pepper().map_or_else(random_key, Ok)?;
     let keyring = Keyring::new([random_key()?, pepper, random_key()?]);
@@ -205,7 +205,7 @@ fn create_region_authority(
     }
     let name = &here.cluster().name;
     if let Some(own) = memory.region_authorities().first() {
-        let ours = crate::membership::authority::CertificateSigner::open(name, own)?.hash();
+        let ours = data_plane::membership::authority::CertificateSigner::open(name, own)?.hash();
         if ours != root.hash() {
             return Err(authority_error(format!("the root key belongs to CA {}, but this node to {ours}", root.hash())));
         }

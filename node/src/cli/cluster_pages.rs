@@ -4,7 +4,7 @@ use super::{
     CliError, Terminal,
     admin_client::{AdminClient, Received},
 };
-use crate::api::{List, SilentMember};
+use api::{List, SilentMember};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -6,8 +6,9 @@ use super::{
     cluster::{ConfiguredNode, memory_error},
     documents,
 };
-use crate::{api::configuration::ConfigDescription, records::clients};
 use ::cluster::store::{RECORDS_FILE, RecordStore};
+use api::configuration::ConfigDescription;
+use data_plane::records::clients;
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand, Debug)]

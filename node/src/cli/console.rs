@@ -1,7 +1,7 @@
 //! `shoal console`: a link with which a browser signs in to the page that a node serves.
 
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient};
-use crate::api::console::{ConsoleCode, ConsoleCodeRequest};
+use api::console::{ConsoleCode, ConsoleCodeRequest};
 use http::Method;
 use serde_json::json;
 

@@ -2,11 +2,11 @@
 
 use super::{CliContext, CliError, Exit, Terminal, keys::import::yaml};
 use crate::{lifecycle::saved_configuration::node_source, objects::NodeObjectHost};
-use ::config::{
+use std::path::PathBuf;
+use translate::{
     CONVERT_SIZE_MAX, Conversion, ConvertError,
     objects::{convert_objects, is_kubernetes},
 };
-use std::path::PathBuf;
 
 /// The size limit for a file of Kubernetes objects. It is higher because `kubectl get` repeats each object in an annotation.
 const OBJECTS_SIZE_MAX: usize = 4 * CONVERT_SIZE_MAX;
@@ -43,7 +43,7 @@ pub(super) fn convert(args: &Args, context: &CliContext, terminal: &mut Terminal
     if let Some(converted) = text.as_deref().and_then(|text| of_gateway(args, text, context)) {
         return report(&converted.map_err(failed)?, terminal);
     }
-    if let Some(converted) = text.and_then(|text| ::config::convert_envoy_limits(&text)) {
+    if let Some(converted) = text.and_then(|text| translate::convert_envoy_limits(&text)) {
         let text = converted.map_err(|error| CliError {
             exit: Exit::Failed,
             code: error.code,
@@ -101,15 +101,15 @@ fn of_gateway(args: &Args, text: &str, context: &CliContext) -> Option<Result<Co
             let message = format!("it has more than {} MiB", CONVERT_SIZE_MAX >> 20);
             return Some(Err(ConvertError::too_large(message, "dump it without consumers: `deck gateway dump --skip-consumers`")));
         }
-        match yaml::read(&::config::with_plain_variables(text)) {
-            Ok(documents) if documents.iter().any(::config::is_kong) => {
-                return Some(::config::convert_kong(&args.file.display().to_string(), &documents, &args.ignore));
+        match yaml::read(&translate::with_plain_variables(text)) {
+            Ok(documents) if documents.iter().any(translate::is_kong) => {
+                return Some(translate::convert_kong(&args.file.display().to_string(), &documents, &args.ignore));
             }
             Err(message) if names_format => return Some(Err(ConvertError::syntax(message, "`deck file validate` checks it"))),
             _ => {}
         }
     }
-    ::config::is_nginx(text).then(|| context.files(&args.file).convert_nginx(&*context.world, text, &args.ignore))
+    translate::is_nginx(text).then(|| context.files(&args.file).convert_nginx(&*context.world, text, &args.ignore))
 }
 
 fn report(conversion: &Conversion, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {

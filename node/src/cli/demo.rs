@@ -17,18 +17,14 @@ use super::{
     error,
     version::VERSION,
 };
-use crate::{
-    api::{
-        ErrorReply,
-        console::{CODE_SECONDS_MAX, ConsoleCode, ConsoleCodeRequest},
-    },
-    cli::{
-        signals::{Signals, setup_failed},
-        workers::Threads,
-    },
+use crate::cli::signals::{Signals, setup_failed};
+use api::{
+    ErrorReply,
+    console::{CODE_SECONDS_MAX, ConsoleCode, ConsoleCodeRequest},
 };
 use cluster::World;
 use control::DemoCommand;
+use data_plane::world::threads::Threads;
 use folder::DemoFolder;
 use http::{
     HeaderValue, Method, Request,
@@ -428,7 +424,7 @@ mod tests {
         for (name, file, is_same) in [("main", MAIN_FILE, true), ("orders", ORDERS_FILE, false)] {
             let packed = ::config::pack_document(&folder.path().join(file), &OsSource::default()).expect("it was written");
             let path = format!("/v1/documents/{name}/diff");
-            let body = json!(crate::api::documents::DocumentFiles::encode(&packed.content)).to_string();
+            let body = json!(api::documents::DocumentFiles::encode(&packed.content)).to_string();
             let draft: serde_json::Value =
                 ask_admin(&*world, &nodes, (Method::POST, &path), body).await.unwrap_or_else(|failure| panic!("{failure}"));
             assert!(draft["same"] == is_same && draft["problems"] == json!([]), "{draft:#}");

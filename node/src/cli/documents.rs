@@ -13,17 +13,13 @@ use super::{
     admin_client::{AdminClient, Received, percent_encoded},
     table::COUNT_MAX,
 };
-use crate::api::{
+use ::config::{MAIN_DOCUMENT, OsSource, pack_document};
+use api::{
     Page,
     documents::{
         ChangeReport, ConfigConflicts, DocumentFile, DocumentFiles, Folder, ListedDocument, ListedRevision, ObjectsDiff, ObjectsDraft,
         RevisionWithFiles, RollbackTarget,
     },
-};
-use ::config::{
-    MAIN_DOCUMENT, OsSource,
-    objects::{ObjectKind, objects_of},
-    pack_document,
 };
 use guards::Guards;
 use http::{HeaderName, Method, header};
@@ -33,6 +29,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+use translate::objects::{ObjectKind, objects_of};
 
 const DOCUMENTS: &str = "/v1/documents?limit=500";
 
@@ -337,7 +334,7 @@ fn objects_in(file: &Path, context: &CliContext) -> Result<Option<Vec<Value>>, C
     let is_yaml = file.extension().is_none_or(|ending| ending != "toml");
     let text =
         is_yaml.then(|| context.world.disk().read(file).ok()).flatten().map(|content| String::from_utf8_lossy(&content).into_owned());
-    let failed = |error: ::config::ConvertError| CliError::usage(format!("{}: {}", file.display(), error.message), error.help);
+    let failed = |error: translate::ConvertError| CliError::usage(format!("{}: {}", file.display(), error.message), error.help);
     let Some(documents) = text.as_deref().and_then(super::convert::read_objects).transpose().map_err(failed)? else { return Ok(None) };
     let sent = |(kind, object): (ObjectKind, &Value)| {
         let metadata = &object["metadata"];

@@ -1,7 +1,7 @@
 //! `shoal drill`: makes an actor panic or stall, to test how the node copes. Requests should not be affected.
 
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient};
-use crate::api::actors::{DrillReport, DrillRequest};
+use api::actors::{DrillReport, DrillRequest};
 use http::Method;
 use std::time::Duration;
 

@@ -4,8 +4,8 @@
 //! `protocol/error_codes.rs`. Here are E6xxx for commands and E9xxx for the admin API.
 
 use super::{CliError, Exit, Terminal};
-use crate::protocol::error_codes::REQUEST_ERRORS;
 use ::config::explain_code;
+use data_plane::protocol::error_codes::REQUEST_ERRORS;
 
 pub(super) const USAGE: &str = "E6000";
 pub(super) const NO_FILE: &str = "E6001";
@@ -414,7 +414,9 @@ mod tests {
     #[test]
     fn every_code_of_the_sources_is_explained() {
         let mut found = 0;
-        for source in [include_str!("../request/rejection.rs"), include_str!("../admin/error.rs"), include_str!("error.rs")] {
+        for source in
+            [include_str!("../../data_plane/src/request/rejection.rs"), include_str!("../admin/error.rs"), include_str!("error.rs")]
+        {
             let source = source.split("#[cfg(test)]").next().unwrap_or_default();
             for code in codes(source) {
                 found += 1;

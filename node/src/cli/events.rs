@@ -6,12 +6,10 @@ use super::{
     cluster_pages::{json_of_items, received_items, report_silent},
     table::{COUNT_MAX, aligned, cut_note},
 };
-use crate::{
-    admin::request_story::printable,
-    api::events::{ClusterEvent, ClusterEvents},
-    telemetry::events::EventKind,
-};
+use crate::admin::request_story::printable;
+use api::events::{ClusterEvent, ClusterEvents};
 use config::ColdSort as _;
+use data_plane::telemetry::events::EventKind;
 use std::{
     collections::{HashSet, VecDeque},
     io,

@@ -5,8 +5,8 @@ use super::{
     admin_client::{self, CertificateTrust},
     block_on, error,
 };
-use crate::outbound::http_client::{HostAddress, parse_url};
 use bytes::Bytes;
+use data_plane::outbound::http_client::{HostAddress, parse_url};
 use http::Request;
 use http_body_util::Full;
 use serde_json::json;

@@ -16,8 +16,8 @@ use super::{
     admin_client::{AdminClient, Received, percent_encoded},
     error,
 };
-use crate::api::members::ClusterMember;
-use crate::api::{
+use api::members::ClusterMember;
+use api::{
     List,
     clients::{
         ChangedClient, ClientChange, ClientReport, NewClient, RecordConflict,

@@ -12,13 +12,6 @@ use super::{
     cluster::{check_region, random_key},
     duration, error,
 };
-use crate::{
-    membership::{
-        authority::{CertificateSigner, NODE_LIFE, RootAuthority},
-        region_secret::RegionSecret,
-    },
-    outbound::kubernetes::{ApiError, ApiServer, KubernetesApi},
-};
 use ::{
     cluster::{
         join_token::{JoinGrant, JoinRole, JoinToken},
@@ -28,6 +21,13 @@ use ::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use config::ColdCollect as _;
+use data_plane::{
+    membership::{
+        authority::{CertificateSigner, NODE_LIFE, RootAuthority},
+        region_secret::RegionSecret,
+    },
+    outbound::kubernetes::{ApiError, ApiServer, KubernetesApi},
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{

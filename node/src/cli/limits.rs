@@ -7,7 +7,7 @@ use super::{
     cluster_pages::report_silent,
     table::aligned,
 };
-use crate::api::{
+use api::{
     ByMember, List, Page,
     limits::{LimitKeyAccount, LimitKeyReset, LimitKeyStatus, LimitKeyToReset, LimitLease, LimitReport, LimitRequests, RefusedLimitKey},
 };

@@ -8,12 +8,12 @@ use super::{
     queues::backlog_lines,
     table::aligned,
 };
-use crate::api::queues::NodeQueues;
-use crate::api::{
+use ::config::SeedAddress;
+use api::queues::NodeQueues;
+use api::{
     configuration::{ConfigDescription, NodeDescription},
     members::{ClusterMember, ForgottenMembers, GoneMembers, JoinReport, JoinRequest, LeaveReport, LeaveRequest, MemberViews},
 };
-use ::config::SeedAddress;
 use http::Method;
 use serde_json::{Value, json};
 use std::{

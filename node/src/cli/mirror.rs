@@ -6,11 +6,9 @@ use super::{
     cluster_pages::report_silent,
     table::{aligned, escaped},
 };
-use crate::{
-    admin::request_story::or_dash,
-    api::mirrors::{ClusterMirrors, DifferenceReport, MirrorReport},
-    telemetry::mirror_report::CopyResult,
-};
+use crate::admin::request_story::or_dash;
+use api::mirror_report::CopyResult;
+use api::mirrors::{ClusterMirrors, DifferenceReport, MirrorReport};
 use config::ColdSort as _;
 use std::cmp::Reverse;
 

@@ -6,11 +6,8 @@ use super::{
     cluster_pages::report_silent,
     table::{aligned, escaped, size},
 };
-use crate::{
-    admin::watch::rounded,
-    api::queues::{AbsentNode, Books, ChosenMessages, ClusterQueues, MemberQueueResult, MoveTarget, QueueOrderReport, QueueReport},
-    lifecycle::problem_counts::count,
-};
+use crate::{admin::watch::rounded, lifecycle::problem_counts::count};
+use api::queues::{AbsentNode, Books, ChosenMessages, ClusterQueues, MemberQueueResult, MoveTarget, QueueOrderReport, QueueReport};
 use config::ColdCollect as _;
 use serde_json::json;
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};

@@ -1,7 +1,7 @@
 //! `shoal reload`: makes a node read its configuration again, and shows what changed.
 
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient};
-use crate::api::configuration::{ReloadOptions, ReloadReport};
+use api::configuration::{ReloadOptions, ReloadReport};
 use http::Method;
 
 #[derive(clap::Args, Debug)]

@@ -1,16 +1,16 @@
 //! `shoal routes`: the routes of a configuration file, with their operations and the methods of gRPC that callers with JSON reach by them.
 
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, error, table::aligned};
-use crate::{
-    DryRun,
-    api::configuration::RouteDescription,
+use crate::DryRun;
+use ::config::{Route, RouteAction, RouteId, RouteOperation};
+use api::configuration::RouteDescription;
+use data_plane::{
     live::{
         grpc_methods::GrpcMethods,
         snapshot::{LiveService, Snapshot},
     },
     protocol::transcoding::{MethodPath, Transcoder},
 };
-use ::config::{Route, RouteAction, RouteId, RouteOperation};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{path::PathBuf, sync::Arc};

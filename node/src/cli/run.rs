@@ -1,11 +1,9 @@
 //! `shoal run`: starts a node from a configuration file, or from the last good configuration if the file has errors.
 
 use super::{CliContext, CliError, Exit, Terminal, error, serve::serve};
-use crate::{
-    lifecycle::{reload::ConfigFiles, saved_configuration::load_saved_configuration, startup::StartOptions},
-    outbound::http_client::ProxySettings,
-};
+use crate::lifecycle::{reload::ConfigFiles, saved_configuration::load_saved_configuration, startup::StartOptions};
 use ::config::{GatewayConfig, Secret};
+use data_plane::outbound::http_client::ProxySettings;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]

@@ -10,18 +10,18 @@ use super::{
     count, error,
     local_node::{TokenFile, remove_old_tokens},
     signals::{Signals, setup_failed},
-    workers::Threads,
 };
-use crate::{
-    lifecycle::{
-        reload::{ConfigFiles, ReloadOutcome},
-        running_node::RunningNode,
-        startup::{StartOptions, start_with_options},
-    },
+use crate::lifecycle::{
+    reload::{ConfigFiles, ReloadOutcome},
+    running_node::RunningNode,
+    startup::{StartOptions, start_with_options},
+};
+use config::GatewayConfig;
+use data_plane::world::threads::Threads;
+use data_plane::{
     live::{drain::ShutdownMode, reload_request::ReloadRequest},
     telemetry::log::TimestampWriter,
 };
-use config::GatewayConfig;
 use std::{
     fmt,
     io::{self, Write},

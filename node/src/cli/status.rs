@@ -1,7 +1,7 @@
 //! `shoal status`: prints the cluster's list of problems, and which command to run next. The nodes judge; this does not.
 
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, count, pause};
-use crate::api::{
+use api::{
     ByMember,
     members::ClusterMember,
     problems::{ClusterProblems, Finding, NodeProblem, Severity},

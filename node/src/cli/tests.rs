@@ -1,6 +1,7 @@
 //! Arguments, and the output and exit code of commands that need no node.
 
 use super::*;
+use data_plane::world::threads::Threads;
 
 /// Runs a command with a new folder that has `text` as its `shoal.toml`. `FILE` in the arguments stands for its path.
 fn perform(arguments: &str, content: &str) -> (Exit, String, String) {
@@ -333,7 +334,7 @@ fn health_works_with_tls_on_the_admin_listener() {
     );
     let source = ::config::OsSource::default();
     let gateway = ::config::load_text(Path::new("test.toml"), &text, &source).gateway.expect("it is good");
-    let runtime = workers::Threads::start(Some(1)).expect("a runtime");
+    let runtime = Threads::start(Some(1)).expect("a runtime");
     let running = runtime.block_on(crate::start(Arc::new(RealWorld::new()), gateway)).expect("a node");
     let admin = running.admin_address().expect("it has one");
     check(&format!("health --admin {admin}"), "", Exit::Ok, "ready");

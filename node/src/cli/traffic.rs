@@ -4,7 +4,7 @@ use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, cluster_pages::report_silent, duration, pause,
     table::aligned,
 };
-use crate::api::{ByMember, traffic::NodeTraffic};
+use api::{ByMember, traffic::NodeTraffic};
 use config::{ColdCollect as _, ColdSort as _};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};

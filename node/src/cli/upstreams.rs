@@ -10,7 +10,7 @@ use super::{
     error,
     table::aligned,
 };
-use crate::api::{
+use api::{
     ByMember,
     upstreams::{UpstreamCredentialsReport, UpstreamEndpoint, UpstreamFailure, UpstreamReport},
 };

@@ -6,12 +6,10 @@ use super::{
     cluster_pages::report_silent,
     table::aligned,
 };
-use crate::{
-    api::usage::{UsageGap, UsageTable},
-    usage::{
-        Column, Dimension,
-        report_cells::{TableColumn, columns, count, csv_heading, csv_rows},
-    },
+use api::usage::{UsageGap, UsageTable};
+use data_plane::usage::{
+    Column, Dimension,
+    report_cells::{TableColumn, columns, count, csv_heading, csv_rows},
 };
 use serde_json::json;
 

@@ -11,7 +11,7 @@ use super::{
     password::{read_new_password, read_password},
     table::aligned,
 };
-use crate::api::clients::{
+use api::clients::{
     ChangedClient,
     users::{ChangedUser, NewUser, UserChange, UserReport},
 };

@@ -7,10 +7,8 @@ use super::{
     error,
     table::aligned,
 };
-use crate::{
-    admin::request_story::printable,
-    api::usage::{ClusterVersions, VersionUsage, VersionedApi},
-};
+use crate::admin::request_story::printable;
+use api::usage::{ClusterVersions, VersionUsage, VersionedApi};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {

@@ -16,11 +16,7 @@ use super::{
     reports::{describe, hold_sentence, member_report},
     trial::Trial,
 };
-use crate::{
-    api::documents::{ChangeReport, DraftImpact, MemberDocuments},
-    records::{CatchUpReason, RecordWriteError},
-    telemetry::metrics::CONFIG_CHANGES,
-};
+use api::documents::{ChangeReport, DraftImpact, MemberDocuments};
 use cluster::{
     WorkQueue,
     documents::{Change, Head},
@@ -28,6 +24,10 @@ use cluster::{
     store::StoreError,
 };
 use config::{ColdCollect as _, ColdSort as _};
+use data_plane::{
+    records::{CatchUpReason, RecordWriteError},
+    telemetry::metrics::CONFIG_CHANGES,
+};
 use futures_util::future::join_all;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::timeout;

@@ -1,7 +1,7 @@
 //! Says what a draft changes: as a whole, and document by document.
 
 use super::{ChangeRequest, draft::Draft, reports::draft_problems};
-use crate::api::documents::{ChangeReport, DocumentOutcome};
+use api::documents::{ChangeReport, DocumentOutcome};
 use config::{ColdSort as _, ConfigDiff, GatewayConfig, ResourceChanges, SourceLocation};
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,11 +1,11 @@
 //! Turns the changes in the library into a list of documents, and a list into a configuration. Every call may block.
 
 use super::lock;
-use crate::live::snapshot::Confinements;
 use cluster::documents::{BlobId, Change, Contents, DocumentList, Head, Heads, Library, Merged, ServedVersion};
 use config::{
     Assembler, ColdCollect as _, ConfigProblem, ConfigSource, Document, Fallbacks, GatewayConfig, LoadResult, NewerProtection, is_among,
 };
+use data_plane::live::snapshot::Confinements;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -358,8 +358,8 @@ fn assembled(loaded: LoadResult) -> Result<Assembled, Unusable> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::RealWorld;
     use cluster::{World as _, store::DocumentStore};
+    use data_plane::world::RealWorld;
 
     #[test]
     fn an_assembled_configuration_is_freed_once_it_is_too_old_to_be_used_again() {

@@ -73,8 +73,8 @@ impl Jobs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::RealWorld;
     use cluster::World as _;
+    use data_plane::world::RealWorld;
 
     #[tokio::test(start_paused = true)]
     async fn a_repeated_call_gets_the_first_result_and_answered_jobs_leave_room_for_new_ones() {

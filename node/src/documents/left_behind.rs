@@ -1,11 +1,11 @@
 //! Says how many messages a change leaves behind: those of queues that it removes or renames, or gives another `type`.
 
 use super::Documents;
-use crate::{
+use config::{QueueConfig, QueueStore};
+use data_plane::{
     outbound::redis::RedisQueue,
     queues::{QueueAction, QueueOrder},
 };
-use config::{QueueConfig, QueueStore};
 use std::sync::Arc;
 
 impl Documents {

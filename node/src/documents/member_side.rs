@@ -9,7 +9,16 @@ use super::{
     trial_watch::TrialWatch,
     verdict::QUEUE_PREFIX,
 };
-use crate::{
+use actors::service::endpoint_list::LocatedEndpoint;
+use bytes::Bytes;
+use cluster::{
+    BoxFuture,
+    documents::{BlobId, Change, ChangeRecord, CrashGuard},
+    hybrid_clock::Hlc,
+    planted,
+};
+use config::{Endpoint, GatewayConfig, ServiceConfig};
+use data_plane::{
     cache::outcome::CacheResult,
     live::{answer_counts::answer_counts, endpoint_watch::WaitingEndpoint},
     membership::member_pages::DocumentPages,
@@ -20,15 +29,6 @@ use crate::{
     },
     world::address_guard::ConnectingPart,
 };
-use actors::service::endpoint_list::LocatedEndpoint;
-use bytes::Bytes;
-use cluster::{
-    BoxFuture,
-    documents::{BlobId, Change, ChangeRecord, CrashGuard},
-    hybrid_clock::Hlc,
-    planted,
-};
-use config::{Endpoint, GatewayConfig, ServiceConfig};
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -4,16 +4,14 @@ use super::{
     Documents,
     member_side::{CALL_PAGE, Call, MemberStatus, Task},
 };
-use crate::{
-    api::{
-        SilentMember,
-        documents::{DraftImpact, ImpactReport},
-    },
-    membership::member_pages::PageFailure,
+use api::{
+    SilentMember,
+    documents::{DraftImpact, ImpactReport},
 };
 use bytes::Bytes;
 use cluster::{documents::BlobId, member::MemberLiveness};
 use config::ColdSort as _;
+use data_plane::membership::member_pages::PageFailure;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! The problems of documents at this node.
 
 use super::{Documents, serving::HeldNote};
-use crate::telemetry::problems::{FoundProblems, ProblemKind};
+use data_plane::telemetry::problems::{FoundProblems, ProblemKind};
 
 impl Documents {
     pub(crate) fn report_problems(&self, node: &str, found: &mut FoundProblems) {

@@ -1,8 +1,8 @@
 //! Refuses a draft that gives a queue's name to another document while this member has messages under that name.
 
 use super::Documents;
-use crate::outbound::redis::RedisQueue;
 use config::{GatewayConfig, QueueStore, is_among};
+use data_plane::outbound::redis::RedisQueue;
 use std::sync::Arc;
 
 impl Documents {

@@ -8,19 +8,19 @@ use super::{
     serving::HeldNote,
     unified_diff::hunks,
 };
-use crate::{
-    api::{
-        DraftProblem,
-        documents::{
-            ConfigConflicts, DocumentConflict, DocumentFiles, HeldDocumentReport, ListedDocument, ListedRevision, MemberDocuments,
-            RevisionSummary, RevisionWithFiles,
-        },
+use api::{
+    DraftProblem,
+    documents::{
+        ConfigConflicts, DocumentConflict, DocumentFiles, HeldDocumentReport, ListedDocument, ListedRevision, MemberDocuments,
+        RevisionSummary, RevisionWithFiles,
     },
-    records::clients::format_date,
-    telemetry::metrics::{CONFIG_CONFLICTS, CONFIG_DOCUMENT_HELD, CONFIG_DOCUMENTS, CONFIG_HELD},
 };
 use cluster::documents::{BlobId, Conflict, ConflictReason, Contents, Head};
 use config::{ColdCollect as _, ColdSort as _, ConfigProblem, DocumentContent};
+use data_plane::{
+    records::clients::format_date,
+    telemetry::metrics::{CONFIG_CONFLICTS, CONFIG_DOCUMENT_HELD, CONFIG_DOCUMENTS, CONFIG_HELD},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -14,10 +14,10 @@ use super::{
     reports::describe,
     trial_watch::TrialWatch,
 };
-use crate::live::start_error::StartError;
-use crate::telemetry::answer_counts::AnswerCounts;
 use cluster::documents::{BlobId, Change, Contents, CrashGuard, Head};
 use config::{ConfigDiff, ConfigOrigin, GatewayConfig, HeldState, NewerProtection, Revision};
+use data_plane::live::start_error::StartError;
+use data_plane::telemetry::answer_counts::AnswerCounts;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},

@@ -1,7 +1,7 @@
 //! One route, service or limit as JSON with the keys of the configuration file, and the document that holds only that part.
 
 use super::Documents;
-use crate::api::documents::ServedConfigPart;
+use api::documents::ServedConfigPart;
 use config::{DocumentContent, SourceLocation, strip_bom};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;

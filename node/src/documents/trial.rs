@@ -7,12 +7,10 @@ use super::{
     trial_watch::without_version,
     verdict::{self, Evidence, Forecast, REQUESTS_MIN},
 };
-use crate::{
-    api::documents::{DraftImpact, ImpactReport, TrialStageReport},
-    live::endpoint_watch::WaitingEndpoint,
-};
+use api::documents::{DraftImpact, ImpactReport, TrialStageReport};
 use cluster::documents::{BlobId, Head};
 use config::{TrialScope, TrialStage};
+use data_plane::live::endpoint_watch::WaitingEndpoint;
 use futures_util::future::join_all;
 use serde_json::Value;
 use std::{

@@ -1,7 +1,8 @@
 //! What a member notes when it begins a trial, so that it can tell what the draft has caused from what was under way before.
 
 use super::trial_endpoints::used_services;
-use crate::{
+use config::{ColdCollect as _, GatewayConfig, Route, ServiceName};
+use data_plane::{
     live::{
         endpoint_watch::{EndpointWatch, WaitingEndpoint},
         snapshot::Snapshot,
@@ -9,7 +10,6 @@ use crate::{
     outbound::upstream::Upstreams,
     telemetry::answer_counts::AnswerCounts,
 };
-use config::{ColdCollect as _, GatewayConfig, Route, ServiceName};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -1,13 +1,13 @@
 //! Judges a draft on trial: whether errors have risen, and whether requests hang.
 
-use crate::{
+use config::ColdSort as _;
+use data_plane::{
     live::endpoint_watch::WaitingEndpoint,
     telemetry::{
         answer_counts::{AnswerCounts, RouteAnswers, add_growth},
         histogram::REQUEST_BOUNDS,
     },
 };
-use config::ColdSort as _;
 use std::{ops::RangeInclusive, time::Duration};
 
 /// The fewest requests by which a trial is judged. With fewer, a trial that has found nothing says that it is not judged.

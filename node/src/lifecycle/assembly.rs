@@ -2,16 +2,21 @@
 
 use crate::{
     admin::node_metrics::update_metrics,
-    cache::ResponseCache,
     documents::{Composer, DocumentEnvironment, Documents, Serving},
     lifecycle::saved_configuration::node_source,
+    node::Node,
+    objects::{NodeObjectHost, ObjectEnvironment, Objects},
+};
+use actors::limiter::Limiter;
+use cluster::store::NodeStore;
+use config::StartupSettings;
+use data_plane::{
+    cache::ResponseCache,
     live::{
         acme::Acme, bans::Bans, current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, status::NodeStatus,
         supervision::Supervision,
     },
     membership::{cluster_node::ClusterNode, limit_usage::LimitUsage, quotas::QuotaTask},
-    node::Node,
-    objects::{NodeObjectHost, ObjectEnvironment, Objects},
     outbound::Outbound,
     queues::Queues,
     records::{ReplicatedRecords, passwords::Logins},
@@ -20,9 +25,6 @@ use crate::{
     usage::{Usage, UsageEnvironment, UsageSettings},
     world::workers::WorkerSet,
 };
-use actors::limiter::Limiter;
-use cluster::store::NodeStore;
-use config::StartupSettings;
 use std::{
     collections::HashMap,
     sync::{Arc, OnceLock, Weak},

@@ -1,8 +1,8 @@
 //! Lets a node that leaves deliver what its queues hold, and tells the cluster what is left on its disk.
 
 use super::problem_counts::count;
-use crate::{
-    node::Node,
+use crate::node::Node;
+use data_plane::{
     queues::{Queue, QueueStatus},
     records::backlogs::NodeBacklog,
     telemetry::events::{Event, EventKind},

@@ -4,6 +4,14 @@
 use crate::{
     admin::explain::{ExplainContext, ExplainRequest, Explanation, ListenerPorts},
     lifecycle::rollout::{Preparation, Rollout},
+};
+use actors::{
+    credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle, token_verifier::KeyFault},
+    limiter::{self, Limiter},
+};
+use cluster::World;
+use config::{AuthMethod, ConfigProblem, GatewayConfig, SourceLocation};
+use data_plane::{
     live::{
         acme,
         auth::LiveAuthMethod,
@@ -16,12 +24,6 @@ use crate::{
     protocol::tls::{ServerTls, SystemRoots},
     telemetry::metrics::Metrics,
 };
-use actors::{
-    credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle, token_verifier::KeyFault},
-    limiter::{self, Limiter},
-};
-use cluster::World;
-use config::{AuthMethod, ConfigProblem, GatewayConfig, SourceLocation};
 use std::{
     path::Path,
     sync::Arc,

@@ -1,7 +1,8 @@
 //! Has a node serve the objects of Kubernetes, at its start and whenever they change.
 
 use super::switch::ConfigurationSwitch;
-use crate::{live::start_error::StartError, objects::Objects, telemetry::log};
+use crate::objects::Objects;
+use data_plane::{live::start_error::StartError, telemetry::log};
 use std::{
     sync::{Arc, Weak},
     time::Duration,

@@ -6,19 +6,21 @@
 //! Editors and deployments may empty a file before they write it again. So changed files are read once they have stayed the same for a while,
 //! and a configuration that has lost all its listeners or all its routes is applied only with `--allow-empty`.
 
-use crate::telemetry::problems::ProblemKind;
 use crate::{
-    api::configuration::ReloadReport,
     documents::Unusable,
     lifecycle::{problem_counts::ProblemCounts, reload_audit, running_node::RunningNode},
+};
+use api::configuration::ReloadReport;
+use cluster::{FileStamp, World, offload, planted};
+use config::{ColdSort as _, ConfigSource, LoadResult};
+use data_plane::telemetry::problems::ProblemKind;
+use data_plane::{
     live::{
         reload_request::{ReloadRequest, ReloadResult},
         start_error::StartError,
     },
     telemetry::events::{Event, EventKind},
 };
-use cluster::{FileStamp, World, offload, planted};
-use config::{ColdSort as _, ConfigSource, LoadResult};
 use std::{
     collections::BTreeMap,
     fmt, io,
@@ -75,7 +77,7 @@ impl ConfigFiles {
 
     /// Takes the file for an OpenAPI document, and returns a first configuration for it. Blocks.
     pub(crate) fn convert_openapi(&self, world: &dyn World) -> Result<String, Box<config::ConfigProblem>> {
-        config::convert_openapi(&self.path.to_string_lossy(), &DiskSource { disk: world.disk(), environment: self.environment.clone() })
+        translate::convert_openapi(&self.path.to_string_lossy(), &DiskSource { disk: world.disk(), environment: self.environment.clone() })
     }
 
     /// Takes `text` for a configuration of nginx, whose includes start at this file. Blocks.
@@ -84,8 +86,8 @@ impl ConfigFiles {
         world: &dyn World,
         text: &str,
         ignore: &[String],
-    ) -> Result<config::Conversion, config::ConvertError> {
-        config::convert_nginx(&self.path, text, &DiskSource { disk: world.disk(), environment: self.environment.clone() }, ignore)
+    ) -> Result<translate::Conversion, translate::ConvertError> {
+        translate::convert_nginx(&self.path, text, &DiskSource { disk: world.disk(), environment: self.environment.clone() }, ignore)
     }
 
     /// As [`ConfigFiles::load`], without blocking the caller's thread.
@@ -399,11 +401,11 @@ impl ConfigSource for SourceWithoutSecrets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::RealWorld;
     use cluster::{
         BoxFuture, BoxStream, Disk, Listener,
         dns::{DnsQuery, DnsResponse},
     };
+    use data_plane::world::RealWorld;
     use std::{
         net::SocketAddr,
         sync::Mutex,

@@ -1,13 +1,12 @@
 //! Records reloads in the audit log.
 
-use crate::{
-    lifecycle::reload::ReloadOutcome,
-    live::reload_request::ReloadRequest,
-    node::Node,
-    records::audit::{AuditChanges, AuditEvent},
-};
+use crate::{lifecycle::reload::ReloadOutcome, node::Node};
 use cluster::offload;
 use config::Revision;
+use data_plane::{
+    live::reload_request::ReloadRequest,
+    records::audit::{AuditChanges, AuditEvent},
+};
 use std::sync::Arc;
 
 /// What triggered a reload, in place of an operator's name. A reload by the admin API has another entry with the operator's name.

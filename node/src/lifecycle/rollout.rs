@@ -10,21 +10,20 @@ mod listeners;
 
 pub(crate) use listeners::{HeldAddresses, bind, serve_late_callers};
 
-use crate::{
-    admin::node_metrics::remove_stale_series,
+use crate::{admin::node_metrics::remove_stale_series, node::Node};
+use actors::limiter::Limiter;
+use cluster::{World, offload};
+use config::{GatewayConfig, ListenerConfig, ListenerTls};
+use data_plane::{
     live::{
         listeners::ListenerSettings,
         snapshot::{SharedState, Snapshot},
         start_error::{StartError, StartProblem, prepare_part},
         supervision,
     },
-    node::Node,
     outbound::redis,
     protocol::tls::{ReadFile, ServerTls},
 };
-use actors::limiter::Limiter;
-use cluster::{World, offload};
-use config::{GatewayConfig, ListenerConfig, ListenerTls};
 use fnv::FnvHasher;
 use listeners::NewSocket;
 use std::{hash::Hasher, path::Path, sync::Arc, time::SystemTime};

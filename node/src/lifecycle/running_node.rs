@@ -2,15 +2,14 @@
 //! How it ends is in `shutdown.rs`.
 
 use super::{switch::ConfigurationSwitch, tasks::NodeTasks};
-use crate::{
-    admin::NodeBackend,
-    live::{drain::ShutdownMode, failed_handshakes::FailedHandshake, reload_request::ReloadRequest, start_error::StartError},
-    node::Node,
-    records::clients::format_date,
-};
+use crate::{admin::NodeBackend, node::Node};
 use actors::runtime::root_watchdog::RootWatchdog;
 use cluster::{World, lock};
 use config::{ColdSort as _, ConfigDiff, GatewayConfig, ListenerName, Secret};
+use data_plane::{
+    live::{drain::ShutdownMode, failed_handshakes::FailedHandshake, reload_request::ReloadRequest, start_error::StartError},
+    records::clients::format_date,
+};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::mpsc;
 

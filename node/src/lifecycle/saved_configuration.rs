@@ -3,12 +3,13 @@
 //! The texts of its files are saved, with its schemas and templates. Secrets and certificates are not: a start reads them from where the
 //! texts refer to. `cli/run.rs` decides whether a node starts with the saved configuration.
 
-use crate::{documents::OwnSource, telemetry::log};
+use crate::documents::OwnSource;
 use cluster::{
     Disk, World, offload,
     store::{NodeStore, StoreError},
 };
 use config::{ColdCollect as _, ConfigSource, GatewayConfig, LoadResult};
+use data_plane::telemetry::log;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, HashMap},
@@ -118,7 +119,7 @@ mod tests {
     #[test]
     fn a_saved_configuration_is_read_when_its_files_are_broken() {
         let folder = tempfile::tempdir().expect("a folder");
-        let world = crate::world::RealWorld::new();
+        let world = data_plane::world::RealWorld::new();
         let write = |name: &str, text: &str| world.disk().replace(&folder.path().join(name), text.as_bytes()).expect("the disk takes it");
         write(
             "shoal.toml",

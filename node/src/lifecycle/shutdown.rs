@@ -1,13 +1,13 @@
 //! Ends a node: drains its listeners, leaves its cluster, and saves and sends what is left.
 
-use crate::{
-    lifecycle::{backlog, problem_counts::count, rollout::serve_late_callers, running_node::RunningNode},
-    live::drain::DrainStage,
-    telemetry::events::{Event, EventKind},
-};
+use crate::lifecycle::{backlog, problem_counts::count, rollout::serve_late_callers, running_node::RunningNode};
 use actors::runtime::inspect::Drill;
 use cluster::{offload, planted};
 use config::format_duration;
+use data_plane::{
+    live::drain::DrainStage,
+    telemetry::events::{Event, EventKind},
+};
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 use tokio::time::{sleep, timeout};
 

@@ -11,19 +11,33 @@ use super::{
 };
 use crate::{
     admin::{Console, DemoControl, NodeBackend, server},
-    cache::ResponseCache,
     documents::Composer,
     lifecycle::{
         rollout::{self, HeldAddresses, Preparation},
         running_node::RunningNode,
         saved_configuration,
     },
+    node::Node,
+};
+use actors::{
+    credentials::api_keys::ApiKeyRegistry,
+    limiter::{self, Limiter},
+};
+use cluster::{
+    WorkQueue, World,
+    documents::Library,
+    keyring::{Keyring, SecretKey},
+    offload, offload_in_order,
+    store::{DocumentStore, NodeStore},
+};
+use config::{GatewayConfig, Secret};
+use data_plane::{
+    cache::ResponseCache,
     live::{
         snapshot::{SharedState, Snapshot},
         start_error::StartError,
     },
     membership::cluster_node::{ClusterNode, JoinOptions},
-    node::Node,
     outbound::{
         Outbound,
         http_client::ProxySettings,
@@ -41,18 +55,6 @@ use crate::{
     },
     world::workers::WorkerSet,
 };
-use actors::{
-    credentials::api_keys::ApiKeyRegistry,
-    limiter::{self, Limiter},
-};
-use cluster::{
-    WorkQueue, World,
-    documents::Library,
-    keyring::{Keyring, SecretKey},
-    offload, offload_in_order,
-    store::{DocumentStore, NodeStore},
-};
-use config::{GatewayConfig, Secret};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 /// How many keys of limits have a bucket of their own at the same time: about 90 MB if all of them are used.

@@ -7,12 +7,12 @@ use crate::{
         rollout::{HeldAddresses, Preparation, Rollout},
         saved_configuration,
     },
-    live::{bans::TrialBans, start_error::StartError},
     node::Node,
-    telemetry::impact_report::ImpactReport,
 };
+use api::impact_report::ImpactReport;
 use cluster::{BoxFuture, offload, planted};
 use config::{ConfigDiff, GatewayConfig, ListenerTls};
+use data_plane::live::{bans::TrialBans, start_error::StartError};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::Mutex;
 

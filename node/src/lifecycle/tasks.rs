@@ -7,12 +7,7 @@ use crate::{
     },
     documents::{Documents, Follower},
     lifecycle::{backlog, objects, switch::ConfigurationSwitch},
-    live::{auth::IssuerKeysTask, cache_sweep, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
-    membership::{ban_task::BanTask, cluster_node::MemberEnvironment, load_task::LoadTask},
     node::Node,
-    records::RecordWriter,
-    request::{delivery, environment::RequestEnvironment},
-    telemetry::{log, otlp::Signal},
 };
 use actors::{
     overload::RegionLoad,
@@ -23,6 +18,13 @@ use actors::{
     },
 };
 use cluster::BoxFuture;
+use data_plane::{
+    live::{auth::IssuerKeysTask, cache_sweep, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
+    membership::{ban_task::BanTask, cluster_node::MemberEnvironment, load_task::LoadTask},
+    records::RecordWriter,
+    request::{delivery, environment::RequestEnvironment},
+    telemetry::{log, otlp::Signal},
+};
 use serde_json::{Value, json};
 use std::{
     future::pending,

@@ -7,12 +7,14 @@ mod resting;
 use crate::{
     admin::explain::*,
     lifecycle::{running_node::RunningNode, startup::start},
+};
+use cluster::{BoxFuture, BoxStream, Disk, FileStamp, Listener, World, dns};
+use config::ConfigSource;
+use data_plane::{
     live::listeners::LiveListener,
     protocol::incoming_body::IncomingBody,
     request::{AdmittedRequest, Arrival, RequestContext, ResolvedAction, admit, connection::ConnectionContext},
 };
-use cluster::{BoxFuture, BoxStream, Disk, FileStamp, Listener, World, dns};
-use config::ConfigSource;
 use futures_util::FutureExt as _;
 use rcgen::{CertificateParams, KeyPair};
 use std::{

@@ -1,14 +1,13 @@
 //! Fetches the Secrets and ConfigMaps that objects name, and finds out whether they have certificates.
 
 use super::watch::Change;
-use crate::{
+use base64::{Engine, engine::general_purpose::STANDARD};
+use cluster::{World, lock, offload};
+use data_plane::{
     outbound::kubernetes::{ApiError, ApiSession, KubernetesApi},
     protocol::tls,
     telemetry::log,
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
-use cluster::{World, lock, offload};
-use config::objects::{ObjectData, ObjectKey, ObjectKind};
 use futures_util::future::join_all;
 use serde_json::Value;
 use std::{
@@ -16,6 +15,7 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
+use translate::objects::{ObjectData, ObjectKey, ObjectKind};
 
 /// The limit on concurrent requests for Secrets and ConfigMaps.
 const LANES: usize = 4;

@@ -1,21 +1,20 @@
 //! What the translation of objects needs of a node.
 
-use crate::{
-    live::{auth::LiveAuthMethod, snapshot::SharedState},
-    outbound::{kubernetes::PodWatches, upstream::Upstreams},
-    protocol::tls::{self, SystemRoots, UpstreamTls},
-    telemetry::metrics::Metrics,
-};
 use actors::{
     limiter::{Limiter, LimiterOptions},
     service::pods::{EndpointSlice, ServicePods},
 };
 use cluster::World;
-use config::{
-    AuthProvider, CarriedFiles, ConfigSource, Endpoint, EndpointTls, KubernetesServicePort, ServiceConfig, catch_panic, objects::ObjectHost,
+use config::{AuthProvider, CarriedFiles, ConfigSource, Endpoint, EndpointTls, KubernetesServicePort, ServiceConfig, catch_panic};
+use data_plane::{
+    live::{auth::LiveAuthMethod, snapshot::SharedState},
+    outbound::{kubernetes::PodWatches, upstream::Upstreams},
+    protocol::tls::{self, SystemRoots, UpstreamTls},
+    telemetry::metrics::Metrics,
 };
 use serde_json::Value;
 use std::{path::Path, sync::Arc};
+use translate::objects::ObjectHost;
 
 /// The limit on pods for one port of a Service.
 const PODS_MAX: usize = 5_000;

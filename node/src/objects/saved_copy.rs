@@ -1,15 +1,15 @@
 //! The copy of the objects in `state_dir`, with which a node starts while its API server is away. Only the node's user can read it,
 //! because it has the Secrets that objects name.
 
-use crate::telemetry::log;
 use cluster::{World, lock, offload};
-use config::objects::ObjectStore;
+use data_plane::telemetry::log;
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
+use translate::objects::ObjectStore;
 
 const FILE: &str = "kubernetes.json";
 

@@ -1,19 +1,19 @@
 //! Lists and watches one kind of object. Only a complete list or an event says that an object is gone; an error never does.
 
-use crate::{
+use cluster::{World, backoff::backoff, lock};
+use data_plane::{
     outbound::{
         http_client::HttpClientError,
         kubernetes::{ApiError, ApiSession, Collection, KubernetesApi, ListPage, SILENCE_MAX, STABLE, WatchEvent, may_resume},
     },
     telemetry::events::{Event, EventKind, EventLog},
 };
-use cluster::{World, backoff::backoff, lock};
-use config::objects::{Object, ObjectData, ObjectKey, ObjectKind, Write, WriteResult};
 use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::{sync::Notify, time::sleep};
+use translate::objects::{Object, ObjectData, ObjectKey, ObjectKind, Write, WriteResult};
 
 /// The number of Kubernetes objects in one page of a list. A page is parsed as a whole, at many times its size.
 const PAGE: usize = 100;

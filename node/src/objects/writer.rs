@@ -1,18 +1,17 @@
 //! Sends the writes that are due to the API server, some at a time, and ranks the nodes for each object.
 
 use super::watch::{Change, Inbox};
-use crate::{
-    membership::cluster_node::ClusterNode,
-    outbound::kubernetes::{ApiSession, KubernetesApi},
-    telemetry::{Telemetry, log, metrics::KUBERNETES_WRITES},
-};
 use actors::limiter::ClusterHandle as _;
 use cluster::{
     World, lock,
     member::{ClusterView, MemberState},
     stable_hash,
 };
-use config::objects::{ObjectKey, ObjectKind, ObjectStore, Write, WriteMethod, WritePlan, WriteResult};
+use data_plane::{
+    membership::cluster_node::ClusterNode,
+    outbound::kubernetes::{ApiSession, KubernetesApi},
+    telemetry::{Telemetry, log, metrics::KUBERNETES_WRITES},
+};
 use futures_util::future::join_all;
 use http::Method;
 use std::{
@@ -21,6 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
+use translate::objects::{ObjectKey, ObjectKind, ObjectStore, Write, WriteMethod, WritePlan, WriteResult};
 
 /// The limit on concurrent writes to the API server, each on a connection that is kept open.
 const LANES: usize = 8;

@@ -235,7 +235,7 @@ async fn both_are_remembered(folder: &std::path::Path) {
 
 fn remembered(folder: &std::path::Path) -> usize {
     use cluster::World;
-    let disk = node::world::RealWorld::new().disk();
+    let disk = data_plane::world::RealWorld::new().disk();
     cluster::store::NodeStore::open_shared(disk, Some(folder)).map_or(0, |memory| memory.peers().len())
 }
 

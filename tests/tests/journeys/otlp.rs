@@ -7,9 +7,9 @@ use super::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use config::OsSource;
+use data_plane::world::RealWorld;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use hyper::body::Frame;
-use node::world::RealWorld;
 use serde_json::{Value, json};
 use shoal_tests::{
     Gateway, Origin, ask,

@@ -1,7 +1,7 @@
 //! Quotas are counted over a day, week or month, over all nodes and restarts.
 
 use cluster::{World, store::Backup};
-use node::world::RealWorld;
+use data_plane::world::RealWorld;
 use serde_json::json;
 use shoal_tests::{
     Gateway, Origin,

@@ -280,7 +280,7 @@ async fn reloads_are_in_the_audit_log_with_their_author() {
 struct Watched {
     gateway: Gateway,
     watching: tokio::task::JoinHandle<()>,
-    ask: mpsc::Sender<node::live::reload_request::ReloadRequest>,
+    ask: mpsc::Sender<data_plane::live::reload_request::ReloadRequest>,
     told: Arc<std::sync::Mutex<Vec<String>>>,
     folder: tempfile::TempDir,
 }
@@ -290,7 +290,7 @@ impl Watched {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("shoal.toml");
         write(&path, text);
-        let world = Arc::new(node::world::RealWorld::new());
+        let world = Arc::new(data_plane::world::RealWorld::new());
         let files = node::lifecycle::reload::ConfigFiles { path, environment: Default::default() };
         let loaded = files.load(&*world);
         let gateway = loaded.gateway.unwrap_or_else(|| panic!("{:?}", loaded.problems));
@@ -314,7 +314,7 @@ impl Watched {
         });
         let watched = Self { gateway, watching, ask, told, folder };
         // The first answer says that watching has begun; a change before it could be taken for how things always were.
-        watched.ask.send(node::live::reload_request::ReloadRequest::default()).await.expect("the reload task runs");
+        watched.ask.send(data_plane::live::reload_request::ReloadRequest::default()).await.expect("the reload task runs");
         watched.until_told(&["applied"]).await;
         watched.told.lock().expect("no test panics in here").clear();
         watched
@@ -362,7 +362,7 @@ async fn a_changed_file_is_read_again_by_itself() {
 async fn a_signal_reads_the_file_again_at_once() {
     let watched = Watched::start(&answering("one")).await;
     write(&watched.folder.path().join("shoal.toml"), &answering("two"));
-    watched.ask.send(node::live::reload_request::ReloadRequest::default()).await.expect("the reload task runs");
+    watched.ask.send(data_plane::live::reload_request::ReloadRequest::default()).await.expect("the reload task runs");
     until("the new text", || watched.told().contains(&"applied".to_string())).await;
     assert_eq!(get(watched.gateway.main(), "/page").await.text(), "two");
 }
@@ -407,7 +407,7 @@ async fn a_file_that_is_emptied_before_it_is_written_anew_closes_nothing() {
     // Half of a file may be a sound one.
     for half in ["[admin]\nenabled = false\n", "[listen.main]\nbind = \"127.0.0.1:0\"\n"] {
         std::fs::write(&file, half).expect("a file");
-        watched.ask.send(node::live::reload_request::ReloadRequest::default()).await.expect("the reload task runs");
+        watched.ask.send(data_plane::live::reload_request::ReloadRequest::default()).await.expect("the reload task runs");
         let told = watched.told().len();
         until("the half is refused", || watched.told().len() > told).await;
         assert_eq!(watched.told().last().map(String::as_str), Some("rejected"));
@@ -423,7 +423,7 @@ async fn an_operator_may_mean_a_configuration_without_routes() {
         let (answer, answered) = tokio::sync::oneshot::channel();
         watched
             .ask
-            .send(node::live::reload_request::ReloadRequest { allow_empty, reply: Some(answer) })
+            .send(data_plane::live::reload_request::ReloadRequest { allow_empty, reply: Some(answer) })
             .await
             .expect("the reload task runs");
         answered.await.expect("an answer")
@@ -443,7 +443,7 @@ async fn what_a_restart_is_needed_for_is_told_until_then_and_not_shown_as_in_eff
         let (answer, answered) = tokio::sync::oneshot::channel();
         watched
             .ask
-            .send(node::live::reload_request::ReloadRequest { reply: Some(answer), ..Default::default() })
+            .send(data_plane::live::reload_request::ReloadRequest { reply: Some(answer), ..Default::default() })
             .await
             .expect("the reload task runs");
         answered.await.expect("an answer").expect("it is good")

@@ -4,7 +4,7 @@ use cluster::{
     World,
     store::{KnownPeer, NodeStore},
 };
-use node::world::RealWorld;
+use data_plane::world::RealWorld;
 use serde_json::{Value, json};
 use shoal_tests::{
     caller::ask,

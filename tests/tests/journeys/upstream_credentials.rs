@@ -1,6 +1,7 @@
 //! Endpoints get shoal's credentials and never the caller's. Token endpoints, metadata services and proxies are mocks on loopback.
 
-use node::{ProxySettings, StartOptions, start_with_options, world::RealWorld};
+use data_plane::world::RealWorld;
+use node::{ProxySettings, StartOptions, start_with_options};
 use shoal_tests::{
     Exchange, Gateway, Origin, Recorded, ask,
     certificates::Authority,

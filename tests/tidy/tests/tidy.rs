@@ -30,26 +30,14 @@ struct Row {
     never: &'static [&'static str],
 }
 
+/// The crates for waiting, chance and I/O.
+const RUNTIME: &[&str] =
+    &["tokio", "ractor", "hyper", "hyper-util", "tonic", "chitchat", "rand", "redis", "rustls", "tokio-rustls", "turmoil", "libc"];
+
 const CRATES: &[Row] = &[
     Row { folder: "proto", ours: &[], never: &["hyper", "ractor", "chitchat", "turmoil"] },
-    Row {
-        folder: "config",
-        ours: &[],
-        never: &[
-            "tokio",
-            "ractor",
-            "hyper",
-            "hyper-util",
-            "tonic",
-            "chitchat",
-            "rand",
-            "redis",
-            "rustls",
-            "tokio-rustls",
-            "turmoil",
-            "libc",
-        ],
-    },
+    Row { folder: "config", ours: &[], never: RUNTIME },
+    Row { folder: "config/translate", ours: &["config"], never: RUNTIME },
     Row {
         folder: "cluster",
         ours: &["config", "proto"],
@@ -61,9 +49,23 @@ const CRATES: &[Row] = &[
         ours: &["config", "cluster"],
         never: &["hyper", "hyper-util", "tonic", "chitchat", "rustls", "tokio-rustls", "socket2", "turmoil", "libc"],
     },
-    Row { folder: "node", ours: &["config", "cluster", "actors", "proto"], never: &["chitchat", "turmoil", "libc"] },
-    Row { folder: "simulations", ours: &["config", "cluster", "actors", "proto", "node"], never: &["socket2", "chitchat"] },
-    Row { folder: "tests", ours: &["config", "cluster", "node", "proto"], never: &["ractor", "chitchat", "turmoil", "libc"] },
+    Row { folder: "node/api", ours: &["config"], never: RUNTIME },
+    Row {
+        folder: "node/data_plane",
+        ours: &["config", "cluster", "actors", "proto", "api"],
+        never: &["chitchat", "clap", "turmoil", "libc"],
+    },
+    Row {
+        folder: "node",
+        ours: &["config", "translate", "cluster", "actors", "api", "data_plane"],
+        never: &["chitchat", "turmoil", "libc"],
+    },
+    Row {
+        folder: "simulations",
+        ours: &["config", "translate", "cluster", "actors", "proto", "data_plane", "node"],
+        never: &["socket2", "chitchat"],
+    },
+    Row { folder: "tests", ours: &["config", "cluster", "data_plane", "node", "proto"], never: &["ractor", "chitchat", "turmoil", "libc"] },
     Row { folder: "tests/tidy", ours: &[], never: &[] },
 ];
 
@@ -101,19 +103,22 @@ const EMPTY_NAMES: &[&str] =
 
 /// The files that may write status codes. All others pass on or compare what an endpoint or `rejection.rs` decided.
 const STATUS_CODES: &[(&str, &str)] = &[
-    ("node/src/request/rejection", "the one list of what shoal answers by itself"),
-    ("node/src/membership/cluster_node/peer_handler.rs", "a peer is told that a member is not reached, in the words of the admin API"),
-    ("node/src/request/transform.rs", "fixed answers have the status that the operator wrote"),
-    ("node/src/request/redirect.rs", "redirects have the status that the operator wrote"),
-    ("node/src/request/token_service/oauth_error.rs", "clients of OAuth are answered as its standard says"),
-    ("node/src/live/auth/external.rs", "has the statuses for refusals of an external service that chooses none"),
-    ("node/src/request/cors.rs", "a browser that asks whether it may is answered 204"),
-    ("node/src/request/enqueue.rs", "a request that is stored is answered 202"),
-    ("node/src/request/cache/respond.rs", "a stored response answers conditions and ranges"),
-    ("node/src/request/files.rs", "a file answers conditions and ranges"),
-    ("node/src/protocol/transcoding/status.rs", "the codes of gRPC have statuses that its authors chose"),
-    ("node/src/protocol/incoming_body.rs", "a caller of HTTP/2 that waits for leave to send its body is told to go on"),
-    ("node/src/request/listener_pages.rs", "answers health probes on a listener that serves them"),
+    ("node/data_plane/src/request/rejection", "the one list of what shoal answers by itself"),
+    (
+        "node/data_plane/src/membership/cluster_node/peer_handler.rs",
+        "a peer is told that a member is not reached, in the words of the admin API",
+    ),
+    ("node/data_plane/src/request/transform.rs", "fixed answers have the status that the operator wrote"),
+    ("node/data_plane/src/request/redirect.rs", "redirects have the status that the operator wrote"),
+    ("node/data_plane/src/request/token_service/oauth_error.rs", "clients of OAuth are answered as its standard says"),
+    ("node/data_plane/src/live/auth/external.rs", "has the statuses for refusals of an external service that chooses none"),
+    ("node/data_plane/src/request/cors.rs", "a browser that asks whether it may is answered 204"),
+    ("node/data_plane/src/request/enqueue.rs", "a request that is stored is answered 202"),
+    ("node/data_plane/src/request/cache/respond.rs", "a stored response answers conditions and ranges"),
+    ("node/data_plane/src/request/files.rs", "a file answers conditions and ranges"),
+    ("node/data_plane/src/protocol/transcoding/status.rs", "the codes of gRPC have statuses that its authors chose"),
+    ("node/data_plane/src/protocol/incoming_body.rs", "a caller of HTTP/2 that waits for leave to send its body is told to go on"),
+    ("node/data_plane/src/request/listener_pages.rs", "answers health probes on a listener that serves them"),
     ("node/src/admin", "an API of its own, with answers of its own"),
     ("tests/", "compares what came back"),
     ("simulations/", "compares what came back"),
@@ -159,11 +164,9 @@ fn each_crate_imports_only_what_its_row_allows() {
     for row in CRATES {
         for (name, package) in imports(row.folder) {
             let ours = CRATES.iter().find(|other| package == package_of(other.folder));
-            match ours {
-                Some(other) if !row.ours.contains(&other.folder) => found.push(format!("{} imports {}", row.folder, other.folder)),
-                Some(other) if name != other.folder => {
-                    found.push(format!("{} calls {package} `{name}`, not `{}`", row.folder, other.folder))
-                }
+            match ours.and_then(|other| other.folder.rsplit('/').next()) {
+                Some(other) if !row.ours.contains(&other) => found.push(format!("{} imports {other}", row.folder)),
+                Some(other) if name != other => found.push(format!("{} calls {package} `{name}`, not `{other}`", row.folder)),
                 Some(_) => {}
                 None if row.never.contains(&package.as_str()) => found.push(format!("{} imports {package}", row.folder)),
                 None => {}

@@ -132,7 +132,7 @@ impl ConfigValue for BodyValidation {
 }
 
 /// Compiles an OpenAPI document. Warnings about parts that are not validated point to the first mention of the file.
-pub(crate) fn compile_document(
+pub fn compile_document(
     written: &str,
     files: &JsonFiles,
     rules: &DocumentRules,
@@ -171,7 +171,7 @@ pub(crate) fn compile_document(
 
 /// The value of an `openapi` key: the name of an OpenAPI file, such as `"orders.yaml"`, a table of settings, or `"none"`.
 #[derive(Clone, Debug)]
-pub(crate) struct OpenApiChoice(pub(crate) Option<OpenApiUse>);
+pub struct OpenApiChoice(pub(crate) Option<OpenApiUse>);
 
 impl ConfigValue for OpenApiChoice {
     fn schema() -> ValueSchema {

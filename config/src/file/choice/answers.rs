@@ -18,7 +18,7 @@ use std::{io::ErrorKind, path::PathBuf, sync::Arc};
 use toml::de::DeValue;
 
 /// Maximum size of a custom error body. Each node holds it in memory, and copies it for each response.
-pub(crate) const PAGE_MAX: usize = 256 << 10;
+pub const PAGE_MAX: usize = 256 << 10;
 
 /// Defines a type that is read from one of several keywords, and holds the value that the keyword stands for.
 macro_rules! keyword {

@@ -5,13 +5,12 @@
 
 use crate::{
     admin::{AdminError, AdminRequest, AdminResult, Reply, etag::EntityTag, query::ReplicationWait},
-    api::clients::{
-        ChangedClient, RecordChangeNotes, RecordHolders,
-        keys::{ApiKeyReport, ChangedApiKey, CreatedApiKey},
-        users::ChangedUser,
-    },
     node::Node,
-    records::clients::{self, AppliedChange, ChangeContext, ChangeError, StateCheck},
+};
+use api::clients::{
+    ChangedClient, RecordChangeNotes, RecordHolders,
+    keys::{ApiKeyReport, ChangedApiKey, CreatedApiKey},
+    users::ChangedUser,
 };
 use cluster::{
     hybrid_clock::Hlc,
@@ -19,6 +18,7 @@ use cluster::{
     replica::{Record, RecordId},
 };
 use config::{AdminRole, ColdCollect as _};
+use data_plane::records::clients::{self, AppliedChange, ChangeContext, ChangeError, StateCheck};
 use futures_util::future::join_all;
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use serde::Serialize;

@@ -1,11 +1,9 @@
 //! Pages for keys that another gateway has made: `shoal keys import` sends them in batches.
 
 use super::reply_when_held;
-use crate::{
-    admin::{AdminRequest, AdminResult, Reply},
-    api::clients::import::KeyImportReport,
-    records::clients::{ChangeError, import},
-};
+use crate::admin::{AdminRequest, AdminResult, Reply};
+use api::clients::import::KeyImportReport;
+use data_plane::records::clients::{ChangeError, import};
 
 impl AdminRequest<'_> {
     pub(in super::super) fn check_key_import(self) -> AdminResult<KeyImportReport> {

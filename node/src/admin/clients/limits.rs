@@ -2,12 +2,11 @@
 
 use crate::{
     admin::{AdminError, AdminRequest, AdminResult, Reply, limits::allowance},
-    api::clients::{LimitOfClient, LimitsOfClient},
     node::Node,
-    records::clients,
-    request::limits::key_text::key_part_name,
 };
+use api::clients::{LimitOfClient, LimitsOfClient};
 use config::{ColdCollect as _, ColdSort as _, KeyPart, Limit, LimitMode};
+use data_plane::{records::clients, request::limits::key_text::key_part_name};
 use std::{collections::BTreeSet, sync::Arc};
 
 const ROWS_MAX: usize = 20;

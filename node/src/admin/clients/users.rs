@@ -1,22 +1,20 @@
 //! Pages for users.
 
 use super::{has_text, invalid, listed, page_items};
-use crate::{
-    admin::{AdminError, AdminRequest, AdminResult},
-    api::{
-        Page,
-        clients::{
-            ChangedClient,
-            keys::CreatedApiKey,
-            users::{ChangedUser, NewUser, UserChange, UserReport},
-        },
-    },
-    records::clients::{
-        self,
-        users::{self, HashedPassword},
+use crate::admin::{AdminError, AdminRequest, AdminResult};
+use api::{
+    Page,
+    clients::{
+        ChangedClient,
+        keys::CreatedApiKey,
+        users::{ChangedUser, NewUser, UserChange, UserReport},
     },
 };
 use cluster::replica::{RecordId, RecordKind};
+use data_plane::records::clients::{
+    self,
+    users::{self, HashedPassword},
+};
 use http::StatusCode;
 
 impl AdminRequest<'_> {

@@ -3,9 +3,9 @@
 use super::{check_name, checked, options};
 use crate::{
     admin::{AdminBody, AdminError, AdminRequest, AdminResult},
-    api::documents::{ChangeReport, Folder, NO_REVISION},
     documents::{ChangeRequest, DocumentEdit, Expectation},
 };
+use api::documents::{ChangeReport, Folder, NO_REVISION};
 use config::AdminRole;
 
 pub(in crate::admin) const FOLDER_BODY_MAX: usize = 128 << 20;

@@ -3,9 +3,9 @@
 use super::read_object;
 use crate::{
     admin::{AdminError, AdminRequest, AdminResult, EntityTag, Reply, pages::json_body},
-    api::documents::{ChangeReport, PartSpec, ServedConfigPart},
     documents::{ChangeRequest, Expectation, spec::PartKind},
 };
+use api::documents::{ChangeReport, PartSpec, ServedConfigPart};
 use std::sync::Arc;
 
 impl AdminRequest<'_> {

@@ -3,9 +3,9 @@
 use super::{no_document, no_revision, read_object};
 use crate::{
     admin::{AdminError, AdminRequest, AdminResult},
-    api::documents::{ChangeReport, RollbackTarget},
     documents::{ChangeError, ChangeRequest, DocumentEdit, Expectation},
 };
+use api::documents::{ChangeReport, RollbackTarget};
 use cluster::documents::{BlobId, ChangeSet, Head};
 use std::{collections::BTreeMap, sync::Arc};
 

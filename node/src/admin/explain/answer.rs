@@ -1,8 +1,8 @@
 //! What a route does to its answer beside the action: files, its cost, links, cookies and the bodies of errors.
 
 use super::ExplainedAnswer;
-use crate::request::{Admission, EarlyAnswer, files, links::LinkMap};
 use config::{ErrorPages, Route};
+use data_plane::request::{Admission, EarlyAnswer, files, links::LinkMap};
 
 /// Describes what the route's keys do to the response. `pages` are the route's error pages, or those for requests without a route.
 pub(super) fn of(decision: Option<&Admission<'_>>, route: Option<&Route>, pages: Option<&ErrorPages>) -> Vec<ExplainedAnswer> {

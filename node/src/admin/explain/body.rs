@@ -1,12 +1,12 @@
 //! Explains what a route checks and changes in bodies.
 
-use crate::request::BodyProspect;
 use config::{BodyStep, LimitMode, Route};
+use data_plane::request::BodyProspect;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-pub use crate::bodies::fault::Violation;
+pub use data_plane::bodies::fault::Violation;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedBody {

@@ -1,15 +1,15 @@
 //! The head that the endpoint would get, and what was dropped or respelled on the way.
 
 use super::{ExplainedHead, HeadChange};
-use crate::{
+use actors::credentials::api_keys::ApiKeyRegistry;
+use config::{HostHeaderPolicy, ListenerConfig, Route, UnderscoreRule};
+use data_plane::{
     live::snapshot::Snapshot,
     outbound::added_headers::AddedHeaders,
     protocol::{head_checks, request_target::RawTarget},
     request::{AdmittedRequest, ForwardTarget, UpstreamHead},
     telemetry::request_id::RequestId,
 };
-use actors::credentials::api_keys::ApiKeyRegistry;
-use config::{HostHeaderPolicy, ListenerConfig, Route, UnderscoreRule};
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 
 const MASKED: &str = "••••";

@@ -1,19 +1,6 @@
 //! Records the steps by which a request is admitted.
 
 use super::{AuthAttempt, ExplainContext, ExplainedRule, NormalizedRequest, OTHERS_MAX, OtherRoute, OtherRouteReason};
-use crate::{
-    live::{
-        auth::LoginAttempt,
-        bans::{BanCaller, Bans, FoundBan},
-        snapshot::{LiveProvider, LiveRoute, LiveService},
-    },
-    protocol::{field_values::seconds_rounded_up, incoming_body::IncomingBody},
-    request::{
-        AdmitHooks, CheckedRequest, CredentialRefusal, ExpressionUse, GRANTED, KeyInputs, LimitResult, MatchedRequest, PendingIdentity,
-        PlaceVerdict, Rejection, cache::AcceptedCaller,
-    },
-    telemetry::request_id::RequestId,
-};
 use actors::{
     credentials::{
         api_keys::{ApiKey, ApiKeyRegistry, RefusedApiKey},
@@ -26,6 +13,19 @@ use actors::{
 };
 use cluster::bans::subject_text;
 use config::{Expression, Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, ServiceName};
+use data_plane::{
+    live::{
+        auth::LoginAttempt,
+        bans::{BanCaller, Bans, FoundBan},
+        snapshot::{LiveProvider, LiveRoute, LiveService},
+    },
+    protocol::{field_values::seconds_rounded_up, incoming_body::IncomingBody},
+    request::{
+        AdmitHooks, CheckedRequest, CredentialRefusal, ExpressionUse, GRANTED, KeyInputs, LimitResult, MatchedRequest, PendingIdentity,
+        PlaceVerdict, Rejection, cache::AcceptedCaller,
+    },
+    telemetry::request_id::RequestId,
+};
 use http::{HeaderMap, request::Parts};
 use std::{
     sync::Arc,

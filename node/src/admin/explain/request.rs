@@ -1,6 +1,6 @@
 //! Parses the request that an operator wants to have explained.
 
-use crate::protocol::{
+use data_plane::protocol::{
     caller_address::ConnectionFacts,
     request_target::{self, RawTarget},
 };

@@ -4,12 +4,12 @@ use super::{
     replay::Replay,
     schema_fit::{Fault, Fit, OpenRule, Schema, digest_of},
 };
-use crate::{
+use config::{BodySchema, ColdSort as _};
+use data_plane::{
     bodies::fault::Violation,
     request::{ForeseenChecks, Rejection},
     telemetry::request_sample::{BodyShape, SampledRequest},
 };
-use config::{BodySchema, ColdSort as _};
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
 /// The most validation failures, or undecidable schema rules, that are reported for one sampled request.

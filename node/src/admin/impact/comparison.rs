@@ -6,15 +6,10 @@ use super::{
     checks::{Checked, Schemas},
     replay::{Outcome, Replay, ReplaySteps, Replayer},
 };
-use crate::{
-    request::Rejection,
-    telemetry::{
-        impact_report::{ExampleRequest, FindingKind, JudgedRequest, NewStatuses},
-        request_sample::SampledRequest,
-    },
-};
 use actors::credentials::identity::{AccessDenial, Identity};
+use api::impact_report::{ExampleRequest, FindingKind, JudgedRequest, NewStatuses};
 use config::{AuthMethod, AuthProvider, Expression, Limit, LimitMode, RequiredValues, Route};
+use data_plane::{request::Rejection, telemetry::request_sample::SampledRequest};
 use http::header;
 use std::{sync::Arc, time::Instant};
 

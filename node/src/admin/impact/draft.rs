@@ -1,18 +1,18 @@
 //! Prepares a draft apart from the node. What it leaves as it is comes from the served snapshot, which a replay only reads; the rest gets a
 //! limiter, metrics and pools of its own, which nothing uses.
 
-use crate::{
+use crate::node::Node;
+use actors::limiter::{Limiter, LimiterOptions};
+use config::{GatewayConfig, ProviderName, catch_panic};
+use data_plane::{
     live::{
         auth::LiveAuthMethod,
         snapshot::{LiveProvider, SharedState, Snapshot},
     },
-    node::Node,
     outbound::{kubernetes::PodWatches, upstream::Upstreams},
     protocol::tls::ReadFile,
     telemetry::metrics::Metrics,
 };
-use actors::limiter::{Limiter, LimiterOptions};
-use config::{GatewayConfig, ProviderName, catch_panic};
 use std::{path::Path, sync::Arc};
 
 pub(super) struct PreparedDraft {

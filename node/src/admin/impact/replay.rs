@@ -3,7 +3,20 @@
 //! Providers give the answers that the sample has, and every limit and service has room. Where the sample lacks something, the request goes
 //! on as if it passed, and the [`Replay`] says so.
 
-use crate::{
+use actors::{
+    credentials::{
+        api_keys::{ApiKey, KeyRefusal, RefusedApiKey},
+        identity::{Client, Credential, Identity},
+    },
+    limiter::{Decision, LimitCheck},
+    overload::Verdict,
+};
+use config::{
+    ApiParameter, AuthMethod, AuthProvider, ColdCollect as _, Expression, Importance, Input, InputForm, InputRead, KeyPart, LimitName,
+    MismatchObserver, MissingKeyPolicy, ParameterPlace, ProviderName, Route, RouteMismatch, RoutingRequest, RoutingTable, SentValue,
+    ServiceConfig, VersionSource,
+};
+use data_plane::{
     live::{
         auth::LoginAttempt,
         snapshot::{LiveProvider, LiveRoute, LiveService, Snapshot},
@@ -21,19 +34,6 @@ use crate::{
         request_id::RequestId,
         request_sample::{BodyShape, HiddenMatch, ProviderAnswer, SampledRequest},
     },
-};
-use actors::{
-    credentials::{
-        api_keys::{ApiKey, KeyRefusal, RefusedApiKey},
-        identity::{Client, Credential, Identity},
-    },
-    limiter::{Decision, LimitCheck},
-    overload::Verdict,
-};
-use config::{
-    ApiParameter, AuthMethod, AuthProvider, ColdCollect as _, Expression, Importance, Input, InputForm, InputRead, KeyPart, LimitName,
-    MismatchObserver, MissingKeyPolicy, ParameterPlace, ProviderName, Route, RouteMismatch, RoutingRequest, RoutingTable, SentValue,
-    ServiceConfig, VersionSource,
 };
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header, request::Parts, uri::PathAndQuery};

@@ -3,11 +3,11 @@
 //! What depends on a value is left as an open rule. A body that has passed one schema has met all of its open rules, so another schema
 //! refuses it only for a fault, or for an open rule that is new.
 
-use crate::{
+use config::ColdSort as _;
+use data_plane::{
     bodies::shape::of_json,
     telemetry::request_sample::{FieldHash, Shape},
 };
-use config::ColdSort as _;
 use fnv::FnvHasher;
 use serde_json::{Map, Value};
 use std::{

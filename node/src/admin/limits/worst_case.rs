@@ -1,6 +1,6 @@
 //! The most that a limit admits for one key while nodes or regions cannot reach each other. `docs/how/limits.md` explains the numbers.
 
-use crate::api::limits::LimitWorstCase;
+use api::limits::LimitWorstCase;
 use cluster::member::{ClusterView, MemberLiveness};
 use config::{ColdCollect as _, Limit, LimitScope, PartitionPolicy, Quota, Rate, StrictMode, StrictScope};
 use std::collections::BTreeSet;

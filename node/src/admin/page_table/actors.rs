@@ -1,7 +1,7 @@
 //! The entries for actors and drills.
 
 use super::{AdminPage, NODE, get, operations, post};
-use crate::api::actors::DrillRequest;
+use api::actors::DrillRequest;
 
 pub(super) fn pages() -> Vec<AdminPage> {
     vec![

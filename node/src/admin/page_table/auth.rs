@@ -1,7 +1,7 @@
 //! The entries for providers, certificates, the tokens of operators, and the audit log.
 
 use super::{ADMINS, AdminPage, CLIENTS, GUARDED, LIST, NODE, ONCE, PageChanges, TOKENS, WAIT, delete, get, operations, post};
-use crate::api::auth::{LogoutOrder, NewToken};
+use api::auth::{LogoutOrder, NewToken};
 use config::AdminRole;
 
 pub(super) fn pages() -> Vec<AdminPage> {

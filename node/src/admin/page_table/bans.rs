@@ -1,7 +1,7 @@
 //! The entries for bans.
 
 use super::{AdminPage, NODE, get, operations, post};
-use crate::api::bans::{BanOrder, BannedCaller};
+use api::bans::{BanOrder, BannedCaller};
 
 pub(super) fn pages() -> Vec<AdminPage> {
     vec![

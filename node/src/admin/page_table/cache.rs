@@ -1,7 +1,7 @@
 //! The entries for the cache.
 
 use super::{AdminPage, CLUSTER, NODE, OF_DOCUMENTS, get, operations, post};
-use crate::api::cache::PurgeOrder;
+use api::cache::PurgeOrder;
 
 pub(super) fn pages() -> Vec<AdminPage> {
     vec![

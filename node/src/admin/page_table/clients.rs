@@ -1,7 +1,7 @@
 //! The entries for clients, their API keys, and users.
 
 use super::{AdminPage, CLIENTS, GUARDED, LIST, NODE, ONCE, PageChanges, SOME, WAIT, delete, get, operations, patch, post};
-use crate::api::clients::{
+use api::clients::{
     ClientChange, NewClient, NewPublicKeys,
     import::KeyImport,
     keys::{ApiKeyChange, ApiKeyRotation, NewApiKey, NewClientSecret, ShownApiKey},

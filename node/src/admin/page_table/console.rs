@@ -1,7 +1,7 @@
 //! The entries for the console: its files and its sessions.
 
 use super::{AdminPage, CLUSTER, NODE, PageChanges, PageScope, SOME, delete, get, operations, post};
-use crate::api::console::{ConsoleCodeRequest, DemoRequest, RedeemedCode};
+use api::console::{ConsoleCodeRequest, DemoRequest, RedeemedCode};
 
 const BROWSER: AdminPage = AdminPage { scope: PageScope::Browser, changes: PageChanges::Nothing, ..NODE };
 /// The template for the console's own pages, which any operator may use.

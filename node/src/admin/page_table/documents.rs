@@ -1,10 +1,8 @@
 //! The entries for documents, and for the routes, services and limits in them.
 
 use super::{AdminHandler, AdminOperation, AdminPage, CLUSTER, LIST, NODE, PageChanges, delete, get, operations, post};
-use crate::{
-    api::documents::{ChangeReport, DocumentFiles, Folder, PartSpec, RollbackTarget},
-    documents::spec::PartKind::{Limit, Route, Service},
-};
+use crate::documents::spec::PartKind::{Limit, Route, Service};
+use api::documents::{ChangeReport, DocumentFiles, Folder, PartSpec, RollbackTarget};
 use config::AdminRole;
 use http::Method;
 

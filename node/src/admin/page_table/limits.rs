@@ -1,7 +1,7 @@
 //! The entries for limits.
 
 use super::{AdminPage, LIST, NODE, PageScope, get, operations, post};
-use crate::api::limits::LimitKeyToReset;
+use api::limits::LimitKeyToReset;
 
 pub(super) fn pages() -> Vec<AdminPage> {
     vec![

@@ -1,7 +1,7 @@
 //! The entries for the members of the cluster.
 
 use super::{AdminPage, CLUSTER, LIST, NODE, get, operations, post};
-use crate::api::members::{GoneMembers, JoinRequest, LeaveRequest};
+use api::members::{GoneMembers, JoinRequest, LeaveRequest};
 
 pub(super) fn pages() -> Vec<AdminPage> {
     vec![

@@ -1,10 +1,8 @@
 //! The entries for the health, the metrics and the configuration of the node.
 
 use super::{AdminPage, HEALTH, NODE, PageChanges, get, operations, post};
-use crate::{
-    admin::{explain::ExplainRequest, health::HealthProbe},
-    api::configuration::ReloadOptions,
-};
+use crate::admin::{explain::ExplainRequest, health::HealthProbe};
+use api::configuration::ReloadOptions;
 use config::AdminRole;
 
 pub(super) fn pages() -> Vec<AdminPage> {

@@ -1,7 +1,7 @@
 //! The entry for objects of Kubernetes.
 
 use super::{AdminPage, NODE, PageChanges, operations, post};
-use crate::api::documents::ObjectsDraft;
+use api::documents::ObjectsDraft;
 use config::AdminRole;
 
 pub(super) fn pages() -> Vec<AdminPage> {

@@ -1,10 +1,8 @@
 //! The entries for queues.
 
 use super::{AdminPage, CLUSTER, NODE, OF_DOCUMENTS, get, operations, post};
-use crate::{
-    api::queues::{AbsentNode, ChosenMessages, MoveTarget},
-    queues::QueueAction,
-};
+use api::queues::{AbsentNode, ChosenMessages, MoveTarget};
+use data_plane::queues::QueueAction;
 
 pub(super) fn pages() -> Vec<AdminPage> {
     vec![

@@ -1,7 +1,7 @@
 //! The entries for services and their endpoints.
 
 use super::{AdminPage, CLUSTER, NODE, get, operations, post};
-use crate::api::upstreams::{DrainRequest, UndrainRequest};
+use api::upstreams::{DrainRequest, UndrainRequest};
 
 pub(super) fn pages() -> Vec<AdminPage> {
     vec![

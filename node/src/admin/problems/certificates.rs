@@ -1,9 +1,9 @@
 //! The problems of the node's certificates, and of the keys of issuers.
 
-use crate::records::clients::format_date;
-use crate::{
+use crate::node::Node;
+use data_plane::records::clients::format_date;
+use data_plane::{
     live::snapshot::Snapshot,
-    node::Node,
     telemetry::problems::{FoundProblems, ProblemKind},
 };
 use std::time::Duration;

@@ -1,13 +1,13 @@
 //! Makes one list of the problems of all members, and words it for `shoal status` and the console.
 
 use super::shown;
-use crate::records::clients::format_date;
-use crate::{
-    admin::{reply::read_pages, watch::rounded},
-    api::{
-        List, SilentMember,
-        problems::{ClusterProblems, Finding, NodeProblem, Severity},
-    },
+use crate::admin::{reply::read_pages, watch::rounded};
+use api::{
+    List, SilentMember,
+    problems::{ClusterProblems, Finding, NodeProblem, Severity},
+};
+use data_plane::records::clients::format_date;
+use data_plane::{
     membership::member_pages::{MemberAnswer, NO_SUCH_PAGE},
     telemetry::problems::{CurrentProblem, ProblemKind},
 };

@@ -1,10 +1,7 @@
 //! The problems of queues.
 
-use crate::{
-    admin::queues,
-    node::Node,
-    telemetry::problems::{FoundProblems, ProblemKind},
-};
+use crate::{admin::queues, node::Node};
+use data_plane::telemetry::problems::{FoundProblems, ProblemKind};
 
 /// A queue's deliveries count as failing if a message has waited this many milliseconds, and an attempt failed within that time.
 const LATE_MS: u64 = 30_000;

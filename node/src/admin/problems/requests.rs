@@ -1,9 +1,8 @@
 //! Decides what the requests that have failed, were slow or were refused mean. What callers can cause by themselves is only ever a note.
 
-use crate::{
-    admin::traffic::counted_routes,
+use crate::{admin::traffic::counted_routes, node::Node};
+use data_plane::{
     live::snapshot::Snapshot,
-    node::Node,
     telemetry::problems::{
         FoundProblems, ProblemKind,
         requests::{Responses, RouteBaselines, Symptom, Tally},

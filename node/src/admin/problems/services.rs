@@ -1,13 +1,13 @@
 //! The problems of services and their endpoints. Services that have had no request and have no probes are not looked at.
 
 use super::requests::Tallies;
-use crate::{
-    live::snapshot::{LiveService, Snapshot},
-    node::Node,
-    telemetry::problems::{FoundProblems, ProblemKind, requests::Symptom},
-};
+use crate::node::Node;
 use actors::service::{EndpointReport, EndpointVerdict, discovery::DiscoveryState};
 use config::format_duration;
+use data_plane::{
+    live::snapshot::{LiveService, Snapshot},
+    telemetry::problems::{FoundProblems, ProblemKind, requests::Symptom},
+};
 use std::time::{Duration, Instant};
 
 /// How long an endpoint's failure counts as a problem. Without probes, only a request shows that it works again, so an older failure says

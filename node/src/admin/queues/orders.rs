@@ -2,17 +2,19 @@
 
 use crate::{
     admin::{AdminError, AdminRequest, AdminResult, Reply},
-    api::{
-        SilentMember,
-        queues::{AbsentNode, ChosenMessages, DeadLetter, MemberQueueResult, MoveTarget, QueueOrderReport, QueueOrderResult},
-    },
-    membership::member_pages::QueueOrders as _,
     node::Node,
-    outbound::{amqp::AmqpClient, redis::RedisQueue},
-    queues::{DeadLetterOrder, JobCount, Queue, QueueAction, QueueOrder},
+};
+use api::{
+    SilentMember,
+    queues::{AbsentNode, ChosenMessages, DeadLetter, MemberQueueResult, MoveTarget, QueueOrderReport, QueueOrderResult},
 };
 use cluster::lock;
 use config::{AdminRole, GatewayConfig, QueueConfig, QueueStore};
+use data_plane::{
+    membership::member_pages::QueueOrders as _,
+    outbound::{amqp::AmqpClient, redis::RedisQueue},
+    queues::{DeadLetterOrder, JobCount, Queue, QueueAction, QueueOrder},
+};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,

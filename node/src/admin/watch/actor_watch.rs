@@ -31,9 +31,9 @@ impl ActorWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::RealWorld;
     use actors::runtime::inspect::{ActorState, ExitReason};
     use cluster::World;
+    use data_plane::world::RealWorld;
 
     fn status(number: usize, restarts: u64, failure: Option<ExitReason>) -> ActorStatus {
         ActorStatus {

@@ -1,6 +1,6 @@
 //! Formats actors as text.
 
-use crate::api::actors::{ActorHistory, ActorMailbox, ActorReport, InspectedActor};
+use api::actors::{ActorHistory, ActorMailbox, ActorReport, InspectedActor};
 use serde_json::Value;
 use std::fmt::Write;
 

@@ -1,19 +1,19 @@
 //! `shoal restore`: puts a backup into the empty `state_dir` of a node.
 
 use super::{BackupSummary, PassphraseArgs, STREAM, contents, folder::BackupFolder, has_folder, refused};
-use crate::{
-    cli::{
-        CliContext, CliError, Exit, OutputFormat, Terminal,
-        cluster::{ConfiguredNode, memory_error, retry_while_in_use},
-    },
-    membership::{authority::CertificateSigner, region_secret::RegionSecret},
-    usage::{self, HISTORY_FILE, History},
+use crate::cli::{
+    CliContext, CliError, Exit, OutputFormat, Terminal,
+    cluster::{ConfiguredNode, memory_error, retry_while_in_use},
 };
 use ::cluster::{
     Disk,
     store::{BACKUP_MAX, Backup, BackupLabel, NodeStore, RegionAuthority},
 };
 use config::Secret;
+use data_plane::{
+    membership::{authority::CertificateSigner, region_secret::RegionSecret},
+    usage::{self, HISTORY_FILE, History},
+};
 use serde_json::json;
 use std::{
     io::{self, Read as _},

@@ -1,16 +1,16 @@
 //! Commands that create and extend a cluster, in temporary folders.
 
 use super::*;
-use crate::{
-    cli::Cli,
+use crate::cli::Cli;
+use ::cluster::{World, join_token};
+use clap::Parser;
+use data_plane::{
     membership::{
         enrolment::{EnrolmentClient, EnrolmentProof},
         join_method::JoinMethod,
     },
     world::RealWorld,
 };
-use ::cluster::{World, join_token};
-use clap::Parser;
 use std::os::unix::fs::PermissionsExt;
 
 struct NodeFolder {

@@ -1,10 +1,8 @@
 //! The buttons that the demo has on the page for browsers. They run the commands of `control`.
 
 use super::{network::DemoNetwork, nodes::REGIONS, spike::SPIKE_ROUTES, traffic::StatusCounts};
-use crate::{
-    admin::DemoControl,
-    api::console::{DemoSpikeCounts, DemoState},
-};
+use crate::admin::DemoControl;
+use api::console::{DemoSpikeCounts, DemoState};
 use config::ColdCollect as _;
 use std::{array::from_fn, sync::Arc};
 use tokio::sync::{Mutex, mpsc};

@@ -5,9 +5,10 @@ use super::{
     buttons::DemoButtons,
     network::{DemoNetwork, RegionWorld},
 };
-use crate::{RunningNode, StartError, membership::cluster_node::ClusterStartError, start_with_options};
+use crate::{RunningNode, StartError, start_with_options};
 use ::config::{GatewayConfig, OsSource, load_text};
 use cluster::{Disk, World, offload, store::DOCUMENTS_FILE};
+use data_plane::membership::cluster_node::ClusterStartError;
 use std::{
     collections::HashMap,
     io,

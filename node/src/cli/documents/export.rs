@@ -4,11 +4,9 @@ use super::{
     DOCUMENTS, ReadArgs, document_path,
     folder::{INDEX, IndexEntry},
 };
-use crate::{
-    api::documents::{DocumentFiles, ListedDocument, RevisionWithFiles},
-    cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error},
-};
+use crate::cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error};
 use ::config::{ConfigSource, DocumentContent, OsSource, pack_document, with_plain_line_ends};
+use api::documents::{DocumentFiles, ListedDocument, RevisionWithFiles};
 use cluster::documents::BlobId;
 use serde_json::json;
 use std::{

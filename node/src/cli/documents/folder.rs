@@ -1,10 +1,8 @@
 //! `shoal apply FOLDER` and `shoal diff FOLDER`: the documents that a folder lists are one change.
 
 use super::{ApplyArgs, DOCUMENTS, DiffArgs, DraftArgs, Target, text};
-use crate::{
-    api::documents::{ChangeReport, DocumentOutcome, Folder, ListedDocument, NO_REVISION},
-    cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error},
-};
+use crate::cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error};
+use api::documents::{ChangeReport, DocumentOutcome, Folder, ListedDocument, NO_REVISION};
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -1,9 +1,7 @@
 //! Decides from the dry run of a change whether a pipeline has to stop.
 
-use crate::{
-    api::documents::{ChangeReport, DraftImpact, FindingKind, NO_REVISION},
-    cli::{CliError, Exit, error},
-};
+use crate::cli::{CliError, Exit, error};
+use api::documents::{ChangeReport, DraftImpact, FindingKind, NO_REVISION};
 use std::{collections::BTreeMap, sync::Arc};
 
 #[derive(Default, Clone, Copy)]

@@ -1,12 +1,12 @@
 //! The answers about documents as text for a terminal.
 
 use crate::{
-    api::documents::{
-        ChangeReport, ConfigChanges, ConfigConflicts, DocumentConflict, DraftImpact, ListedDocument, ListedRevision, MemberDocuments,
-        ObjectsDiff, TrialStageReport,
-    },
     cli::table::aligned,
     documents::{held_sentence, hold_sentence},
+};
+use api::documents::{
+    ChangeReport, ConfigChanges, ConfigConflicts, DocumentConflict, DraftImpact, ListedDocument, ListedRevision, MemberDocuments,
+    ObjectsDiff, TrialStageReport,
 };
 use std::{fmt::Write, sync::Arc};
 

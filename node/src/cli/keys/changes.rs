@@ -1,10 +1,8 @@
 //! What all commands that change a record print: the result, the members that have it, and the exit code if some do not.
 
 use super::text::{minute, or_dash};
-use crate::{
-    api::clients::{RecordChangeNotes, RecordHolders, keys::CreatedApiKey},
-    cli::{CliError, Exit, OutputFormat, Terminal, admin_client::Received, count},
-};
+use crate::cli::{CliError, Exit, OutputFormat, Terminal, admin_client::Received, count};
+use api::clients::{RecordChangeNotes, RecordHolders, keys::CreatedApiKey};
 use std::io;
 
 /// Members that do not know of a revocation yet go on accepting the key.

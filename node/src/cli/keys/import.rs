@@ -17,17 +17,15 @@ use self::{
     row::{KeyRow, RowProblem},
 };
 use super::changes::replication_text;
-use crate::{
-    api::clients::{
-        RecordHolders,
-        import::{FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome, KeyToImport},
-        keys::ApiKeyReport,
-    },
-    cli::{
-        CliContext, CliError, Exit, OutputFormat, Terminal,
-        admin_client::{AdminClient, percent_encoded},
-        count, error,
-    },
+use crate::cli::{
+    CliContext, CliError, Exit, OutputFormat, Terminal,
+    admin_client::{AdminClient, percent_encoded},
+    count, error,
+};
+use api::clients::{
+    RecordHolders,
+    import::{FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome, KeyToImport},
+    keys::ApiKeyReport,
 };
 use config::ColdCollect as _;
 use http::Method;

@@ -4,14 +4,12 @@ use super::{
     changes::{print_change, print_secret},
     given,
 };
-use crate::{
-    api::clients::{ChangedClient, NewPublicKeys, keys::NewClientSecret},
-    cli::{
-        CliContext, CliError, Exit, OutputFormat, Terminal,
-        admin_client::{AdminClient, percent_encoded},
-        error,
-    },
+use crate::cli::{
+    CliContext, CliError, Exit, OutputFormat, Terminal,
+    admin_client::{AdminClient, percent_encoded},
+    error,
 };
+use api::clients::{ChangedClient, NewPublicKeys, keys::NewClientSecret};
 use http::Method;
 use std::path::{Path, PathBuf};
 

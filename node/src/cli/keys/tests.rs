@@ -1,5 +1,5 @@
 use super::{changes::replication_text, *};
-use crate::api::clients::RecordHolders;
+use api::clients::RecordHolders;
 use serde_json::json;
 
 fn read<T: DeserializeOwned>(json: Value) -> T {

@@ -1,11 +1,9 @@
 //! Keys, clients and conflicts as text.
 
-use crate::{
-    api::clients::{
-        ClientReport, RecordConflict,
-        keys::{ApiKeyReport, ApiKeyVerdict},
-    },
-    cli::table::aligned,
+use crate::cli::table::aligned;
+use api::clients::{
+    ClientReport, RecordConflict,
+    keys::{ApiKeyReport, ApiKeyVerdict},
 };
 use config::ColdCollect as _;
 use serde_json::{Map, Value};

@@ -1,17 +1,15 @@
 //! `shoal upstreams drain` and `undrain`, which say at which nodes their order holds.
 
 use crate::cli::cluster_pages::report_silent;
-use crate::{
-    api::{
-        ByMember, SilentMember,
-        upstreams::{DrainReport, DrainRequest, NamedUpstream, UndrainRequest},
-    },
-    cli::{
-        CliContext, CliError, Exit, OutputFormat, Terminal,
-        actors::format_duration,
-        admin_client::{AdminClient, Received, percent_encoded},
-        count, duration, pause,
-    },
+use crate::cli::{
+    CliContext, CliError, Exit, OutputFormat, Terminal,
+    actors::format_duration,
+    admin_client::{AdminClient, Received, percent_encoded},
+    count, duration, pause,
+};
+use api::{
+    ByMember, SilentMember,
+    upstreams::{DrainReport, DrainRequest, NamedUpstream, UndrainRequest},
 };
 use http::Method;
 use serde::Serialize;
@@ -208,7 +206,7 @@ fn report_missing(report: &DrainReport, terminal: &mut Terminal<'_>) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::upstreams::EndpointAtMember;
+    use api::upstreams::EndpointAtMember;
 
     fn report(draining: bool, changed: bool, active_requests: u64) -> DrainReport {
         DrainReport { service: "shop".into(), endpoint: "10.0.0.1:80".into(), draining, changed, active_requests, ..DrainReport::default() }

@@ -2,15 +2,13 @@
 //! none of them.
 
 use super::{Hold, HoldCause, Serving, ServingState, Unprepared};
-use crate::{
-    documents::composer::{Composer, Version},
-    live::start_error::StartError,
-};
+use crate::documents::composer::{Composer, Version};
 use cluster::{
     World,
     documents::{BlobId, CrashGuard, StartChoice},
 };
 use config::{ColdCollect as _, ConfigOrigin, GatewayConfig};
+use data_plane::live::start_error::StartError;
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex},

@@ -2,11 +2,9 @@
 //! current versions protect, and reports them. `config::HeldDocuments` decides what becomes of each.
 
 use super::Hold;
-use crate::{
-    documents::{Documents, composer::Version},
-    live::start_error::StartError,
-};
+use crate::documents::{Documents, composer::Version};
 use config::{Fallbacks, GatewayConfig, HeldDocument, HeldState};
+use data_plane::live::start_error::StartError;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -3,19 +3,19 @@
 //! A listener that keeps its address keeps its socket, even if its name changes. One that is gone finishes its requests within the
 //! configuration's `drain_bound`.
 
-use crate::{
+use crate::node::Node;
+use arc_swap::ArcSwap;
+use cluster::{Listener, World};
+use config::ListenerName;
+use data_plane::{
     listener,
     live::{
         drain::{DrainStage, DrainState},
         listeners::{ListenerSettings, LiveListener},
         start_error::StartError,
     },
-    node::Node,
     telemetry::metrics::ListenerMetrics,
 };
-use arc_swap::ArcSwap;
-use cluster::{Listener, World};
-use config::ListenerName;
 use std::{
     net::SocketAddr,
     sync::{

@@ -1,11 +1,9 @@
 //! A change of one document prepares again only what depends on it.
 
 use super::OfflineWorld;
-use crate::{
-    lifecycle::{running_node::RunningNode, startup::start},
-    live::snapshot::{LiveAction, LiveRoute, Snapshot},
-};
+use crate::lifecycle::{running_node::RunningNode, startup::start};
 use config::{Assembler, Document, DocumentContent, GatewayConfig};
+use data_plane::live::snapshot::{LiveAction, LiveRoute, Snapshot};
 use std::{path::Path, sync::Arc, time::Instant};
 
 const OWN: &str = "listen.main.bind = \"127.0.0.1:8080\"\nadmin.enabled = false\n[[config.allow]]\nfiles = \"/ca.pem\"";

@@ -3,15 +3,17 @@
 use crate::{
     admin::impact::judge,
     lifecycle::{running_node::RunningNode, startup::start},
-    live::answer_counts::answer_counts,
-    records::clients::{self, ChangeContext},
-    telemetry::impact_report::ImpactReport,
-    world::RealWorld,
 };
+use api::impact_report::ImpactReport;
 use aws_lc_rs::hmac;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use cluster::World;
 use config::{GatewayConfig, OsSource};
+use data_plane::{
+    live::answer_counts::answer_counts,
+    records::clients::{self, ChangeContext},
+    world::RealWorld,
+};
 use serde_json::json;
 use std::{future::poll_fn, net::SocketAddr, path::Path, sync::Arc};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,15 +1,12 @@
 //! What is not in use takes no memory: the actors of a service without requests, and a revision that was replaced.
 
 use super::OfflineWorld;
-use crate::{
-    lifecycle::{running_node::RunningNode, startup::start},
-    protocol::incoming_body::IncomingBody,
-    request::{self, connection::ConnectionContext},
-};
+use crate::lifecycle::{running_node::RunningNode, startup::start};
 use actors::runtime::inspect::{ActorPath, ActorState, Drill, TreeEntry};
 use config::GatewayConfig;
+use data_plane::request::{self, connection::ConnectionContext};
 use futures_util::FutureExt as _;
-use std::{path::Path, pin::pin, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 const MOMENT: Duration = Duration::from_millis(10);
@@ -59,7 +56,7 @@ async fn a_request_that_waits_for_its_endpoint_does_not_keep_a_replaced_revision
     let listener = super::listener(&running, "main");
     let caller = ConnectionContext::for_test(&running.node.requests, &listener, ([10, 0, 0, 2], 1).into(), None);
     let (mut parts, ()) = http::Request::get("/a").header("host", "a.test").body(()).expect("a request").into_parts();
-    let mut request = pin!(request::serve(&caller, &mut parts, IncomingBody::Empty, None));
+    let mut request = request::serve_for_test(&caller, &mut parts);
     assert!(request.as_mut().now_or_never().is_none());
     let replaced = Arc::downgrade(&running.node.snapshot.load_full());
     running.apply(configuration(&world, &[("b", "endpoints = ['http://10.0.0.1:1']")])).await.expect("a revision that can be served");

@@ -69,7 +69,7 @@ impl ConfigSource for NoFiles {
 }
 
 fn convert(input: &[u8]) -> ReadResult {
-    let Ok(conversion) = config::convert_nginx(Path::new("f"), &String::from_utf8_lossy(input), &NoFiles, &[]) else { return Ok(false) };
+    let Ok(conversion) = translate::convert_nginx(Path::new("f"), &String::from_utf8_lossy(input), &NoFiles, &[]) else { return Ok(false) };
     let count = |start: &str| conversion.text.lines().filter(|line| line.starts_with(start)).count();
     ensure(count("[[route]]") == conversion.routes, "no text of the original becomes a table")?;
     ensure(count("# closed: ") >= conversion.closed_routes, "each closed route says why")?;

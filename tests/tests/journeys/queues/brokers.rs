@@ -22,7 +22,7 @@ fn with_queues(origin: &Origin, queues: &[(&str, String)]) -> String {
 
 async fn start_with(text: &str, variables: &[(&str, &str)]) -> Gateway {
     let read = gateway::read_with(text, variables).unwrap_or_else(|problems| panic!("{problems}"));
-    Gateway::of(node::start(Arc::new(node::world::RealWorld::new()), read).await.expect("it starts"))
+    Gateway::of(node::start(Arc::new(data_plane::world::RealWorld::new()), read).await.expect("it starts"))
 }
 
 /// Sends it again while the broker is away.

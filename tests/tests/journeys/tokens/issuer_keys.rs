@@ -1,7 +1,7 @@
 //! Issuers that replace a key under its old id, that publish keys which cannot be used, and that are away when a node starts.
 
 use super::{bearer, provider, route};
-use node::world::RealWorld;
+use data_plane::world::RealWorld;
 use serde_json::json;
 use shoal_tests::{
     Gateway, Origin, ask,

@@ -33,7 +33,7 @@ fn every_command_that_installs_shoal_gives_it_the_tested_crates_and_the_flag_of_
     let config: toml::Table = read(".cargo/config.toml").parse().expect("it is TOML");
     let with_flag = format!("CFLAGS={} cargo install", config["env"]["CFLAGS"].as_str().expect("it has the flag"));
     let mut found = Vec::new();
-    for file in texts().filter(|file| file.path.ends_with(".md") || file.path.starts_with("node/src/")) {
+    for file in texts().filter(|file| file.path.ends_with(".md") || file.path.starts_with("node/")) {
         for (number, line) in numbered(&file.text).filter(|(_, line)| line.contains("cargo install -")) {
             let is_shoal_by_git = line.contains("--git") && !line.contains("shoal-simulations");
             if !line.contains("cargo install --locked") || is_shoal_by_git && !line.contains(&with_flag) {

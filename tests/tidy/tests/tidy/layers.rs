@@ -5,17 +5,12 @@ use std::sync::LazyLock;
 
 /// The modules of a crate, from the top. Each imports only from those after it.
 const LAYERS: &[(&str, &[&str])] = &[
+    ("node/src/", &["cli", "lifecycle", "admin", "node", "documents", "objects"]),
     (
-        "node/src/",
+        "node/data_plane/src/",
         &[
-            "cli",
-            "lifecycle",
-            "admin",
-            "node",
             "listener",
             "request",
-            "documents",
-            "objects",
             "membership",
             "live",
             "records",
@@ -27,17 +22,15 @@ const LAYERS: &[(&str, &[&str])] = &[
             "telemetry",
             "protocol",
             "world",
-            "api",
         ],
     ),
     ("actors/src/", &["pool_controller", "service", "limiter", "runtime", "overload", "credentials"]),
+    ("config/translate/src/", &["envoy_yaml", "objects", "convert"]),
     (
         "config/src/",
         &[
-            "envoy_yaml",
             "diff",
-            "objects",
-            "convert",
+            "object_key",
             "pack",
             "assembly",
             "check",
@@ -89,15 +82,15 @@ fn no_import_points_upwards() {
 #[test]
 fn an_import_that_points_upwards_is_found_however_it_is_written() {
     let check = |path: &str, text: &str, expected: usize| {
-        let found = upward_imports(&File { path: format!("node/src/{path}"), text: text.into() });
+        let found = upward_imports(&File { path: format!("node/data_plane/src/{path}"), text: text.into() });
         assert_eq!(found.len(), expected, "{path}: {text}: {found:?}");
     };
-    check("request/forward.rs", "use crate::{live::{admin, status}, request::Rejection, world};", 0);
-    check("request/forward.rs", "use crate::{live::status,\n node::Node, admin::{a, b}};", 2);
-    check("telemetry.rs", "fn f() { crate::cli::main() } // crate::admin", 1);
-    check("telemetry.rs", "use crate::RunningNode;", 1);
-    check("request/forward.rs", "use super::super::admin; use super::cors;", 1);
-    check("request.rs", "use super::admin;\n#[cfg(test)]\nmod tests { use super::*; }", 1);
+    check("request/forward.rs", "use crate::{live::{listener, status}, request::Rejection, world};", 0);
+    check("live/snapshot.rs", "use crate::{live::status,\n request::Rejection, listener::{a, b}};", 2);
+    check("telemetry.rs", "fn f() { crate::listener::accept() } // crate::request", 1);
+    check("telemetry.rs", "use crate::Exported;", 1);
+    check("request/forward.rs", "use super::super::listener; use super::cors;", 1);
+    check("request.rs", "use super::listener;\n#[cfg(test)]\nmod tests { use super::*; }", 1);
     check("unlisted.rs", "", 1);
 }
 
@@ -146,7 +139,7 @@ fn upward_imports(file: &File) -> Vec<String> {
     let starts = code.match_indices("crate::").map(|(at, path)| at + path.len()).chain(by_super);
     let named = starts.flat_map(|at| first_segments(&code[at..]));
     // The modules of `config` import through its root. In other crates, what the root exports counts as the top layer.
-    let exported_rank = |name: &str| if file.path.starts_with("config/") { rank(exporter_in_config(name)) } else { None };
+    let exported_rank = |name: &str| if file.path.starts_with("config/src/") { rank(exporter_in_config(name)) } else { None };
     named
         .filter(|name| rank(name).or_else(|| exported_rank(name)).unwrap_or(0) < own)
         .map(|name| format!("{} imports {name}", file.path))
@@ -199,5 +192,5 @@ fn commands_and_handlers_read_no_reply_by_string_keys() {
             }
         }
     }
-    none(found, "give the reply a type in node/src/api, and read its field");
+    none(found, "give the reply a type in node/api, and read its field");
 }

@@ -8,7 +8,8 @@ const IDIOMS: [(&str, usize, &str); 3] =
 
 #[test]
 fn dense_idioms_do_not_become_more() {
-    let is_product = |path: &str| ["actors", "cluster", "config", "node"].iter().any(|name| path.starts_with(&format!("{name}/src/")));
+    let is_product =
+        |path: &str| ["actors/", "cluster/", "config/", "node/"].iter().any(|folder| path.starts_with(folder)) && path.contains("/src/");
     let mut counts = [0; IDIOMS.len()];
     for file in rust().filter(|file| is_product(&file.path) && !file.path.contains("tests")) {
         let code = code(&file.text);

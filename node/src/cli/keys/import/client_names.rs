@@ -4,7 +4,7 @@
 //! another, the client's name ends with a hash of the name in the file.
 
 use super::row::{KeyRow, hex};
-use crate::api::clients::import::ClientState;
+use api::clients::import::ClientState;
 use aws_lc_rs::digest;
 use config::ColdCollect as _;
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@
 //! in pages, so a file may have several documents. decK writes the keys of each consumer below it. Groups of `acl` become scopes, if the file
 //! has any. What plugins restrict is carried over to the keys, or disables them.
 //!
-//! `config/src/convert/kong` shares no reader with this module: it takes only declarative files, and replaces their variables and fills in
+//! `config/translate/src/convert/kong` shares no reader with this module: it takes only declarative files, and replaces their variables and fills in
 //! defaults, while keys must stay as they are written and may come from pages of the admin API.
 
 mod access;

@@ -4,7 +4,7 @@ use super::{
     client_names::SourceName,
     key_state::{KeyState, StateColumn},
 };
-use crate::api::clients::import::KeyToImport;
+use api::clients::import::KeyToImport;
 use aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
 use config::networks::{self, NETWORKS_MAX};

@@ -1,0 +1,105 @@
+//! Converts a configuration of Kong in the format of decK.
+
+mod access;
+mod entities;
+mod expressions;
+mod limits;
+mod openid_connect;
+mod plugins;
+mod routes;
+mod services;
+mod transformers;
+
+use super::{Conversion, ConvertError, ledger::Ledger, order, output::Output};
+use config::problem::codes;
+use entities::Entities;
+use regex::{Captures, Regex};
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+};
+
+const ALWAYS_DIFFERENT: [&str; 4] = [
+    "differs: the listeners of Kong are not in its file; add one with `tls` for https",
+    "differs: a path that is stripped takes whole segments only, unless another route would get the rest; GET also takes HEAD",
+    "differs: endpoints get paths as they were sent, and one with escapes, `;`, `//` or dot segments gets 400 if it could be read as one of another route",
+    "differs: errors have other bodies, and endpoints get no `X-Forwarded-Port`, `-Path` or `-Prefix`",
+];
+
+/// Whether a YAML document is a Kong configuration in the format of decK.
+pub fn is_kong(document: &Value) -> bool {
+    let has_service =
+        || document["services"].as_array().is_some_and(|all| all.iter().any(|it| it["url"].is_string() || it["host"].is_string()));
+    !document["_format_version"].is_null() || has_service()
+}
+
+/// Writes decK's `${{ env "NAME" }}` as `$NAME`, because decK fills it in before the text is YAML.
+pub fn with_plain_variables(text: &str) -> String {
+    static DECK: LazyLock<Regex> = LazyLock::new(|| Regex::new(r#"\$\{\{\s*env\s+"(\w+)"[^}\n]*\}\}(\w?)"#).expect("it is valid"));
+    let plain = |found: &Captures<'_>| match &found[2] {
+        "" => format!("${}", &found[1]),
+        next => format!("${{{}}}{next}", &found[1]),
+    };
+    DECK.replace_all(text, plain).into_owned()
+}
+
+/// Converts the documents of a decK file called `name`. Plugins and fields listed in `ignore` close no routes.
+pub fn convert_kong(name: &str, documents: &[Value], ignore: &[String]) -> Result<Conversion, ConvertError> {
+    let mut ledger = Ledger::new(ignore);
+    let entities = Entities::read(documents, &mut ledger);
+    if entities.routes.is_empty() {
+        let help = "for consumers and their keys, use `shoal keys import`";
+        return Err(ConvertError { code: codes::EMPTY, message: "it has no routes".into(), help });
+    }
+    let mut output = Output::default();
+    output.head.push(format!("Converted from {name} by `shoal convert`."));
+    output.head.extend(ALWAYS_DIFFERENT.map(String::from));
+    output.head.extend(ledger.take_comments());
+    output.define("listen", "http", vec![("bind", "0.0.0.0:8000".into()), ("tls", "none".into())]);
+    let mut converter = Converter { entities: &entities, ledger, output, needs_keys: false, needs_state: false, known: BTreeMap::new() };
+    let rules = converter.rules();
+    let Converter { mut output, mut ledger, needs_keys, needs_state, .. } = converter;
+    output.add_routes(order::routes(&rules, &[String::new()])?);
+    if needs_keys || needs_state {
+        output.add("node", vec![("state_dir", "/var/lib/shoal".into())]);
+    }
+    if needs_keys {
+        let import = format!("once the node runs, import the consumers: shoal keys import {name} --source kong --prune");
+        ledger.note(&import);
+        output.head.insert(1, import);
+    }
+    output.finish(ledger)
+}
+
+struct Converter<'a> {
+    entities: &'a Entities,
+    ledger: Ledger,
+    output: Output,
+    /// Whether any converted route requires API keys, and (next field) whether a quota or a login needs stored state.
+    needs_keys: bool,
+    needs_state: bool,
+    /// A cache of the definitions generated for all Kong consumers, by the settings they were made from: the names of the providers or
+    /// limits, and the reasons why routes that use them answer 503.
+    known: BTreeMap<String, (Vec<String>, Vec<String>)>,
+}
+
+/// The maximum number of providers or limits for one purpose that a converted route lists by name. With more, it uses a name pattern.
+const NAMED_MAX: usize = 8;
+
+impl Converter<'_> {
+    /// Generates providers or limits by calling `make`, only once for each `identity`, and returns their names. Their comments go to the
+    /// top of the output.
+    fn shared(&mut self, identity: String, make: impl FnOnce(&mut Self) -> Vec<String>) -> Vec<String> {
+        if !self.known.contains_key(&identity) {
+            let (comments, reasons) = (self.ledger.take_comments(), self.ledger.take_reasons());
+            let names = make(self);
+            let said: BTreeSet<String> = self.output.head.iter().cloned().collect();
+            self.output.head.extend(self.ledger.replace_comments(comments).into_iter().filter(|comment| !said.contains(comment)));
+            self.known.insert(identity.clone(), (names, std::mem::replace(&mut self.ledger.reasons, reasons)));
+        }
+        let (names, reasons) = &self.known[&identity];
+        self.ledger.reasons.extend(reasons.iter().cloned());
+        names.clone()
+    }
+}

@@ -1,0 +1,155 @@
+//! Converts a configuration of nginx.
+//!
+//! `servers.rs` finds the listeners and hosts of each server, and `locations.rs` ranks its locations. `steps.rs` runs `if`, `set`, `rewrite`
+//! and `return` as nginx does, but for a set of requests (`way.rs`), which it divides where they are treated differently. The other files
+//! turn what then holds into keys of a route.
+
+mod answers;
+mod auth_request;
+mod conditions;
+mod directives;
+mod error_pages;
+mod expressions;
+mod files;
+mod forwarding;
+mod guards;
+mod headers;
+mod includes;
+pub(crate) mod ingress;
+mod internal_redirects;
+mod limits;
+mod listeners;
+mod locations;
+mod maps;
+mod proxy;
+mod rewrites;
+mod scope;
+mod servers;
+mod services;
+mod steps;
+mod syntax;
+mod values;
+mod way;
+
+use super::{
+    Conversion, ConvertError,
+    expression::PathExpression,
+    ledger::{Ledger, Origin},
+    output::Output,
+};
+use config::{ConfigSource, problem::codes};
+use locations::Location;
+use scope::{Block, Scope};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    rc::Rc,
+    sync::LazyLock,
+};
+use syntax::Directive;
+
+const ALWAYS_DIFFERENT: [&str; 7] = [
+    "differs: endpoints get `X-Forwarded-For`, `-Proto` and `-Host` from shoal, no such header from a caller, and `Host` with its port",
+    "differs: a path with escapes, `;`, `//` or dot segments gets 400 if an endpoint could read it as one of another route, unless its own route refuses it first; with `%2F` or `;` it also gets 400 from redirects and files",
+    "differs: a path that loses only its start keeps its spelling, where nginx sends the normal form; in other changed paths and in redirects it is in normal form",
+    "differs: over TLS, a `Host` that is neither the server name nor on the certificate gets 421; shoal adds `CDN-Loop`, `RateLimit` and `Cache-Status`",
+    "differs: errors have other bodies, a path without a route gets 404 for any method, and `Upgrade` passes on every route",
+    "differs: shoal adds a `Cache-Control` of its own to errors, to files of HTML, and to responses behind a login",
+    "differs: bodies are not buffered, so one without `Content-Length` reaches the endpoint in chunks; its `Server` and `X-Accel-*` reach callers",
+];
+
+/// Whether `text` looks like an nginx configuration: it has a block that only nginx has.
+pub fn is_nginx(text: &str) -> bool {
+    static BLOCK: LazyLock<regex::Regex> = LazyLock::new(|| {
+        let block = r"(?m)(?:^|[;}])\x{feff}?[ \t]*(?:(?:http|server|events)\s*(?:#.*\s*)*|(?:location|upstream)[ \t]+[^:=\s][^;\n]*\s*|location[ \t]+=[ \t]*/[^;\n]*\s*)\{";
+        regex::Regex::new(block).expect("it is valid")
+    });
+    BLOCK.is_match(text)
+}
+
+/// Converts an nginx configuration. `text` is the content of the file `path`, or the output of `nginx -T`. Directives in `ignore` close no
+/// routes.
+pub fn convert_nginx(path: &Path, text: &str, source: &dyn ConfigSource, ignore: &[String]) -> Result<Conversion, ConvertError> {
+    let mut main = includes::read(path, text, source)?;
+    // A file of `conf.d` or `snippets` is only the inside of a block.
+    let has = |directives: &[Directive], name: &str| directives.iter().any(|directive| directive.name() == name);
+    if has(&main, "location") && !has(&main, "server") {
+        main = within("server", main);
+    }
+    if !has(&main, "http") {
+        main = within("http", main);
+    }
+    let mut ledger = Ledger::new(ignore);
+    let main = Scope::new(Block::read(&main, 'm', &mut ledger));
+    let http = main.enter(Block::read(main.one("http").map_or(&[], |http| &http.block), 'h', &mut ledger));
+    if http.own().all("server").is_empty() {
+        let missing = http.blocks().flat_map(|block| &block.closed).find(|reason| reason.starts_with("closed: `include`"));
+        let message =
+            format!("it has no `server` for HTTP{}", missing.map(|reason| reason.replacen("closed:", ";", 1)).unwrap_or_default());
+        return Err(ConvertError { code: codes::EMPTY, message, help: "convert the output of `nginx -T`, which has all included files" });
+    }
+
+    let mut output = Output::default();
+    output.head.push(format!("Converted from {} by `shoal convert`.", path.file_name().unwrap_or_default().display()));
+    output.head.extend(ALWAYS_DIFFERENT.map(String::from));
+    output.head.extend(ledger.take_comments());
+    let upstream = |it: &&'_ Directive| it.arg(0).to_ascii_lowercase();
+    let upstreams =
+        http.own().all("upstream").iter().map(|it| (upstream(it), (*it, Rc::new(Block::read(&it.block, 'u', &mut ledger))))).collect();
+    let maps = http.own().all("map").iter().chain(http.own().all("geo")).map(|map| (maps::variable_of(map), *map)).collect();
+    let inside = main.one("http").map_or(&[][..], |http| &http.block);
+    let mut converter = Converter { output, upstreams, maps, ..Converter::new(http, inside, source, ledger) };
+    converter.servers()?;
+    converter.output.finish(converter.ledger)
+}
+
+fn within(name: &str, block: Vec<Directive>) -> Vec<Directive> {
+    let place = block.first().map(|first| first.origin.place.clone()).unwrap_or_default();
+    vec![Directive { origin: Origin { serial: 0, name: name.into(), place }, args: Vec::new(), block }]
+}
+
+struct Converter<'a> {
+    ledger: Ledger,
+    output: Output,
+    http: Scope<'a>,
+    upstreams: BTreeMap<String, (&'a Directive, Rc<Block<'a>>)>,
+    /// The source from which the files of error pages are read.
+    source: &'a dyn ConfigSource,
+    /// Each `map` and `geo`, by its variable.
+    maps: BTreeMap<String, &'a Directive>,
+    /// The variables that `set` or the like gives a value somewhere.
+    assigned: BTreeSet<String>,
+    /// A cache of translated regular expressions, by pattern and case-insensitivity. Each may be tried against many paths.
+    expressions: BTreeMap<(String, bool), Rc<PathExpression>>,
+    /// The directives about trusted proxies that hold for the node.
+    real_ip: Vec<&'a Directive>,
+    /// The locations of the server being converted, in order of precedence.
+    locations: Vec<Rc<Location<'a>>>,
+    /// The named locations (`@name`) of the server being converted.
+    named: BTreeMap<&'a str, Rc<Location<'a>>>,
+    /// The name chosen for the services of each address that has no descriptive name.
+    service_names: BTreeMap<String, String>,
+    /// Whether the input is snippets of Ingresses. Their routes get only what a snippet says, without the defaults of nginx.
+    is_for_ingress: bool,
+}
+
+impl<'a> Converter<'a> {
+    /// Creates a converter for an `http` block. `inside` has all directives within that block.
+    fn new(http: Scope<'a>, inside: &[Directive], source: &'a dyn ConfigSource, ledger: Ledger) -> Self {
+        Self {
+            ledger,
+            output: Output::default(),
+            http,
+            upstreams: BTreeMap::new(),
+            source,
+            maps: BTreeMap::new(),
+            assigned: values::assigned_variables(inside),
+            expressions: BTreeMap::new(),
+            real_ip: Vec::new(),
+            locations: Vec::new(),
+            named: BTreeMap::new(),
+            service_names: BTreeMap::new(),
+            is_for_ingress: false,
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The directives that hold in a block: its own, and those that it inherits.
+
+use super::{
+    directives::{BlockKind, Treatment, treatment},
+    syntax::Directive,
+};
+use crate::convert::ledger::Ledger;
+use config::ColdSort as _;
+use std::{collections::BTreeMap, rc::Rc};
+
+/// The directives of one block that have to be converted.
+#[derive(Default)]
+pub(super) struct Block<'a> {
+    pub(super) in_order: Vec<&'a Directive>,
+    by_name: BTreeMap<&'a str, Vec<&'a Directive>>,
+    /// The reasons why every route converted from this nginx block is closed, and so answers 503.
+    pub(super) closed: Vec<String>,
+}
+
+impl<'a> Block<'a> {
+    /// Collects the directives of a block that have to be converted, and classifies all others in the ledger.
+    pub(super) fn read(directives: &'a [Directive], kind: BlockKind, ledger: &mut Ledger) -> Self {
+        let mut block = Self::default();
+        let earlier = ledger.take_reasons();
+        for directive in directives {
+            let origin = &directive.origin;
+            ledger.needless(origin);
+            match treatment(directive.name(), &directive.args, kind) {
+                // Modules are loaded there, and their directives are not known.
+                _ if directive.name() == "include" && kind == 'm' && directive.arg(0).contains("modules") => {}
+                _ if directive.name() == "include" => ledger.close(origin, &format!("`{}` is missing", directive.arg(0))),
+                Treatment::Converted => {
+                    block.in_order.push(directive);
+                    block.by_name.entry(directive.name()).or_default().push(directive);
+                }
+                Treatment::Needless => {}
+                Treatment::Differs(how) => ledger.differs(origin, how),
+                Treatment::Lost(what) => ledger.lost(origin, what),
+                Treatment::Closes(why) => ledger.close(origin, why),
+            }
+        }
+        block.closed = std::mem::replace(&mut ledger.reasons, earlier);
+        block
+    }
+
+    pub(super) fn all(&self, name: &str) -> &[&'a Directive] {
+        self.by_name.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn one(&self, name: &str) -> Option<&'a Directive> {
+        self.all(name).last().copied()
+    }
+}
+
+/// A chain of nested nginx blocks, the outermost first, in which inherited directives are looked up.
+#[derive(Clone)]
+pub(super) struct Scope<'a>(Vec<Rc<Block<'a>>>);
+
+impl<'a> Scope<'a> {
+    pub(super) fn new(block: Block<'a>) -> Self {
+        Self(vec![Rc::new(block)])
+    }
+
+    pub(super) fn enter(&self, block: impl Into<Rc<Block<'a>>>) -> Self {
+        Self([self.0.clone(), vec![block.into()]].concat())
+    }
+
+    pub(super) fn own(&self) -> &Block<'a> {
+        &self.0[self.0.len() - 1]
+    }
+
+    pub(super) fn blocks(&self) -> impl Iterator<Item = &Block<'a>> {
+        self.0.iter().map(Rc::as_ref)
+    }
+
+    /// Returns the directives with these names from the innermost block that has any: one `add_header` cancels all inherited ones.
+    pub(super) fn all(&self, names: &[&str]) -> Vec<&'a Directive> {
+        let of = |block: &Rc<Block<'a>>| names.iter().flat_map(|name| block.all(name)).copied().collect::<Vec<_>>();
+        let mut found = self.0.iter().rev().map(of).find(|found| !found.is_empty()).unwrap_or_default();
+        found.cold_sort_by_key(|directive| directive.origin.serial);
+        found
+    }
+
+    pub(super) fn one(&self, name: &str) -> Option<&'a Directive> {
+        self.0.iter().rev().find_map(|block| block.one(name))
+    }
+
+    /// Returns the directive `name` in effect, unless its argument is `off`.
+    pub(super) fn enabled(&self, name: &str) -> Option<&'a Directive> {
+        self.one(name).filter(|directive| directive.arg(0) != "off")
+    }
+}

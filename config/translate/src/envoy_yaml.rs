@@ -1,0 +1,86 @@
+//! Reads the YAML of envoyproxy/ratelimit, also out of ConfigMaps. `toml_text.rs` writes it as limits.
+
+mod toml_text;
+
+use config::{problem::codes, strip_bom, yaml_options};
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
+use serde_json::Value;
+
+#[derive(Debug)]
+pub struct EnvoyYamlError {
+    pub code: &'static str,
+    pub message: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Domain {
+    /// The `name` key, which Envoy Gateway writes. It is ignored.
+    #[serde(rename = "name")]
+    _name: Option<IgnoredAny>,
+    domain: String,
+    descriptors: Option<Vec<Descriptor>>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
+struct Descriptor {
+    key: String,
+    value: Option<String>,
+    rate_limit: Option<RateLimit>,
+    descriptors: Option<Vec<Descriptor>>,
+    shadow_mode: bool,
+    share_threshold: bool,
+    detailed_metric: bool,
+    value_to_metric: bool,
+    quota_mode: bool,
+    metadata: Option<Value>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
+struct RateLimit {
+    requests_per_unit: u32,
+    unit: Option<String>,
+    unlimited: bool,
+    name: Option<String>,
+    replaces: Option<Vec<Replaced>>,
+    // envoyproxy/ratelimit accepts these at the wrong depth, too, and ignores them.
+    shadow_mode: Option<IgnoredAny>,
+    detailed_metric: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Replaced {
+    name: Option<String>,
+}
+
+/// Converts the YAML of envoyproxy/ratelimit into a shoal configuration, with comments on what differs. Returns `None` for any other input.
+pub fn convert_envoy_limits(text: &str) -> Option<Result<String, EnvoyYamlError>> {
+    let text = strip_bom(text);
+    let documents: Vec<Value> = read(text).ok()?;
+    let has = |key: &str| documents.iter().any(|document| document.get(key).is_some());
+    if has("openapi") || has("swagger") {
+        return None;
+    }
+    if has("domain") || has("descriptors") {
+        return Some(read(text).and_then(|domains| toml_text::write(&domains)));
+    }
+    let maps = documents.iter().filter(|document| document["kind"] == "ConfigMap").filter_map(|map| map["data"].as_object());
+    let files = maps.flatten().filter_map(|(name, text)| Some((name, text.as_str()?)));
+    let files: Vec<_> = files.filter(|(_, text)| text.lines().any(|line| line.trim_start().starts_with("domain:"))).collect();
+    let domains = files.iter().map(|(name, text)| {
+        read::<Domain>(text).map_err(|error| EnvoyYamlError { message: format!("in `{name}`: {}", error.message), ..error })
+    });
+    let domains = domains.collect::<Result<Vec<_>, _>>().map(|domains| domains.into_iter().flatten().collect::<Vec<_>>());
+    (!files.is_empty()).then(|| toml_text::write(&domains?))
+}
+
+fn read<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, EnvoyYamlError> {
+    let read = serde_saphyr::from_multiple_with_options(text, yaml_options(text.len()));
+    read.map_err(|error| EnvoyYamlError { code: codes::WRONG_TYPE, message: error.to_string() })
+}

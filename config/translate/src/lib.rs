@@ -1,0 +1,14 @@
+//! Translates the formats of other programs into a configuration: nginx, Kong, Envoy's rate limits, OpenAPI and Kubernetes objects.
+//!
+//! Every result goes through the checks of `config`. No request runs this code, so `cargo install` optimises it for size.
+//! Like `config`, this crate never opens a socket, reads the clock or waits.
+
+mod convert;
+mod envoy_yaml;
+pub mod objects;
+
+pub use convert::{
+    CONVERT_SIZE_MAX, Conversion, ConversionCounts, ConvertError, convert_kong, convert_nginx, convert_openapi, is_kong, is_nginx,
+    with_plain_variables,
+};
+pub use envoy_yaml::{EnvoyYamlError, convert_envoy_limits};

@@ -1,0 +1,91 @@
+//! Translates objects of Kubernetes into parts of a configuration, and says which status they should have.
+//!
+//! Every node does this for itself, and all come to the same result. Each rule of an object becomes a few tables, which are checked
+//! alone: a rule with an error keeps its place and refuses its requests, and all others are served.
+//!
+//! [`ObjectStore`] has the objects, [`Translator`] makes a configuration of them, and [`WritePlan`] decides what is written back.
+//!
+//! Objects are not replicated records, and have no trial or history. They are parsed into structs (`specs.rs`) and become tables of keys
+//! directly, without TOML text in between. An object is translated again only if something that it has read has changed.
+
+mod backends;
+mod challenges;
+mod context;
+mod gateways;
+mod ingress;
+mod merge;
+mod object;
+mod owners;
+mod part;
+mod pods;
+mod problem;
+mod report;
+mod routes;
+mod settings;
+mod specs;
+mod status;
+mod store;
+mod table;
+mod takings;
+mod tenants;
+mod tls_policy;
+mod translator;
+mod values;
+mod wishes;
+mod writes;
+
+pub use config::object_key::{ObjectKey, ObjectKind, WatchedObjects};
+pub use object::{Object, ObjectData};
+pub use report::{ObjectReport, convert_objects, is_kubernetes, objects_of};
+pub use store::ObjectStore;
+pub use translator::{ObjectCounts, ObjectNote, Translator};
+pub use writes::{Write, WriteMethod, WritePlan, WriteResult};
+
+use config::{
+    AuthProvider, CarriedFiles, ConfigSource, Endpoint, ServiceConfig,
+    object_key::{GATEWAY_GROUP, PART_FILE, host_owners_key, shortened, stable_hash},
+};
+use serde_json::Value;
+use std::sync::Arc;
+
+/// What the translation of Kubernetes objects needs from the node.
+pub trait ObjectHost {
+    /// Returns the source of the files and variables that `[[config.allow]]` grants to Kubernetes objects.
+    fn source(&self) -> &dyn ConfigSource;
+
+    /// Checks that the node can prepare these services and providers. The error says why not, such as a damaged password file.
+    fn try_prepare(&self, services: &[Arc<ServiceConfig>], providers: &[Arc<AuthProvider>], files: &CarriedFiles) -> Result<(), String>;
+
+    /// Returns the pods behind a port of a Kubernetes Service as endpoints without TLS, from its EndpointSlices.
+    fn endpoints(&self, service: &Value, slices: &[Value], port: u16) -> Vec<Endpoint>;
+
+    /// The host names of the certificate in a Secret's `tls.crt` and `tls.key`, in lower case.
+    fn certificate_names(&self, certificate: &[u8], key: &[u8]) -> Vec<String>;
+}
+
+/// Returns a JSON value as a string, or an empty string if it is none.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Returns a JSON value as a string, or `default`. The CRDs in an API server may set no defaults, so shoal supplies them.
+fn text_or<'v>(value: &'v Value, default: &'v str) -> &'v str {
+    value.as_str().unwrap_or(default)
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn texts(value: &Value) -> impl Iterator<Item = &str> {
+    items(value).iter().filter_map(Value::as_str)
+}
+
+fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+/// Returns a hash of `value` that is valid only for comparisons within one process.
+fn fingerprint(value: &impl std::hash::Hash) -> u64 {
+    std::hash::BuildHasher::hash_one(&std::hash::BuildHasherDefault::<std::hash::DefaultHasher>::default(), value)
+}

@@ -1,0 +1,261 @@
+//! What the translation of one object may read. All of it is noted, so that the object is translated again only when some of it changes.
+
+use super::{
+    GATEWAY_GROUP, ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore,
+    gateways::Parent,
+    ingress::{HostFacts, IngressHosts},
+    object::Body,
+    part::BuiltPart,
+    pods::pods_of,
+    problem::{Problem, Reason},
+    specs::{Reference, Unreadable, gateway::GrantSpec},
+};
+use config::{CertificateFiles, ColdSort as _, ObjectSettings, documents::ObjectFiles, shared_definitions::SharedDefinitions};
+use serde::de::DeserializeOwned;
+use std::{cell::RefCell, collections::HashMap, path::PathBuf, sync::Arc};
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Dependency {
+    Object(ObjectKey),
+    /// All Kubernetes objects of a kind in a namespace. An empty namespace means all namespaces.
+    All(ObjectKind, Arc<str>),
+    /// Whether the API server refuses to list this kind in this namespace.
+    Unknown(ObjectKind, Arc<str>),
+    /// Whether a port of a Service has a pod that is ready.
+    HasPods(Box<(ObjectKey, u16)>),
+    GatewayServices,
+    /// A Gateway or ListenerSet as routes see it.
+    Parent(ObjectKey),
+    /// A dependency on the combined settings that all Ingresses give this host.
+    Host(Box<str>),
+    /// Whether an Ingress has this path on this host.
+    HostPath(Box<(String, String)>),
+    /// The providers, limits and defaults of the file or the documents.
+    Shared,
+}
+
+/// The inputs that a translation has read, each with the change stamp that it had then.
+pub(super) type Dependencies = Box<[(Dependency, u64)]>;
+
+/// A snapshot of everything that the translation of Kubernetes objects may read.
+#[derive(Clone, Copy)]
+pub(super) struct Inputs<'a> {
+    pub(super) store: &'a ObjectStore,
+    pub(super) host: &'a dyn ObjectHost,
+    pub(super) settings: &'a ObjectSettings,
+    /// The shared providers, limits and defaults. `None` while the node does not know the defaults of its cluster.
+    pub(super) shared: Option<&'a SharedDefinitions>,
+    /// Shared definitions that are always available, for building parts that use none of them.
+    pub(super) any_shared: &'a SharedDefinitions,
+    pub(super) shared_stamp: u64,
+    pub(super) parents: &'a HashMap<ObjectKey, Parent>,
+    pub(super) hosts: &'a IngressHosts,
+    /// Whether this is for `shoal convert`, which assumes what only a cluster knows, and prints the parts.
+    pub(super) is_report: bool,
+}
+
+impl Inputs<'_> {
+    fn stamp(&self, dependency: &Dependency) -> u64 {
+        match dependency {
+            Dependency::Object(key) => self.store.stamp(key),
+            Dependency::All(kind, namespace) => self.store.collection_stamp(*kind, namespace),
+            Dependency::Unknown(kind, namespace) => self.store.is_unknown(*kind, namespace).into(),
+            Dependency::HasPods(port) => pods_of(self.store, self.host, &port.0, port.1).iter().any(|pod| !pod.drain).into(),
+            Dependency::GatewayServices => self.store.gateway_services_stamp(),
+            Dependency::Parent(key) => self.parents.get(key).map_or(0, |parent| parent.stamp),
+            Dependency::Host(host) => self.hosts.facts.get(&**host).map_or(0, super::fingerprint),
+            Dependency::HostPath(place) => self.hosts.paths.contains(&**place).into(),
+            Dependency::Shared => self.shared_stamp,
+        }
+    }
+
+    pub(super) fn are_unchanged(&self, dependencies: &Dependencies) -> bool {
+        dependencies.iter().all(|(dependency, stamp)| self.stamp(dependency) == *stamp)
+    }
+}
+
+pub(super) struct Context<'a> {
+    pub(super) inputs: Inputs<'a>,
+    seen: RefCell<Vec<Dependency>>,
+    /// The parts from the previous translation of the object, which are reused if they would be the same.
+    pub(super) earlier: RefCell<Vec<BuiltPart>>,
+    /// The problems to report as Kubernetes Events, each with its reason.
+    notes: RefCell<Vec<Problem>>,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(inputs: Inputs<'a>, earlier: Vec<BuiltPart>) -> Self {
+        Self { inputs, seen: RefCell::default(), earlier: RefCell::new(earlier), notes: RefCell::default() }
+    }
+
+    pub(super) fn finish(self) -> (Dependencies, Vec<Problem>) {
+        let mut seen = self.seen.into_inner();
+        seen.cold_sort();
+        seen.dedup();
+        let stamps: Vec<u64> = seen.iter().map(|dependency| self.inputs.stamp(dependency)).collect();
+        (seen.into_iter().zip(stamps).collect(), self.notes.into_inner())
+    }
+
+    pub(super) fn depend_on(&self, dependency: Dependency) {
+        self.seen.borrow_mut().push(dependency);
+    }
+
+    pub(super) fn note(&self, reason: Reason, message: impl Into<String>) {
+        let note = Problem::new(reason, message);
+        let mut notes = self.notes.borrow_mut();
+        if !notes.contains(&note) {
+            notes.push(note);
+        }
+    }
+
+    pub(super) fn take_notes(&self) -> Vec<Problem> {
+        self.notes.take()
+    }
+
+    fn body(&self, key: &ObjectKey) -> Option<&'a Body> {
+        let found = self.inputs.store.get(key);
+        // The store's key saves the memory of another.
+        self.depend_on(Dependency::Object(found.map_or(key, |object| object.key()).clone()));
+        found.map(|object| &*object.body)
+    }
+
+    pub(super) fn get<T: DeserializeOwned>(&self, key: &ObjectKey) -> Option<T> {
+        self.readable(self.body(key)?.read())
+    }
+
+    /// Returns a Kubernetes object that could be parsed. An unreadable one counts as missing, and an Event says so.
+    pub(super) fn readable<T>(&self, read: Result<T, Unreadable>) -> Option<T> {
+        read.map_err(|why| self.note(Reason::Unreadable, why.to_string())).ok()
+    }
+
+    fn holds(&self, dependency: Dependency) -> bool {
+        let holds = self.inputs.stamp(&dependency) != 0;
+        self.depend_on(dependency);
+        holds
+    }
+
+    pub(super) fn is_unknown(&self, kind: ObjectKind, namespace: &Arc<str>) -> bool {
+        self.holds(Dependency::Unknown(kind, Arc::clone(namespace)))
+    }
+
+    pub(super) fn has_pods(&self, service: &ObjectKey, port: u16) -> bool {
+        self.inputs.is_report || self.holds(Dependency::HasPods(Box::new((service.clone(), port))))
+    }
+
+    /// Returns the Kubernetes objects of a kind in a namespace, oldest first, and records the dependency on them.
+    pub(super) fn all(&self, kind: ObjectKind, namespace: &Arc<str>) -> Vec<&'a Arc<Body>> {
+        self.depend_on(Dependency::All(kind, Arc::clone(namespace)));
+        let mut all: Vec<_> = self.inputs.store.all(kind, namespace).collect();
+        all.cold_sort_by_key(|body| body.age());
+        all
+    }
+
+    pub(super) fn parent(&self, key: &ObjectKey) -> Option<&'a Parent> {
+        let found = self.inputs.parents.get_key_value(key);
+        self.depend_on(Dependency::Parent(found.map_or(key, |(key, _)| key).clone()));
+        found.map(|(_, parent)| parent)
+    }
+
+    pub(super) fn host_facts(&self, host: &str) -> Option<&'a HostFacts> {
+        self.depend_on(Dependency::Host(host.into()));
+        self.inputs.hosts.facts.get(host)
+    }
+
+    pub(super) fn host_has_path(&self, host: &str, path: &str) -> bool {
+        self.holds(Dependency::HostPath(Box::new((host.to_string(), path.to_string()))))
+    }
+
+    pub(super) fn shared(&self) -> Result<&'a SharedDefinitions, String> {
+        self.depend_on(Dependency::Shared);
+        self.inputs.shared.ok_or_else(|| "the node cannot serve the document `main`, which may protect this route".into())
+    }
+
+    /// Returns the data of a Secret or ConfigMap. The error says why it cannot be read.
+    pub(super) fn data(&self, key: &ObjectKey) -> Result<&'a ObjectData, String> {
+        let readable = &self.inputs.settings.secret_namespaces;
+        if !readable.is_empty() && !readable.contains(&key.namespace) {
+            return Err(format!("{key} cannot be read: its namespace is not among `secret_namespaces` of shoal's configuration"));
+        }
+        if self.body(key).is_none() {
+            let is_forbidden = self.is_unknown(key.kind, &key.namespace);
+            return Err(if is_forbidden {
+                format!("{key} cannot be read: shoal has no Role in its namespace")
+            } else {
+                format!("there is no {key}")
+            });
+        }
+        self.inputs.store.data(key).ok_or_else(|| format!("{key} cannot be read"))
+    }
+
+    /// Adds one key of a Secret or ConfigMap to `files`, and returns its path.
+    pub(super) fn file(&self, owner: &ObjectKey, key: &str, files: &mut ObjectFiles) -> Result<PathBuf, String> {
+        let (path, content) = self.data(owner)?.file(owner, key).ok_or_else(|| format!("{owner} has no key `{key}`"))?;
+        files.insert(path.clone(), content);
+        Ok(path)
+    }
+
+    pub(super) fn certificate(&self, secret: &ObjectKey, files: &mut ObjectFiles) -> Result<CertificateFiles, String> {
+        let data = self.data(secret)?;
+        if let Some(why) = &data.pair_problem {
+            return Err(format!("{secret} has no certificate with its key: {why}"));
+        }
+        if let Some(why) = &data.renewal_problem {
+            self.note(Reason::BrokenRenewal, format!("the earlier certificate of {secret} stays in use: {why}"));
+        }
+        Ok(CertificateFiles { cert: self.file(secret, "tls.crt", files)?, key: self.file(secret, "tls.key", files)? })
+    }
+
+    /// The host names of a Secret's certificate. `None` if they are not known.
+    pub(super) fn certificate_names(&self, secret: &ObjectKey) -> Option<Vec<String>> {
+        let data = self.data(secret).ok().filter(|data| !data.is_assumed && data.pair_problem.is_none())?;
+        Some(self.inputs.host.certificate_names(data.files.get("tls.crt")?, data.files.get("tls.key")?))
+    }
+
+    /// Joins the CA certificates of these Secrets or ConfigMaps in one file, and returns its path.
+    pub(super) fn authorities(&self, owners: &[ObjectKey], files: &mut ObjectFiles) -> Result<PathBuf, String> {
+        let mut each = ObjectFiles::new();
+        for owner in owners {
+            if let Some(why) = &self.data(owner)?.authorities_problem {
+                return Err(format!("{owner} has no CAs in `ca.crt`: {why}"));
+            }
+            self.file(owner, "ca.crt", &mut each)?;
+        }
+        let first = each.keys().next().ok_or("no CAs are named")?;
+        let path = if each.len() == 1 { first.clone() } else { first.with_file_name(format!("{:016x}.crt", super::fingerprint(&each))) };
+        files.insert(path.clone(), each.values().map(|content| &**content).collect::<Vec<_>>().join(&b'\n').into());
+        Ok(path)
+    }
+
+    /// Reads a reference of Gateway API to an object of the core group. One in another namespace needs a ReferenceGrant there.
+    /// `kinds` begins with the default, and `wrong_kind` is the reason for any other.
+    pub(super) fn reference(
+        &self,
+        from: &ObjectKey,
+        written: &Reference,
+        kinds: &[ObjectKind],
+        wrong_kind: Reason,
+    ) -> Result<ObjectKey, Problem> {
+        let Reference { group, name, .. } = written;
+        let kind = written.kind.as_deref().unwrap_or(kinds[0].name());
+        let Some(kind) = kinds.iter().find(|known| group.is_empty() && known.name() == kind) else {
+            let known = kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(" or a ");
+            return Err(Problem::new(wrong_kind, format!("`{name}` is of kind `{kind}` in the group `{group}`, and has to be a {known}")));
+        };
+        let to = ObjectKey::new(*kind, written.namespace.as_deref().unwrap_or(&from.namespace), name);
+        let is_from = |it: &Reference| {
+            it.group == GATEWAY_GROUP && it.kind.as_deref() == Some(from.kind.name()) && it.namespace.as_deref() == Some(&*from.namespace)
+        };
+        let is_to =
+            |it: &Reference| it.group.is_empty() && it.kind.as_deref() == Some(kind.name()) && (it.name.is_empty() || it.name == *name);
+        let grants = |grant: &&Arc<Body>| {
+            self.readable(grant.spec::<GrantSpec>()).is_some_and(|spec| spec.from.iter().any(is_from) && spec.to.iter().any(is_to))
+        };
+        if to.namespace == from.namespace
+            || !to.namespace.is_empty() && self.all(ObjectKind::ReferenceGrant, &to.namespace).iter().any(grants)
+        {
+            return Ok(to);
+        }
+        let message = format!("{to} needs a ReferenceGrant in its namespace, from {} in `{}`", from.kind.name(), from.namespace);
+        Err(Problem::new(Reason::RefNotPermitted, message))
+    }
+}

@@ -1,0 +1,183 @@
+//! The annotations that restrict access: networks, limits, passwords, and services that are asked. None is passed over.
+
+use super::{
+    annotations::{Annotations, own_secret},
+    external::External,
+    paths::IngressPath,
+    values,
+};
+use crate::objects::{
+    ObjectKey,
+    context::Context,
+    part::PartDraft,
+    problem::Reason,
+    stable_hash,
+    table::{Origin, Table},
+    texts,
+};
+use config::{AuthRule, documents::ObjectFiles, networks};
+use serde_json::Value;
+
+const ALLOW_LISTS: [&str; 2] = ["whitelist-source-range", "allowlist-source-range"];
+
+#[derive(Default)]
+pub(super) struct Access {
+    keys: Table,
+    /// The limits that the annotations define, by their names within the Ingress.
+    limits: Vec<(&'static str, Table)>,
+    basic: Option<Table>,
+    external: Option<External>,
+    files: ObjectFiles,
+    /// Whether the `auth` of `[defaults]` applies in addition to the Ingress's password, as ingress-nginx's `global-auth-url` does.
+    keeps_global_login: bool,
+    /// Whether the Ingress has `satisfy: any`, so that a caller needs to pass only one of its access checks.
+    pub(super) is_any_enough: bool,
+}
+
+impl Access {
+    pub(super) fn read(ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<Self, String> {
+        if annotations.asks_for_certificates() {
+            return Err(
+                "`auth-tls-secret` is not supported: a listener of shoal has one `client_ca` for all hosts. A Gateway can have its own"
+                    .into(),
+            );
+        }
+        let mut access = Self::default();
+        for (key, name) in [("allow", ALLOW_LISTS[0]), ("allow", ALLOW_LISTS[1]), ("deny", "denylist-source-range")] {
+            // ingress-nginx refuses all callers then.
+            if annotations.is_empty(name) && !(key == "allow" && ALLOW_LISTS.iter().any(|other| annotations.get(other).is_some())) {
+                return Err(format!("`{name}` is empty; give it networks, or take it away"));
+            }
+            if annotations.get(name).is_some() {
+                let networks: Vec<_> = annotations.list(name).into_iter().map(values::network).collect();
+                if networks.is_empty() {
+                    return Err(format!("`{name}` has no network"));
+                }
+                access.keys.set(key, networks);
+                access.keys.mark_origin(&Origin::required(name));
+            }
+        }
+        access.read_limits(annotations, cx)?;
+        access.read_basic(ingress, annotations, cx)?;
+        access.external = External::read(annotations, cx)?;
+        access.keeps_global_login = annotations.switch("enable-global-auth") != Some(false);
+        access.is_any_enough = annotations.get("satisfy") == Some("any");
+        Ok(access)
+    }
+
+    /// Whether the Ingress restricts access by networks, a password or an external authentication service.
+    pub(super) fn restricts(&self) -> bool {
+        !self.keys.entries.is_empty() || self.basic.is_some() || self.external.is_some()
+    }
+
+    fn read_limits(&mut self, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<(), String> {
+        let factor = annotations.number("limit-burst-multiplier").filter(|factor| *factor > 0).unwrap_or(5);
+        for (name, unit) in [("limit-rps", Some("s")), ("limit-rpm", Some("min")), ("limit-connections", None)] {
+            let Some(written) = annotations.get(name) else { continue };
+            let count: u64 = written.parse().map_err(|_| format!("`{name}` is a number, and not `{written}`"))?;
+            let mut table = match unit {
+                _ if count == 0 => continue,
+                Some(unit) => {
+                    Table::default().with("rate", format!("{count}/{unit}")).with("burst", count.saturating_mul(factor).min(1_000_000_000))
+                }
+                None => Table::default().with("concurrent", count.min(1_000_000)),
+            };
+            table.mark_origin(&Origin::required(name));
+            self.limits.push((name, table));
+            cx.note(
+                Reason::Differs,
+                "limits count the requests of all pods together, and answer 429; in ingress-nginx each pod counts, and answers 503",
+            );
+        }
+        for name in ["limit-whitelist", "limit-allowlist"].into_iter().filter(|name| annotations.get(name).is_some()) {
+            cx.note(Reason::NoEffect, format!("`{name}` has no effect: the limits hold for all callers"));
+        }
+        Ok(())
+    }
+
+    fn read_basic(&mut self, ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<(), String> {
+        let realm = annotations.get("auth-realm");
+        let secret = match (annotations.get("auth-type"), annotations.get("auth-secret"), annotations.get("auth-secret-type")) {
+            (None, None, _) => return Ok(()),
+            (Some("basic"), Some(secret), None | Some("auth-file")) => own_secret(ingress, "auth-secret", secret)?,
+            _ => {
+                return Err(
+                    "shoal knows `auth-type: basic` with an `auth-secret` whose key `auth` is a file of htpasswd, and no other form".into(),
+                );
+            }
+        };
+        let mut table =
+            Table::default().with("type", "basic").with("file", cx.file(&secret, "auth", &mut self.files)?.display().to_string());
+        match realm {
+            Some(realm) if config::is_realm(realm) => table.set("realm", realm),
+            Some(_) => cx.note(Reason::NoEffect, "`auth-realm` has no effect: it may have only printable ASCII, without quotes"),
+            None => {}
+        }
+        table.mark_origin(&Origin::required("auth-secret"));
+        self.basic = Some(table);
+        Ok(())
+    }
+
+    /// Returns the route keys that restrict access to a path under `host`, and defines the providers and limits that they name.
+    pub(super) fn keys(
+        &self,
+        (ingress, path): (&ObjectKey, &IngressPath),
+        host: &str,
+        part: &mut PartDraft,
+        cx: &Context<'_>,
+    ) -> Result<Table, String> {
+        let mut keys = self.keys.clone();
+        part.files.extend(self.files.clone());
+        let mut define = |kind: &str, name: &str, table: Table| {
+            let name = ingress.part_name(name);
+            part.definitions.insert((kind.into(), name.clone()), table);
+            name
+        };
+        if !self.limits.is_empty() {
+            keys.set("limit", self.limits.iter().map(|(name, table)| define("limit", name, table.clone())).collect::<Vec<_>>());
+        }
+        if path.is_challenge() {
+            return Ok(keys);
+        }
+        let mut providers: Vec<_> = self.basic.iter().map(|table| define("auth", "basic", table.clone())).collect();
+        let shared = cx.shared()?;
+        let global = if self.keeps_global_login { shared.default_auth() } else { None };
+        if let Some(external) = &self.external {
+            let table = external.table(ingress, host, &path.variables(ingress), cx)?;
+            // Paths of one host share the provider, unless its address has a variable of the path.
+            let identity = if external.depends_on_path() { format!("{host}{}", path.path) } else { host.to_string() };
+            providers.push(define("auth", &format!("auth-{:08x}", stable_hash(&identity) >> 32), table));
+        } else if let Some(global) = global
+            && (!providers.is_empty() || self.is_any_enough && keys.has("allow"))
+        {
+            let is_joinable = global.names.len() == 1 || global.rule == if self.is_any_enough { AuthRule::Any } else { AuthRule::All };
+            if !is_joinable || !global.exempt.is_empty() {
+                return Err(
+                    "a route cannot ask for this and for the `auth` of [defaults]; `enable-global-auth: false` does without that".into()
+                );
+            }
+            providers.extend(global.names.iter().map(|name| name.value.to_string()));
+        }
+        match &providers[..] {
+            [] if !self.keeps_global_login => keys.set("auth", "none"),
+            [] => {}
+            _ if self.is_any_enough => {
+                let exempt = exempt_networks(&keys.take(&["allow", "deny"]))?;
+                keys.set("auth.any", providers);
+                keys.set("auth.except", exempt);
+            }
+            [only] => keys.set("auth", only.as_str()),
+            all => keys.set("auth.all", all),
+        }
+        Ok(keys)
+    }
+}
+
+/// Returns the networks that are exempt from authentication. With `satisfy: any`, callers from the networks of `allow` need no credential,
+/// unless `deny` has them. All others can show one.
+fn exempt_networks(lists: &Table) -> Result<Value, String> {
+    let read = |key: &str| networks::parse(lists.get(key).into_iter().flat_map(|entry| texts(&entry.value)));
+    let exempt = read("allow").zip(read("deny")).and_then(|(allowed, denied)| networks::without_all(allowed, &denied));
+    let exempt = exempt.ok_or("a `source-range` has something that is no network")?;
+    Ok(exempt.iter().map(ToString::to_string).collect())
+}

@@ -1,0 +1,86 @@
+//! `default-backend` and `custom-http-errors`: the Service that answers while a path has no pods, and that writes the pages for errors.
+
+use super::{annotations::Annotations, paths::IngressPath};
+use crate::objects::{
+    ObjectKey, ObjectKind,
+    backends::{Backend, ServiceVariant},
+    context::Context,
+    part::{PartDraft, RouteDraft},
+    problem::Reason,
+};
+use config::check::ErrorServiceDraft;
+use serde_json::json;
+
+#[derive(Default)]
+pub(super) struct CustomErrors {
+    backend: Option<Backend>,
+    statuses: Vec<u16>,
+    is_for_endpoints: bool,
+}
+
+/// Returns the headers that tell the error Service which Ingress path an error belongs to.
+fn headers(ingress: &ObjectKey, path: &IngressPath) -> Vec<(&'static str, String)> {
+    let variables = path.variables(ingress);
+    let names = [
+        ("x-namespace", "$namespace"),
+        ("x-ingress-name", "$ingress_name"),
+        ("x-service-name", "$service_name"),
+        ("x-service-port", "$service_port"),
+    ];
+    names.into_iter().map(|(header, variable)| (header, variables.resolve(variable))).collect()
+}
+
+impl CustomErrors {
+    pub(super) fn read(ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Self {
+        let mut errors = Self { is_for_endpoints: !annotations.is_on("disable-proxy-intercept-errors"), ..Self::default() };
+        for written in annotations.list("custom-http-errors") {
+            match written.parse() {
+                Ok(status @ 400..600) => errors.statuses.push(status),
+                _ => cx.note(Reason::NoEffect, format!("`{written}` in `custom-http-errors` has no effect: it is no status of an error")),
+            }
+        }
+        match annotations
+            .get("default-backend")
+            .map(|name| Backend::first_of(ObjectKey::new(ObjectKind::Service, &ingress.namespace, name), cx))
+        {
+            Some(Ok(backend)) => errors.backend = Some(backend),
+            Some(Err(problem)) => cx.note(Reason::NoEffect, format!("`default-backend` has no effect: {}", problem.message)),
+            None if errors.statuses.is_empty() => {}
+            None => {
+                cx.note(Reason::Differs, "`custom-http-errors` has no `default-backend`, so these errors get a line of text as their body")
+            }
+        }
+        errors
+    }
+
+    /// Applies `default-backend` and `custom-http-errors` to a route that forwards to `own`.
+    pub(super) fn apply(
+        &self,
+        (ingress, path): (&ObjectKey, &IngressPath),
+        own: &Backend,
+        route: &mut RouteDraft,
+        part: &mut PartDraft,
+        cx: &Context<'_>,
+    ) {
+        let Some(backend) = &self.backend else {
+            if self.is_for_endpoints {
+                for status in &self.statuses {
+                    route.table.set_in("errors", &status.to_string(), json!({ "body": "{status} {title}\n", "endpoint": true }));
+                }
+            }
+            return;
+        };
+        let service = backend.define(&ServiceVariant::default(), part);
+        let headers = headers(ingress, path);
+        if !own.has_pods(cx) && backend.has_pods(cx) {
+            route.table.set("service", service);
+            route.table.set_in("request.set", "x-format", "{header.accept}");
+            for (name, value) in headers.into_iter().chain([("x-code", "503".into())]) {
+                route.table.set_header("request.set", name, &value);
+            }
+        } else if !self.statuses.is_empty() {
+            route.extras.error_service =
+                Some(ErrorServiceDraft { service, statuses: self.statuses.clone(), is_for_endpoints: self.is_for_endpoints, headers });
+        }
+    }
+}

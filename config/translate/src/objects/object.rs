@@ -1,0 +1,172 @@
+//! What is kept of each Kubernetes object.
+
+use super::{
+    ObjectKey, ObjectKind, items, members,
+    specs::{self, Unreadable, WithSpec, gateway, ingress, route},
+    text,
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Map, Value, json};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+
+/// The annotation on an Ingress or a Service that names a ConfigMap with shoal settings.
+pub(super) const SETTINGS_ANNOTATION: &str = "shoal/settings";
+/// The label that names the GatewayClass on the Services that shoal creates for Gateways.
+pub(super) const CLASS_LABEL: &str = "shoal/gateway-class";
+
+/// A Kubernetes object as it was last seen. Its JSON is kept as a string, which takes a tenth of the memory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Object {
+    pub(super) body: Arc<Body>,
+    /// The `resourceVersion` of the Kubernetes object.
+    pub(super) version: Arc<str>,
+    pub(super) status: Arc<str>,
+}
+
+/// The content of a Kubernetes object that a translation may depend on.
+#[derive(PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub(super) struct Body {
+    pub(super) key: ObjectKey,
+    pub(super) uid: Box<str>,
+    pub(super) generation: u64,
+    /// The creation time in seconds since 1970. An object that has not been created yet counts as the youngest.
+    pub(super) created: i64,
+    json: Box<str>,
+}
+
+impl Body {
+    pub(super) fn value(&self) -> Value {
+        serde_json::from_str(&self.json).unwrap_or_default()
+    }
+
+    pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, Unreadable> {
+        specs::read(&self.key, self.value())
+    }
+
+    pub(super) fn spec<T: DeserializeOwned + Default>(&self) -> Result<T, Unreadable> {
+        self.read::<WithSpec<T>>().map(|object| object.spec)
+    }
+
+    /// Checks that the fields which shoal reads from this Kubernetes object have the types that its kind specifies.
+    pub(super) fn check(&self) -> Result<(), Unreadable> {
+        match self.key.kind {
+            ObjectKind::Namespace => self.read::<specs::Namespace>().map(drop),
+            ObjectKind::Service => self.read::<specs::Service>().map(drop),
+            ObjectKind::Ingress => self.read::<ingress::Ingress>().map(drop),
+            ObjectKind::GatewayClass => self.spec::<gateway::ClassSpec>().map(drop),
+            ObjectKind::Gateway => self.spec::<gateway::GatewaySpec>().map(drop),
+            ObjectKind::ListenerSet => self.spec::<gateway::ListenerSetSpec>().map(drop),
+            ObjectKind::HttpRoute | ObjectKind::GrpcRoute => self.spec::<route::RouteSpec>().map(drop),
+            ObjectKind::ReferenceGrant => self.spec::<gateway::GrantSpec>().map(drop),
+            ObjectKind::BackendTlsPolicy => self.spec::<gateway::PolicySpec>().map(drop),
+            ObjectKind::EndpointSlice | ObjectKind::Secret | ObjectKind::ConfigMap | ObjectKind::Event => Ok(()),
+        }
+    }
+
+    /// Returns the sort key by which Kubernetes objects win a tie: the oldest first, then by namespace and name.
+    pub(super) fn age(&self) -> (i64, &str, &str, ObjectKind) {
+        (self.created, &self.key.namespace, &self.key.name, self.key.kind)
+    }
+}
+
+impl Object {
+    /// Reads a Kubernetes object, keeping only the fields that shoal uses. The annotations of a Secret are dropped, because they may have
+    /// its data.
+    pub fn read(kind: ObjectKind, object: &Value) -> Self {
+        let metadata = &object["metadata"];
+        let spec = &object["spec"];
+        let only =
+            |value: &Value, keys: &[&str]| members(value).filter(|(key, _)| keys.contains(&key.as_str())).map(owned).collect::<Value>();
+        let kept = match kind {
+            ObjectKind::Secret | ObjectKind::ConfigMap | ObjectKind::Event => Value::Null,
+            ObjectKind::Namespace => json!({ "labels": metadata["labels"] }),
+            ObjectKind::Service => {
+                let mut kept = json!({
+                    "spec": only(spec, &["type", "ports", "externalName", "clusterIP", "externalIPs"]),
+                    "annotations": only(&metadata["annotations"], &[SETTINGS_ANNOTATION]),
+                    "addresses": object["status"]["loadBalancer"]["ingress"],
+                });
+                if metadata["labels"][CLASS_LABEL].is_string() {
+                    (kept["spec"], kept["labels"], kept["annotations"]) =
+                        (spec.clone(), metadata["labels"].clone(), metadata["annotations"].clone());
+                }
+                kept
+            }
+            ObjectKind::EndpointSlice => {
+                let endpoints: Value =
+                    items(&object["endpoints"]).iter().map(|it| only(it, &["addresses", "conditions", "zone"])).collect();
+                let service = &metadata["labels"]["kubernetes.io/service-name"];
+                json!({ "service": service, "addressType": object["addressType"], "ports": object["ports"], "endpoints": endpoints })
+            }
+            ObjectKind::Ingress => {
+                let annotations = members(&metadata["annotations"]).filter(|(key, _)| !key.starts_with("kubectl.kubernetes.io/"));
+                json!({ "spec": spec, "annotations": annotations.map(owned).collect::<Map<_, _>>() })
+            }
+            _ => json!({ "spec": spec }),
+        };
+        let created = text(&metadata["creationTimestamp"]).parse().map_or(i64::MAX, jiff::Timestamp::as_second);
+        let uid = text(&metadata["uid"]).into();
+        let generation = metadata["generation"].as_u64().unwrap_or_default();
+        let has_status = kind.is_custom() || kind == ObjectKind::Ingress;
+        Self {
+            body: Arc::new(Body { key: ObjectKey::of(kind, object), uid, generation, created, json: kept.to_string().into() }),
+            version: text(&metadata["resourceVersion"]).into(),
+            status: if has_status { object["status"].to_string().into() } else { Arc::default() },
+        }
+    }
+
+    /// Returns a slight overestimate of the object's size as JSON, so that the buffer for the saved copy of all objects need not grow.
+    pub(super) fn size_in_copy(&self) -> usize {
+        256 + self.key().namespace.len() + self.key().name.len() + self.body.json.len() * 4 / 3
+    }
+
+    pub fn key(&self) -> &ObjectKey {
+        &self.body.key
+    }
+}
+
+fn owned((key, value): (&String, &Value)) -> (String, Value) {
+    (key.clone(), value.clone())
+}
+
+/// The fetched data of a Secret or ConfigMap, with the results of checking its certificates.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct ObjectData {
+    /// The `resourceVersion` that was fetched.
+    pub version: Arc<str>,
+    pub files: BTreeMap<String, Arc<[u8]>>,
+    /// Why `tls.crt` and `tls.key` are no certificate with its key.
+    pub pair_problem: Option<String>,
+    /// Why `ca.crt` has no usable CA certificates.
+    pub authorities_problem: Option<String>,
+    /// What is wrong with the renewed certificate and key, while those of an earlier version of the Secret stay in use.
+    pub renewal_problem: Option<String>,
+    /// The `resourceVersion` at which the data in `files` last changed. It is part of the paths of these files.
+    pub files_version: Arc<str>,
+    /// Whether this is a stand-in for a Secret that cannot be read, used where only routes are checked. It has every key, with empty
+    /// content.
+    pub is_assumed: bool,
+}
+
+impl ObjectData {
+    /// Returns this data as the successor of `earlier`. If a renewal is broken, the certificate and key that have worked are kept.
+    pub(super) fn following(mut self, earlier: Option<&Self>) -> Self {
+        self.files_version = Arc::clone(&self.version);
+        let Some(earlier) = earlier.filter(|earlier| !earlier.is_assumed) else { return self };
+        if earlier.pair_problem.is_none() && self.pair_problem.is_some() {
+            self.renewal_problem = self.pair_problem.take();
+            self.files.extend(
+                earlier.files.iter().filter(|(key, _)| ["tls.crt", "tls.key"].contains(&key.as_str())).map(|(a, b)| (a.clone(), b.clone())),
+            );
+        }
+        if self.files == earlier.files {
+            self.files_version = Arc::clone(&earlier.files_version);
+        }
+        self
+    }
+
+    pub(super) fn file(&self, owner: &ObjectKey, key: &str) -> Option<(PathBuf, Arc<[u8]>)> {
+        let content = self.files.get(key).cloned().or_else(|| self.is_assumed.then(Arc::default))?;
+        Some((format!("/{}/{}/{key}", owner.document(), self.files_version).into(), content))
+    }
+}

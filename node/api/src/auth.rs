@@ -1,0 +1,172 @@
+//! Requests and replies about providers, sessions of users, tokens of operators, and the audit log.
+
+use super::clients::{RecordHolders, VerifyingKeyReport, keys::ApiKeyChange};
+use config::AdminRole;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::{Map, Value, json};
+use std::sync::Arc;
+
+/// A provider that authenticates callers.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ProviderReport {
+    /// The provider's name.
+    pub provider: String,
+    /// The provider's type, as in the configuration.
+    pub r#type: String,
+    /// `enforce` or `shadow`.
+    pub mode: String,
+    pub place: ProviderPlace,
+    /// The token issuer. Only for a provider that verifies tokens.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub issuer: Option<IssuerReport>,
+}
+
+/// Where the configuration defines a provider.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ProviderPlace {
+    pub file: String,
+    pub line: u32,
+    pub column: u32,
+}
+
+/// The issuer of tokens, and the keys that this node has of it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct IssuerReport {
+    pub name: String,
+    /// Where the keys come from.
+    pub keys_from: String,
+    pub keys: Vec<VerifyingKeyReport>,
+    pub unused_keys: Vec<UnusedIssuerKey>,
+    pub fetched_s_ago: Option<u64>,
+    pub next_fetch_in_s: Option<u64>,
+    /// The member that has fetched the keys for this node.
+    pub fetched_by: Option<Arc<str>>,
+    /// Why the last fetch failed.
+    pub last_error: Option<String>,
+}
+
+/// A key of an issuer that verifies no token.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct UnusedIssuerKey {
+    pub id: Option<String>,
+    pub why: String,
+}
+
+/// The user whose login sessions are to end.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Logout")]
+pub struct LogoutOrder {
+    /// The user's `sub`, `oid`, `email` or `preferred_username`, or the client's name.
+    pub user: String,
+    /// Only the sessions of this provider.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provider: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct EndedSessions {
+    pub user: String,
+    /// The providers at which the user's sessions have ended.
+    pub providers: Vec<String>,
+    /// The members that have stored the logout; only with `wait`. A member that is missing still accepts the sessions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<RecordHolders>,
+}
+
+/// A token to create for an operator.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewToken {
+    /// The person or program that will use the token.
+    pub name: String,
+    #[schemars(length(min = 1), extend("items" = admin_role_schema()))]
+    pub roles: Vec<String>,
+    /// Confines `config-admin` to these documents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<String>", length(min = 1), example = ["orders*"])]
+    pub documents: Option<Vec<String>>,
+    /// The time from now until the token expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(example = &"90d")]
+    pub expires_in: Option<String>,
+    /// The networks that the token may be used from; any if not set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub networks: Option<Vec<String>>,
+    /// The methods that the token may be used with; all if not set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub methods: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disabled: Option<bool>,
+    /// Accepted and not used: the scopes of a token are its roles.
+    #[serde(default, rename = "scopes", skip_serializing)]
+    #[schemars(skip)]
+    pub _scopes: IgnoredAny,
+}
+
+/// One page of the audit log, the latest entry first.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AuditLogPage {
+    pub items: Vec<AuditLogEntry>,
+    /// The `cursor` of the next page; null on the last one.
+    pub next: Option<String>,
+    /// The nodes whose audit log entries are missing or were changed.
+    pub not_whole: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AuditLogEntry {
+    pub when: String,
+    pub node: Arc<str>,
+    /// The entry's sequence number on its node.
+    pub number: u64,
+    /// The operator who made the request.
+    pub who: Arc<str>,
+    /// The operator's address.
+    pub from: Option<String>,
+    /// The method and the path.
+    pub what: String,
+    /// The path of what was created.
+    pub made: Option<String>,
+    /// An object with `from` and `to` for each value that was changed. Other values describe the command.
+    pub changed: Option<Map<String, Value>>,
+    /// The status of the response.
+    pub status: u16,
+}
+
+/// One value of [`AuditLogEntry::changed`], before and after the command.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AuditedValue {
+    pub from: Value,
+    pub to: Value,
+}
+
+impl NewToken {
+    /// Returns the new token's settings as a change to be applied to an API key that has none.
+    pub fn terms(&self) -> ApiKeyChange {
+        ApiKeyChange {
+            name: None,
+            scopes: Some(Some(self.roles.clone())),
+            plan: self.plan.clone().map(Some),
+            networks: self.networks.clone().map(Some),
+            methods: self.methods.clone().map(Some),
+            expires_in: self.expires_in.clone().map(Some),
+            disabled: self.disabled,
+        }
+    }
+}
+
+/// Returns the schema of an admin role. Requests carry roles as strings, so that the node can say which ones it knows.
+pub(super) fn admin_role_schema() -> Value {
+    json!({ "type": "string", "enum": AdminRole::ALL.map(AdminRole::as_str) })
+}

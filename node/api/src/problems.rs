@@ -1,0 +1,71 @@
+//! Replies about the list of problems.
+
+use super::SilentMember;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Note,
+    // A severity of a later release must not pass for a note.
+    #[default]
+    #[serde(other)]
+    Problem,
+}
+
+impl Severity {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Note => "note",
+            Self::Problem => "problem",
+        }
+    }
+}
+
+/// A problem or a note that nodes report about a service, node, certificate or the like.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NodeProblem {
+    /// The kind of problem, such as `service_down`.
+    pub kind: String,
+    /// `problem` if requests or messages fail, or will unless an operator acts; otherwise `note`.
+    pub severity: Severity,
+    /// The heading for problems of this kind, such as "services without an endpoint that works".
+    pub title: String,
+    /// The service, node, certificate or the like.
+    pub subject: String,
+    pub cause: String,
+    /// The nodes that report the problem.
+    pub nodes: Vec<String>,
+    /// When a node first noticed the problem, by the clock of the node that was asked.
+    pub since: String,
+    pub for_s: u64,
+    /// The command that tells more, without the program's name.
+    pub next: String,
+}
+
+/// All problems of one kind, in the words of `shoal status`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Finding {
+    pub level: Severity,
+    /// The title and the first subjects.
+    pub text: String,
+    /// For each of these subjects: where, since when, and why.
+    pub details: Vec<String>,
+    /// The command that tells more, without the program's name.
+    pub next: String,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ClusterProblems {
+    /// Whether the cluster has no problems, only notes.
+    pub is_well: bool,
+    /// The findings, problems before notes.
+    pub findings: Vec<Finding>,
+    pub items: Vec<NodeProblem>,
+    /// The members that have not answered. They are also listed among the items.
+    pub silent: Vec<SilentMember>,
+}

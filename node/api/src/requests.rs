@@ -1,0 +1,179 @@
+//! Requests and replies about recent requests.
+
+use super::SilentMember;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+
+/// The recent requests in a node's memory that match the query.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct FoundRequests {
+    /// The matching requests, newest first.
+    pub items: Vec<RecentRequest>,
+    /// Whether older requests match, too.
+    pub more: bool,
+    /// The kinds of which older requests were dropped for lack of room.
+    pub forgotten: Vec<String>,
+    /// The time of the oldest request that is remembered, whether it matches or not.
+    pub oldest: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ClusterRequests {
+    #[serde(flatten)]
+    pub found: FoundRequests,
+    pub silent: Vec<SilentMember>,
+}
+
+/// The request's line of the access log, with some more fields.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RecentRequest {
+    /// When the request ended.
+    pub ts: String,
+    /// Why the request is remembered: `failed`, `refused`, `slow`, `retried` or `sampled`.
+    pub kind: String,
+    pub level: String,
+    /// `request`, or `delivery` for one that the node itself has sent from a queue.
+    pub msg: String,
+    pub request_id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trace_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub span_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent_span_id: Option<String>,
+    pub node: String,
+    pub region: String,
+    /// The revision of the configuration.
+    pub config: String,
+    pub method: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The request's path, without the query.
+    pub path: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub route: Option<String>,
+    /// Where the route is in the configuration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub route_at: Option<String>,
+    pub status: u16,
+    /// The error code, if the node itself has answered with an error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_code: Option<String>,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    pub dur_ms: f64,
+    /// The milliseconds until the head of the response.
+    pub head_ms: f64,
+    /// The time spent waiting for endpoints.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upstream_ms: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    /// The endpoint of the last attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upstream: Option<String>,
+    pub retries: u32,
+    /// The attempts at endpoints. Only if there was more than one attempt, or one failed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub attempts: Vec<RequestAttempt>,
+    /// What the cache did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache: Option<String>,
+    /// Why the cache did not store the response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_stored: Option<String>,
+    /// Why a body or a parameter was refused, or would be outside shadow mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_problem: Option<String>,
+    /// The place of a condition that was false or failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub condition_text: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub condition_error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub processors: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub processor_error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub login: Option<String>,
+    /// The rule that bans the caller.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ban: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirrors: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cost: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cost_basis: Option<String>,
+    /// The limit that refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remaining: Option<RequestAllowance>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
+    /// The id of the API key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    pub peer_ip: String,
+    pub client_ip: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<String>,
+    pub proto: String,
+    /// The header `User-Agent`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ua: Option<String>,
+    /// The headers that the configuration has chosen for the access log.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+    /// The claims that the configuration has chosen for the access log.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<String, String>,
+    /// The queue that the message came from. Only for a delivery, as are `message_id`, `attempt` and `result`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attempt: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<String>,
+    /// Pairs of a topic and a sentence, if all members were asked for an `id`. An empty topic continues the one before.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub story: Vec<[String; 2]>,
+    /// Further fields of the access log, which a member of a later release may have.
+    #[serde(flatten)]
+    pub further: Map<String, Value>,
+}
+
+/// One attempt at an endpoint.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RequestAttempt {
+    pub upstream: String,
+    /// Such as `answered`, `refused` or `timeout`.
+    pub outcome: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<u16>,
+    /// The milliseconds until the head of the response arrived, or the attempt failed.
+    pub duration_ms: f64,
+}
+
+/// Of the limits that counted the request, the one with the least remaining.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RequestAllowance {
+    pub limit: String,
+    pub left: u64,
+    /// The burst of the limit.
+    pub of: u64,
+}

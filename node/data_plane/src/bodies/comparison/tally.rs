@@ -1,0 +1,114 @@
+//! Adds up the differences of one mirror at one node, and decides when the present service is asked again to find noise.
+
+use super::{
+    Difference,
+    names::{CommonNames, SeenNames},
+};
+use api::mirrors::DifferenceReport;
+use config::{JsonPath, JsonStep};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
+
+/// The most differences that are counted separately. Beyond it, new differences of an operation count as one, at the path `**`.
+const ROWS_MAX: usize = 1_000;
+
+/// The most clients that one difference names.
+const CLIENTS_MAX: usize = 20;
+
+/// How many times a difference is checked for noise, by repeating the request at the route's own service. From then on, one request in this
+/// many is checked.
+const CHECKS: u64 = 20;
+
+#[derive(Default)]
+pub(crate) struct Tally {
+    /// The counts by operation and difference.
+    rows: BTreeMap<(Arc<str>, Difference), Row>,
+    /// The field names that are common enough to be shown. `None` where an OpenAPI document lists the fields.
+    names: Option<CommonNames>,
+}
+
+struct Row {
+    requests: u64,
+    last: Instant,
+    clients: BTreeMap<Arc<str>, u64>,
+    /// The numbers of repeated requests that check this difference for noise: those begun, those with a result, and those in which the
+    /// route's own service differed from itself.
+    asked: u64,
+    checked: u64,
+    noisy: u64,
+}
+
+/// The result of comparing the answers to one request.
+pub(crate) struct Compared<'a> {
+    pub(crate) operation: &'a Arc<str>,
+    pub(crate) client: Option<&'a Arc<str>>,
+    pub(crate) differences: &'a BTreeSet<Difference>,
+    /// The field names in the responses. `None` where an OpenAPI document lists the fields.
+    pub(crate) names: Option<SeenNames>,
+    /// Whether the request may be sent again.
+    pub(crate) is_repeatable: bool,
+}
+
+impl Tally {
+    /// Counts the differences between one response and its mirror's. Returns whether to repeat the request at the route's own service, to
+    /// see whether they are noise.
+    pub(crate) fn add(&mut self, Compared { operation, client, differences, names, is_repeatable }: Compared<'_>, now: Instant) -> bool {
+        if let Some(names) = names {
+            self.names.get_or_insert_default().add(names);
+        }
+        let keys: BTreeSet<_> = differences.iter().map(|difference| self.key(operation, difference)).collect();
+        let mut is_check_due = false;
+        for key in keys {
+            let row =
+                self.rows.entry(key).or_insert(Row { requests: 0, last: now, clients: BTreeMap::new(), asked: 0, checked: 0, noisy: 0 });
+            (row.requests, row.last) = (row.requests + 1, now);
+            if let Some(client) = client.filter(|client| row.clients.len() < CLIENTS_MAX || row.clients.contains_key(*client)) {
+                *row.clients.entry(client.clone()).or_default() += 1;
+            }
+            if is_repeatable && (row.asked < CHECKS || row.requests.is_multiple_of(CHECKS)) {
+                row.asked += 1;
+                is_check_due = true;
+            }
+        }
+        is_check_due
+    }
+
+    /// Records whether differences are noise. `found` are those of the mirror's response, and `own` those of a second response from the
+    /// route's own service.
+    pub(crate) fn add_check(&mut self, operation: &Arc<str>, found: &BTreeSet<Difference>, own: &BTreeSet<Difference>) {
+        for difference in found {
+            if let Some(row) = self.rows.get_mut(&(operation.clone(), difference.clone())) {
+                row.checked += 1;
+                row.noisy += u64::from(own.contains(difference));
+            }
+        }
+    }
+
+    fn key(&self, operation: &Arc<str>, difference: &Difference) -> (Arc<str>, Difference) {
+        let key = (operation.clone(), difference.clone());
+        let rest = Difference { path: vec![JsonStep::AnyDepth], kind: super::DifferenceKind::Value };
+        if self.rows.len() < ROWS_MAX || self.rows.contains_key(&key) { key } else { (key.0, rest) }
+    }
+
+    /// Returns the counted differences. Several may have the same path, where names are not shown.
+    pub(crate) fn report(&self, now: Instant) -> impl Iterator<Item = DifferenceReport> {
+        let shown = |step: &JsonStep| match (step, &self.names) {
+            (JsonStep::Name(name), Some(common)) if !common.contains(name) => JsonStep::AnyName,
+            _ => step.clone(),
+        };
+        self.rows.iter().map(move |((operation, difference), row)| DifferenceReport {
+            operation: operation.to_string(),
+            path: JsonPath(difference.path.iter().map(shown).collect()).to_string(),
+            difference: difference.kind.text(),
+            requests: row.requests,
+            last_s: now.saturating_duration_since(row.last).as_secs(),
+            clients: row.clients.iter().map(|(client, count)| (client.to_string(), *count)).collect(),
+            checked: row.checked,
+            noisy: row.noisy,
+            is_noise: false,
+        })
+    }
+}

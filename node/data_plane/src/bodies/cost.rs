@@ -1,0 +1,214 @@
+//! Decides what a request costs, from what its response reports and from how it has ended.
+//!
+//! A body is read in pieces of any size and none is kept: `unpacker` undoes its compression, `events` finds the JSON in it, and `fields` the
+//! numbers in that. `request/cost.rs` passes the response in, and charges the result to the limits.
+
+pub(crate) mod background;
+mod events;
+mod fields;
+mod unpacker;
+
+use super::content_head::ContentHead;
+use background::{ChargedWork, StoredWork};
+use config::{CostSource, ReportedCost};
+use events::EventReader;
+use http::{HeaderMap, HeaderName, StatusCode};
+use std::sync::Arc;
+use unpacker::Unpacker;
+
+/// The bytes per model token, as a rule of thumb for English text.
+const BYTES_PER_TOKEN: u64 = 4;
+
+pub(crate) struct CostMeter {
+    settings: Arc<ReportedCost>,
+    /// The response status. `None` until an endpoint's response to this request has begun.
+    status: Option<StatusCode>,
+    /// The cost reported in headers or trailers.
+    reported: Reported,
+    body: Option<Unpacker>,
+    is_complete: bool,
+}
+
+/// The cost that a response has reported so far.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+struct Reported {
+    /// The sum of the reported costs. `None` if the response has had no number.
+    sum: Option<u64>,
+    /// Whether a cost field of the response was not a number, or the body could not be decompressed.
+    has_invalid: bool,
+    /// The estimated LLM tokens of the text that has been streamed since the response last reported a count.
+    uncounted_tokens: u64,
+    stored: StoredWork,
+}
+
+/// Facts about a finished request that affect its cost and are not in the response.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct RequestEnd {
+    /// Whether the caller has left while an endpoint worked on the request, before the head of the response.
+    pub(crate) is_abandoned: bool,
+    pub(crate) is_failed_call: bool,
+    pub(crate) bytes_in: u64,
+    /// A hash of the path, if the request only reads.
+    pub(crate) read_path: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Charge {
+    /// The cost to charge, between `min` and `max` of the route.
+    pub(crate) cost: u64,
+    pub(crate) basis: CostBasis,
+}
+
+/// How the cost charged for a request was determined, such as from the response's own number or from the route's minimum.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CostBasis {
+    Reported,
+    Capped,
+    Partial,
+    Missing,
+    Invalid,
+    Minimum,
+}
+
+impl CostBasis {
+    pub const ALL: [Self; 6] = [Self::Reported, Self::Capped, Self::Partial, Self::Missing, Self::Invalid, Self::Minimum];
+
+    pub fn as_str(self) -> &'static str {
+        self.words().0
+    }
+
+    /// Describes for operators how the cost came about.
+    pub fn text(self) -> &'static str {
+        self.words().1
+    }
+
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Reported => ("reported", "as the response reported"),
+            Self::Capped => ("capped", "the route's `max`: the response reported more"),
+            Self::Partial => ("partial", "the response was cut short before its last count"),
+            Self::Missing => ("missing", "the response reported none"),
+            Self::Invalid => ("invalid", "what the response reported is negative, no number, or cannot be unpacked"),
+            Self::Minimum => {
+                ("minimum", "the route's `min`: the request failed, no endpoint worked on it, or another request pays for its tokens")
+            }
+        }
+    }
+}
+
+impl CostMeter {
+    pub(crate) fn new(settings: Arc<ReportedCost>) -> Self {
+        Self { settings, status: None, reported: Reported::default(), body: None, is_complete: false }
+    }
+
+    /// Reads the cost from a response head. Returns whether the body has to be read, too.
+    pub(crate) fn read_head(&mut self, status: StatusCode, headers: &HeaderMap) -> bool {
+        self.status = Some(status);
+        match &self.settings.source {
+            CostSource::Headers(names) => (self.reported, self.is_complete) = (Reported::in_fields(names, headers), true),
+            // A call of gRPC without a message has its trailers in the head.
+            CostSource::Trailers(names) => self.reported = Reported::in_fields(names, headers),
+            CostSource::Json(_) => {
+                self.body = ContentHead::of(headers).coding.and_then(|it| Unpacker::new(it, EventReader::new(self.settings.clone())));
+                self.reported.has_invalid = self.body.is_none();
+            }
+        }
+        !self.is_complete
+    }
+
+    pub(crate) fn read_data(&mut self, data: &[u8]) {
+        if let Some(body) = &mut self.body {
+            body.read(data);
+        }
+    }
+
+    pub(crate) fn read_trailers(&mut self, trailers: &HeaderMap) {
+        if let CostSource::Trailers(names) = &self.settings.source
+            && names.iter().any(|name| trailers.contains_key(name))
+        {
+            self.reported = Reported::in_fields(names, trailers);
+        }
+    }
+
+    /// Records that the endpoint has sent the whole response.
+    pub(crate) fn end(&mut self) {
+        self.is_complete = true;
+    }
+
+    /// Computes what the request costs. For a background job of an LLM API, also returns what other nodes have to know: the job's id, and
+    /// the tokens charged for it.
+    pub(crate) fn charge(&self, end: RequestEnd, charged: &ChargedWork) -> (Charge, Option<(u64, u64)>) {
+        let reported = self.body.as_ref().map_or(self.reported, Unpacker::reported);
+        let Reported { sum, uncounted_tokens, stored, .. } = reported;
+        let charge = self.charge_of_own(reported, end);
+        let least = Charge { cost: self.settings.min, basis: CostBasis::Minimum };
+        // The results of a batch do not name it.
+        let id = if stored.is_background { stored.id.or(end.read_path) } else { stored.id };
+        let Some(id) = id else { return (charge, None) };
+        if charge.basis == CostBasis::Minimum {
+            return (charge, None);
+        }
+        if !(stored.is_background || stored.is_unfinished || charged.knows(id)) {
+            return (if end.read_path.is_some() { least } else { charge }, None);
+        }
+        let has_tokens = sum.is_some() || end.read_path.is_none() && (uncounted_tokens > 0 || !self.is_complete);
+        let tokens = if has_tokens { charge.cost } else { 0 };
+        match charged.raise(id, tokens) {
+            Some(before) if before >= tokens => (least, None),
+            None if tokens == 0 => (least, Some((id, 0))),
+            before => (Charge { cost: (tokens - before.unwrap_or(0)).max(least.cost), ..charge }, Some((id, tokens))),
+        }
+    }
+
+    /// Computes a request's cost from its response alone, ignoring what other requests were charged for the same background job.
+    fn charge_of_own(&self, Reported { sum, has_invalid, uncounted_tokens, .. }: Reported, end: RequestEnd) -> Charge {
+        let ReportedCost { min, max, missing, .. } = *self.settings;
+        let is_served = self.status.map_or(end.is_abandoned, |status| status.as_u16() < 300);
+        let (cost, basis) = match sum {
+            Some(sum) if sum > max => (max, CostBasis::Capped),
+            // A stream may also end properly with an event that reports an error in the place of its last count.
+            Some(sum) if uncounted_tokens > 0 => (sum + uncounted_tokens, CostBasis::Partial),
+            Some(sum) if !has_invalid => (sum, CostBasis::Reported),
+            None if !is_served || end.is_failed_call => (min, CostBasis::Minimum),
+            _ => {
+                // Without text, a complete response of a model's API is one that has no tokens, such as that to an upload.
+                let has_prompt = self.has_model() && (uncounted_tokens > 0 || !self.is_complete);
+                let unknown = missing.unwrap_or(if has_prompt { end.bytes_in.div_ceil(BYTES_PER_TOKEN) } else { min });
+                let basis = match has_invalid {
+                    true => CostBasis::Invalid,
+                    false if self.is_complete => CostBasis::Missing,
+                    false => CostBasis::Partial,
+                };
+                (unknown.max(sum.unwrap_or(0)) + uncounted_tokens, basis)
+            }
+        };
+        Charge { cost: cost.clamp(min, max), basis }
+    }
+
+    fn has_model(&self) -> bool {
+        matches!(&self.settings.source, CostSource::Json(fields) if fields.api.is_some())
+    }
+}
+
+impl Reported {
+    fn in_fields(names: &[HeaderName], fields: &HeaderMap) -> Self {
+        let mut reported = Self::default();
+        for value in names.iter().filter_map(|name| fields.get_all(name).iter().next_back()) {
+            match parse_cost(value.as_bytes()) {
+                Some(cost) => reported.sum = Some(reported.sum.unwrap_or(0).saturating_add(cost)),
+                None => reported.has_invalid = true,
+            }
+        }
+        reported
+    }
+}
+
+/// Parses a cost as a non-negative decimal number, rounded up. A number beyond the range becomes `u64::MAX`.
+fn parse_cost(text: &[u8]) -> Option<u64> {
+    // Rust would also take `inf` and `NaN`.
+    let text = str::from_utf8(text.trim_ascii()).ok().filter(|text| text.starts_with(|first: char| first.is_ascii_digit()))?;
+    text.parse::<f64>().ok().map(|number| number.ceil() as u64)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,59 @@
+//! Takes the shape of a request's body, for the sample by which drafts are judged.
+
+use super::{content_head::ContentHead, form, json_scanner::count_values};
+use crate::telemetry::request_sample::{BodyShape, FieldHash, Shape};
+use bytes::Bytes;
+use config::{BodyFormat, MULTIPART_FORM};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// The largest body whose structure is recorded, in bytes, also after decompression. The work is done on the request's worker thread.
+pub(crate) const SIZE_MAX: usize = 64 << 10;
+
+/// The most parts that the recorded structure of a body may have. A larger structure is not kept.
+const PARTS_MAX: usize = 1_000;
+
+/// Whether a schema can say something about bodies of this type.
+pub(crate) fn has_shape(head: &ContentHead) -> bool {
+    matches!(head.format, Some(BodyFormat::Json | BodyFormat::Form)) || head.media_type == MULTIPART_FORM
+}
+
+/// Returns the structure of a JSON or form body, for later checks against a schema. `None` if it cannot be determined.
+pub(crate) fn of(body: Bytes, head: &ContentHead, salt: u64) -> Option<BodyShape> {
+    let body = head.coding?.unpack(body, SIZE_MAX).ok()?;
+    let shape = match head.format {
+        _ if body.is_empty() => return Some(BodyShape::Empty),
+        Some(BodyFormat::Json) => {
+            let Some(text) = str::from_utf8(&body).ok().filter(|text| count_values(text).is_ok()) else {
+                return Some(BodyShape::Malformed);
+            };
+            of_json(&serde_json::from_str(config::strip_bom(text)).ok()?, salt)
+        }
+        Some(BodyFormat::Form) => of_form(&form::of_urlencoded(&body), salt)?,
+        _ => of_form(&form::of_multipart(&body, head.boundary.as_ref()?)?, salt)?,
+    };
+    (shape.size() <= PARTS_MAX).then_some(BodyShape::Of(shape))
+}
+
+pub fn of_json(value: &Value, salt: u64) -> Shape {
+    match value {
+        Value::Null => Shape::Null,
+        Value::Bool(_) => Shape::Boolean,
+        Value::Number(number) if number.as_f64().is_some_and(|number| number.fract() != 0.0) => Shape::Fraction,
+        Value::Number(_) => Shape::Integer,
+        Value::String(_) => Shape::Text,
+        Value::Array(items) => Shape::List(in_order(items.iter().map(|item| of_json(item, salt)))),
+        Value::Object(fields) => Shape::Object(in_order(fields.iter().map(|(name, it)| (FieldHash::of(name, salt), of_json(it, salt))))),
+    }
+}
+
+/// Returns the shape of a form. `None` if the form can be read as objects with different fields: an empty one may count as absent, and a
+/// name may be a path.
+fn of_form(fields: &form::FormFields, salt: u64) -> Option<Shape> {
+    let is_plain = fields.iter().all(|(name, value)| !value.is_empty() && !name.contains(['[', '.']));
+    is_plain.then(|| Shape::Object(in_order(fields.iter().map(|(name, _)| (FieldHash::of(name, salt), Shape::Any)))))
+}
+
+fn in_order<T: Ord>(parts: impl Iterator<Item = T>) -> Box<[T]> {
+    parts.collect::<BTreeSet<T>>().into_iter().collect()
+}

@@ -1,0 +1,75 @@
+//! Counts the bytes that the cache has let go and that responses to slow readers still hold.
+
+use bytes::Bytes;
+use std::{
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+#[derive(Clone, Default)]
+pub(crate) struct LentBytes(Arc<AtomicUsize>);
+
+/// A body that the cache holds. Once the last clone is dropped, its bytes count as lent (in use outside the cache) until all copies of its
+/// `Bytes` are dropped.
+#[derive(Clone)]
+pub struct KeptBytes(Arc<Keeper>);
+
+struct Keeper {
+    bytes: Bytes,
+    lent: LentBytes,
+}
+
+struct Owner {
+    bytes: Box<[u8]>,
+    lent: LentBytes,
+}
+
+impl LentBytes {
+    pub(crate) fn count(&self) -> usize {
+        self.0.load(Relaxed)
+    }
+
+    pub(crate) fn keep(&self, bytes: Box<[u8]>) -> KeptBytes {
+        KeptBytes(Arc::new(Keeper { bytes: Bytes::from_owner(Owner { bytes, lent: self.clone() }), lent: self.clone() }))
+    }
+
+    /// Returns a copy of the bytes that counts as lent, that is, as in use outside the cache, until it is dropped.
+    pub(crate) fn lend(&self, bytes: &[u8]) -> Bytes {
+        Bytes::clone(&self.keep(bytes.into()))
+    }
+}
+
+impl KeptBytes {
+    /// The memory, in bytes, that tracking a body's use outside the cache takes for each body.
+    pub(super) const OVERHEAD: usize = 112;
+}
+
+impl Deref for KeptBytes {
+    type Target = Bytes;
+
+    fn deref(&self) -> &Bytes {
+        &self.0.bytes
+    }
+}
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        self.lent.0.fetch_add(self.bytes.len(), Relaxed);
+    }
+}
+
+/// Subtracts a freed body from the bytes that are in use outside the cache. An `Owner` is dropped after its `Keeper`.
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.lent.0.fetch_sub(self.bytes.len(), Relaxed);
+    }
+}
+
+impl AsRef<[u8]> for Owner {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

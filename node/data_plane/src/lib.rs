@@ -1,0 +1,17 @@
+//! All that a request runs or reads: listeners, the request path, the active configuration, endpoints, and the node's part in a cluster.
+//!
+//! The crate `node` builds these parts and starts their tasks. An item is `pub` only if another crate needs it.
+
+pub mod bodies;
+pub mod cache;
+pub mod listener;
+pub mod live;
+pub mod membership;
+pub mod outbound;
+pub mod protocol;
+pub mod queues;
+pub mod records;
+pub mod request;
+pub mod telemetry;
+pub mod usage;
+pub mod world;

@@ -1,0 +1,32 @@
+//! Reads what each route has answered from the counters that its requests keep anyway.
+
+use crate::{
+    live::snapshot::Snapshot,
+    telemetry::{Telemetry, answer_counts::AnswerCounts},
+};
+use config::RoutingTable;
+
+/// Returns the response counts of each route. It visits every series of responses, so it is not for a thread that serves. A route that was
+/// removed and has returned counts from zero.
+pub fn answer_counts(snapshot: &Snapshot, telemetry: &Telemetry) -> AnswerCounts {
+    let mut counts = AnswerCounts::new();
+    // The published series of requests without a route have the health probes, too.
+    for (route, status, count) in telemetry.metrics.response_counts() {
+        // An operation counts for its route.
+        let route = route.split(':').next().unwrap_or_default();
+        if is_served(snapshot.routing_table(), route) {
+            counts.entry(route.into()).or_default().add(status, count);
+        }
+    }
+    for (_, status, count) in telemetry.stats.unrouted.unpublished().response_counts() {
+        counts.entry(String::new()).or_default().add(status, count);
+    }
+    counts
+}
+
+/// Whether `id` names a route or route version that is served. A route with versions answers under their ids, which are its own with `@`
+/// and the version.
+fn is_served(routes: &RoutingTable, id: &str) -> bool {
+    let mut versions = id.match_indices('@').filter_map(|(at, _)| routes.get(&id[..at])?.versions.as_ref()).flat_map(|it| &it.routes);
+    routes.get(id).is_some_and(|route| route.versions.is_none()) || versions.any(|version| version.id.as_str() == id)
+}

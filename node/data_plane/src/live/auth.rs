@@ -1,0 +1,151 @@
+//! Verifies credentials other than shoal's own API keys: tokens, passwords, signatures, certificates, and what an external service decides.
+//!
+//! [`request::identify`](crate::request) asks the providers of a route. What can be decided from memory is decided at once; the rest waits for
+//! an issuer's keys, a slow hash or a service.
+
+mod client_certificate;
+mod external;
+mod issuer;
+mod issuer_document;
+mod issuer_keys;
+mod login;
+mod password_file;
+mod saved_keys;
+
+pub use client_certificate::certificate_of_pem;
+pub(crate) use client_certificate::read_certificate;
+pub(crate) use external::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers, refusal};
+pub use issuer::Issuer;
+pub use issuer_keys::IssuerKeysTask;
+pub(crate) use issuer_keys::{FetchedKeys, FetchingMember, serve_to_peer};
+pub(crate) use login::{GrantError, LiveLogin, RefreshOrder, RefreshingMember};
+pub use password_file::LoginAttempt;
+pub(crate) use password_file::{PasswordFile, PasswordRefusal};
+
+use crate::{
+    live::snapshot::{LiveProvider, SharedState},
+    protocol::tls::{ReadFile, TlsError, UpstreamTls},
+    world::address_guard::ConnectingPart,
+};
+use actors::credentials::webhook::WebhookVerifier;
+use config::{AuthMethod, AuthProvider, CertificatePolicy, EndpointProtocol, EndpointTls, TokenPolicy};
+use issuer::IssuerSetup;
+use login::ClientProof;
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::SystemTime,
+};
+
+/// The method by which an authentication provider verifies credentials, with its runtime state such as keys or a password file.
+pub enum LiveAuthMethod {
+    ApiKey,
+    Token(Arc<Issuer>),
+    Basic(Arc<PasswordFile>),
+    External(Arc<ExternalAuth>),
+    Webhook(Arc<WebhookVerifier>),
+    Certificate(Arc<CertificatePolicy>),
+    Login(Arc<LiveLogin>),
+}
+
+/// Why an authentication provider cannot be set up: bad TLS settings, an unreadable file, or invalid content.
+#[derive(Debug)]
+pub enum AuthSetupError {
+    Tls(TlsError),
+    Unreadable { file: PathBuf, error: io::Error },
+    Content { file: Option<PathBuf>, why: String },
+}
+
+impl LiveAuthMethod {
+    pub fn issuer(&self) -> Option<&Arc<Issuer>> {
+        match self {
+            Self::Token(issuer) => Some(issuer),
+            Self::Login(login) => Some(&login.issuer),
+            _ => None,
+        }
+    }
+
+    pub fn login(&self) -> Option<&Arc<LiveLogin>> {
+        if let Self::Login(login) = self { Some(login) } else { None }
+    }
+
+    /// Reads the files of a provider. Keys and verified credentials of the previous revision stay in use if nothing about them has changed.
+    pub fn prepare(
+        provider: &AuthProvider,
+        previous: Option<&LiveProvider>,
+        shared: &SharedState<'_>,
+        state_dir: Option<&Path>,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Self, AuthSetupError> {
+        let unchanged = previous.filter(|previous| previous.provider.method == provider.method).map(|previous| &previous.method);
+        let issuer = |policy: &Arc<TokenPolicy>| {
+            // Its keys are good whatever else has changed about the provider.
+            let before = previous.and_then(|previous| previous.method.issuer());
+            let tls = || load_tls(policy.ca.clone(), EndpointProtocol::Auto, shared, read, wall);
+            let setup = IssuerSetup { before, records: shared.keys, state_dir, read, now: shared.now, wall };
+            Issuer::prepare(&provider.name, policy, &setup, tls)
+        };
+        Ok(match &provider.method {
+            AuthMethod::ApiKey => Self::ApiKey,
+            AuthMethod::Certificate(policy) => Self::Certificate(policy.clone()),
+            AuthMethod::Token(policy) => Self::Token(issuer(policy)?),
+            AuthMethod::Login(policy) => {
+                let before = previous.and_then(|previous| previous.method.login());
+                let proof = ClientProof::prepare(policy, read)?;
+                match before.filter(|before| unchanged.is_some() && before.proof == proof) {
+                    Some(before) => Self::Login(before.clone()),
+                    None => Self::Login(Arc::new(LiveLogin::new(policy.clone(), proof, issuer(&policy.tokens)?, before, shared))),
+                }
+            }
+            AuthMethod::Basic { file, .. } => {
+                let before = if let Some(Self::Basic(passwords)) = unchanged { Some(passwords) } else { None };
+                let content = read(file).map_err(|error| AuthSetupError::Unreadable { file: file.clone(), error })?;
+                match before.filter(|before| before.was_read_from(&content)) {
+                    Some(before) => Self::Basic(before.clone()),
+                    None => {
+                        let parsed = PasswordFile::parse(&content, [shared.world.random_u64(), shared.world.random_u64()]);
+                        let parsed = parsed.map_err(|why| AuthSetupError::Content { file: Some(file.clone()), why })?;
+                        Self::Basic(Arc::new(parsed))
+                    }
+                }
+            }
+            AuthMethod::Webhook(policy) => {
+                Self::Webhook(Arc::new(WebhookVerifier::new(provider.name.as_str(), provider.header.clone(), policy)))
+            }
+            AuthMethod::External(policy) => {
+                if let Some(Self::External(service)) = unchanged
+                    && policy.ca.is_none()
+                {
+                    return Ok(Self::External(service.clone()));
+                }
+                let name_servers = shared.upstreams.name_servers.for_part(ConnectingPart::Provider(provider.name.clone()));
+                let tls = |protocol| load_tls(policy.ca.clone(), protocol, shared, read, wall);
+                Self::External(Arc::new(ExternalAuth::prepare(&provider.name, policy, name_servers, tls)?))
+            }
+        })
+    }
+}
+
+fn load_tls(
+    ca: Option<PathBuf>,
+    protocol: EndpointProtocol,
+    shared: &SharedState<'_>,
+    read: ReadFile<'_>,
+    wall: SystemTime,
+) -> Result<UpstreamTls, AuthSetupError> {
+    let tls = EndpointTls { ca, ..EndpointTls::default() };
+    UpstreamTls::load(&tls, protocol, shared.roots, read, wall).map_err(AuthSetupError::Tls)
+}
+
+impl fmt::Display for AuthSetupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tls(error) => write!(f, "{error}"),
+            Self::Unreadable { file, error } => write!(f, "`{}` cannot be read: {error}", file.display()),
+            Self::Content { file: Some(file), why } => write!(f, "`{}` cannot be used: {why}", file.display()),
+            Self::Content { file: None, why } => f.write_str(why),
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Asks an external service whether a request may pass.
+//!
+//! [`http_check`] has the exchanges that are judged by their status, as nginx, Traefik and Envoy have them, [`grpc_check`] that of Envoy over
+//! gRPC, and [`opa_check`] that of Open Policy Agent: what the service is told, and what its answer means.
+//! [`connections`] keeps connections to the service open. The service is on the same network, so it is never
+//! asked through a proxy.
+
+mod connections;
+mod grpc_check;
+mod header_edit;
+mod http_check;
+mod opa_check;
+mod told_caller;
+
+pub(crate) use header_edit::{HeaderEdit, edit_headers};
+
+use super::AuthSetupError;
+use crate::{
+    outbound::{
+        http_client::{HttpClientError, parse_url},
+        upstream::OutageHistory,
+    },
+    protocol::tls::UpstreamTls,
+    telemetry::log,
+    world::resolve::NameServers,
+};
+use actors::credentials::identity::Identity;
+use bytes::Bytes;
+use cluster::{World, lock};
+use config::{EndpointProtocol, ExternalAuthPolicy, ExternalAuthProtocol, ProviderName};
+use connections::ServiceConnections;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, Once,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::SystemTime,
+};
+
+/// The status for a browser that goes to a login page in place of an external service's 401.
+const LOGIN_REDIRECT: StatusCode = StatusCode::FOUND;
+
+/// The response status if the external authorization service refuses a request without naming a status.
+const REFUSED_BY_SERVICE: StatusCode = StatusCode::FORBIDDEN;
+
+/// The most bytes of an answer's body that are read.
+const BODY_MAX: usize = 64 * 1024;
+
+pub struct ExternalAuth {
+    provider: ProviderName,
+    policy: Arc<ExternalAuthPolicy>,
+    /// The path and query of the authorization service's URL.
+    path: String,
+    connections: ServiceConnections,
+    /// Whether the service failed to decide about the last request. Checked without a lock.
+    is_failing: AtomicBool,
+    outages: Mutex<OutageHistory>,
+    has_logged_undefined: Once,
+}
+
+/// The description of a request that is sent to the external authorization service.
+pub(crate) struct ExternalAuthRequest<'a> {
+    /// The caller's identity from the route's other authentication providers, on routes where all providers have to accept the caller.
+    pub(crate) caller: Option<&'a Identity>,
+    /// The id of the route.
+    pub(crate) route: &'a str,
+    pub(crate) method: &'a Method,
+    /// The request headers that an endpoint would receive.
+    pub(crate) headers: HeaderMap,
+    /// `http` or `https`.
+    pub(crate) scheme: &'a str,
+    /// The host that the caller asked for, with a port if it has sent one. Empty if it has named none.
+    pub(crate) host: &'a str,
+    pub(crate) path_and_query: &'a str,
+    pub(crate) client_ip: IpAddr,
+    pub(crate) request_id: &'a str,
+    pub(crate) is_h1: bool,
+    pub(crate) received: SystemTime,
+}
+
+/// The external authorization service's answer for a request that it accepts.
+#[derive(Debug, Default)]
+pub(crate) struct ExternalAccept {
+    pub(crate) caller: ToldCaller,
+    /// Changes to the request headers that the endpoint receives.
+    pub(crate) request_edits: Vec<HeaderEdit>,
+    /// Changes to the response headers that the caller receives: cookies that renew a session.
+    pub(crate) response_edits: Vec<HeaderEdit>,
+}
+
+/// The caller's user name and groups, as the authorization service reports them in its response headers.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ToldCaller {
+    pub(crate) user: Option<Arc<str>>,
+    pub(crate) groups: Vec<Arc<str>>,
+}
+
+#[derive(Debug)]
+pub(crate) enum ExternalRefusal {
+    /// The authorization service refuses the request, and the caller gets this response.
+    Refused(RefusedResponse),
+    /// The authorization service has timed out or given an unusable answer. Operators find the reason in the log.
+    Unavailable,
+}
+
+pub(crate) type RefusedResponse = Arc<Response<Bytes>>;
+
+/// The authorization service's decision to accept or refuse a request, or why its answer is unusable.
+type Judgement = Result<Result<ExternalAccept, RefusedResponse>, String>;
+
+impl ExternalAuthRequest<'_> {
+    /// Whether shoal has written this header to identify the caller. The service gets it even if `request_headers` omits it.
+    fn names_caller(&self, name: &HeaderName) -> bool {
+        self.caller.is_some_and(|caller| caller.header_fields().any(|(known, _)| known == name))
+    }
+
+    /// Returns the request headers as Envoy describes them to an authorization service: by name, with repeated values joined, and with the
+    /// HTTP/2 pseudo-headers. Bytes that are not UTF-8 become `�`, because the format has only strings.
+    fn header_texts(&self, policy: &ExternalAuthPolicy) -> HashMap<String, String> {
+        let chosen = &policy.request_headers;
+        let line = [(":method", self.method.as_str()), (":scheme", self.scheme), (":authority", self.host), (":path", self.path_and_query)];
+        let mut texts: HashMap<_, _> = line.into_iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        for name in self.headers.keys().filter(|name| chosen.is_empty() || chosen.contains(name) || self.names_caller(name)) {
+            let values: Vec<_> = self.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+            texts.insert(name.to_string(), values.join(","));
+        }
+        texts
+    }
+
+    /// The length of the body; -1 if it is not declared.
+    fn size(&self) -> i64 {
+        self.headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok()).unwrap_or(-1)
+    }
+
+    fn protocol(&self) -> &'static str {
+        if self.is_h1 { "HTTP/1.1" } else { "HTTP/2" }
+    }
+}
+
+impl ExternalAuth {
+    /// Prepares the client for an external authorization service. `load_tls` is called if the service speaks TLS.
+    pub(crate) fn prepare(
+        provider: &ProviderName,
+        policy: &Arc<ExternalAuthPolicy>,
+        name_servers: NameServers,
+        load_tls: impl FnOnce(EndpointProtocol) -> Result<UpstreamTls, AuthSetupError>,
+    ) -> Result<Self, AuthSetupError> {
+        let (address, path) = parse_url(&policy.url).map_err(|why| AuthSetupError::Content { file: None, why })?;
+        let protocol = match policy.protocol {
+            ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp | ExternalAuthProtocol::Opa => EndpointProtocol::H1,
+            ExternalAuthProtocol::Grpc => EndpointProtocol::H2,
+        };
+        let tls = address.tls.then(|| load_tls(protocol)).transpose()?;
+        Ok(Self {
+            provider: provider.clone(),
+            policy: policy.clone(),
+            path,
+            connections: ServiceConnections::new(address.endpoint(protocol, name_servers), tls),
+            is_failing: AtomicBool::new(false),
+            outages: Mutex::default(),
+            has_logged_undefined: Once::new(),
+        })
+    }
+
+    pub(crate) async fn ask(&self, world: &dyn World, asked: &ExternalAuthRequest<'_>) -> Result<ExternalAccept, ExternalRefusal> {
+        let judged = match tokio::time::timeout(self.policy.timeout, self.exchange(world, asked)).await {
+            Ok(judged) => judged,
+            Err(_elapsed) => {
+                self.connections.forget_shared();
+                Err(HttpClientError::TimedOut.to_string())
+            }
+        };
+        self.record(judged.as_ref().err(), world);
+        match judged {
+            Ok(decided) => decided.map_err(ExternalRefusal::Refused),
+            Err(_) => Err(ExternalRefusal::Unavailable),
+        }
+    }
+
+    async fn exchange(&self, world: &dyn World, asked: &ExternalAuthRequest<'_>) -> Judgement {
+        let request = match self.policy.protocol {
+            ExternalAuthProtocol::Http => http_check::request(&self.policy, &self.path, asked),
+            ExternalAuthProtocol::EnvoyHttp => http_check::envoy_request(&self.policy, &self.path, asked)?,
+            ExternalAuthProtocol::Opa => opa_check::request(&self.policy, &self.path, asked),
+            ExternalAuthProtocol::Grpc => grpc_check::request(&self.policy, asked),
+        };
+        let answer = self.connections.send(world, request).await.map_err(|error| error.to_string())?;
+        match self.policy.protocol {
+            ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp => http_check::judge(&self.policy, asked, answer),
+            ExternalAuthProtocol::Opa => opa_check::judge(asked, &answer, || self.log_undefined()),
+            ExternalAuthProtocol::Grpc => grpc_check::judge(asked, answer),
+        }
+    }
+
+    fn log_undefined(&self) {
+        let provider = &self.provider;
+        let path = &self.path;
+        let help = "see whether that rule exists, and give it a default";
+        self.has_logged_undefined
+            .call_once(|| log::write_line(format_args!("auth: {provider}: OPA has no result at {path}, so the caller gets 403; {help}")));
+    }
+
+    /// Logs when the authorization service begins to fail and when it works again, not each failed request.
+    fn record(&self, failure: Option<&String>, world: &dyn World) {
+        if failure.is_none() && !self.is_failing.load(Relaxed) {
+            return;
+        }
+        self.is_failing.store(failure.is_some(), Relaxed);
+        let mut outages = lock(&self.outages);
+        let provider = &self.provider;
+        let service = self.connections.service_name();
+        match failure {
+            Some(why) if outages.record_failure(why.as_str().into(), world.now()) => {
+                log::write_line(format_args!("auth: {provider}: {service} does not decide about callers, so they get 503: {why}"));
+            }
+            None if outages.record_success() => log::write_line(format_args!("auth: {provider}: {service} decides about callers again")),
+            _ => {}
+        }
+    }
+}
+
+/// Builds the response for a refused caller. `headers` need not give the length of the body.
+pub(crate) fn refusal(status: StatusCode, mut headers: HeaderMap, body: Bytes, method: &Method) -> RefusedResponse {
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
+    // A stored refusal would outlast the login.
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let mut response = Response::new(if *method == Method::HEAD { Bytes::new() } else { body });
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+    Arc::new(response)
+}

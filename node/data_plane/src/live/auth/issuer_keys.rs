@@ -1,0 +1,269 @@
+//! Fetches the keys of all issuers, each when [`KeyRefresh`](actors::credentials::token_verifier::key_refresh::KeyRefresh) says so.
+//!
+//! In a cluster, one member asks an issuer, and the others get the keys from it. A node that cannot reach that member asks the issuer itself.
+
+use super::{
+    issuer::{Issuer, RemoteKeys},
+    issuer_document,
+    saved_keys::SavedKeys,
+};
+use crate::{
+    live::current_snapshot::CurrentSnapshot,
+    outbound::{
+        Outbound,
+        http_client::{BodyLimit, FetchOptions, HttpResponse, fetch},
+    },
+    telemetry::log,
+    world::address_guard::ConnectingPart,
+};
+use actors::{
+    credentials::token_verifier::{KeySet, key_refresh::FETCH_INTERVAL},
+    runtime::background_task::BackgroundTask,
+};
+use bytes::Bytes;
+use cluster::{BoxFuture, World, offload};
+use config::{EndpointProtocol, TokenKeySource};
+use futures_util::future::join_all;
+use http::{HeaderValue, Request, StatusCode, header};
+use http_body_util::Full;
+use serde_json::{Value, json};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The timeout for fetching one document from an issuer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest document that is read.
+const DOCUMENT_MAX: usize = 256 << 10;
+
+/// The minimum time before an issuer's unchanged signing keys are written to disk again.
+const SAVE_INTERVAL: Duration = Duration::from_secs(4 * 60);
+
+/// An issuer's key set as it was fetched, from the issuer or from another member.
+pub struct FetchedKeys {
+    pub(crate) source: Vec<u8>,
+    /// How long the keys may be used before they are fetched again. `None` if the issuer does not say.
+    pub(crate) lifetime: Option<Duration>,
+    /// The member that has fetched the keys; `None` for this node.
+    pub(crate) by: Option<Arc<str>>,
+}
+
+/// Access to the cluster member that fetches a JWT issuer's signing keys on behalf of all nodes.
+pub trait FetchingMember: Send + Sync {
+    /// Asks the fetching member for an issuer's keys. Returns `None` if that member is this node, or does not reply.
+    fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<Result<FetchedKeys, String>>>;
+}
+
+/// Keeps the keys of all issuers fresh.
+pub struct IssuerKeysTask {
+    pub snapshot: Arc<CurrentSnapshot>,
+    pub outbound: Arc<Outbound>,
+    /// Reaches the member that fetches keys for all nodes. `None` without a cluster.
+    pub member: Option<Arc<dyn FetchingMember>>,
+}
+
+impl BackgroundTask for IssuerKeysTask {
+    fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
+        Box::pin(async move {
+            let mut revisions = self.snapshot.changes();
+            loop {
+                revisions.mark_unchanged();
+                let issuers: Vec<_> = remote_issuers(&self.snapshot).collect();
+                let mut keeping = pin!(async {
+                    join_all(issuers.iter().filter_map(|issuer| Some(keep_fresh(&self, issuer, issuer.remote()?)))).await;
+                    pending::<()>().await;
+                });
+                // A revision with the same issuers does not interrupt a fetch.
+                while remote_issuers(&self.snapshot).map(|issuer| Arc::as_ptr(&issuer)).eq(issuers.iter().map(Arc::as_ptr)) {
+                    tokio::select! {
+                        () = &mut keeping => {}
+                        changed = revisions.changed() => if changed.is_err() { return "the node ends".into() },
+                    }
+                }
+            }
+        })
+    }
+
+    fn inspect(&self, _now: Instant) -> Value {
+        json!({ "issuers": remote_issuers(&self.snapshot).count() })
+    }
+}
+
+fn remote_issuers(current: &CurrentSnapshot) -> impl Iterator<Item = Arc<Issuer>> {
+    let snapshot = current.load_full();
+    let issuers = snapshot.providers.iter().filter_map(|live| live.method.issuer());
+    issuers.filter(|issuer| issuer.remote().is_some()).cloned().collect::<Vec<_>>().into_iter()
+}
+
+async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys) {
+    let world = &*task.outbound.world;
+    // When the keys were saved, and which ones.
+    let mut saved: Option<(Instant, Option<String>)> = None;
+    loop {
+        let due = remote.lock().refresh.due();
+        let wait = due.saturating_duration_since(world.now());
+        if !wait.is_zero() {
+            // A token that waits may have made it due earlier.
+            let _ = tokio::time::timeout(wait, remote.wanted.notified()).await;
+            continue;
+        }
+        let (number, wanted_ids) = remote.begin(world.now());
+        let fetched = fetch_keys(task, issuer, remote, &wanted_ids).await;
+        take_over(issuer, remote, wanted_ids, fetched, world.now());
+        remote.end(number);
+        let now = world.now();
+        let keys = issuer.verifier().other_keys();
+        let is_saved = saved.as_ref().is_some_and(|(at, which)| *which == keys && now.saturating_duration_since(*at) < SAVE_INTERVAL);
+        if !is_saved && remote.lock().last_error.is_none() {
+            saved = Some((now, keys));
+            save(world, issuer, remote).await;
+        }
+    }
+}
+
+async fn save(world: &dyn World, issuer: &Issuer, remote: &RemoteKeys) {
+    let Some(address) = issuer.verifier().policy().keys.address() else { return };
+    let (Some(file), Some(source)) = (remote.file.clone(), issuer.verifier().key_source()) else { return };
+    let disk = world.disk();
+    let content = SavedKeys::encode(address, &source, world.wall_time());
+    // A disk that hangs must not hold up the next fetch.
+    if let Ok(Err(error)) = tokio::time::timeout(FETCH_INTERVAL, offload(world, move || disk.replace(&file, &content))).await {
+        log::write_line(format_args!("auth: the keys of {} are used, and could not be kept for the next start: {error}", issuer.name()));
+    }
+}
+
+fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetched: Result<FetchedKeys, String>, now: Instant) {
+    let parsed = fetched.and_then(|fetched| match KeySet::parse(&fetched.source) {
+        Ok(set) => Ok((fetched, set)),
+        Err(why) => Err(format!("its key set cannot be used: {why}")),
+    });
+    match parsed {
+        Ok((fetched, set)) => {
+            issuer.verifier().set_keys(&fetched.source, set);
+            let missing = wanted_ids.into_iter().filter(|id| !issuer.verifier().knows_key(id));
+            let mut state = remote.lock();
+            state.is_restored = false;
+            state.refresh.succeeded(fetched.lifetime, missing, now);
+            if state.forget_arrived(issuer) {
+                state.refresh.wanted_keys_arrived();
+            }
+            state.fetched_by = fetched.by;
+            if state.last_error.take().is_some() {
+                log::write_line(format_args!("auth: the keys of {} have arrived again", issuer.name()));
+            }
+        }
+        Err(why) => {
+            let mut state = remote.lock();
+            state.refresh.failed(now);
+            // The address of the keys may have changed.
+            state.key_set_url = None;
+            if state.refresh.is_stale(now) {
+                issuer.verifier().clear_keys();
+            }
+            if state.last_error.as_ref() != Some(&why) {
+                log::write_line(format_args!("auth: the keys of {} cannot be fetched: {why}", issuer.name()));
+            }
+            state.last_error = Some(why);
+        }
+    }
+}
+
+/// Gets the keys from the member that fetches them for all, or else from the issuer: this node may reach it when the other cannot.
+async fn fetch_keys(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys, wanted_ids: &[String]) -> Result<FetchedKeys, String> {
+    let policy = issuer.verifier().policy();
+    let source = policy.keys.address().ok_or("it has no address")?;
+    let is_asked_for_others = std::mem::take(&mut remote.lock().fetches_for_others);
+    if !is_asked_for_others
+        && let Some(member) = &task.member
+        && let Some(Ok(fetched)) = member.issuer_keys(source, wanted_ids).await
+    {
+        return Ok(fetched);
+    }
+    let of_configuration = match &policy.keys {
+        TokenKeySource::Discovery(address) => Some(issuer_document::configuration_url(address)),
+        TokenKeySource::Configuration(address) => Some(address.to_string()),
+        _ => None,
+    };
+    let known = remote.lock().key_set_url.clone();
+    let url = match (of_configuration, known) {
+        (None, _) => source.to_string(),
+        (Some(_), Some(url)) => url,
+        (Some(address), None) => {
+            let (document, _) = get(&task.outbound, issuer, &address).await?;
+            let url = issuer_document::key_set_url(&policy.issuer, &address, &document)?;
+            remote.lock().key_set_url = Some(url.clone());
+            url
+        }
+    };
+    let (source, lifetime) = get(&task.outbound, issuer, &url).await?;
+    Ok(FetchedKeys { source, lifetime, by: None })
+}
+
+pub(super) async fn send(
+    outbound: &Outbound,
+    issuer: &Issuer,
+    mut request: Request<Full<Bytes>>,
+    within: Duration,
+) -> Result<HttpResponse, String> {
+    request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
+    let options = FetchOptions {
+        protocol: EndpointProtocol::Auto,
+        tls: issuer.remote().map(|remote| &remote.tls),
+        proxy: &outbound.proxy,
+        name_servers: &outbound.upstreams.name_servers.for_part(ConnectingPart::Provider(issuer.name().clone())),
+        within,
+        body: BodyLimit::Whole(DOCUMENT_MAX),
+    };
+    let url = request.uri().clone();
+    fetch(&*outbound.world, request, options).await.map_err(|error| format!("{url}: {error}"))
+}
+
+/// Returns a document and how long it may be kept.
+pub(super) async fn get(outbound: &Outbound, issuer: &Issuer, url: &str) -> Result<(Vec<u8>, Option<Duration>), String> {
+    let request = Request::get(url).header(header::ACCEPT, "application/json").body(Full::default());
+    let response = send(outbound, issuer, request.map_err(|error| format!("`{url}` is no address: {error}"))?, TIMEOUT).await?;
+    if response.status != StatusCode::OK {
+        let note = if response.status.is_redirection() { "; redirects are not followed" } else { "" };
+        return Err(format!("{url} answers {}{note}", response.status.as_u16()));
+    }
+    Ok((response.body, issuer_document::lifetime(&response.headers)))
+}
+
+/// Answers another member's request for a JWT issuer's keys. Fetches them first if one of `wanted_ids` is unknown. `None` if this node does
+/// not have the issuer.
+pub(crate) async fn serve_to_peer(
+    current: &CurrentSnapshot,
+    world: &dyn World,
+    source: &str,
+    wanted_ids: &[String],
+) -> Option<Result<FetchedKeys, String>> {
+    let is_meant = |issuer: &Arc<Issuer>| issuer.verifier().policy().keys.address().is_some_and(|url| **url == *source);
+    let issuer = remote_issuers(current).find(is_meant)?;
+    let remote = issuer.remote()?;
+    let is_missing = |id: &&String| !issuer.verifier().knows_key(id);
+    // The other member would take the keys of an earlier run for fresh ones.
+    let is_restored = remote.lock().is_restored;
+    let mut unknown = wanted_ids.iter().find(is_missing).cloned();
+    if unknown.is_none() && is_restored {
+        unknown = issuer.verifier().other_keys();
+    }
+    if unknown.is_some() || issuer.verifier().key_source().is_none() {
+        // Two members may take each other for the one that fetches, while their views differ.
+        remote.lock().fetches_for_others = true;
+        issuer.wait_for_keys(unknown.as_deref(), world.now()).await;
+    }
+    let state = remote.lock();
+    let source = if state.is_restored { None } else { issuer.verifier().key_source() };
+    match (source, &state.last_error) {
+        (Some(source), None) => {
+            let lifetime = state.refresh.due().saturating_duration_since(world.now());
+            Some(Ok(FetchedKeys { source, lifetime: Some(lifetime), by: None }))
+        }
+        (_, Some(error)) => Some(Err(error.clone())),
+        (None, None) => Some(Err("its keys have not arrived yet".to_string())),
+    }
+}

@@ -1,0 +1,250 @@
+//! What a node asks of the issuer of a login: its configuration, tokens for a code or a refresh token, and the user's claims.
+
+mod client_proof;
+mod refreshes;
+mod token_answer;
+mod token_health;
+mod user_claims;
+
+pub(super) use client_proof::ClientProof;
+pub(crate) use refreshes::{RefreshOrder, RefreshingMember};
+
+use super::{
+    Issuer,
+    issuer_document::{LoginEndpoints, configuration_url},
+    issuer_keys,
+};
+use crate::{
+    live::snapshot::SharedState,
+    outbound::{Outbound, upstream_credentials::post_form},
+    telemetry::metrics::{LOGINS, Metrics},
+};
+use actors::credentials::{
+    api_keys::ApiKeyRegistry,
+    identity::Identity,
+    session::{Grant, PendingLogin, SessionSeal},
+    token_verifier::TokenRefusal,
+};
+use cluster::lock;
+use config::LoginPolicy;
+use http::header;
+use refreshes::Refreshes;
+use serde::{Deserialize, Serialize};
+use std::{
+    path::Path,
+    sync::{Arc, MutexGuard},
+    time::{Duration, Instant, SystemTime},
+};
+use token_answer::{GrantKind, TokenAnswer, TokenFault};
+use token_health::TokenHealth;
+use tokio::sync::{Mutex, Semaphore};
+
+/// The timeout of each request to the issuer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout of a token refresh. No request waits this long for a refresh, but a refresh token whose answer is given up may be spent all
+/// the same.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long the endpoints from an issuer's OpenID configuration are cached. `FAILURE_KEPT` is the same for a failed fetch.
+const ENDPOINTS_KEPT: Duration = Duration::from_secs(60 * 60);
+const FAILURE_KEPT: Duration = Duration::from_secs(2);
+
+/// The limit on concurrent exchanges of authorization codes. Anybody can send a code.
+const EXCHANGES_MAX: usize = 256;
+
+/// The values of `event` in `shoal_logins_total`.
+const EVENTS: [&str; 7] = ["begun", "completed", "failed", "refreshed", "refresh_refused", "refresh_failed", "ended"];
+
+/// The login endpoints from the issuer's OpenID discovery document, or why that document could not be read.
+type Discovery = Result<Arc<LoginEndpoints>, String>;
+
+pub struct LiveLogin {
+    pub(crate) policy: Arc<LoginPolicy>,
+    pub(crate) issuer: Arc<Issuer>,
+    pub(crate) keys: Arc<ApiKeyRegistry>,
+    metrics: Arc<Metrics>,
+    endpoints: Mutex<Option<(Instant, Discovery)>>,
+    exchanges: Semaphore,
+    refreshes: Arc<Refreshes>,
+    pub(super) proof: ClientProof,
+    health: std::sync::Mutex<TokenHealth>,
+}
+
+/// Why the issuer has granted no tokens. The strings are for operators.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum GrantError {
+    /// The code or the refresh token is not good any more.
+    Refused(String),
+    /// The issuer is down, or it and the configuration do not fit together.
+    Failed(String),
+    /// The authentication provider does not accept this user. Only a login, not a token refresh, ends with this error.
+    Denied(String),
+}
+
+impl GrantError {
+    pub(crate) fn into_text(self) -> String {
+        let (Self::Refused(why) | Self::Failed(why) | Self::Denied(why)) = self;
+        why
+    }
+}
+
+impl From<String> for GrantError {
+    fn from(why: String) -> Self {
+        Self::Failed(why)
+    }
+}
+
+impl LiveLogin {
+    /// Creates the runtime state of an OpenID Connect login. It takes over the token refreshes of `before`, the login that it replaces,
+    /// because their old refresh tokens are spent.
+    pub(super) fn new(
+        policy: Arc<LoginPolicy>,
+        proof: ClientProof,
+        issuer: Arc<Issuer>,
+        before: Option<&Arc<Self>>,
+        shared: &SharedState<'_>,
+    ) -> Self {
+        for event in EVENTS {
+            shared.metrics.counter(&LOGINS, &[issuer.name().as_str(), event]);
+        }
+        Self {
+            policy,
+            issuer,
+            keys: shared.keys.clone(),
+            metrics: shared.metrics.clone(),
+            endpoints: Mutex::new(None),
+            exchanges: Semaphore::new(EXCHANGES_MAX),
+            refreshes: before.map(|before| before.refreshes.clone()).unwrap_or_default(),
+            proof,
+            health: Default::default(),
+        }
+    }
+
+    pub fn health(&self) -> MutexGuard<'_, TokenHealth> {
+        lock(&self.health)
+    }
+
+    /// Returns the file of the application's certificate, and when the certificate expires.
+    pub fn certificate(&self) -> Option<(&Path, SystemTime)> {
+        if let ClientProof::Certificate(signer) = &self.proof { Some((&signer.file, signer.not_after)) } else { None }
+    }
+
+    pub fn name(&self) -> &str {
+        self.issuer.name().as_str()
+    }
+
+    pub(crate) fn count(&self, event: &'static str) {
+        self.metrics.counter(&LOGINS, &[self.name(), event]).add(1);
+    }
+
+    pub(crate) fn seal(&self, purpose: &str, host: &str) -> SessionSeal<'_> {
+        SessionSeal::new(&self.keys, purpose, (self.name(), &self.policy), host)
+    }
+
+    /// Returns the issuer's login endpoints. The last fetched ones stay in use while the issuer is down.
+    pub(crate) async fn endpoints(&self, outbound: &Outbound) -> Result<Arc<LoginEndpoints>, String> {
+        let mut known = self.endpoints.lock().await;
+        if let Some((_, result)) = known.as_ref().filter(|(until, _)| outbound.world.now() < *until) {
+            return result.clone();
+        }
+        let address = self.policy.discovery.as_deref().map_or_else(|| configuration_url(&self.policy.issuer), String::from);
+        let fetched = issuer_keys::get(outbound, &self.issuer, &address).await;
+        let fetched = fetched.and_then(|(document, _)| LoginEndpoints::read(&self.policy.tokens.issuer, &address, &document));
+        let (kept, result) = match (fetched, known.take()) {
+            (Ok(endpoints), _) => (ENDPOINTS_KEPT, Ok(Arc::new(endpoints))),
+            (Err(_), Some((_, Ok(earlier)))) => (ENDPOINTS_KEPT / 60, Ok(earlier)),
+            (Err(why), _) => (FAILURE_KEPT, Err(format!("the issuer cannot be used: {why}"))),
+        };
+        known.insert((outbound.world.now() + kept, result)).1.clone()
+    }
+
+    /// Verifies an ID token or a logout token. It waits for the issuer's keys if it has to.
+    pub(crate) async fn verify(&self, token: &[u8], outbound: &Outbound) -> Result<Arc<Identity>, TokenRefusal> {
+        let now = outbound.world.now();
+        let wall = outbound.world.wall_time();
+        match self.issuer.verify(token, wall) {
+            Err(refusal) if self.issuer.may_have_new_keys(&refusal) => self.issuer.verify_with_new_keys(token, refusal, now, wall).await,
+            verified => verified,
+        }
+    }
+
+    pub(crate) async fn exchange(
+        &self,
+        code: &str,
+        pending: &PendingLogin,
+        callback: &str,
+        outbound: &Outbound,
+    ) -> Result<Grant, GrantError> {
+        let _place = self.exchanges.try_acquire().map_err(|_| format!("{EXCHANGES_MAX} other logins are waiting for the issuer"))?;
+        let fields =
+            [("grant_type", "authorization_code"), ("code", code), ("redirect_uri", callback), ("code_verifier", &pending.verifier)];
+        let (mut grant, answer) = self.ask_for_tokens(GrantKind::Code, &fields, outbound).await?;
+        self.add_claims_of_login(&mut grant, &answer, &pending.nonce(), outbound).await?;
+        Ok(grant)
+    }
+
+    async fn refresh_at_issuer(&self, order: &RefreshOrder, outbound: &Outbound) -> Result<Grant, GrantError> {
+        let fields = [("grant_type", "refresh_token"), ("refresh_token", &order.token)];
+        let refreshed = async {
+            let (mut grant, answer) = self.ask_for_tokens(GrantKind::RefreshToken, &fields, outbound).await?;
+            self.add_claims_of_refresh(&mut grant, &answer, &order.subject, outbound).await?;
+            Ok(grant)
+        };
+        let result = refreshed.await;
+        match &result {
+            Err(GrantError::Failed(why)) => self.health().refresh_failed(why, outbound.world.now()),
+            Ok(Grant { has_user_info_failed: true, remark: Some(why), .. }) => self.health().refresh_failed(why, outbound.world.now()),
+            Ok(_) | Err(GrantError::Refused(_) | GrantError::Denied(_)) => self.health().refresh_answered(),
+        }
+        self.count(match &result {
+            Ok(_) => "refreshed",
+            Err(GrantError::Refused(_) | GrantError::Denied(_)) => "refresh_refused",
+            Err(GrantError::Failed(_)) => "refresh_failed",
+        });
+        result
+    }
+
+    /// Requests tokens from the issuer's token endpoint. The returned grant has no claims yet.
+    async fn ask_for_tokens(
+        &self,
+        kind: GrantKind,
+        fields: &[(&str, &str)],
+        outbound: &Outbound,
+    ) -> Result<(Grant, TokenAnswer), GrantError> {
+        let world = &*outbound.world;
+        let client_fault = |why: String| {
+            self.health().client_refused(&why, world.now());
+            GrantError::Failed(why)
+        };
+        let endpoints = self.endpoints(outbound).await?;
+        let proof = self.proof.show(&self.policy.client_id, &endpoints, world).await.map_err(client_fault)?;
+        let scope = self.policy.scopes.join(" ");
+        let mut form = fields.to_vec();
+        form.extend(proof.fields.iter().map(|(name, value)| (*name, value.as_str())));
+        // Azure AD B2C sends a refresh token only if this request asks for it, too. The names of its user flows begin like this.
+        if endpoints.token.to_ascii_lowercase().contains("b2c_1") {
+            form.push(("scope", &scope));
+        }
+        let mut request = post_form(&endpoints.token, &form).map_err(|error| format!("the token endpoint is no address: {error}"))?;
+        request.headers_mut().extend(proof.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
+
+        let timeout = if kind == GrantKind::Code { TIMEOUT } else { REFRESH_TIMEOUT };
+        let response = issuer_keys::send(outbound, &self.issuer, request, timeout).await?;
+        let answer = TokenAnswer::new(response.status, &response.body);
+        let grant = answer.grant(kind, world.wall_time()).map_err(|fault| {
+            let sent = fields.iter().filter(|(name, _)| ["code", "refresh_token"].contains(name)).map(|(_, value)| *value);
+            let why = answer.describe(sent.chain(proof.secret.as_deref()));
+            match fault {
+                TokenFault::Refused => GrantError::Refused(why),
+                TokenFault::ClientRefused => client_fault(why),
+                TokenFault::Outage => GrantError::Failed(why),
+            }
+        })?;
+        self.health().got_tokens();
+        if self.policy.tokens.forward && grant.access_token.is_empty() {
+            return Err("the issuer has sent no access token for `forward`; add the scope of an API to `scopes`".to_string().into());
+        }
+        Ok((grant, answer))
+    }
+}

@@ -1,0 +1,53 @@
+//! Decides from this node's last requests for tokens whether a login has a problem that operators have to know of.
+
+use std::time::{Duration, Instant};
+
+/// How long the issuer's refusal of the client credentials is reported if no further token request is made.
+const REFUSAL_KEPT: Duration = Duration::from_secs(60 * 60);
+const OUTAGE_KEPT: Duration = Duration::from_secs(5 * 60);
+
+/// How many refreshes in a row have to fail to count as an outage.
+const FAILURES_MIN: u32 = 3;
+
+#[derive(Default)]
+pub struct TokenHealth {
+    /// When and why the application's authentication at the issuer last failed.
+    client_refusal: Option<(Instant, String)>,
+    last_failure: Option<(Instant, String)>,
+    failures: u32,
+}
+
+impl TokenHealth {
+    pub(super) fn client_refused(&mut self, why: &str, now: Instant) {
+        self.client_refusal = Some((now, first_line(why)));
+    }
+
+    pub(super) fn got_tokens(&mut self) {
+        self.client_refusal = None;
+    }
+
+    pub(super) fn refresh_failed(&mut self, why: &str, now: Instant) {
+        self.last_failure = Some((now, first_line(why)));
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    pub(super) fn refresh_answered(&mut self) {
+        self.failures = 0;
+    }
+
+    /// Why the issuer gives this application no tokens.
+    pub fn client_refusal(&self, now: Instant) -> Option<&str> {
+        self.client_refusal.as_ref().filter(|(at, _)| now < *at + REFUSAL_KEPT).map(|(_, why)| why.as_str())
+    }
+
+    /// Returns why token refreshes keep failing, unless the issuer refuses the application itself.
+    pub fn outage(&self, now: Instant) -> Option<&str> {
+        let (at, why) = self.last_failure.as_ref()?;
+        (self.failures >= FAILURES_MIN && now < *at + OUTAGE_KEPT && self.client_refusal(now).is_none()).then_some(why)
+    }
+}
+
+/// Returns the first line of an error, shortened. Entra ID adds lines with ids that differ in each answer.
+fn first_line(text: &str) -> String {
+    text.lines().next().unwrap_or_default().chars().take(400).collect()
+}

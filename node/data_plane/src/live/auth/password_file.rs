@@ -1,0 +1,327 @@
+//! Names and passwords in the format of Apache's `htpasswd`, for basic authentication (RFC 7617).
+//!
+//! Hashing a password takes milliseconds on purpose, so it happens on other threads, and few of them, and the result is remembered for some
+//! minutes. A changed file is a new [`PasswordFile`], with nothing remembered.
+//!
+//! [`LoginThrottle`] is asked before a password is looked at, and again right before it is hashed. It counts each wrong one, also if it is
+//! answered from memory.
+
+mod md5_crypt;
+mod password_hash;
+#[cfg(test)]
+mod tests;
+
+use actors::credentials::{
+    identity::{Client, Credential, Identity},
+    login_throttle::LoginThrottle,
+};
+use arc_swap::ArcSwapOption;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use cluster::{World, lock, offload};
+use password_hash::PasswordHash;
+use siphasher::sip128::{Hasher128, SipHasher24};
+use std::{
+    collections::{BTreeMap, HashMap, btree_map::Entry},
+    hash::Hasher,
+    net::IpAddr,
+    num::NonZero,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    thread,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+use tokio::sync::Semaphore;
+
+/// Seconds for which a password is remembered after its last use, and a wrong one after it was checked.
+const REMEMBERED: u64 = 300;
+
+/// How many wrong passwords are remembered. A program that repeats one every second would otherwise occupy a core.
+const WRONG_MAX: usize = 10_000;
+
+/// The limit on passwords that are being hashed or wait for it. Further ones are refused at once.
+const WAITING_MAX: usize = 100;
+
+/// The limit on the length of a name and password together, in bytes.
+const CREDENTIALS_MAX: usize = 1024;
+
+/// A parsed `htpasswd` file: its users, the remembered results of password checks, and the limits on concurrent hashing.
+pub struct PasswordFile {
+    content: Vec<u8>,
+    /// The users of the file, sorted by name.
+    users: Vec<User>,
+    warnings: Vec<PasswordFileWarning>,
+    /// Computes the fingerprints of remembered passwords. It is keyed at random, so that nobody can tell which passwords have the same
+    /// hash.
+    fingerprints: SipHasher24,
+    /// When each wrong password was checked, by its fingerprint.
+    wrong: Mutex<HashMap<u128, u64>>,
+    places: Arc<Semaphore>,
+    /// Limits how many passwords are hashed at once: half of the cores, so that requests have the others.
+    cores: Arc<Semaphore>,
+}
+
+struct User {
+    identity: Arc<Identity>,
+    hash: PasswordHash,
+    /// The last password that was right.
+    verified: ArcSwapOption<VerifiedPassword>,
+}
+
+struct VerifiedPassword {
+    fingerprint: u128,
+    /// When the password was last used, in seconds since 1970.
+    used: AtomicU64,
+}
+
+/// A warning about a line of a password file that works but should be changed.
+#[derive(Debug)]
+pub struct PasswordFileWarning {
+    /// The line number, counted from 1.
+    pub line: u32,
+    pub message: String,
+    pub help: &'static str,
+}
+
+/// Why a name and password are not accepted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PasswordRefusal {
+    /// The header is not one of the scheme `Basic`.
+    Malformed,
+    /// The name or the password is wrong. Callers are not told which.
+    Wrong,
+    /// There were too many wrong passwords. The next one is checked after this time.
+    Throttled(Duration),
+    /// Too many passwords are being checked.
+    Busy,
+}
+
+impl PasswordFile {
+    /// Parses an `htpasswd` file. `seed` is random, and keys the hashes of remembered passwords. An error names the line and quotes nothing
+    /// of it.
+    pub(crate) fn parse(content: &[u8], seed: [u64; 2]) -> Result<Self, String> {
+        let mut users = BTreeMap::new();
+        let mut warnings = Vec::new();
+        let mut weak = Vec::new();
+        let text = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content);
+        for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
+            let line = line.trim_ascii();
+            if line.is_empty() || line.starts_with(b"#") {
+                continue;
+            }
+            let (name, hash) = parse_line(line).map_err(|why| format!("line {number} {why}"))?;
+            match users.entry(name) {
+                Entry::Vacant(place) => {
+                    if hash.is_weak() {
+                        weak.push(number);
+                    }
+                    let name: Arc<str> = place.key().as_str().into();
+                    place.insert(User::new(name, hash));
+                }
+                Entry::Occupied(_) => warnings.push(PasswordFileWarning {
+                    line: number,
+                    message: "an earlier line has the same name, and only that one counts".into(),
+                    help: "delete one of them",
+                }),
+            }
+        }
+        if let Some(line) = weak.first() {
+            let count = if weak.len() == 1 { "the password is".into() } else { format!("{} passwords from here on are", weak.len()) };
+            let message = format!("{count} hashed with MD5 or SHA-1: whoever gets the file can guess them quickly");
+            warnings.push(PasswordFileWarning { line: *line, message, help: "replace them with `htpasswd -B FILE NAME`" });
+        }
+        if users.is_empty() {
+            let message = "the file has no users, so every password is refused".into();
+            warnings.push(PasswordFileWarning { line: 1, message, help: "add one with `htpasswd -B FILE NAME`" });
+        }
+        let cores = thread::available_parallelism().map_or(1, NonZero::get);
+        Ok(Self {
+            content: content.to_vec(),
+            users: users.into_values().collect(),
+            warnings,
+            fingerprints: SipHasher24::new_with_keys(seed[0], seed[1]),
+            wrong: Mutex::default(),
+            places: Arc::new(Semaphore::new(WAITING_MAX)),
+            cores: Arc::new(Semaphore::new((cores / 2).max(1))),
+        })
+    }
+
+    pub(crate) fn was_read_from(&self, content: &[u8]) -> bool {
+        self.content == content
+    }
+
+    pub fn warnings(&self) -> &[PasswordFileWarning] {
+        &self.warnings
+    }
+
+    /// Checks a password against the remembered results. `None` if the password has to be hashed first.
+    pub(crate) fn check_remembered(&self, login: &LoginAttempt, wall: SystemTime) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
+        let fingerprint = self.fingerprint(&login.text);
+        let now = seconds(wall);
+        if let Some(user) = self.user(login.name())
+            && let Some(verified) = &*user.verified.load()
+            && verified.fingerprint == fingerprint
+        {
+            let used = verified.used.load(Relaxed);
+            if used != now {
+                verified.used.store(now, Relaxed);
+            }
+            return is_remembered(used, now).then(|| Ok(user.identity.clone()));
+        }
+        let wrong = lock(&self.wrong);
+        wrong.get(&fingerprint).is_some_and(|checked| is_remembered(*checked, now)).then_some(Err(PasswordRefusal::Wrong))
+    }
+
+    /// Checks a password by hashing it on another thread.
+    pub(crate) async fn check(
+        self: &Arc<Self>,
+        world: &dyn World,
+        throttle: &Arc<LoginThrottle>,
+        login: LoginAttempt,
+    ) -> Result<Arc<Identity>, PasswordRefusal> {
+        let Ok(place) = self.places.clone().try_acquire_owned() else { return Err(PasswordRefusal::Busy) };
+        let core = self.cores.clone().acquire_owned().await.expect("it is never closed");
+        let wall = world.wall_time();
+        let now = world.now();
+        // Meanwhile others may have tried too many wrong ones, or the same one.
+        throttle.check(&login.counted_name, login.from, now).map_err(PasswordRefusal::Throttled)?;
+        if let Some(checked) = self.check_remembered(&login, wall) {
+            match checked {
+                Ok(_) => throttle.record_success(&login.counted_name, login.from, now),
+                Err(_) => throttle.record_failure(&login.counted_name, login.from, now),
+            }
+            return checked;
+        }
+        let file = self.clone();
+        let throttle = throttle.clone();
+        offload(world, move || {
+            // Hashing goes on if the caller leaves, and keeps its place for as long. The result is remembered, so it has to be counted, too.
+            let _held = (place, core);
+            file.check_hash(&login, &throttle, wall, now)
+        })
+        .await
+    }
+
+    /// Checks a password against its hash. Takes as long for an unknown name as for a known one, so that nobody can find out names.
+    fn check_hash(
+        &self,
+        login: &LoginAttempt,
+        throttle: &LoginThrottle,
+        wall: SystemTime,
+        now: Instant,
+    ) -> Result<Arc<Identity>, PasswordRefusal> {
+        let fingerprint = self.fingerprint(&login.text);
+        let known = self.user(login.name());
+        let is_right = known.or_else(|| self.stand_in(login.name())).is_some_and(|compared| compared.hash.verify(login.password()));
+        let verified = if is_right { known } else { None };
+        match verified {
+            Some(user) => {
+                user.verified.store(Some(Arc::new(VerifiedPassword { fingerprint, used: AtomicU64::new(seconds(wall)) })));
+                throttle.record_success(&login.counted_name, login.from, now);
+                Ok(user.identity.clone())
+            }
+            None => {
+                self.remember_wrong(fingerprint, seconds(wall));
+                throttle.record_failure(&login.counted_name, login.from, now);
+                Err(PasswordRefusal::Wrong)
+            }
+        }
+    }
+
+    fn remember_wrong(&self, fingerprint: u128, now: u64) {
+        let mut wrong = lock(&self.wrong);
+        if wrong.len() >= WRONG_MAX {
+            wrong.retain(|_, checked| is_remembered(*checked, now));
+        }
+        if wrong.len() >= WRONG_MAX {
+            wrong.clear();
+        }
+        wrong.insert(fingerprint, now);
+    }
+
+    fn user(&self, name: &[u8]) -> Option<&User> {
+        let at = self.users.binary_search_by(|user| user.identity.client.name.as_bytes().cmp(name)).ok()?;
+        Some(&self.users[at])
+    }
+
+    /// Picks the user whose hash is computed in place of an unknown name's. A name always gets the same user, because hashes in a file may
+    /// differ in cost.
+    fn stand_in(&self, name: &[u8]) -> Option<&User> {
+        let count = u128::try_from(self.users.len()).ok().filter(|count| *count > 0)?;
+        usize::try_from(self.fingerprint(name) % count).ok().map(|at| &self.users[at])
+    }
+
+    fn fingerprint(&self, text: &[u8]) -> u128 {
+        let mut hasher = self.fingerprints;
+        hasher.write(text);
+        hasher.finish128().as_u128()
+    }
+}
+
+impl User {
+    fn new(name: Arc<str>, hash: PasswordHash) -> Self {
+        let identity = Identity::new(Arc::new(Client::external(name.clone())), Credential::Password(name), Vec::new(), None);
+        Self { identity: Arc::new(identity), hash, verified: ArcSwapOption::empty() }
+    }
+}
+
+/// Reads `NAME:HASH`. As for Apache, the hash ends at the next colon. The error continues "line 3 …".
+fn parse_line(line: &[u8]) -> Result<(String, PasswordHash), String> {
+    let line = str::from_utf8(line).map_err(|_| "is not UTF-8, in which callers send their names")?;
+    let (name, rest) = line.split_once(':').ok_or("has no colon between a name and a hash")?;
+    if name.is_empty() {
+        return Err("has no name before the colon".into());
+    }
+    let hash = rest.split(':').next().unwrap_or_default();
+    Ok((name.to_string(), PasswordHash::parse(hash.trim_ascii())?))
+}
+
+/// A name and a password that a caller has sent. A password may have colons of its own, and be in another encoding than UTF-8, as the one that
+/// was hashed was.
+pub struct LoginAttempt {
+    text: Vec<u8>,
+    /// The position in `text` of the colon between the name and the password.
+    colon: usize,
+    /// The name for which [`LoginThrottle`] counts wrong passwords.
+    pub counted_name: String,
+    pub from: IpAddr,
+}
+
+impl LoginAttempt {
+    /// Parses Basic credentials from the value of an `Authorization` header.
+    pub(crate) fn parse(value: &[u8], provider: &str, from: IpAddr) -> Result<Self, PasswordRefusal> {
+        let (text, colon) = decode_credentials(value).ok_or(PasswordRefusal::Malformed)?;
+        let counted_name = ["basic:", provider, ":", &String::from_utf8_lossy(&text[..colon])].concat();
+        Ok(Self { text, colon, counted_name, from })
+    }
+
+    fn name(&self) -> &[u8] {
+        &self.text[..self.colon]
+    }
+
+    fn password(&self) -> &[u8] {
+        &self.text[self.colon + 1..]
+    }
+}
+
+/// Returns the name and password, and the position of the colon between them.
+fn decode_credentials(value: &[u8]) -> Option<(Vec<u8>, usize)> {
+    let (scheme, encoded) = value.split_at_checked(6)?;
+    let encoded = encoded.trim_ascii();
+    if !scheme.eq_ignore_ascii_case(b"basic ") || encoded.len() > CREDENTIALS_MAX.div_ceil(3) * 4 {
+        return None;
+    }
+    let text = STANDARD.decode(encoded).ok()?;
+    let colon = text.iter().position(|byte| *byte == b':')?;
+    // RFC 7617 excludes control characters, and hashes of C programs end at a zero.
+    (!text.iter().any(u8::is_ascii_control)).then_some((text, colon))
+}
+
+fn seconds(wall: SystemTime) -> u64 {
+    wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+fn is_remembered(since: u64, now: u64) -> bool {
+    now.saturating_sub(since) < REMEMBERED
+}

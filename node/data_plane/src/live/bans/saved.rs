@@ -1,0 +1,73 @@
+//! Keeps the bans in the node's `state_dir`, so that they outlast a restart without peers. Strikes are not kept.
+
+use super::Bans;
+use crate::telemetry::log;
+use cluster::{
+    World,
+    bans::{BanTime, SavedBans},
+    offload,
+};
+use std::{io, path::Path, sync::Arc, time::Duration};
+
+const FILE: &str = "bans";
+
+/// The minimum time between two writes of the bans to disk. Each ban in the table adds `PAUSE_FOR_EACH`.
+const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_FOR_EACH: Duration = Duration::from_micros(200);
+
+fn time_of(world: &dyn World) -> BanTime {
+    BanTime { now: world.now(), wall: world.wall_time() }
+}
+
+impl Bans {
+    /// Loads the bans that the last run has saved. The node also starts if it cannot read the file.
+    pub async fn restore(&self, world: &dyn World, state_dir: &Path) {
+        let disk = world.disk();
+        let file = state_dir.join(FILE);
+        let why = match offload(world, move || disk.read(&file).map(|content| SavedBans::decode(&content))).await {
+            Ok(Some(saved)) => return self.change(|_, table| table.restore(saved, time_of(world))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Ok(None) => "it is damaged, or of a later release".to_string(),
+            Err(error) => error.to_string(),
+        };
+        log::write_line(format_args!(
+            "bans: the bans of the last run are lost, because {} cannot be read: {why}",
+            state_dir.join(FILE).display()
+        ));
+    }
+
+    /// Writes the bans to `state_dir` after each change.
+    pub(crate) async fn keep_saved(self: &Arc<Self>, world: &dyn World, state_dir: &Path) {
+        let mut has_failed = false;
+        loop {
+            self.unsaved.notified().await;
+            let result = self.save(world, state_dir).await;
+            if let (Err(error), false) = (&result, has_failed) {
+                log::write_line(format_args!("bans: they hold, and could not be kept for the next start: {error}"));
+            }
+            has_failed = result.is_err();
+            let (_, count) = self.table().state();
+            tokio::time::sleep(PAUSE + PAUSE_FOR_EACH * count as u32).await;
+        }
+    }
+
+    /// Writes the bans to their file, unless it is up to date.
+    pub async fn save(self: &Arc<Self>, world: &dyn World, state_dir: &Path) -> io::Result<()> {
+        let mut written = self.written.lock().await;
+        if self.table().state() == *written {
+            return Ok(());
+        }
+        let bans = self.clone();
+        let disk = world.disk();
+        let file = state_dir.join(FILE);
+        let time = time_of(world);
+        let write = move || {
+            let table = bans.table();
+            let (state, saved) = (table.state(), table.saved(time));
+            drop(table);
+            disk.replace_secret(&file, &saved.encode()).map(|()| state)
+        };
+        *written = offload(world, write).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,61 @@
+//! Keeps the strikes and bans that a draft on trial causes apart from all others, so that they end with a trial that fails.
+//!
+//! They hold at this node alone. Once the change is stored, its bans become ordinary ones.
+
+use super::Bans;
+use cluster::{World, bans::BanTime};
+use config::{BanRule, GatewayConfig, Route, RouteId};
+use std::{collections::HashSet, sync::Arc};
+
+pub struct TrialBans {
+    /// The configuration that the node served before any draft.
+    stored: Arc<GatewayConfig>,
+    /// The routes that the draft configuration changes, with their versions and operations.
+    routes: HashSet<RouteId>,
+    rules: Vec<Arc<str>>,
+    pub(super) own: Bans,
+    others: Arc<Bans>,
+}
+
+/// The route of a request that has caused a strike, or its host and path if no route matched.
+#[derive(Clone, Copy)]
+pub(crate) enum StruckAt<'a> {
+    Route(&'a Route),
+    Nowhere { host: &'a str, path: &'a str },
+}
+
+impl TrialBans {
+    /// Creates a separate ban table for the trial of the configuration `draft`. `earlier` is the trial table of `served`, the configuration
+    /// that `draft` replaces. Slow with many routes.
+    pub fn new(earlier: Option<&Self>, [served, draft]: [&Arc<GatewayConfig>; 2], others: Arc<Bans>, world: &dyn World) -> Self {
+        let stored = earlier.map_or(served, |earlier| &earlier.stored).clone();
+        let diff = config::diff(&stored, draft);
+        let routes = diff.affected_routes(draft).into_iter().flat_map(|route| draft.routes.with_id(route.id.as_str()));
+        let routes = routes.flat_map(|route| [route].into_iter().chain(route.inner_routes())).map(|route| route.id.clone()).collect();
+        let own = Bans::new(0, world.now());
+        own.members.store(others.members.load_full());
+        Self { stored, routes, rules: [diff.bans.added, diff.bans.changed].concat(), own, others }
+    }
+
+    /// Whether the draft configuration may have caused a strike.
+    pub(super) fn has_caused(&self, rule: &BanRule, at: StruckAt<'_>) -> bool {
+        self.rules.contains(&rule.name)
+            || match at {
+                StruckAt::Route(route) => self.routes.contains(&route.id),
+                StruckAt::Nowhere { host, path } => self.stored.routes.any_for_path(host, path, |_| true),
+            }
+    }
+
+    /// Copies the bans caused by a configuration on trial into the ordinary ban table. To be called when that configuration is stored.
+    pub(crate) fn keep(&self, time: BanTime) {
+        let own = self.own.table();
+        let left = |until: std::time::Instant| until.saturating_duration_since(time.now);
+        self.others.change(|_, table| {
+            for (key, ban) in own.current(time.now) {
+                table.ban_by_rule(key.clone(), left(ban.until), time);
+            }
+        });
+        self.others.set_on_trial(false);
+        self.others.changed.notify_one();
+    }
+}

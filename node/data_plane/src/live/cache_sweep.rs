@@ -1,0 +1,43 @@
+//! Removes from the cache what a purge or a change of the configuration has made useless.
+//!
+//! Neither looks at the stored responses, and those of a changed route have keys that no request has any more. They would stay until the
+//! cache is full.
+
+use super::current_snapshot::CurrentSnapshot;
+use crate::cache::ResponseCache;
+use cluster::{World, offload};
+use config::ColdCollect as _;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+/// The minimum time between two sweeps of the response cache, each of which visits every entry.
+const PAUSE: Duration = Duration::from_secs(30);
+
+/// Sweeps the cache and repeats purges until the future is dropped.
+pub async fn run(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: Arc<ResponseCache>) {
+    tokio::join!(biased; cache.repeat_purges(), sweep(world, snapshot, &cache));
+}
+
+async fn sweep(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: &Arc<ResponseCache>) {
+    let mut revisions = snapshot.changes();
+    let mut changed = world.now();
+    loop {
+        tokio::select! {
+            biased;
+            Ok(()) = revisions.changed() => changed = world.now(),
+            () = cache.purged.notified() => {}
+        }
+        if cache.store.used() == 0 {
+            continue;
+        }
+        let current = snapshot.load_full();
+        let cache = cache.clone();
+        offload(&*world, move || {
+            let routes = current.served_routes().filter_map(|live| live.cache.as_ref());
+            let since: BTreeMap<_, _> = routes.map(|route| (route.tags[0], route.since)).cold_collect();
+            // A route that is unknown here has been removed, or belongs to another node of the region.
+            cache.sweep(|response| response.began >= *since.get(&response.tags[0]).unwrap_or(&changed));
+        })
+        .await;
+        tokio::time::sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,114 @@
+//! Counts open connections: in total, for each listener and for each address. Counts change when a connection opens or closes, never for a
+//! request.
+
+use super::full_addresses::FullAddressLog;
+use crate::{live::listeners::LiveListener, protocol::caller_address::address_key, telemetry::metrics::ConnectionRefusal};
+use cluster::{World, lock};
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+/// The maximum numbers of connections.
+#[derive(Clone, Copy)]
+pub(crate) struct ConnectionCountLimits {
+    pub(crate) total: usize,
+    pub(crate) per_address: usize,
+}
+
+/// An address as limits count it: an IPv6 address counts as its /64 network, because a caller usually has all of it.
+type AddressKey = [u8; 17];
+
+#[derive(Default)]
+pub struct ConnectionCounts {
+    total: AtomicUsize,
+    /// The number of open connections by address. Addresses without any are removed, so it has at most `total` entries.
+    addresses: Mutex<HashMap<AddressKey, usize>>,
+    full_addresses: FullAddressLog,
+    /// Requests that a panic has ended.
+    panics: AtomicU64,
+}
+
+/// A counted connection. Dropping it decreases the counts.
+pub(crate) struct CountedConnection {
+    counts: Arc<ConnectionCounts>,
+    listener: Arc<LiveListener>,
+    address: Option<AddressKey>,
+}
+
+impl ConnectionCounts {
+    /// Counts a panic if the thread is unwinding. To be called for a request that ends without a response.
+    #[cold]
+    pub(crate) fn count_if_panicking(&self) {
+        self.panics.fetch_add(std::thread::panicking().into(), Relaxed);
+    }
+
+    pub fn panics(&self) -> u64 {
+        self.panics.load(Relaxed)
+    }
+
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        listener: &Arc<LiveListener>,
+        listener_max: usize,
+        limits: &ConnectionCountLimits,
+    ) -> Result<CountedConnection, ConnectionRefusal> {
+        if self.total.fetch_add(1, Relaxed) >= limits.total {
+            self.total.fetch_sub(1, Relaxed);
+            return Err(ConnectionRefusal::NodeFull);
+        }
+        if listener.open_connections.fetch_add(1, Relaxed) >= listener_max {
+            listener.open_connections.fetch_sub(1, Relaxed);
+            self.total.fetch_sub(1, Relaxed);
+            return Err(ConnectionRefusal::ListenerFull);
+        }
+        listener.metrics.connections.add(1);
+        Ok(CountedConnection { counts: self.clone(), listener: listener.clone(), address: None })
+    }
+
+    pub fn total(&self) -> usize {
+        self.total.load(Relaxed)
+    }
+
+    fn addresses(&self) -> MutexGuard<'_, HashMap<AddressKey, usize>> {
+        lock(&self.addresses)
+    }
+}
+
+impl CountedConnection {
+    /// Also counts the connection for its address, or for the /64 network of an IPv6 address.
+    pub(crate) fn count_address(&mut self, address: IpAddr, limit: usize, world: &dyn World) -> Result<(), ConnectionRefusal> {
+        let key = address_key(address);
+        let mut addresses = self.counts.addresses();
+        let count = addresses.entry(key).or_insert(0);
+        if *count >= limit {
+            drop(addresses);
+            self.counts.full_addresses.refused(address, limit, world.now());
+            return Err(ConnectionRefusal::AddressFull);
+        }
+        *count += 1;
+        drop(addresses);
+        self.address = Some(key);
+        Ok(())
+    }
+}
+
+impl Drop for CountedConnection {
+    fn drop(&mut self) {
+        self.counts.total.fetch_sub(1, Relaxed);
+        self.listener.open_connections.fetch_sub(1, Relaxed);
+        self.listener.metrics.connections.sub(1);
+        let Some(address) = self.address else { return };
+        let mut addresses = self.counts.addresses();
+        if let Some(count) = addresses.get_mut(&address) {
+            *count -= 1;
+            if *count == 0 {
+                addresses.remove(&address);
+            }
+        }
+    }
+}

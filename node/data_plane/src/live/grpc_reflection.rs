@@ -1,0 +1,245 @@
+//! Services that describe their methods themselves: `grpc = { reflection = true }`.
+//!
+//! A background task asks an endpoint when the service is configured, after each reload, when a caller asks for a method that is not
+//! known, and once a minute. What it says is kept in the node's `state_dir`, so that a node can start while the endpoints are away.
+
+use crate::{
+    live::{current_snapshot::CurrentSnapshot, grpc_methods::log_unmapped_paths, snapshot::LiveService},
+    outbound::{
+        http_client::{BodyLimit, HttpTarget},
+        upstream::Upstream,
+    },
+    protocol::{
+        tls::ReadFile,
+        transcoding::{ANSWER_MAX, MessageCoding, REFLECTION_PATHS, ReflectionDialogue, Transcoder},
+    },
+    telemetry::log,
+};
+use actors::runtime::background_task::BackgroundTask;
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use cluster::{BoxFuture, World, backoff::Backoff, lock, offload};
+use config::{GrpcTranscoding, ServiceName};
+use http::{HeaderValue, Request, header};
+use http_body_util::Full;
+use serde_json::{Value, json};
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+use tokio::sync::Notify;
+
+/// The timeout of each reflection call.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The first wait after a failed gRPC reflection request. It doubles with each failure, up to `RETRY_MAX`.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// The longest wait after a successful gRPC reflection request until the next. Nothing else reveals a new field of a message, which
+/// transcoded responses lack until it is known.
+const REFRESH: Duration = Duration::from_secs(60);
+
+/// The limit on endpoints that one attempt at gRPC reflection tries before it backs off.
+const ENDPOINTS_MAX: usize = 3;
+
+/// The gRPC status code for an unknown method.
+const UNIMPLEMENTED: u32 = 12;
+
+/// The method definitions that a service has reported by gRPC reflection. They outlive the task that requests them.
+pub struct ReflectedMethods {
+    settings: GrpcTranscoding,
+    /// The file that keeps the reflected gRPC definitions for the next start. `None` without a `state_dir`.
+    file: Option<PathBuf>,
+    /// The transcoder for the reflected methods. `None` until the service has answered for the first time.
+    transcoder: ArcSwapOption<Transcoder>,
+    state: Mutex<ReflectionState>,
+    wanted: Notify,
+}
+
+#[derive(Default)]
+struct ReflectionState {
+    /// The definitions in use, encoded.
+    definitions: Vec<u8>,
+    /// Why the last attempt has failed.
+    error: Option<String>,
+    /// Why the definitions that were kept cannot be used, until that is logged.
+    file_error: Option<String>,
+}
+
+impl ReflectedMethods {
+    /// Why the service has no known methods.
+    pub fn failure(&self) -> Option<String> {
+        if self.transcoder.load().is_some() { None } else { self.state().error.clone() }
+    }
+
+    /// Starts with the definitions that an earlier run has saved, if any. Blocks on that file.
+    pub(crate) fn prepare(settings: &GrpcTranscoding, service: &ServiceName, state_dir: Option<&Path>, read: ReadFile<'_>) -> Self {
+        let file = state_dir.map(|folder| folder.join(format!("grpc-{service}.binpb")));
+        let definitions = file.as_ref().and_then(|file| read(file).ok()).unwrap_or_default();
+        // A damaged file is replaced once the service answers.
+        let transcoder = Transcoder::from_descriptor_set(settings, &definitions);
+        let file_error = if definitions.is_empty() { None } else { transcoder.as_ref().err().map(|error| error.message.clone()) };
+        let state = ReflectionState { definitions, error: None, file_error };
+        let transcoder = ArcSwapOption::new(transcoder.ok().map(Arc::new));
+        Self { settings: settings.clone(), file, transcoder, state: Mutex::new(state), wanted: Notify::new() }
+    }
+
+    pub(crate) fn fits(&self, settings: &GrpcTranscoding) -> bool {
+        self.settings == *settings
+    }
+
+    pub(crate) fn transcoder(&self) -> Option<Arc<Transcoder>> {
+        self.transcoder.load_full()
+    }
+
+    /// Wakes the task that asks the service for its definitions.
+    pub(crate) fn ask_again(&self) {
+        self.wanted.notify_one();
+    }
+
+    fn state(&self) -> std::sync::MutexGuard<'_, ReflectionState> {
+        lock(&self.state)
+    }
+
+    /// Builds a transcoder from an encoded descriptor set and uses it from now on. Returns false if these definitions are already in use.
+    fn adopt(&self, definitions: Vec<u8>) -> Result<bool, String> {
+        if self.state().definitions == definitions && self.transcoder.load().is_some() {
+            return Ok(false);
+        }
+        let transcoder = Transcoder::from_descriptor_set(&self.settings, &definitions).map_err(|error| error.message)?;
+        self.transcoder.store(Some(Arc::new(transcoder)));
+        self.state().definitions = definitions;
+        Ok(true)
+    }
+}
+
+/// Asks the endpoints of a service for its definitions for as long as it is configured.
+pub(crate) struct ReflectionTask {
+    pub(crate) service: ServiceName,
+    pub(crate) methods: Arc<ReflectedMethods>,
+    pub(crate) snapshot: Arc<CurrentSnapshot>,
+    pub(crate) world: Arc<dyn World>,
+}
+
+impl BackgroundTask for ReflectionTask {
+    fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
+        Box::pin(async move {
+            let file_error = self.methods.state().file_error.take();
+            if let Some(why) = file_error {
+                log::write_line(format_args!("grpc: the methods that were kept of service {} are not used: {why}", self.service));
+            }
+            self.log_unmapped_paths();
+            let mut retries = Backoff::new(RETRY_MIN, RETRY_MAX);
+            loop {
+                let asked = self.ask().await;
+                let outcome = asked.and_then(|definitions| self.methods.adopt(definitions));
+                if outcome == Ok(true) {
+                    log::write_line(format_args!("grpc: service {} has described its methods", self.service));
+                    self.log_unmapped_paths();
+                    self.keep(&*self.world).await;
+                }
+                match outcome {
+                    Ok(_) => {
+                        self.methods.state().error = None;
+                        retries.reset();
+                        // Callers that try unknown paths do not have the service asked all the time.
+                        tokio::time::sleep(RETRY_MIN).await;
+                        let _ = tokio::time::timeout(REFRESH, self.methods.wanted.notified()).await;
+                    }
+                    Err(why) => {
+                        let before = self.methods.state().error.replace(why.clone());
+                        // A reason is logged once, and not with each attempt.
+                        if before.as_ref() != Some(&why) {
+                            log::write_line(format_args!("grpc: service {} has not described its methods: {why}", self.service));
+                        }
+                        tokio::time::sleep(retries.next_delay()).await;
+                    }
+                }
+            }
+        })
+    }
+
+    fn inspect(&self, _now: Instant) -> Value {
+        let state = self.methods.state();
+        json!({ "known": self.methods.transcoder.load().is_some(), "bytes": state.definitions.len(), "last_error": state.error })
+    }
+}
+
+impl ReflectionTask {
+    fn log_unmapped_paths(&self) {
+        if let Some(transcoder) = self.methods.transcoder() {
+            log_unmapped_paths(&self.service, &transcoder);
+        }
+    }
+
+    async fn ask(&self) -> Result<Vec<u8>, String> {
+        let live = self.snapshot.load().service(&self.service).cloned().ok_or("it is not configured any more")?;
+        let upstreams = live.endpoints.load().upstreams.clone();
+        let mut last = "it has no endpoint".to_string();
+        for upstream in upstreams.iter().take(ENDPOINTS_MAX) {
+            for path in REFLECTION_PATHS {
+                match ask_endpoint(&live, upstream, path, &*self.world).await {
+                    Ok(definitions) => return Ok(definitions),
+                    Err(AskError::Unimplemented) => last = "it does not implement grpc.reflection".to_string(),
+                    Err(AskError::Other(why)) => {
+                        last = why;
+                        break;
+                    }
+                }
+            }
+        }
+        Err(last)
+    }
+
+    async fn keep(&self, world: &dyn World) {
+        let Some(file) = self.methods.file.clone() else { return };
+        let disk = world.disk();
+        let definitions = self.methods.state().definitions.clone();
+        if let Err(error) = offload(world, move || disk.replace(&file, &definitions)).await {
+            log::write_line(format_args!("grpc: the methods of service {} are used, and could not be kept: {error}", self.service));
+        }
+    }
+}
+
+enum AskError {
+    Unimplemented,
+    Other(String),
+}
+
+async fn ask_endpoint(live: &LiveService, upstream: &Upstream, path: &'static str, world: &dyn World) -> Result<Vec<u8>, AskError> {
+    let tls = upstream.tls();
+    let target = HttpTarget::direct(&upstream.target, tls.as_deref(), &upstream.target.authority);
+    let mut dialogue = ReflectionDialogue::new(live.service.grpc.as_ref().map_or(&[], |grpc| &grpc.services));
+    let mut questions = Some(dialogue.begin());
+    while let Some(messages) = questions {
+        let request = request(live, path, messages, world.now());
+        let answer = target.send(world, request, TIMEOUT, BodyLimit::Whole(ANSWER_MAX)).await;
+        let answer = answer.map_err(|error| AskError::Other(error.to_string()))?;
+        match answer.grpc_status() {
+            Some(0) => {}
+            Some(UNIMPLEMENTED) => return Err(AskError::Unimplemented),
+            Some(status) => return Err(AskError::Other(format!("the call ends with gRPC status {status}"))),
+            None => return Err(AskError::Other("it does not speak gRPC".to_string())),
+        }
+        let coding = answer.headers.get("grpc-encoding").and_then(|name| MessageCoding::named(name.as_bytes()));
+        questions = dialogue.answered(&answer.body, coding).map_err(AskError::Other)?;
+    }
+    Ok(dialogue.into_descriptor_set())
+}
+
+fn request(live: &LiveService, path: &'static str, messages: Bytes, now: Instant) -> Request<Full<Bytes>> {
+    let mut request = Request::new(Full::new(messages));
+    *request.method_mut() = http::Method::POST;
+    *request.uri_mut() = http::Uri::from_static(path);
+    let headers = request.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(header::TE, HeaderValue::from_static("trailers"));
+    headers.insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
+    if let Some(credentials) = &live.credentials {
+        credentials.replace(headers);
+        credentials.tokens().map(|tokens| tokens.attach(headers, now));
+    }
+    request
+}

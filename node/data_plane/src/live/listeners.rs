@@ -1,0 +1,73 @@
+//! The addresses on which a node listens, with their settings.
+
+use crate::{
+    live::{
+        connection_counts::ConnectionCounts,
+        drain::{DrainStage, DrainState},
+        failed_handshakes::FailedHandshakes,
+    },
+    protocol::tls::ServerTls,
+    telemetry::metrics::ListenerMetrics,
+};
+use arc_swap::{ArcSwap, ArcSwapOption};
+use cluster::lock;
+use config::ListenerName;
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicUsize},
+    },
+};
+use tokio::sync::watch;
+
+/// The listeners by name and configured address. The sender tells the accepting task which listener it serves.
+pub(crate) type ListenerMap = BTreeMap<(ListenerName, SocketAddr), watch::Sender<Arc<LiveListener>>>;
+
+/// All listeners of a node.
+#[derive(Default)]
+pub struct Listeners {
+    by_address: Mutex<ListenerMap>,
+    pub connections: Arc<ConnectionCounts>,
+    /// The TLS settings of the admin listener, if it uses TLS.
+    pub admin_tls: ArcSwapOption<ServerTls>,
+}
+
+/// A bound address and the settings for its connections. The address stays the same; a revision may change the settings.
+pub struct LiveListener {
+    pub name: ListenerName,
+    pub address: SocketAddr,
+    pub settings: ArcSwap<ListenerSettings>,
+    pub drain: DrainState,
+    pub metrics: ListenerMetrics,
+    /// The number of open connections.
+    pub open_connections: AtomicUsize,
+    /// Whether connections may still arrive. False once the listener is closed and everything in its backlog is accepted.
+    pub is_accepting: AtomicBool,
+    pub failed_handshakes: Mutex<FailedHandshakes>,
+}
+
+pub struct ListenerSettings {
+    pub listener: Arc<config::ListenerConfig>,
+    pub tls: Option<Arc<ServerTls>>,
+    /// A hash of the files that `tls` was made from. If they have not changed, a reload keeps the keys for session tickets.
+    pub tls_fingerprint: u64,
+}
+
+impl Listeners {
+    pub fn lock(&self) -> MutexGuard<'_, ListenerMap> {
+        lock(&self.by_address)
+    }
+
+    pub fn settings(&self) -> Vec<Arc<ListenerSettings>> {
+        self.lock().values().map(|live| live.borrow().settings.load_full()).collect()
+    }
+
+    /// Moves all listeners to a stage of the drain.
+    pub fn advance_drain(&self, stage: DrainStage) {
+        for live in self.lock().values() {
+            live.borrow().drain.advance(stage);
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! How the admin API and signals ask for a reload.
+
+use api::configuration::ReloadReport;
+use tokio::sync::oneshot;
+
+/// A request to read the files again.
+#[derive(Debug, Default)]
+pub struct ReloadRequest {
+    /// Also apply a configuration that has lost all its listeners or all its routes.
+    pub allow_empty: bool,
+    pub reply: Option<oneshot::Sender<ReloadResult>>,
+}
+
+/// What a reload has changed. `Err` says why nothing was changed.
+pub type ReloadResult = Result<ReloadReport, String>;

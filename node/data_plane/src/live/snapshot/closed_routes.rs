@@ -1,0 +1,50 @@
+//! Decides whether a request is refused because the node does not serve a document as it is.
+
+use arc_swap::ArcSwapOption;
+use config::{GatewayConfig, NewerProtection, Route, RoutingRequest};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+/// The requests that the cluster's newest configuration documents protect, while this node still serves older ones. It outlives snapshots,
+/// because a change that the node cannot serve creates no snapshot.
+#[derive(Default)]
+struct Newer {
+    is_set: AtomicBool,
+    protection: ArcSwapOption<NewerProtection>,
+}
+
+pub struct ClosedRoutes {
+    has_held_documents: bool,
+    newer: Arc<Newer>,
+}
+
+impl ClosedRoutes {
+    pub(super) fn prepare(gateway: &GatewayConfig, previous: Option<&Self>) -> Self {
+        Self { has_held_documents: !gateway.held.is_empty(), newer: previous.map(|previous| previous.newer.clone()).unwrap_or_default() }
+    }
+
+    #[inline(always)]
+    pub(crate) fn are_possible(&self) -> bool {
+        self.has_held_documents || self.newer.is_set.load(Relaxed)
+    }
+
+    /// Whether this route must not serve the request.
+    #[cold]
+    pub(crate) fn refuse(&self, gateway: &GatewayConfig, route: &Route, request: &RoutingRequest<'_>) -> bool {
+        gateway.held.closes(route) || self.newer.protection.load().as_ref().is_some_and(|newer| newer.closes(route, request))
+    }
+
+    /// Whether the node has routes and all of them refuse requests, because the node cannot serve their configuration as it is written.
+    pub fn are_all(&self, gateway: &GatewayConfig) -> bool {
+        let are_closed = self.has_held_documents && gateway.routes.iter().all(|route| gateway.held.closes(route));
+        are_closed || self.newer.protection.load().as_ref().is_some_and(|newer| newer.closes_all())
+    }
+
+    pub fn set_newer(&self, protection: Option<Arc<NewerProtection>>) {
+        let is_set = protection.is_some();
+        self.newer.protection.store(protection);
+        self.newer.is_set.store(is_set, Relaxed);
+    }
+}

@@ -1,0 +1,84 @@
+//! A mirror of a route, with its bound and its counts. The route's versions and operations share it.
+
+use super::SharedState;
+use crate::{
+    bodies::comparison::tally::Tally,
+    telemetry::metrics::{Counter, MIRROR_COPIES},
+};
+use api::mirror_report::CopyResult;
+use api::mirrors::MirrorReport;
+use cluster::lock;
+use config::{Mirror, Route, RouteId};
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
+};
+use tokio::sync::Semaphore;
+
+/// The limit on request copies in flight that one mirror has at a node, so that one that hangs leaves memory for the others.
+const IN_FLIGHT_MAX: usize = 200;
+
+pub(crate) type LiveMirrors = Vec<Arc<LiveMirror>>;
+
+pub struct LiveMirror {
+    pub(crate) config: Mirror,
+    pub(crate) places: Arc<Semaphore>,
+    route: RouteId,
+    since: Instant,
+    /// The counts of copies by result: the node's metric, and the count since `since`.
+    results: [(Counter, AtomicU64); CopyResult::ALL.len()],
+    tally: Mutex<Tally>,
+}
+
+impl LiveMirror {
+    /// Prepares a route's mirrors, or returns `None` if it has none. A mirror that has not changed goes on counting.
+    pub(super) fn prepare_all(route: &Route, shared: &SharedState<'_>) -> Option<Arc<LiveMirrors>> {
+        let before = || {
+            let same_match = shared.previous?.gateway.routes.with_id(route.id.as_str()).get(route.matcher.position())?;
+            shared.previous?.live_route(same_match).mirrors.clone()
+        };
+        let one = |config: &Mirror| {
+            let kept = before().and_then(|all| all.iter().find(|live| live.config == *config).cloned());
+            kept.unwrap_or_else(|| Arc::new(Self::new(config, route, shared)))
+        };
+        (!route.mirrors().is_empty()).then(|| Arc::new(route.mirrors().iter().map(one).collect()))
+    }
+
+    fn new(config: &Mirror, route: &Route, shared: &SharedState<'_>) -> Self {
+        let counter = |result: &str| shared.metrics.counter(&MIRROR_COPIES, &[route.id.as_str(), config.service.as_str(), result]);
+        Self {
+            config: config.clone(),
+            places: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            route: route.id.clone(),
+            since: shared.now,
+            results: CopyResult::ALL.map(|result| (counter(result.as_str()), AtomicU64::new(0))),
+            tally: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn count(&self, result: CopyResult) {
+        let (series, count) = &self.results[result as usize];
+        series.add(1);
+        count.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
+        lock(&self.tally)
+    }
+
+    pub fn report(&self, has_differences: bool, now: Instant) -> MirrorReport {
+        MirrorReport {
+            route: self.route.to_string(),
+            service: self.config.service.to_string(),
+            share: self.config.share.to_string(),
+            compare: self.config.compare,
+            since_s: now.saturating_duration_since(self.since).as_secs(),
+            copies: CopyResult::ALL.map(|result| (result.as_str().to_string(), self.results[result as usize].1.load(Relaxed))).into(),
+            differences: if has_differences { self.tally().report(now).collect() } else { Vec::new() },
+            left_out: 0,
+        }
+    }
+}

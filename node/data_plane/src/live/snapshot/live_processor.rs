@@ -1,0 +1,31 @@
+//! A processor of a snapshot, with its service and its counters.
+
+use super::{LiveAction, LiveRoute, RouteService, RouteSetup};
+use crate::telemetry::{
+    metrics::{Counter, PROCESSOR_RESULTS},
+    rule_notes::ProcessorResult,
+};
+use config::{ProcessorConfig, ProcessorWithRoute};
+use std::sync::Arc;
+
+pub struct LiveProcessor {
+    pub(crate) config: Arc<ProcessorConfig>,
+    pub(crate) route: LiveRoute,
+    results: [Counter; ProcessorResult::ALL.len()],
+}
+
+impl LiveProcessor {
+    pub(super) fn prepare(ProcessorWithRoute { config, route }: &ProcessorWithRoute, setup: &RouteSetup<'_>) -> Self {
+        let results = ProcessorResult::ALL.map(|result| setup.shared.metrics.counter(&PROCESSOR_RESULTS, &[&config.name, result.as_str()]));
+        Self { config: config.clone(), route: LiveRoute::prepare(route, setup), results }
+    }
+
+    pub(crate) fn service(&self) -> &RouteService {
+        let LiveAction::Forward(forward) = &self.route.action else { unreachable!("a processor has a service") };
+        &forward.split[0]
+    }
+
+    pub(crate) fn count(&self, result: ProcessorResult) {
+        self.results[result as usize].add(1);
+    }
+}

@@ -1,0 +1,79 @@
+//! Whether a node has started, is ready, or drains.
+
+use crate::{live::drain::DrainState, records::ReplicatedRecords};
+use actors::limiter::Limiter;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
+
+pub struct NodeStatus {
+    is_started: AtomicBool,
+    /// Whether the node takes its configuration from the cluster's documents, and has none yet that it can serve.
+    awaits_configuration: AtomicBool,
+    /// Whether the node may still lack changes of documents that were made before its start.
+    is_behind: AtomicBool,
+    /// Whether the node is to serve Kubernetes objects, and does not know them all yet.
+    awaits_objects: AtomicBool,
+    pub drain: DrainState,
+    records: Arc<ReplicatedRecords>,
+    limiter: Arc<Limiter>,
+}
+
+impl NodeStatus {
+    pub fn new(records: Arc<ReplicatedRecords>, limiter: Arc<Limiter>) -> Self {
+        Self {
+            is_started: AtomicBool::new(false),
+            awaits_configuration: AtomicBool::new(false),
+            is_behind: AtomicBool::new(false),
+            awaits_objects: AtomicBool::new(false),
+            drain: DrainState::default(),
+            records,
+            limiter,
+        }
+    }
+
+    pub fn set_started(&self) {
+        self.is_started.store(true, SeqCst);
+    }
+
+    pub fn awaits_configuration(&self) -> bool {
+        self.awaits_configuration.load(SeqCst)
+    }
+
+    pub fn set_awaits_configuration(&self, awaits: bool) {
+        self.awaits_configuration.store(awaits, SeqCst);
+    }
+
+    pub fn set_awaits_objects(&self, awaits: bool) {
+        self.awaits_objects.store(awaits, SeqCst);
+    }
+
+    pub fn set_behind(&self, is_behind: bool) {
+        self.is_behind.store(is_behind, SeqCst);
+    }
+
+    pub fn is_started(&self) -> bool {
+        self.is_started.load(SeqCst)
+    }
+
+    /// Whether load balancers should send new connections to this node.
+    pub fn is_ready(&self) -> bool {
+        self.obstacles().next().is_none()
+    }
+
+    /// Why the node is not ready, one phrase each.
+    pub fn obstacles(&self) -> impl Iterator<Item = &'static str> {
+        let awaits_configuration = self.awaits_configuration();
+        let is_behind = self.is_behind.load(SeqCst) && !awaits_configuration;
+        let all = [
+            (!self.is_started(), "starting"),
+            (self.drain.is_announced(), "draining"),
+            (self.records.catching_up().is_some() || is_behind, "catching up with other nodes"),
+            (awaits_configuration, "no configuration from the cluster yet"),
+            (self.awaits_objects.load(SeqCst), "no objects from Kubernetes yet"),
+            (self.limiter.is_awaiting_peer_quotas(), "waiting for the usage of quotas from other nodes"),
+        ];
+        all.into_iter().filter_map(|(holds, phrase)| holds.then_some(phrase))
+    }
+}

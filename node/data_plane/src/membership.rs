@@ -1,0 +1,17 @@
+//! This node as a member of its cluster: its certificate, the authentication of peers, and its tasks for the cluster.
+
+pub mod authority;
+pub mod ban_task;
+mod certificate_renewal;
+pub mod cluster_node;
+pub mod enrolment;
+pub mod join_method;
+pub mod limit_usage;
+pub mod load_task;
+pub mod member_pages;
+pub mod quotas;
+pub mod region_secret;
+pub mod tls;
+
+#[cfg(test)]
+mod test_cluster;

@@ -1,0 +1,103 @@
+//! Tells peers of strikes and bans, tells operators of new bans, saves them, and forgets what has ended.
+
+use super::cluster_node::ClusterNode;
+use crate::{
+    live::{
+        bans::{Bans, FoundBan},
+        current_snapshot::CurrentSnapshot,
+    },
+    telemetry::{
+        Telemetry,
+        events::{Event, EventKind},
+    },
+};
+use cluster::{
+    World,
+    bans::{BanSubject, subject_network, subject_text},
+};
+use config::format_duration;
+use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use tokio::time::sleep;
+
+/// The minimum time between two messages about bans to a peer. Strikes (responses that count towards a ban) are batched meanwhile.
+const SEND_INTERVAL: Duration = Duration::from_millis(50);
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+pub struct BanTask {
+    pub world: Arc<dyn World>,
+    pub snapshot: Arc<CurrentSnapshot>,
+    pub bans: Arc<Bans>,
+    pub telemetry: Arc<Telemetry>,
+    pub cluster_node: Option<Arc<ClusterNode>>,
+    pub state_dir: Option<PathBuf>,
+}
+
+impl BanTask {
+    pub async fn run(self) {
+        match &self.state_dir {
+            Some(folder) => _ = tokio::join!(biased; self.spread(), self.bans.keep_saved(&*self.world, folder)),
+            None => self.spread().await,
+        }
+    }
+
+    async fn spread(&self) {
+        let mut report_at = self.world.now();
+        let mut sweep_at = self.world.now();
+        loop {
+            let mut revisions = self.snapshot.changes();
+            let now = self.world.now();
+            let rules = self.snapshot.load().gateway.bans.clone();
+            let is_behind = self.cluster_node.as_ref().is_some_and(|cluster_node| cluster_node.send_bans(&self.bans, !rules.is_empty()));
+            if now >= report_at {
+                if let Some(cluster_node) = &self.cluster_node {
+                    self.bans.set_members(cluster_node.member_addresses());
+                }
+                self.report_begun();
+                report_at = now + REPORT_INTERVAL;
+            }
+            if now >= sweep_at {
+                self.bans.keeper().sweep(&rules, now);
+                self.bans.change(|_, table| table.sweep(now));
+                sweep_at = now + SWEEP_INTERVAL;
+            }
+            sleep(SEND_INTERVAL).await;
+            let is_idle = rules.is_empty() && !self.bans.is_used();
+            tokio::select! {
+                biased;
+                () = async {}, if is_behind => {}
+                () = self.bans.changed.notified() => {}
+                Ok(()) = revisions.changed() => {}
+                () = sleep(report_at.saturating_duration_since(self.world.now())), if !is_idle => {}
+            }
+        }
+    }
+
+    fn report_begun(&self) {
+        let (first, count) = self.bans.change(|_, table| table.take_begun());
+        let snapshot = self.snapshot.load();
+        let event = |about: String, text: String| {
+            self.telemetry.events.log("ban", Event::new(EventKind::Limit, "banned", about, text, self.world.wall_time()));
+        };
+        for found in first.iter().filter_map(|(key, ban)| snapshot.reporting.bans.judge(key, ban, self.world.now())) {
+            event(subject_text(&found.subject), begun_text(&found));
+        }
+        if count > first.len() as u64 {
+            event("others".into(), format!("{} further callers are banned", count - first.len() as u64));
+        }
+    }
+}
+
+fn begun_text(found: &FoundBan) -> String {
+    let kind = if matches!(found.subject, BanSubject::Client(_)) { "client " } else { "" };
+    let subject = format!("{kind}{}", subject_text(&found.subject).escape_debug());
+    let Some(rule) = &found.rule else { return format!("{subject} is banned by an operator") };
+    let is_private = subject_network(&found.subject).is_some_and(|network| match network.addr() {
+        IpAddr::V4(address) => address.is_private() || address.is_loopback(),
+        IpAddr::V6(address) => address.is_unique_local() || address.is_unspecified(),
+    });
+    let hint = if is_private { "; if this private address is a proxy's, all its callers are hit: add it to `trusted_proxies`" } else { "" };
+    let verb = if rule.is_shadow() { "would be" } else { "is" };
+    format!("{subject} {verb} banned for {} by the rule {}{hint}", format_duration(rule.duration), rule.name)
+}

@@ -1,0 +1,583 @@
+//! The cluster side of a node: its certificate, its links to peers, gossip, and the data that it shares with them.
+//!
+//! Requests need none of this. A node without peers is a complete gateway, and so is one whose certificate is still missing, whose disk
+//! is full, or whose gossip has failed. Each of these is a background task below `root/cluster`, which is restarted on its own and logs
+//! its errors.
+//!
+//! | task          | what it does                                                                            |
+//! |---------------|-----------------------------------------------------------------------------------------|
+//! | `certificate` | gets a certificate with a token, renews it before it expires, reloads files that changed |
+//! | `door`        | accepts connections of peers                                                            |
+//! | `links`       | connects to peers                                                                       |
+//! | `seeds`       | looks for nodes that are not known yet, and reports remembered ones that stay away      |
+//! | `membership`  | runs gossip                                                                             |
+//! | `records`     | keeps the records of this node and its peers equal                                      |
+//! | `course`      | applies changes of the membership: which peers to link, which regions are healthy       |
+//! | `memory`      | stores the known peers, and reloads a keyring that an operator has changed              |
+//! | `news`        | publishes changes of this node by gossip                                                |
+//! | `places`      | counts requests at once together with other nodes                                       |
+//! | `cache`       | spreads purges, and keeps the connections over which the region shares responses        |
+
+mod acme_orders;
+mod admin_backend;
+mod background_tasks;
+mod ban_messages;
+mod cache_owner;
+mod cache_tier;
+mod certificate;
+mod charged_work;
+mod departed_peers;
+mod document_pages;
+mod drain_orders;
+mod gossip_run;
+mod issuer_keys;
+mod join_options;
+mod known_peers;
+mod limit_messages;
+mod load_messages;
+mod log_throttle;
+mod member_log;
+mod metrics;
+mod missing_peers;
+mod mutual_view;
+mod own_info;
+mod peer_handler;
+mod place_messages;
+mod problems;
+mod purge_messages;
+mod queue_orders;
+mod quota_fetch;
+mod record_sync;
+mod repeated_ask;
+mod seeds;
+mod session_refreshes;
+mod start_error;
+mod usage_peers;
+mod view_changes;
+
+pub use start_error::ClusterStartError;
+
+use super::{
+    enrolment::EnrolmentServer,
+    join_method::{JoinMethod, JoinMethodError},
+    tls::TlsAuthenticator,
+};
+use crate::{
+    cache::{ResponseCache, key::CacheSecret},
+    live::{
+        bans::Bans, connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision,
+    },
+    membership::member_pages::{AdminPages, DocumentPages, DrainOrders, QueueOrders},
+    outbound::Outbound,
+    protocol::tls::ReadFile,
+    queues::SigningKeys,
+    records::{CatchUpReason, ReplicatedRecords},
+    telemetry::{
+        events::{Event, EventKind, EventLog},
+        log,
+    },
+};
+use actors::{
+    credentials::api_keys::ApiKeyRegistry,
+    limiter::{Limiter, PlaceSync, RemoteDecisions},
+    overload::RegionLoad,
+    runtime::{
+        background_task,
+        supervisor::{AddChildError, SupervisorHandle},
+    },
+};
+use background_tasks::ClusterTask;
+use cache_tier::TierPeers;
+use cluster::{
+    BoxFuture, BoxStream, FileStamp, Listener, World,
+    gossip::{self, Gossip, Membership},
+    join_token::JoinToken,
+    keyring::Keyring,
+    lock,
+    member::{MemberInfo, MemberLiveness, MemberState},
+    offload,
+    peer_authenticator::{InsecureAuthenticator, PeerAuthenticator, PeerIdentity},
+    peers::{self, LocalPeer, Peers},
+    planted,
+    remembered_peers::RememberedPeers,
+    store::{NodeStore, StoreError},
+};
+use config::{GatewayConfig, SeedAddress};
+use departed_peers::DepartedPeers;
+pub use join_options::JoinOptions;
+use limit_messages::MessageRoutes;
+pub(crate) use limit_messages::RemoteDecisionResult;
+use log_throttle::LogThrottle;
+use member_log::MemberReport;
+use record_sync::ReceivedBatches;
+use std::{
+    collections::BTreeMap,
+    io,
+    net::SocketAddr,
+    path::Path,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+use tokio::sync::Notify;
+
+const BUILD: &str = env!("CARGO_PKG_VERSION");
+
+/// How long the messages that announce a leave have to get out.
+const LEAVE_WAIT: Duration = Duration::from_millis(300);
+
+/// Handles to the parts of a node that the cluster code reports to peers or changes for them, such as the status, records and bans.
+pub struct MemberEnvironment {
+    pub snapshot: Arc<CurrentSnapshot>,
+    pub status: Arc<NodeStatus>,
+    pub connections: Arc<ConnectionCounts>,
+    pub records: Arc<ReplicatedRecords>,
+    pub outbound: Arc<Outbound>,
+    pub events: Arc<EventLog>,
+    pub load: Arc<Mutex<RegionLoad>>,
+    pub bans: Arc<Bans>,
+    /// The node's supervision. It and the pages are weak references, because they hold the [`ClusterNode`].
+    pub supervision: Weak<Supervision>,
+    pub usage: Weak<crate::usage::Usage>,
+    pub charged_work: Arc<crate::bodies::cost::background::ChargedWork>,
+    pub queue_orders: Weak<dyn QueueOrders>,
+    pub drain_orders: Weak<dyn DrainOrders>,
+    pub admin_pages: Weak<dyn AdminPages>,
+    pub document_pages: Weak<dyn DocumentPages>,
+}
+
+impl MemberEnvironment {
+    /// Whether the node would answer requests wrongly without the records of its peers.
+    fn needs_records(&self) -> bool {
+        let gateway = &self.snapshot.load().gateway;
+        !gateway.providers.is_empty() || gateway.acme.is_some() || gateway.config.source == config::ConfigOrigin::Cluster
+    }
+}
+
+pub struct ClusterNode {
+    world: Arc<dyn World>,
+    cluster_config: config::ClusterConfig,
+    node_config: config::NodeConfig,
+    generation: u64,
+    store: Arc<NodeStore>,
+    enrolment: EnrolmentServer,
+    authenticator: Arc<DeferredAuthenticator>,
+    /// Where the certificate comes from.
+    certificate_source: Mutex<CertificateSource>,
+    peers: Peers,
+    gossip: Arc<Gossip>,
+    /// The node's limiter, which also counts shared limits together with other nodes.
+    limiter: Arc<Limiter>,
+    /// Peers over which messages about limits reach members of other regions.
+    message_routes: Mutex<MessageRoutes>,
+    /// Records that peers have sent and that are not merged yet.
+    received_batches: ReceivedBatches,
+    /// The API key registry, which gets its peppers from the keyring.
+    keys: Arc<ApiKeyRegistry>,
+    /// The response cache, which gets its secret from the keyring.
+    cache: Arc<ResponseCache>,
+    /// The keyring's keys for signing messages in brokers.
+    pub(crate) signing_keys: arc_swap::ArcSwap<SigningKeys>,
+    tier_peers: TierPeers,
+    /// Extra time that is added to the timeouts of questions to other members. It is zero outside tests.
+    extra_answer_time: Duration,
+    /// Whether a peer has ever sent a message about purges.
+    has_purging_peers: AtomicBool,
+    other_caches: Mutex<cluster::purges::OtherCaches>,
+    remote_decisions: RemoteDecisions,
+    place_sync: Mutex<PlaceSync>,
+    /// The number of peers that were stored on disk when this node started, and the time of that start.
+    known_at_start: (usize, Instant),
+    remembered: Mutex<RememberedPeers>,
+    /// Whether there is a link to any peer.
+    is_linked: AtomicBool,
+    /// Stored peers at whose addresses no node is expected.
+    departed: Mutex<DepartedPeers>,
+    /// The socket for peers. It is bound at the start, and kept here until the task `door` takes it.
+    listener: Mutex<Option<Box<dyn Listener>>>,
+    bound: SocketAddr,
+    /// Addresses that operators have given with `shoal join`.
+    operator_seeds: Mutex<Vec<SeedAddress>>,
+    /// A join token that was not needed, because there was a certificate.
+    spare_token: Mutex<Option<JoinToken>>,
+    /// Notified when a link fails because the two nodes have different secrets.
+    keyring_mismatch: Notify,
+    /// Wakes the task `seeds` to search for nodes at once.
+    seek_now: Notify,
+    /// The parts of the node that the cluster's tasks use. Unset until the node has started.
+    environment: OnceLock<MemberEnvironment>,
+    log_throttle: Mutex<LogThrottle>,
+    renewals: AtomicU64,
+    /// The longest time for which any region of the cluster has been unreachable now, in milliseconds.
+    region_silence: AtomicU64,
+    /// State of the store's file when it was read last.
+    file_stamp: Mutex<Option<FileStamp>>,
+}
+
+/// Where this node's certificate for peers comes from.
+enum CertificateSource {
+    /// No certificate is needed: `--insecure-dev`.
+    None,
+    Token(JoinToken),
+    /// A certificate signed by a CA of the cluster, and renewed by this node.
+    Cluster(Arc<TlsAuthenticator>),
+    /// Files that an operator provides and renews.
+    External(Arc<TlsAuthenticator>),
+}
+
+/// Authenticates peers once this node has a certificate, and refuses them before.
+#[derive(Default)]
+struct DeferredAuthenticator(OnceLock<Arc<dyn PeerAuthenticator>>);
+
+impl ClusterNode {
+    /// Sets up this node's cluster membership: chooses how to join, and binds the address for peers. `None` without `[cluster]`. Problems
+    /// that can be solved while the node runs are not errors.
+    pub async fn open(
+        world: &Arc<dyn World>,
+        gateway: &GatewayConfig,
+        options: &JoinOptions,
+        store: Option<&Arc<NodeStore>>,
+        limiter: &Arc<Limiter>,
+        keys: &Arc<ApiKeyRegistry>,
+        cache: &Arc<ResponseCache>,
+    ) -> Result<Option<Arc<Self>>, ClusterStartError> {
+        let (Some(cluster_config), Some(store)) = (gateway.cluster.clone(), store.cloned()) else { return Ok(None) };
+        let node_config = gateway.node.clone();
+        let (method, generation, stored_peers) = offload(&**world, {
+            let world = world.clone();
+            let cluster_config = cluster_config.clone();
+            let node_config = node_config.clone();
+            let options = options.clone();
+            let store = store.clone();
+            move || {
+                let disk = world.disk();
+                let read = |path: &Path| disk.read(path);
+                let read: ReadFile<'_> = &read;
+                let method =
+                    JoinMethod::choose(&cluster_config, &node_config, options.insecure_dev, options.token.as_ref(), &store, read, &world);
+                let method = method.map_err(ClusterStartError::JoinMethod)?;
+                let generation = store.begin_generation(world.wall_time());
+                Ok((method, generation, store.peers()))
+            }
+        })
+        .await?;
+        let listener =
+            world.listen(cluster_config.bind).await.map_err(|error| ClusterStartError::Bind { address: cluster_config.bind, error })?;
+        let bound = listener.address();
+        let mut address = cluster_config.advertise;
+        if address.port() == 0 {
+            address.set_port(bound.port());
+        }
+
+        let authenticator = Arc::new(DeferredAuthenticator::default());
+        let (certificate_source, keyring) = match method {
+            JoinMethod::Insecure { keyring } => {
+                authenticator.set(Arc::new(InsecureAuthenticator::new(node_config.name.clone(), Some(node_config.region.clone()))));
+                (CertificateSource::None, Some(keyring))
+            }
+            JoinMethod::Certificate { tls, keyring, own, .. } => {
+                let tls = Arc::new(tls);
+                authenticator.set(tls.clone());
+                (if own { CertificateSource::Cluster(tls) } else { CertificateSource::External(tls) }, Some(keyring))
+            }
+            JoinMethod::Token(token) => (CertificateSource::Token(token), None),
+        };
+        let token = match certificate_source {
+            CertificateSource::Cluster(_) => options.token.as_ref().or(cluster_config.token.as_ref()),
+            _ => None,
+        };
+        let spare_token = token.and_then(|token| token.reveal().parse::<JoinToken>().ok());
+        // A token that this node has already joined with brings nothing new.
+        let spare_token = spare_token.filter(|token| {
+            token.unverified_grant().region == node_config.region && store.join_token_number() != Some(token.unverified_grant().number)
+        });
+        if let Some(keyring) = &keyring {
+            limiter.set_cluster_seed(keyring.limit_hash_seed());
+            keys.set_peppers(keyring);
+            cache.secret.store(Arc::new(CacheSecret::of_cluster(keyring)));
+        }
+        let me = local_node(&cluster_config, &node_config, generation, address, keyring.as_ref());
+        let info = member_info(&cluster_config, &node_config, address, gateway.shared_revision().0, MemberState::Joining);
+        Ok(Some(Arc::new_cyclic(|cluster_node: &Weak<Self>| Self {
+            peers: Peers::new(
+                world.clone(),
+                authenticator.clone(),
+                me,
+                Arc::new(peer_handler::ClusterPeerHandler(cluster_node.clone())),
+                peers::PeerOptions::default().with_extra_time(options.extra_answer_time),
+            ),
+            gossip: Arc::new(Gossip::new(
+                world.clone(),
+                Arc::new(peer_handler::LinkGossipTransport(cluster_node.clone())),
+                gossip::GossipIdentity { cluster: cluster_config.name.clone(), node: node_config.name.clone(), generation },
+                info,
+            )),
+            limiter: limiter.clone(),
+            message_routes: Mutex::default(),
+            received_batches: ReceivedBatches::default(),
+            keys: keys.clone(),
+            cache: cache.clone(),
+            signing_keys: Arc::new(keyring.as_ref().map(SigningKeys::of_cluster).unwrap_or_default()).into(),
+            tier_peers: TierPeers::default(),
+            extra_answer_time: options.extra_answer_time,
+            has_purging_peers: AtomicBool::new(false),
+            other_caches: Mutex::default(),
+            remote_decisions: RemoteDecisions::new(node_config.name.clone(), node_config.region.clone()),
+            place_sync: Mutex::new(PlaceSync::new(limiter, &node_config.name, stored_peers.len(), world.now())),
+            known_at_start: (stored_peers.len(), world.now()),
+            remembered: Mutex::new(RememberedPeers::new(stored_peers, world.now())),
+            is_linked: AtomicBool::new(false),
+            departed: Mutex::default(),
+            enrolment: EnrolmentServer::new(cluster_config.name.clone(), store.clone()),
+            world: world.clone(),
+            cluster_config,
+            node_config,
+            generation,
+            store,
+            authenticator,
+            certificate_source: Mutex::new(certificate_source),
+            listener: Mutex::new(Some(listener)),
+            bound,
+            operator_seeds: Mutex::default(),
+            spare_token: Mutex::new(spare_token),
+            keyring_mismatch: Notify::new(),
+            seek_now: Notify::new(),
+            environment: OnceLock::new(),
+            log_throttle: Mutex::default(),
+            renewals: AtomicU64::new(0),
+            region_silence: AtomicU64::new(0),
+            file_stamp: Mutex::default(),
+        })))
+    }
+
+    /// Starts the background tasks, as children of `branch`.
+    pub fn start(self: &Arc<Self>, environment: MemberEnvironment, branch: &Arc<SupervisorHandle>) -> Result<(), AddChildError> {
+        let environment = self.environment.get_or_init(|| environment);
+        let (other_nodes, _) = self.known_at_start;
+        if matches!(*self.certificate_source(), CertificateSource::Token(_)) || other_nodes > 0 && environment.records.is_blank() {
+            environment.records.start_catching_up(CatchUpReason::Joined);
+        } else if other_nodes > 0 && environment.needs_records() {
+            environment.records.start_catching_up(CatchUpReason::Restarted);
+        }
+        // A missing `state_dir` is reported by the check of the configuration.
+        if let Some(trouble) = self.store.trouble().filter(|trouble| *trouble != StoreError::NoStateDir) {
+            self.log("memory", &trouble.to_string());
+        }
+        for damaged in self.store.damaged() {
+            self.log(&format!("memory {damaged}"), &format!("the stored {damaged} is damaged and is ignored"));
+        }
+        self.report_missing_peppers();
+        for work in ClusterTask::ALL {
+            branch.add(background_task::child(branch, work.name(), "duty", background_tasks::background_task(self, work)))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the address that other nodes connect to, and the one that is bound.
+    pub fn addresses(&self) -> (SocketAddr, SocketAddr) {
+        (self.peers.me().address, self.bound)
+    }
+
+    pub(crate) fn node_name(&self) -> &Arc<str> {
+        &self.node_config.name
+    }
+
+    pub(crate) fn region(&self) -> &Arc<str> {
+        &self.node_config.region
+    }
+
+    pub fn membership(&self) -> &dyn Membership {
+        &*self.gossip
+    }
+
+    pub fn cluster_name(&self) -> &Arc<str> {
+        &self.cluster_config.name
+    }
+
+    /// Announces by gossip and on all links that this node leaves, so that peers do not wait for it.
+    pub async fn leave(&self) {
+        if planted("no-goodbye") {
+            return;
+        }
+        self.push_purges();
+        self.gossip.leave();
+        self.peers.leave();
+        if !self.peers.links().is_empty() {
+            tokio::time::sleep(LEAVE_WAIT).await;
+        }
+    }
+
+    /// Uses another keyring from now on.
+    fn use_keyring(&self, keyring: &Keyring) {
+        self.limiter.set_cluster_seed(keyring.limit_hash_seed());
+        self.keys.set_peppers(keyring);
+        self.cache.secret.store(Arc::new(CacheSecret::of_cluster(keyring)));
+        self.signing_keys.store(Arc::new(SigningKeys::of_cluster(keyring)));
+        self.report_missing_peppers();
+        let me = self.peers.me();
+        self.peers.set_local_peer(local_node(&self.cluster_config, &self.node_config, self.generation, me.address, Some(keyring)));
+    }
+
+    fn report_missing_peppers(&self) {
+        let unverifiable = self.keys.count_unverifiable(self.world.wall_time());
+        if unverifiable > 0 {
+            let line =
+                format!("{unverifiable} API keys are refused: their pepper is not in the keyring; restore the pepper, or create new keys");
+            self.log("pepper", &line);
+        }
+    }
+
+    /// How long a region has been unreachable, or the other nodes of this one. Keys that were revoked there may still be accepted here.
+    pub(crate) fn region_silence(&self) -> Duration {
+        Duration::from_millis(self.region_silence.load(Relaxed))
+    }
+
+    fn update_region_silence(&self) {
+        let view = self.gossip.view();
+        let now = self.world.now();
+        let mut silent: BTreeMap<&Arc<str>, Duration> = BTreeMap::new();
+        for member in view.members.values().filter(|member| member.name != view.me) {
+            let since = match member.liveness {
+                MemberLiveness::Alive => Duration::ZERO,
+                MemberLiveness::Gone { since } => now.saturating_duration_since(since),
+                MemberLiveness::Left => continue,
+            };
+            let least = silent.entry(&member.info.region).or_insert(since);
+            *least = since.min(*least);
+        }
+        // A node that knows of others and has not reached any since its start counts as cut off.
+        let (other_nodes, begun) = self.known_at_start;
+        let alone = if silent.is_empty() && other_nodes > 0 { now.saturating_duration_since(begun) } else { Duration::ZERO };
+        let longest = silent.into_values().max().unwrap_or_default().max(alone);
+        self.region_silence.store(u64::try_from(longest.as_millis()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    fn environment(&self) -> Option<&MemberEnvironment> {
+        self.environment.get()
+    }
+
+    fn supervision(&self) -> Option<Arc<Supervision>> {
+        self.environment()?.supervision.upgrade()
+    }
+
+    fn file_stamp(&self) -> MutexGuard<'_, Option<FileStamp>> {
+        lock(&self.file_stamp)
+    }
+
+    fn certificate_source(&self) -> MutexGuard<'_, CertificateSource> {
+        lock(&self.certificate_source)
+    }
+
+    /// Logs a line on standard error. The same line `about` the same thing is logged once a minute, and the total is limited: see
+    /// [`LogThrottle`].
+    fn log(&self, about: &str, line: &str) {
+        self.log_as(about, line, line);
+    }
+
+    /// Like [`Self::log`], for lines that contain changing values: `gist` is compared instead of the line.
+    fn log_as(&self, about: &str, gist: &str, line: &str) {
+        let admitted = lock(&self.log_throttle).admit(about, gist, self.world.now());
+        let Some(suppressed) = admitted else { return };
+        let more = if suppressed > 0 { format!(" ({suppressed} earlier lines were suppressed)") } else { String::new() };
+        log::write_line(format_args!("cluster: {line}{more}"));
+        let (kind, what) = match about {
+            "certificate" => (EventKind::Certificate, "not_renewed"),
+            "keyring" => (EventKind::Config, "keyring_changed"),
+            "name" => (EventKind::Member, "same_name"),
+            // Members are reported one by one, and all else is for this node's log only.
+            _ => return,
+        };
+        self.add_event(Event::new(kind, what, &*self.node_config.name, line, self.world.wall_time()));
+    }
+
+    /// Logs which members have come or gone, also as events.
+    fn log_members(&self, report: &MemberReport) {
+        self.log("members", &report.line());
+        let at = self.world.wall_time() - self.world.now().saturating_duration_since(report.at);
+        for (about, text) in report.events() {
+            self.add_event(Event::new(EventKind::Member, report.what(), about, text, at));
+        }
+    }
+
+    fn add_event(&self, event: Event) {
+        if let Some(environment) = self.environment() {
+            environment.events.add(event);
+        }
+    }
+
+    /// How often this node's certificate was renewed.
+    pub(crate) fn renewals(&self) -> u64 {
+        self.renewals.load(Relaxed)
+    }
+}
+
+fn local_node(
+    cluster_config: &config::ClusterConfig,
+    node_config: &config::NodeConfig,
+    generation: u64,
+    address: SocketAddr,
+    keyring: Option<&Keyring>,
+) -> LocalPeer {
+    LocalPeer {
+        cluster: cluster_config.name.clone(),
+        node: node_config.name.clone(),
+        generation,
+        region: node_config.region.clone(),
+        zone: node_config.announced_zone(),
+        address,
+        keyring_fingerprint: keyring.map(Keyring::fingerprint).unwrap_or_default(),
+        accepted_fingerprints: keyring.map(|keyring| keyring.fingerprints().collect()).unwrap_or_default(),
+        build: BUILD.into(),
+    }
+}
+
+fn member_info(
+    cluster_config: &config::ClusterConfig,
+    node_config: &config::NodeConfig,
+    address: SocketAddr,
+    configuration: Arc<str>,
+    state: MemberState,
+) -> MemberInfo {
+    MemberInfo {
+        region: node_config.region.clone(),
+        zone: node_config.announced_zone(),
+        address,
+        protocol: peers::protocols(),
+        build: BUILD.into(),
+        state,
+        configuration,
+        load: 0,
+        forget_after: cluster_config.forget_after,
+        health: BTreeMap::new(),
+    }
+}
+
+impl DeferredAuthenticator {
+    /// Sets the authenticator, which can replace its own certificate later. Only the first call has an effect.
+    fn set(&self, authenticator: Arc<dyn PeerAuthenticator>) {
+        let _ = self.0.set(authenticator);
+    }
+}
+
+impl PeerAuthenticator for DeferredAuthenticator {
+    fn accept(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
+        match self.0.get() {
+            Some(authenticator) => authenticator.accept(stream),
+            None => Box::pin(async { Err(not_enrolled_yet()) }),
+        }
+    }
+
+    fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
+        match self.0.get() {
+            Some(authenticator) => authenticator.connect(stream),
+            None => Box::pin(async { Err(not_enrolled_yet()) }),
+        }
+    }
+}
+
+/// An error that does not count as a failed authentication: the certificate will be there soon.
+fn not_enrolled_yet() -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, "this node has no certificate yet")
+}

@@ -1,0 +1,437 @@
+//! Gets and renews the certificate of a running node.
+
+use super::{CertificateSource, ClusterNode};
+use crate::{
+    membership::{
+        authority::{CertificateSigner, whole_seconds},
+        certificate_renewal::{renewal_due, renewal_retry_delay},
+        enrolment::{
+            CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant, EnrolmentHosts, EnrolmentOutcome,
+        },
+        tls::{CertificateNames, TlsAuthenticator},
+    },
+    records::CatchUpReason,
+    telemetry::events::{Event, EventKind},
+};
+use cluster::{
+    BoxFuture, BoxStream,
+    join_token::{JoinToken, JoinTokenRefusal},
+    keyring::{KeyPurpose, Keyring},
+    lock, offload,
+    peer_authenticator::{PeerAuthenticator, PeerIdentity},
+    peers::{self, PeerCallError, Reason},
+    store::{Credentials, NODE_FILE, RegionAuthority},
+};
+use config::strip_bom;
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeSet,
+    future::pending,
+    io,
+    net::SocketAddr,
+    path::PathBuf,
+    pin::pin,
+    sync::{Arc, MutexGuard, atomic::Ordering::Relaxed},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// How often a certificate request may be forwarded to a member that can sign.
+pub(super) const HOPS: u32 = 2;
+
+/// How often certificate files of an operator are checked for changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Longest sleep before the clock is read again, which an operator may have set.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+/// How long a node that has a certificate tries to join again with a token, before it checks whether that is still necessary.
+const REJOIN_MAX: Duration = Duration::from_secs(30);
+
+impl ClusterNode {
+    pub(super) async fn certify(self: Arc<Self>) -> String {
+        loop {
+            let next = match &*self.certificate_source() {
+                CertificateSource::None => CertificateStep::Nothing,
+                CertificateSource::Token(token) => CertificateStep::Join(token.clone()),
+                CertificateSource::Cluster(tls) => CertificateStep::Renew(tls.clone()),
+                CertificateSource::External(tls) => CertificateStep::Watch(tls.clone()),
+            };
+            match next {
+                CertificateStep::Nothing => return pending().await,
+                CertificateStep::Join(token) => {
+                    if let Err(why) = self.join(token).await {
+                        return why;
+                    }
+                }
+                CertificateStep::Renew(tls) => self.renew(&tls).await,
+                CertificateStep::Watch(tls) => self.watch(&tls).await,
+            }
+        }
+    }
+
+    /// Requests a certificate with a token until a member grants it.
+    async fn enrol_with_token(&self, token: JoinToken) -> Result<EnrolledCredentials, String> {
+        let client =
+            EnrolmentClient::with_token(&self.cluster_config.name, &self.node_config.name, token).map_err(|error| error.to_string())?;
+        let hosts = SeedHosts { cluster_node: self, authenticator: OutgoingJoinAuthenticator(client.authenticator(&self.world)) };
+        client.run(&*self.world, &hosts).await.map_err(|error| {
+            let error = error.to_string();
+            self.log_as("join", &gist(&error), &error);
+            error
+        })
+    }
+
+    async fn join(&self, token: JoinToken) -> Result<(), String> {
+        let number = token.unverified_grant().number;
+        let enrolled = self.enrol_with_token(token).await?;
+        let names = CertificateNames::Cluster { cluster: self.cluster_config.name.clone() };
+        let tls = TlsAuthenticator::new(self.world.clone(), names, &enrolled.credentials).map_err(|error| error.to_string())?;
+        let tls = Arc::new(tls);
+        // However long joining took, this node has none of the cluster's records yet.
+        self.environment().inspect(|environment| environment.records.start_catching_up(CatchUpReason::Joined));
+        self.use_keyring(&enrolled.keyring);
+        self.authenticator.set(tls.clone());
+        *self.certificate_source() = CertificateSource::Cluster(tls);
+        self.log("join", &format!("{} has joined {}", self.node_config.name, self.cluster_config.name));
+        self.save_enrolment(enrolled, Some(number)).await;
+        Ok(())
+    }
+
+    /// Joins again with the spare join token, if the cluster has replaced its secrets while this node was down. Its certificate is still
+    /// valid then, but no peer links with it.
+    async fn refresh_keyring(&self, tls: &TlsAuthenticator) {
+        let token = self.spare_token().clone();
+        let Some(token) = token.filter(|token| self.has_outdated_secrets(token)) else { return };
+        let number = token.unverified_grant().number;
+        self.log("join", "the cluster has replaced its secrets: this node joins again with its join token");
+        // Meanwhile the other nodes may accept this node's secrets again, and then there is nothing to request.
+        let enrolled = match tokio::time::timeout(REJOIN_MAX, self.enrol_with_token(token)).await {
+            Ok(Ok(enrolled)) => enrolled,
+            Ok(Err(_)) => return *self.spare_token() = None,
+            Err(_) => return,
+        };
+        if let Err(error) = tls.replace(&enrolled.credentials) {
+            return self.log("certificate", &format!("the new certificate cannot be used: {error}"));
+        }
+        *self.spare_token() = None;
+        self.use_keyring(&enrolled.keyring);
+        self.log("join", &format!("{} has joined {} again", self.node_config.name, self.cluster_config.name));
+        self.save_enrolment(enrolled, Some(number)).await;
+    }
+
+    /// Whether this node has outdated secrets, rather than the peers that refuse it. Peers that are linked with it may be outdated as
+    /// well, so the majority decides, or the token, if it was signed with an unknown key.
+    fn has_outdated_secrets(&self, token: &JoinToken) -> bool {
+        let claims = token.unverified_grant();
+        let verified = self.store.keyring().map(|keyring| token.verify(&keyring, claims.authority, self.world.wall_time()).map(|_| ()));
+        let linked = self.peers.links().len();
+        let refused = self.peers.failed_links().iter().filter(|peer| peer.refused == Some(Reason::Secrets)).count();
+        linked == 0 || refused > linked || matches!(verified, Some(Err(JoinTokenRefusal::UnknownKey(_))))
+    }
+
+    fn spare_token(&self) -> MutexGuard<'_, Option<JoinToken>> {
+        lock(&self.spare_token)
+    }
+
+    /// Waits until the certificate is due for renewal, and renews it.
+    async fn renew(&self, tls: &TlsAuthenticator) {
+        let chance = self.world.random_u64();
+        loop {
+            let due = renewal_due(tls.validity(), self.world.wall_time(), chance);
+            tokio::select! {
+                biased;
+                () = self.keyring_mismatch.notified() => return self.refresh_keyring(tls).await,
+                () = tokio::time::sleep(due.min(SLEEP_MAX)) => {}
+            }
+            if due <= SLEEP_MAX {
+                break;
+            }
+        }
+        match self.renew_certificate(tls).await {
+            Ok(()) => self.count_renewal(tls),
+            Err(why) => {
+                self.log("certificate", &format!("the certificate could not be renewed: {why}; it is valid until {}", expiry(tls)));
+                let before = tls.validity();
+                let mut pause = pin!(tokio::time::sleep(renewal_retry_delay(before, self.world.wall_time())));
+                // A peer with other secrets refuses this node again and again, which must not lead to more renewal requests.
+                while tls.validity() == before {
+                    tokio::select! {
+                        biased;
+                        () = self.keyring_mismatch.notified() => self.refresh_keyring(tls).await,
+                        () = &mut pause => return,
+                    }
+                }
+            }
+        }
+    }
+
+    fn count_renewal(&self, tls: &TlsAuthenticator) {
+        self.renewals.fetch_add(1, Relaxed);
+        let name = &*self.node_config.name;
+        let text = format!("the certificate of {name} for its cluster is renewed, and valid until {}", expiry(tls));
+        self.add_event(Event::new(EventKind::Certificate, "renewed", name, text, self.world.wall_time()));
+    }
+
+    async fn renew_certificate(&self, tls: &TlsAuthenticator) -> Result<(), String> {
+        if let Some(signer) = self.store.region_authority(&self.node_config.region) {
+            return self.sign_own_renewal(tls, &signer).await;
+        }
+        let credentials = self.store.credentials().ok_or("the current certificate is not stored")?;
+        let client = EnrolmentClient::for_renewal(&self.cluster_config.name, &credentials, self.world.wall_time())
+            .map_err(|error| error.to_string())?;
+        let grant = self.request_renewal(&client).await?;
+        let mut enrolled = client.accept(grant, self.world.wall_time()).map_err(|error: EnrolError| error.to_string())?;
+        // The signer may not have the latest keys of a rotation yet, so the keyring of this node is replaced only by one that adds keys.
+        if let Some(ours) = self.store.keyring()
+            && (!enrolled.keyring.includes(&ours) || ours.includes(&enrolled.keyring) || !enrolled.keyring.has_only_newer_keys_than(&ours))
+        {
+            enrolled.keyring = ours;
+        }
+        tls.replace(&enrolled.credentials).map_err(|error| error.to_string())?;
+        self.use_keyring(&enrolled.keyring);
+        self.save_enrolment(enrolled, None).await;
+        Ok(())
+    }
+
+    /// Renews the certificate with the region's CA, which this node holds. That needs no proof: with a wrong clock, its last certificate
+    /// may be invalid for all members.
+    async fn sign_own_renewal(&self, tls: &TlsAuthenticator, signer: &RegionAuthority) -> Result<(), String> {
+        let authority = CertificateSigner::open(&self.cluster_config.name, signer).map_err(|error| error.to_string())?;
+        let credentials = authority.issue_first(&self.node_config.name, self.world.wall_time()).map_err(|error| error.to_string())?;
+        tls.replace(&credentials).map_err(|error| error.to_string())?;
+        let store = self.store.clone();
+        if let Err(error) = offload(&*self.world, move || store.keep_credentials(&credentials)).await {
+            self.log("memory", &format!("the certificate is not stored: {error}"));
+        }
+        Ok(())
+    }
+
+    async fn request_renewal(&self, client: &EnrolmentClient) -> Result<EnrolmentGrant, String> {
+        let mut last = "no peer is linked".to_string();
+        for name in self.linked_peers() {
+            match self.peers.enrol(&name, client.request().to_wire(HOPS)).await {
+                Ok(reply) => return Ok(EnrolmentGrant::from_wire(reply, &self.node_config.region)),
+                Err(why) => last = format!("{name}: {why}"),
+            }
+        }
+        Err(last)
+    }
+
+    /// Uses a keyring that an operator has changed in this node's store while it runs.
+    pub(super) async fn reload_keyring(&self) {
+        if !matches!(&*self.certificate_source(), CertificateSource::Cluster(_)) {
+            return;
+        }
+        let Some(folder) = self.node_config.state_dir.clone() else { return };
+        let store = self.store.clone();
+        let before = self.store.keyring();
+        let disk = self.world.disk();
+        let stamped = *self.file_stamp();
+        let looked = offload(&*self.world, move || {
+            let stamp = disk.stamp(&folder.join(NODE_FILE)).ok();
+            // The content at the start is known. Opening the file without need could block a command of an operator.
+            let changed = stamped.is_some() && stamp != stamped;
+            // If an operator is writing at this moment, the next check reads the file.
+            if !changed || store.reload().is_ok() { stamp } else { stamped }
+        });
+        let looked = looked.await;
+        *self.file_stamp() = looked;
+        if let Some(keyring) = self.store.keyring().filter(|keyring| before.as_ref() != Some(keyring)) {
+            self.use_keyring(&keyring);
+            self.log("keyring", &format!("the keyring has changed and is in use: {}", keys(&keyring)));
+        }
+    }
+
+    /// Stores the certificate and keyring, and the number of the token that they were requested with.
+    async fn save_enrolment(&self, enrolled: EnrolledCredentials, token: Option<u64>) {
+        let store = self.store.clone();
+        let keep = move || enrolled.save(&store).and(token.map_or(Ok(()), |token| store.save_join_token_number(token)));
+        if let Err(error) = offload(&*self.world, keep).await {
+            self.log("memory", &format!("the certificate is not stored: {error}"));
+        }
+    }
+
+    /// Uses new certificate files when an operator has renewed them.
+    async fn watch(&self, tls: &TlsAuthenticator) {
+        let mut current: Option<Credentials> = None;
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let Some(credentials) = self.read_files().await else {
+                self.log(
+                    "certificate",
+                    &format!("the files of [cluster] tls cannot be read; the certificate is valid until {}", expiry(tls)),
+                );
+                continue;
+            };
+            if current.as_ref() == Some(&credentials) {
+                continue;
+            }
+            match tls.replace(&credentials) {
+                // The first check reads the same files as the start.
+                Ok(()) if current.is_none() => {}
+                Ok(()) => self.count_renewal(tls),
+                // The files may have been read in the middle of a renewal; the next check reads them again.
+                Err(error) => {
+                    self.log("certificate", &format!("the files of [cluster] tls cannot be used: {error}"));
+                    continue;
+                }
+            }
+            current = Some(credentials);
+        }
+    }
+
+    async fn read_files(&self) -> Option<Credentials> {
+        let files = self.cluster_config.tls.clone()?;
+        let disk = self.world.disk();
+        offload(&*self.world, move || {
+            let text = |file: &PathBuf| disk.read(file).ok().and_then(|bytes| Some(strip_bom(&String::from_utf8(bytes).ok()?).to_string()));
+            Some(Credentials {
+                chain: text(&files.identity.cert)?.into(),
+                key: config::Secret::new(text(&files.identity.key)?),
+                roots: text(&files.ca)?.into(),
+            })
+        })
+        .await
+    }
+
+    pub(super) fn certificate_json(&self) -> Value {
+        let (kind, tls) = match &*self.certificate_source() {
+            CertificateSource::None => ("none", None),
+            CertificateSource::Token(_) => ("token", None),
+            CertificateSource::Cluster(tls) => ("own", Some(tls.clone())),
+            CertificateSource::External(tls) => ("outside", Some(tls.clone())),
+        };
+        json!({ "by": kind, "not_after_s": tls.map(|tls| seconds(tls.validity().not_after)), "renewals": self.renewals() })
+    }
+
+    /// Expiry of this node's certificate.
+    pub fn certificate_ends(&self) -> Option<SystemTime> {
+        match &*self.certificate_source() {
+            CertificateSource::None | CertificateSource::Token(_) => None,
+            CertificateSource::Cluster(tls) | CertificateSource::External(tls) => Some(tls.validity().not_after),
+        }
+    }
+}
+
+enum CertificateStep {
+    Nothing,
+    Join(JoinToken),
+    Renew(Arc<TlsAuthenticator>),
+    Watch(Arc<TlsAuthenticator>),
+}
+
+/// The members that this node asks for a certificate.
+struct SeedHosts<'a> {
+    cluster_node: &'a ClusterNode,
+    authenticator: OutgoingJoinAuthenticator,
+}
+
+impl EnrolmentHosts for SeedHosts<'_> {
+    fn seeds(&self) -> BoxFuture<'_, Vec<SocketAddr>> {
+        Box::pin(async {
+            let mut seeds = self.cluster_node.seed_addresses().await;
+            if seeds.is_empty() {
+                self.cluster_node.log("join", "there is a join token and no node to join; write `join = [\"host:port\"]` into [cluster]");
+            }
+            // Linked peers have the same outdated secrets, so a node that joins again does not ask them.
+            let linked: BTreeSet<SocketAddr> = self.cluster_node.peers.links().iter().map(|link| link.peer.address).collect();
+            seeds.retain(|seed| !linked.contains(seed));
+            seeds
+        })
+    }
+
+    fn request<'a>(&'a self, seed: SocketAddr, request: &'a CertificateRequest) -> BoxFuture<'a, EnrolmentOutcome> {
+        Box::pin(async move {
+            match peers::enrol(&*self.cluster_node.world, &self.authenticator, seed, request.to_wire(HOPS)).await {
+                Ok(reply) => EnrolmentOutcome::Granted(Box::new(EnrolmentGrant::from_wire(reply, &request.region))),
+                Err(PeerCallError::Refused(no)) => EnrolmentOutcome::Refused { last: no.reason() == Reason::Token, why: no.message.into() },
+                Err(unreachable) => EnrolmentOutcome::Failed(io::Error::other(unreachable.to_string())),
+            }
+        })
+    }
+
+    fn report_failure(&self, seed: SocketAddr, why: &str) {
+        self.cluster_node.log_as(&format!("join {seed}"), &gist(why), &format!("{seed} does not let this node in: {why}"));
+    }
+}
+
+/// The authenticator for outgoing connections of a node that joins with a token. It verifies the member, and presents no certificate
+/// itself.
+struct OutgoingJoinAuthenticator(crate::membership::tls::JoinAuthenticator);
+
+impl PeerAuthenticator for OutgoingJoinAuthenticator {
+    fn accept(&self, _stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
+        Box::pin(async { Err(io::Error::new(io::ErrorKind::NotConnected, "a node that has not joined accepts no peers")) })
+    }
+
+    fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
+        self.0.connect(stream)
+    }
+}
+
+/// Lists the ids of the keys in a keyring.
+fn keys(keyring: &Keyring) -> String {
+    let rings = [KeyPurpose::Hash, KeyPurpose::Pepper, KeyPurpose::Token].map(|purpose| {
+        let used = keyring.active_key_id(purpose);
+        let others: String = keyring.ids(purpose).filter(|id| *id != used).map(|id| format!(" and {id} held")).collect();
+        format!("{purpose} {used} in use{others}")
+    });
+    rings.join(", ")
+}
+
+/// Removes the digits of a line, so that lines that differ only in numbers count as the same.
+fn gist(line: &str) -> String {
+    line.chars().filter(|c| !c.is_ascii_digit()).collect()
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+fn expiry(tls: &TlsAuthenticator) -> String {
+    format_date(tls.validity().not_after)
+}
+
+/// Formats a time as `2026-11-24 17:05:09 UTC`.
+fn format_date(time: SystemTime) -> String {
+    let date = whole_seconds(time).date();
+    let time = whole_seconds(time).time();
+    format!("{date} {:02}:{:02}:{:02} UTC", time.hour(), time.minute(), time.second())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::keyring::SecretKey;
+
+    #[test]
+    fn times_are_logged_as_dates() {
+        for (seconds, expected) in [(0, "1970-01-01 00:00:00 UTC"), (1_795_539_909, "2026-11-24 17:05:09 UTC")] {
+            assert_eq!(format_date(UNIX_EPOCH + Duration::from_secs(seconds)), expected);
+        }
+    }
+
+    #[test]
+    fn each_step_of_a_rotation_has_its_own_log_line() {
+        let mut keyring = Keyring::new([1, 2, 3].map(|seed| SecretKey::new([seed; 32])));
+        let before = keyring.active_key_id(KeyPurpose::Token);
+        let mut lines = vec![keys(&keyring)];
+        let added = keyring.add(KeyPurpose::Token, SecretKey::new([9; 32])).expect("there is room");
+        lines.push(keys(&keyring));
+        assert!(lines[1].ends_with(&format!("token {before} in use and {added} held")), "{}", lines[1]);
+        keyring.activate(KeyPurpose::Token, added).expect("it is held");
+        lines.push(keys(&keyring));
+        keyring.remove(KeyPurpose::Token, before).expect("it is not used");
+        lines.push(keys(&keyring));
+        lines.sort();
+        lines.dedup();
+        assert_eq!(lines.len(), 4, "{lines:?}");
+    }
+
+    #[test]
+    fn lines_that_differ_only_in_numbers_count_as_the_same() {
+        let expired = |ago| JoinTokenRefusal::Expired { ago: Duration::from_secs(ago) }.to_string();
+        assert!(expired(2) != expired(31) && gist(&expired(2)) == gist(&expired(31)));
+        assert_ne!(gist(&expired(2)), gist(&JoinTokenRefusal::Forged.to_string()));
+    }
+}

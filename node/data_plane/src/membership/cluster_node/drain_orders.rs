@@ -1,0 +1,34 @@
+//! Passes an operator's order to drain an endpoint, or to end its drain, on to the other members.
+
+use super::ClusterNode;
+use crate::membership::member_pages::NO_SUCH_PAGE;
+use crate::membership::member_pages::{DrainOrder, DrainOrders, MemberAnswer};
+use bytes::Bytes;
+use cluster::{World, offload};
+use serde_json::json;
+use std::sync::Weak;
+
+/// The path at which members take drain orders. It is outside `/v1`, where operators could reach it by reading a page of another member. A
+/// release without it answers 404.
+pub(super) const PAGE_PATH: &str = "/upstreams/order";
+
+impl ClusterNode {
+    /// Sends a drain order to all other live members. The page of each answer is a `DrainOutcome`.
+    pub async fn order_drain(&self, order: &DrainOrder) -> Vec<MemberAnswer> {
+        let mut answers = self.ask_all_members(PAGE_PATH, &config::percent::encode(&json!(order).to_string())).await;
+        for answer in &mut answers {
+            if answer.page.as_ref().is_err_and(|why| why == NO_SUCH_PAGE) {
+                answer.page = Err("its release takes this order only at its own admin listener".into());
+            }
+        }
+        answers
+    }
+}
+
+/// Carries out a peer's drain order and returns the outcome as JSON. `None` for an order that this release does not know.
+pub(super) async fn page(orders: &Weak<dyn DrainOrders>, world: &dyn World, query: &str) -> Option<Bytes> {
+    let order: DrainOrder = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
+    let orders = orders.upgrade()?;
+    let outcome = offload(world, move || orders.carry_out(&order)).await;
+    Some(json!(outcome).to_string().into())
+}

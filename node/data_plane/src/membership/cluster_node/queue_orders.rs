@@ -1,0 +1,51 @@
+//! Passes an operator's order about a queue on to the other members, and tells them what this node has.
+
+use super::ClusterNode;
+use crate::{
+    membership::member_pages::{MemberAnswer, QueueOrders},
+    queues::QueueOrder,
+    records::{RecordWriteError, ReplicatedRecords, backlogs::NodeBacklog},
+};
+use bytes::Bytes;
+use cluster::{gossip::Membership as _, offload};
+use std::sync::{Arc, Weak};
+
+pub(super) const PAGE_PATH: &str = "/queues/order";
+
+impl ClusterNode {
+    /// Whether another member has a name that `is_named` accepts, also one that is gone or has left.
+    pub(crate) fn knows_other(&self, is_named: impl Fn(&str) -> bool) -> bool {
+        let view = self.gossip.view();
+        view.members.values().any(|member| member.name != view.me && is_named(&member.name))
+    }
+
+    pub async fn order_queue(&self, order: &QueueOrder) -> Vec<MemberAnswer> {
+        self.ask_all_members(PAGE_PATH, &query_of(order)).await
+    }
+
+    pub async fn order_queue_at(&self, member: Arc<str>, order: &QueueOrder) -> MemberAnswer {
+        self.ask_member(member, PAGE_PATH, &query_of(order)).await
+    }
+
+    pub async fn publish_backlog(&self, records: &Arc<ReplicatedRecords>, backlog: NodeBacklog) -> Result<(), RecordWriteError> {
+        if backlog == records.backlog_of(&backlog.node) {
+            return Ok(());
+        }
+        let records = records.clone();
+        offload(&*self.world, move || records.write_backlog(backlog)).await.map(|changed| self.send_records(&changed))
+    }
+
+    pub fn is_alive(&self, name: &str) -> bool {
+        self.gossip.view().alive().any(|member| *member.name == *name)
+    }
+}
+
+fn query_of(order: &QueueOrder) -> String {
+    config::percent::encode(&serde_json::json!(order).to_string()).to_string()
+}
+
+/// Carries out a peer's order about a queue and returns the result as JSON. `None` for an order that this release does not know.
+pub(super) async fn page(queues: &Weak<dyn QueueOrders>, query: &str) -> Option<Bytes> {
+    let order = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
+    Some(queues.upgrade()?.carry_out(order).await.to_string().into())
+}

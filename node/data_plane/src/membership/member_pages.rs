@@ -1,0 +1,125 @@
+//! What operators ask of the cluster, and the pages that members fetch from each other.
+
+use crate::{queues::QueueOrder, telemetry::request_id::RequestId};
+use api::members::{ClusterMember, SeenMembers};
+use bytes::Bytes;
+use cluster::BoxFuture;
+use config::SeedAddress;
+use http::Response;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::{
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+
+/// What the admin API needs from the cluster.
+pub trait ClusterBackend: Send + Sync {
+    /// All members with this node, sorted by name.
+    fn members(&self, now: Instant) -> Vec<ClusterMember>;
+
+    /// The members that this node sees.
+    fn visible_members(&self, now: Instant) -> SeenMembers;
+
+    /// Returns whether a member is this node or another. `None` if there is no such member.
+    fn locate(&self, member: &str) -> Option<MemberLocation>;
+
+    /// Connects to this address to find the cluster, and tries again until a node replies.
+    fn join(&self, seed: SeedAddress);
+
+    /// Forgets members that will not come back, and returns their names. Members that are alive stay.
+    fn forget(&self, selected: &ForgetRequest) -> Vec<String>;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MemberLocation {
+    Local,
+    Remote,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ForgetRequest {
+    Member(String),
+    Region(String),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberPageRequest {
+    pub member: String,
+    /// The admin API path that is requested from the member.
+    pub path: String,
+    pub query: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MemberPageReply {
+    Page {
+        status: u16,
+        content_type: String,
+        body: Bytes,
+    },
+    Unreachable {
+        why: String,
+        /// How long the member has been gone.
+        gone: Option<Duration>,
+    },
+}
+
+/// Why a member of an earlier release has not answered.
+pub const NO_SUCH_PAGE: &str = "its release does not have this page";
+
+/// One member's JSON response to a request for an API path, or why there is none.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberAnswer {
+    pub member: Arc<str>,
+    pub page: Result<Value, String>,
+    /// The time from the question to the answer, by the clock of this node.
+    pub waited: Range<SystemTime>,
+}
+
+/// The pages of this node's admin API that other members may read.
+pub trait AdminPages: Send + Sync {
+    fn page(self: Arc<Self>, path: String, query: String, request_id: RequestId) -> BoxFuture<'static, Response<Bytes>>;
+}
+
+/// The internal API by which members pass on configuration documents and try out changes. `None` stands for an unknown path.
+pub trait DocumentPages: Send + Sync {
+    fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>>;
+}
+
+pub trait QueueOrders: Send + Sync {
+    /// Carries out an operator's order about a queue. The result is null if this node has no such queue, and has `error` if the order has
+    /// failed.
+    fn carry_out(self: Arc<Self>, order: QueueOrder) -> BoxFuture<'static, Value>;
+}
+
+pub trait DrainOrders: Send + Sync {
+    /// Drains an endpoint or ends its drain. May wait for a reload that is under way.
+    fn carry_out(&self, order: &DrainOrder) -> DrainOutcome;
+}
+
+/// An operator's order to drain an endpoint or to end its drain, as members pass it on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DrainOrder {
+    pub service: String,
+    pub endpoint: String,
+    pub draining: bool,
+    /// Whether to drain the endpoint even if no other one is healthy.
+    pub force: bool,
+}
+
+/// A member's answer to a [`DrainOrder`]. It has no defaults, so that no other answer counts as a confirmation.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "outcome", rename_all = "snake_case")]
+pub enum DrainOutcome {
+    Done { changed: bool, active_requests: u32 },
+    Refused { why: String },
+}
+
+/// Why a request to another member's internal API for configuration documents, [`DocumentPages`], has failed.
+pub enum PageFailure {
+    /// The member's release does not have the page.
+    Unknown,
+    Unreachable(String),
+}

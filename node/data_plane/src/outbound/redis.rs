@@ -1,0 +1,453 @@
+//! Counts the limits with `backend = "redis"` in a Redis. `responses.rs` keeps cached responses there and `streams.rs` queues,
+//! each by a further [`RedisStore`].
+//!
+//! One connection carries the commands of all requests. While there is none, and when a reply takes longer than `wait`, the node's own count
+//! decides. After an error or [`MISSES_MAX`] late replies in a row the connection is closed. A new one is used once it has replied within `wait`.
+//!
+//! The bucket is the one of `actors/src/limiter/bucket.rs`: it is stored as the time at which it would be full again, by the clock of Redis.
+
+mod bounded_stream;
+mod dialer;
+mod responses;
+mod sign_in;
+mod streams;
+
+pub(crate) use dialer::RedisDialer;
+pub use dialer::check_files;
+pub use streams::RedisQueue;
+
+use crate::{outbound::upstream_credentials::TokenKeeper, telemetry::log};
+use actors::limiter::{KeyHash, LimitCheck, RemoteVerdict};
+use arc_swap::ArcSwapOption;
+use aws_lc_rs::digest;
+use cluster::backoff::Backoff;
+use config::RedisServer;
+use dialer::RedisTarget;
+use redis::{Script, aio::MultiplexedConnection};
+use sign_in::SignIn;
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc, LazyLock, OnceLock,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
+
+/// Takes tokens from all keys or from none. The arguments of each key: the time between two tokens and the time that an empty bucket takes
+/// to fill, both in microseconds, the cost, and a sum of flags: 1 if a refusal is enforced, 2 if the bucket may be below empty, by 31 days at
+/// most, and 4 if the cost is taken whatever is left. Returns for each key whether it grants, and in how many microseconds its bucket is full.
+///
+/// Lua counts in floats. Times start in 2026, so that they are exact to some nanoseconds; 0.01 covers the rounding.
+const TAKE: &str = r"
+local time = redis.call('TIME')
+local now = (time[1] - 1767225600) * 1000000 + time[2]
+local taken, full, grants, latest = true, {}, {}, {}
+for i = 1, #KEYS do
+  local interval, tolerance, cost, flags = ARGV[4*i-3] + 0, ARGV[4*i-2] + 0, ARGV[4*i-1] + 0, ARGV[4*i] + 0
+  latest[i] = now + tolerance + (flags % 4 >= 2 and 31 * 86400e6 or 0)
+  full[i] = math.min(math.max(tonumber(redis.call('GET', KEYS[i]) or now) or now, now), latest[i])
+  grants[i] = flags >= 4 or full[i] - now + cost * interval <= tolerance + 0.01
+  if not grants[i] and flags % 2 == 1 then taken = false end
+end
+local answer = {}
+for i = 1, #KEYS do
+  if taken and grants[i] then
+    full[i] = math.min(full[i] + ARGV[4*i-1] * ARGV[4*i-3], latest[i] + 0.01)
+    redis.call('SET', KEYS[i], string.format('%.3f', full[i]), 'PX', math.ceil((full[i] - now) / 1000) + 1000)
+  end
+  answer[2*i-1] = grants[i] and 1 or 0
+  answer[2*i] = math.floor(full[i] - now)
+end
+return answer
+";
+
+/// The script that probes a Redis for queues. It fails on a replica, and not on a server without free memory, from which messages have to
+/// be taken. It replies as [`TAKE`].
+static QUEUE_PROBE: LazyLock<Script> = LazyLock::new(|| Script::new("redis.call('DEL', KEYS[1]) return {1, 0}"));
+
+const UNEXPECTED_REPLY: &str = "its reply has an unexpected form";
+const ENDED: &str = "the connection has ended";
+
+/// The number of late replies in a row after which a Redis connection is closed.
+const MISSES_MAX: u32 = 5;
+
+/// The longest message on standard error, in characters.
+const MESSAGE_MAX: usize = 300;
+
+/// How long each step of connecting may take, and each command that no request waits for.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many redirections of a Redis Cluster are followed in a row.
+const REDIRECTS_MAX: u32 = 4;
+
+/// The first wait between two attempts to connect to Redis. It doubles with each.
+const RETRY_WAIT_MIN: Duration = Duration::from_millis(100);
+const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// How often a connection is probed. One that passes the first of these probes counts as stable.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What a connection is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RedisPurpose {
+    Limits,
+    Responses,
+    Queues,
+}
+
+pub struct RedisStore {
+    purpose: RedisPurpose,
+    settings: ArcSwapOption<config::RedisConfig>,
+    connection: ArcSwapOption<RedisConnection>,
+    /// Why the last connection has ended, or why there was none.
+    last_failure: ArcSwapOption<String>,
+    script: Script,
+    /// Notified when the settings have changed.
+    changed: Notify,
+}
+
+/// A connection that has replied in time.
+struct RedisConnection {
+    link: MultiplexedConnection,
+    /// Late replies in a row.
+    misses: AtomicU32,
+    /// Why the connection was given up.
+    failure: OnceLock<String>,
+    given_up: Notify,
+}
+
+impl RedisStore {
+    pub fn new(purpose: RedisPurpose) -> Arc<Self> {
+        Arc::new(Self {
+            purpose,
+            settings: ArcSwapOption::empty(),
+            connection: ArcSwapOption::empty(),
+            last_failure: ArcSwapOption::empty(),
+            script: Script::new(TAKE),
+            changed: Notify::new(),
+        })
+    }
+
+    /// Applies new Redis settings. If they differ from the current ones, the connection is dropped.
+    pub(crate) fn configure(&self, settings: Option<&config::RedisConfig>) {
+        if self.settings.load().as_deref() != settings {
+            self.settings.store(settings.cloned().map(Arc::new));
+            self.connection.store(None);
+            self.changed.notify_one();
+        }
+    }
+
+    pub(crate) fn is_configured(&self) -> bool {
+        self.settings.load().is_some()
+    }
+
+    /// Configures the connection for queues. `wait` is the longest wait of any queue. Without queues, the connection stays for the messages
+    /// that earlier ones have left.
+    pub(crate) fn keep_for_queues(&self, settings: Option<&config::RedisConfig>, wait: Option<Duration>) {
+        let wait = wait.or(self.settings.load().as_ref().map(|before| before.wait)).unwrap_or(PROBE_INTERVAL);
+        self.configure(settings.map(|settings| config::RedisConfig { wait, ..settings.clone() }).as_ref());
+    }
+
+    /// Why a Redis that is configured cannot be used.
+    pub(crate) fn outage(&self) -> Option<Arc<String>> {
+        if self.settings.load().is_none() || self.is_connected() { None } else { self.last_failure.load_full() }
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.connection.load().is_some()
+    }
+
+    /// Takes tokens in Redis from all of these rate limits or from none, and returns a verdict for each. `None` if Redis does not reply in
+    /// time.
+    pub(crate) async fn take(&self, takes: &[LimitCheck<'_>]) -> Option<Vec<RemoteVerdict>> {
+        self.run_take(takes, false).await
+    }
+
+    /// Deducts the actual cost of admitted requests from their token buckets in Redis, also from buckets that have too few tokens.
+    pub(crate) async fn charge(&self, charges: &[LimitCheck<'_>]) {
+        self.run_take(charges, true).await;
+    }
+
+    async fn run_take(&self, takes: &[LimitCheck<'_>], is_forced: bool) -> Option<Vec<RemoteVerdict>> {
+        let settings = self.settings.load_full()?;
+        let connection = self.connection.load_full()?;
+        let mut script = self.script.prepare_invoke();
+        for LimitCheck { policy, key, cost } in takes {
+            let interval = policy.interval().as_nanos() as f64 / 1e3;
+            script.key(limit_key(&settings, policy.name().as_str(), *key));
+            let flags = u8::from(!policy.is_shadow()) + 2 * u8::from(policy.carries_debt()) + 4 * u8::from(is_forced);
+            script.arg(interval).arg(interval * policy.burst() as f64).arg(*cost).arg(flags);
+        }
+        let before = connection.misses.load(Relaxed);
+        let mut link = connection.link.clone();
+        let reply = timeout(settings.wait, script.invoke_async::<Vec<i64>>(&mut link)).await;
+        let answers = match reply {
+            Ok(Ok(reply)) => parse_reply(&reply, takes.len()).ok_or_else(|| UNEXPECTED_REPLY.to_string()),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) if !connection.is_one_too_many(before) => return None,
+            Err(_) => Err(format!("replies take longer than `wait`, which is {:?}", settings.wait)),
+        };
+        match answers {
+            Ok(answers) => {
+                connection.misses.store(0, Relaxed);
+                Some(answers)
+            }
+            Err(why) => {
+                self.give_up(&connection, why);
+                None
+            }
+        }
+    }
+
+    /// Gives up a failed connection. Requests do not wait for Redis until another connection has replied in time.
+    fn give_up(&self, connection: &Arc<RedisConnection>, why: String) {
+        connection.failure.get_or_init(|| why);
+        connection.given_up.notify_one();
+        self.connection.compare_and_swap(connection, None);
+    }
+
+    /// Fills the bucket of one key again. Returns whether Redis has done so.
+    pub async fn reset_key(&self, limit: &str, key: KeyHash) -> bool {
+        let (Some(settings), Some(connection)) = (self.settings.load_full(), self.connection.load_full()) else { return false };
+        let name = limit_key(&settings, limit, key);
+        let reply = timeout(PROBE_TIMEOUT, redis::cmd("DEL").arg(name).query_async::<i64>(&mut connection.link.clone())).await;
+        reply.is_ok_and(|reply| reply.is_ok())
+    }
+
+    /// Keeps a connection open for as long as the node runs.
+    pub(crate) async fn maintain_connection(&self, dialer: RedisDialer<'_>) {
+        let mut tokens = None;
+        let mut is_reported = false;
+        loop {
+            let Some(settings) = self.settings.load_full() else {
+                tokens = None;
+                is_reported = false;
+                self.changed.notified().await;
+                continue;
+            };
+            tokens =
+                settings.credentials.as_ref().and_then(|credentials| TokenKeeper::of(credentials, tokens.as_ref(), dialer.world.now()));
+            let sign_in = SignIn { settings: &settings, tokens: tokens.as_deref(), world: dialer.world };
+            tokio::select! {
+                biased;
+                () = self.changed.notified() => self.connection.store(None),
+                never = sign_in.fetch_tokens(dialer) => match never {},
+                never = self.keep_connected(sign_in, dialer, &mut is_reported) => match never {},
+            }
+        }
+    }
+
+    /// Keeps reconnecting to Redis with the same settings. `is_reported` is whether the latest log line says that Redis is unusable.
+    async fn keep_connected(&self, sign_in: SignIn<'_>, dialer: RedisDialer<'_>, is_reported: &mut bool) -> Infallible {
+        let servers = &sign_in.settings.servers;
+        let mut retries = Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX);
+        let mut turn = 0;
+        // Other settings may fail for another reason, which gets a line of its own.
+        let mut has_reported = false;
+        let (again, meanwhile) = match self.purpose {
+            RedisPurpose::Limits => ("counts limits again", "each node counts these limits by itself"),
+            RedisPurpose::Responses => ("holds cached responses again", "each node fetches for its own cache"),
+            RedisPurpose::Queues => ("holds queues again", "their routes answer 503"),
+        };
+        loop {
+            let server = servers[turn % servers.len()].clone();
+            let mut target = RedisTarget { configured: server.host.clone(), server };
+            let mut redirects = 0;
+            let why = loop {
+                let on_stable = || {
+                    retries.reset();
+                    has_reported = false;
+                    if std::mem::take(is_reported) {
+                        log_change(&target.server, again);
+                    }
+                };
+                let ended = self.run_connection(sign_in, &target, dialer, on_stable).await;
+                let was_in_use = self.connection.swap(None).is_some();
+                // Only redirections in a row count: keys may move any number of times.
+                redirects = if was_in_use { 1 } else { redirects + 1 };
+                match ended {
+                    Ok(ended) | Err(ServerFailure::Failed(ended)) => break ended,
+                    Err(ServerFailure::Moved(to)) if redirects <= REDIRECTS_MAX => target.server = to,
+                    Err(ServerFailure::Moved(to)) => break format!("too many redirections, the last to {to}"),
+                }
+                sleep(RETRY_WAIT_MIN).await;
+            };
+            self.last_failure.store(Some(Arc::new(format!("redis {}: {why}", target.server))));
+            if !has_reported {
+                log_change(&target.server, &format!("{why}; {meanwhile} until it replies"));
+                has_reported = true;
+                *is_reported = true;
+            }
+            turn += 1;
+            sleep(retries.next_delay()).await;
+        }
+    }
+
+    /// Keeps one connection for as long as it lasts, and returns why it ended, or why there was none.
+    async fn run_connection(
+        &self,
+        sign_in: SignIn<'_>,
+        target: &RedisTarget,
+        dialer: RedisDialer<'_>,
+        on_stable: impl FnOnce(),
+    ) -> Result<String, ServerFailure> {
+        let settings = sign_in.settings;
+        let server = &target.server;
+        let login = sign_in.login().await?;
+        let (link, mut driver) = dialer.dial(sign_in, target, &login, self.purpose).await?;
+        let proved = async {
+            // The first probe also loads the script, which may take longer.
+            self.probe(&link, settings, server, PROBE_TIMEOUT).await?;
+            self.probe(&link, settings, server, settings.wait).await
+        };
+        tokio::select! {
+            proved = proved => proved?,
+            () = &mut driver => return Err(ServerFailure::Failed(ENDED.into())),
+        }
+        let connection =
+            Arc::new(RedisConnection { link: link.clone(), misses: AtomicU32::new(0), failure: OnceLock::new(), given_up: Notify::new() });
+        self.connection.store(Some(connection.clone()));
+        let upkeep = async {
+            sleep(PROBE_INTERVAL).await;
+            self.probe(&link, settings, server, PROBE_TIMEOUT).await?;
+            on_stable();
+            loop {
+                sleep(PROBE_INTERVAL).await;
+                self.probe(&link, settings, server, PROBE_TIMEOUT).await?;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = connection.given_up.notified() => Ok(connection.failure.get().cloned().unwrap_or_default()),
+            () = driver => Ok(ENDED.into()),
+            ended = upkeep => ended,
+            never = sign_in.stay_signed_in(link.clone(), server, login) => match never {},
+        }
+    }
+
+    /// Checks that a Redis server replies within `limit`, by running a script on a key that only probes use.
+    async fn probe(
+        &self,
+        link: &MultiplexedConnection,
+        settings: &config::RedisConfig,
+        server: &RedisServer,
+        limit: Duration,
+    ) -> Result<(), ServerFailure> {
+        let mut script = self.script.prepare_invoke();
+        let mut limit = limit;
+        if self.purpose == RedisPurpose::Queues {
+            (script, limit) = (QUEUE_PROBE.prepare_invoke(), settings.wait.max(limit));
+        }
+        script.key(redis_key(settings, "probe")).arg(1).arg(1_000_000).arg(1).arg(1);
+        let reply = timeout(limit, script.invoke_async::<Vec<i64>>(&mut link.clone())).await;
+        let reply = reply.map_err(|_| format!("it does not reply within {limit:?}"))?;
+        let reply = reply.map_err(|error| match error.redirect_node().and_then(|(to, _)| redirect_target(to, server)) {
+            Some(to) => ServerFailure::Moved(to),
+            None => ServerFailure::Failed(error.to_string()),
+        })?;
+        parse_reply(&reply, 1).map(|_| ()).ok_or_else(|| ServerFailure::Failed(UNEXPECTED_REPLY.into()))
+    }
+}
+
+/// Why a server cannot count limits.
+enum ServerFailure {
+    Failed(String),
+    /// The server belongs to a Redis Cluster in which this other one has our keys.
+    Moved(RedisServer),
+}
+
+impl From<String> for ServerFailure {
+    fn from(why: String) -> Self {
+        Self::Failed(why)
+    }
+}
+
+/// Builds a Redis key with the prefix in braces. A Redis Cluster places keys by the text in braces. It is the same in all of ours, because
+/// the script needs several keys on one server.
+fn redis_key(settings: &config::RedisConfig, rest: &str) -> String {
+    format!("{{{}}}:{rest}", settings.prefix)
+}
+
+fn limit_key(settings: &config::RedisConfig, limit: &str, key: KeyHash) -> String {
+    let (hash, check) = key.parts();
+    redis_key(settings, &format!("{limit}:{hash:016x}{check:08x}"))
+}
+
+/// Reads the server from a redirection. One without a host means the server that sent it, at another port.
+fn redirect_target(to: &str, by: &RedisServer) -> Option<RedisServer> {
+    let (host, port) = to.rsplit_once(':')?;
+    let host = host.trim_matches(['[', ']']);
+    Some(RedisServer { host: if host.is_empty() { by.host.clone() } else { host.into() }, port: port.parse().ok()? })
+}
+
+impl RedisConnection {
+    /// Counts a late reply and returns whether it was one too many. Requests that were sent together count as one.
+    fn is_one_too_many(&self, before: u32) -> bool {
+        self.misses.compare_exchange(before, before + 1, Relaxed, Relaxed).is_ok() && before + 1 == MISSES_MAX
+    }
+}
+
+/// The seed with which nodes without a cluster hash the keys of limits. It is the same for all nodes with the same Redis password.
+pub fn limiter_seed(settings: &config::RedisConfig) -> [u8; 16] {
+    let mut hash = digest::Context::new(&digest::SHA256);
+    hash.update(b"shoal limits ");
+    hash.update(settings.password.as_ref().map_or("", |password| password.reveal()).as_bytes());
+    let digest = hash.finish();
+    std::array::from_fn(|at| digest.as_ref()[at])
+}
+
+/// Writes one line to standard error.
+fn log_change(server: &RedisServer, what: &str) {
+    // Part of it may be a text from Redis.
+    let what: String = what.chars().take(MESSAGE_MAX).map(|char| if char.is_control() { ' ' } else { char }).collect();
+    log::write_line(format_args!("redis {server}: {what}"));
+}
+
+/// Parses the reply of [`TAKE`] into a verdict for each of `count` keys. Returns `None` if it has another form.
+fn parse_reply(reply: &[i64], count: usize) -> Option<Vec<RemoteVerdict>> {
+    let read = |pair: &[i64]| match *pair {
+        [granted @ (0 | 1), debt] if debt >= 0 => {
+            Some(RemoteVerdict { granted: granted == 1, time_to_full: Duration::from_micros(debt.unsigned_abs()) })
+        }
+        _ => None,
+    };
+    if reply.len() == 2 * count { reply.chunks(2).map(read).collect() } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redirection_is_read_as_redis_writes_it() {
+        let by = RedisServer { host: "10.0.0.1".into(), port: 6379 };
+        let check = |to, expected: Option<&str>| assert_eq!(redirect_target(to, &by).map(|to| to.to_string()).as_deref(), expected, "{to}");
+        check("10.0.0.2:6380", Some("10.0.0.2:6380"));
+        check("redis-2.internal:6379", Some("redis-2.internal:6379"));
+        check("[::1]:6379", Some("[::1]:6379"));
+        check("::1:6379", Some("[::1]:6379"));
+        check(":6380", Some("10.0.0.1:6380"));
+        check("10.0.0.2", None);
+        check("10.0.0.2:x", None);
+    }
+
+    #[test]
+    fn only_a_reply_of_the_expected_form_counts() {
+        let grants = RemoteVerdict { granted: true, time_to_full: Duration::from_millis(1) };
+        for (reply, count, expected) in [
+            (&[1, 1_000][..], 1, Some(vec![grants])),
+            (&[1, 1_000, 0, 0], 2, Some(vec![grants, RemoteVerdict { granted: false, time_to_full: Duration::ZERO }])),
+            (&[1, 1_000], 2, None),
+            (&[2, 1_000], 1, None),
+            (&[1, -1], 1, None),
+            (&[], 1, None),
+        ] {
+            assert_eq!(parse_reply(reply, count), expected, "{reply:?}");
+        }
+    }
+}

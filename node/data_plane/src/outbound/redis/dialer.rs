@@ -1,0 +1,117 @@
+//! Opens connections to Redis, and decides which name the certificate of a server has to have.
+//!
+//! A Redis Cluster redirects to its shards by their addresses, and the certificate of a hosted one has only the name that its users
+//! configure. Others give each shard a certificate of its own. So after a redirection either name will do.
+
+use super::{
+    PROBE_TIMEOUT, RedisPurpose,
+    bounded_stream::BoundedStream,
+    sign_in::{RedisLogin, SignIn},
+};
+use crate::{
+    outbound::{
+        http_client::ProxySettings,
+        upstream::{ConnectError, ConnectTarget, ConnectionPurpose, Upstreams},
+        upstream_credentials::TokenKeeper,
+    },
+    protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls},
+    world::address_guard::ConnectingPart,
+};
+use actors::service::endpoint_list::LocatedEndpoint;
+use cluster::{BoxFuture, BoxStream, World};
+use config::{Endpoint, EndpointProtocol, EndpointTls, RedisConfig, RedisServer};
+use redis::{AsyncConnectionConfig, aio::MultiplexedConnection};
+use std::{net::IpAddr, path::Path, sync::Arc, time::SystemTime};
+use tokio::time::timeout;
+
+/// What connecting to Redis needs of the node.
+#[derive(Clone, Copy)]
+pub(crate) struct RedisDialer<'a> {
+    pub(crate) world: &'a dyn World,
+    pub(crate) roots: &'a SystemRoots,
+    pub(crate) upstreams: &'a Upstreams,
+    /// The HTTP proxy settings for requests to token endpoints.
+    pub(crate) proxy: &'a ProxySettings,
+}
+
+/// A server to connect to.
+pub(super) struct RedisTarget {
+    pub(super) server: RedisServer,
+    /// The host in the configured `address` that has led to this server.
+    pub(super) configured: Arc<str>,
+}
+
+impl RedisDialer<'_> {
+    /// Returns a connection that has signed in, and the future that has to be polled for it to work.
+    pub(super) async fn dial(
+        self,
+        sign_in: SignIn<'_>,
+        target: &RedisTarget,
+        login: &RedisLogin,
+        purpose: RedisPurpose,
+    ) -> Result<(MultiplexedConnection, BoxFuture<'static, ()>), String> {
+        let settings = sign_in.settings;
+        let stream = BoundedStream::new(self.open(settings, target).await?, purpose);
+        // Requests have a shorter time limit of their own.
+        let config = AsyncConnectionConfig::new()
+            .set_response_timeout(Some(PROBE_TIMEOUT.max(settings.wait)))
+            .set_connection_timeout(Some(PROBE_TIMEOUT));
+        let info = login.connection_info(settings.database);
+        let greeted = timeout(PROBE_TIMEOUT, MultiplexedConnection::new_with_config(&info, stream, config)).await;
+        let (link, driver) = greeted.map_err(|_| "it does not reply".to_string())?.map_err(|error| match error.kind() {
+            redis::ErrorKind::AuthenticationFailed => sign_in.failed(login, &error),
+            _ => error.to_string(),
+        })?;
+        Ok((link, Box::pin(driver)))
+    }
+
+    async fn open(self, settings: &RedisConfig, RedisTarget { server, configured }: &RedisTarget) -> Result<BoxStream, String> {
+        let located = LocatedEndpoint::from_configuration(Endpoint::new(settings.tls, server.host.clone(), server.port));
+        let target = ConnectTarget::new(&located, EndpointProtocol::H1, self.upstreams.name_servers.for_part(ConnectingPart::Redis));
+        let load = |name: Option<Arc<str>>| {
+            load_tls(settings, name, self.roots, &|path| read_file(settings, self.world, path), self.world.wall_time())
+                .map_err(|error| error.to_string())
+        };
+        // A name comes first, because a proxy before the shards may choose one by it.
+        let (first, second) = match server.host.parse::<IpAddr>() {
+            Ok(_) => (Some(configured.clone()), None),
+            Err(_) => (None, Some(configured.clone())),
+        };
+        let tls = load(first)?;
+        let dialed = match target.dial(self.world, tls.as_ref(), ConnectionPurpose::Requests, PROBE_TIMEOUT).await {
+            Err(error @ ConnectError::Tls(_)) if server.host != *configured => {
+                let tls = load(second)?;
+                target.dial(self.world, tls.as_ref(), ConnectionPurpose::Requests, PROBE_TIMEOUT).await.map_err(|_| error)
+            }
+            dialed => dialed,
+        };
+        dialed.map(|dialed| dialed.stream).map_err(|error| error.to_string())
+    }
+}
+
+/// Reads the certificates and keys that `[redis]` names. Blocks.
+pub fn check_files(settings: &RedisConfig, roots: &SystemRoots, world: &dyn World) -> Result<(), TlsError> {
+    let wall = world.wall_time();
+    let read = |path: &Path| read_file(settings, world, path);
+    load_tls(settings, None, roots, &read, wall)?;
+    let tokens = settings.credentials.as_ref().and_then(|credentials| TokenKeeper::of(credentials, None, world.now()));
+    tokens.map_or(Ok(()), |tokens| tokens.load_tls(roots, &read, wall).map(drop))
+}
+
+/// Reads a file that `[redis]` names, from its document or from the disk. Blocks.
+pub(super) fn read_file(settings: &RedisConfig, world: &dyn World, path: &Path) -> std::io::Result<Vec<u8>> {
+    settings.carried.read(path).unwrap_or_else(|| world.disk().read(path))
+}
+
+/// Loads the TLS settings for Redis. `None` for connections without TLS. Without a `server_name`, the certificate has to have the host that
+/// is connected to.
+fn load_tls(
+    settings: &RedisConfig,
+    server_name: Option<Arc<str>>,
+    roots: &SystemRoots,
+    read: ReadFile<'_>,
+    wall: SystemTime,
+) -> Result<Option<UpstreamTls>, TlsError> {
+    let files = EndpointTls { ca: settings.ca.clone(), identity: settings.identity.clone(), server_name, check: None };
+    settings.tls.then(|| UpstreamTls::load(&files, EndpointProtocol::H1, roots, read, wall)).transpose()
+}

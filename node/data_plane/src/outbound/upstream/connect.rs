@@ -1,0 +1,319 @@
+//! Opens connections to endpoints: resolves the name, connects by TCP, and does the TLS handshake if the endpoint speaks TLS.
+
+use super::proxy_header::{self, CallerAddresses};
+use crate::{
+    protocol::tls::{UpstreamTls, describe_handshake_error},
+    world::resolve::NameServers,
+};
+use actors::service::endpoint_list::LocatedEndpoint;
+use cluster::{BoxStream, World, lock, resolve};
+use config::{Endpoint, EndpointProtocol, ProxyProtocolVersion};
+use http::HeaderValue;
+use std::{
+    fmt, io,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+use tokio::io::AsyncWriteExt as _;
+use tokio_rustls::TlsConnector;
+
+/// How long the addresses of a name are used before it is resolved again.
+const NAME_FRESH: Duration = Duration::from_secs(10);
+
+/// The address of an endpoint and its protocol.
+pub struct ConnectTarget {
+    pub(crate) host: Arc<str>,
+    pub(crate) port: u16,
+    pub(crate) protocol: EndpointProtocol,
+    pub(crate) tls: bool,
+    /// Set if every connection begins with a PROXY header.
+    pub(crate) proxy_protocol: Option<ProxyProtocolVersion>,
+    /// `host:port`, or the host alone if the port is the scheme's default. Sent as `Host` unless the route sets another one.
+    pub authority: HeaderValue,
+    /// Set if the address is known, so that the name is not resolved.
+    address: Option<SocketAddr>,
+    /// The endpoint's address in the other family (IPv4 or IPv6).
+    fallback_address: Option<SocketAddr>,
+    /// Whether the last connection succeeded at `fallback_address`. The next one tries that address first.
+    prefers_fallback: AtomicBool,
+    pub(crate) name_servers: NameServers,
+    resolved: Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
+}
+
+/// An open connection, after the TLS handshake if there is one.
+pub struct DialedConnection {
+    pub(crate) stream: BoxStream,
+    pub(crate) is_h2: bool,
+}
+
+/// The use of a connection, which decides the protocols that TLS offers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConnectionPurpose {
+    Requests,
+    /// For an upgrade to a tunnel, or a login with NTLM. Both work over HTTP/1.1 only.
+    Upgrade,
+}
+
+#[derive(Debug)]
+pub enum ConnectError {
+    /// The name could not be resolved.
+    Name(io::Error),
+    Refused(io::Error),
+    Tls(io::Error),
+    TimedOut,
+    /// The upstream has `max_connections`, and none came free in time.
+    PoolFull,
+    /// The maximum number of the service's requests already waits for a connection.
+    WaitingFull,
+}
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name(error) => write!(f, "name not resolved: {error}"),
+            Self::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused => f.write_str("connection refused"),
+            Self::Refused(error) => write!(f, "{error}"),
+            Self::Tls(error) => write!(f, "tls: {}", describe_handshake_error(error)),
+            Self::TimedOut => f.write_str("connect timed out"),
+            Self::PoolFull => f.write_str("all connections busy"),
+            Self::WaitingFull => f.write_str("too many requests wait for a connection"),
+        }
+    }
+}
+
+impl ConnectTarget {
+    /// Creates the connection target for an endpoint. `name_servers` are used if the endpoint is a name without a known address.
+    pub fn new(located: &LocatedEndpoint, protocol: EndpointProtocol, name_servers: NameServers) -> Self {
+        let endpoint = &located.endpoint;
+        let own_port = if endpoint.tls { 443 } else { 80 };
+        let mut authority = endpoint.authority();
+        if endpoint.socket().is_some() {
+            authority = "localhost".into();
+        } else if endpoint.port == own_port {
+            authority.truncate(authority.len() - endpoint.port.to_string().len() - 1);
+        }
+        Self {
+            host: endpoint.host.clone(),
+            port: endpoint.port,
+            protocol,
+            tls: endpoint.tls,
+            proxy_protocol: None,
+            authority: HeaderValue::try_from(authority).expect("a checked endpoint's authority is a header value"),
+            address: located.address,
+            fallback_address: located.fallback_address,
+            prefers_fallback: AtomicBool::new(false),
+            name_servers,
+            resolved: Mutex::new(None),
+        }
+    }
+
+    /// The name that logs and the admin API use.
+    pub(crate) fn endpoint_name(&self) -> String {
+        self.located(self.port).name()
+    }
+
+    fn is_socket(&self) -> bool {
+        self.host.starts_with('/')
+    }
+
+    /// For the access log: the authority, or the path of a socket.
+    pub fn short_name(&self) -> Option<&str> {
+        if self.is_socket() { Some(&self.host) } else { self.authority.to_str().ok() }
+    }
+
+    pub(crate) fn host_and_port(&self) -> String {
+        self.located(self.port).endpoint.authority()
+    }
+
+    /// The same host with another port, which gets no PROXY header.
+    pub(super) fn with_port(&self, port: u16) -> Self {
+        let proxy_protocol = if port == self.port { self.proxy_protocol } else { None };
+        Self { proxy_protocol, ..Self::new(&self.located(port), self.protocol, self.name_servers.clone()) }
+    }
+
+    /// The same endpoint, connected to by HTTP/2 only.
+    pub(super) fn with_h2(&self) -> Self {
+        Self { proxy_protocol: self.proxy_protocol, ..Self::new(&self.located(self.port), EndpointProtocol::H2, self.name_servers.clone()) }
+    }
+
+    fn located(&self, port: u16) -> LocatedEndpoint {
+        let at_port = |address: SocketAddr| SocketAddr::new(address.ip(), port);
+        LocatedEndpoint {
+            endpoint: Endpoint::new(self.tls, self.host.clone(), port),
+            address: self.address.map(at_port),
+            fallback_address: self.fallback_address.map(at_port),
+        }
+    }
+
+    /// Opens a connection. `within` bounds name resolution, TCP and TLS together.
+    pub async fn dial(
+        &self,
+        world: &dyn World,
+        tls: Option<&UpstreamTls>,
+        purpose: ConnectionPurpose,
+        within: Duration,
+    ) -> Result<DialedConnection, ConnectError> {
+        self.dial_for(None, world, tls, purpose, within).await
+    }
+
+    /// Opens a connection like `dial`, with the addresses of a caller for the PROXY header if there is one.
+    pub(super) async fn dial_for(
+        &self,
+        caller: Option<CallerAddresses>,
+        world: &dyn World,
+        tls: Option<&UpstreamTls>,
+        purpose: ConnectionPurpose,
+        within: Duration,
+    ) -> Result<DialedConnection, ConnectError> {
+        match tokio::time::timeout(within, self.dial_unbounded(caller, world, tls, purpose, within)).await {
+            Ok(dialed) => dialed,
+            Err(_elapsed) => Err(ConnectError::TimedOut),
+        }
+    }
+
+    async fn dial_unbounded(
+        &self,
+        caller: Option<CallerAddresses>,
+        world: &dyn World,
+        tls: Option<&UpstreamTls>,
+        purpose: ConnectionPurpose,
+        within: Duration,
+    ) -> Result<DialedConnection, ConnectError> {
+        let mut stream = match (self.address, self.fallback_address) {
+            (Some(address), None) => self.connect_to(world, address).await.map_err(ConnectError::Refused)?,
+            (Some(address), Some(other)) => self.connect_by_either(world, address, other, within).await?,
+            (None, _) if self.is_socket() => self.connect_socket(world).await.map_err(ConnectError::Refused)?,
+            (None, _) => self.connect_by_name(world, within).await?,
+        };
+        if let Some(version) = self.proxy_protocol {
+            stream.write_all(&proxy_header::encode(version, caller)).await.map_err(ConnectError::Refused)?;
+        }
+        self.secure(stream, tls, purpose).await
+    }
+
+    /// Does the TLS handshake on an open connection, if there is one to do.
+    pub(crate) async fn secure(
+        &self,
+        stream: BoxStream,
+        tls: Option<&UpstreamTls>,
+        purpose: ConnectionPurpose,
+    ) -> Result<DialedConnection, ConnectError> {
+        let Some(tls) = tls else {
+            return Ok(DialedConnection { stream, is_h2: self.protocol == EndpointProtocol::H2 });
+        };
+        let name = tls.server_name(&self.host).map_err(|error| ConnectError::Tls(io::Error::other(error.to_string())))?;
+        let config = match purpose {
+            ConnectionPurpose::Requests => tls.config(),
+            ConnectionPurpose::Upgrade => tls.config_for_upgrade(),
+        };
+        let stream = TlsConnector::from(config).connect(name, stream).await.map_err(ConnectError::Tls)?;
+        let h2 = match (stream.get_ref().1.alpn_protocol(), self.protocol) {
+            (Some(b"h2"), _) => true,
+            (_, EndpointProtocol::H2) => return Err(ConnectError::Tls(io::Error::other("endpoint did not agree to h2"))),
+            _ => false,
+        };
+        Ok(DialedConnection { stream: Box::new(stream), is_h2: h2 })
+    }
+
+    /// Checks that an address is allowed, and connects to it. Every connection to a target is opened here, so the address that is checked
+    /// is the one that is connected to.
+    async fn connect_to(&self, world: &dyn World, address: SocketAddr) -> io::Result<BoxStream> {
+        self.name_servers.guard.check_address(address)?;
+        world.connect(address).await
+    }
+
+    async fn connect_socket(&self, world: &dyn World) -> io::Result<BoxStream> {
+        let path = std::path::Path::new(&*self.host);
+        self.name_servers.guard.check_socket(path, &*world.disk())?;
+        world.connect_socket(path).await
+    }
+
+    /// Tries both addresses, the one that was reached last first.
+    async fn connect_by_either(
+        &self,
+        world: &dyn World,
+        address: SocketAddr,
+        other: SocketAddr,
+        within: Duration,
+    ) -> Result<BoxStream, ConnectError> {
+        let addresses = if self.prefers_fallback.load(Relaxed) { [other, address] } else { [address, other] };
+        let (stream, reached) = connect_to_first(self, world, &addresses, within).await?;
+        self.prefers_fallback.store(reached == other, Relaxed);
+        Ok(stream)
+    }
+
+    async fn connect_by_name(&self, world: &dyn World, within: Duration) -> Result<BoxStream, ConnectError> {
+        let started = world.now();
+        let addresses = self.addresses(world).await?;
+        let left = within.saturating_sub(world.now() - started);
+        let connected = connect_to_first(self, world, &addresses, left).await;
+        if connected.is_err() {
+            // The name may have other addresses by now.
+            self.forget_addresses();
+        }
+        connected.map(|(stream, _)| stream)
+    }
+
+    async fn addresses(&self, world: &dyn World) -> Result<Arc<[SocketAddr]>, ConnectError> {
+        let now = world.now();
+        let known = self.lock().clone();
+        if let Some((at, addresses)) = &known
+            && now.saturating_duration_since(*at) < NAME_FRESH
+        {
+            return Ok(addresses.clone());
+        }
+        match (resolve(world, &self.name_servers.get(), &self.host, self.port).await, known) {
+            (Ok(found), _) if !found.is_empty() => {
+                let found: Arc<[SocketAddr]> = found.into();
+                *self.lock() = Some((now, found.clone()));
+                Ok(found)
+            }
+            // If the resolver fails, the last known addresses are used.
+            (_, Some((_, stale))) => Ok(stale),
+            (Ok(_), None) => Err(ConnectError::Name(io::Error::other("the name has no addresses"))),
+            (Err(error), None) => Err(ConnectError::Name(error)),
+        }
+    }
+
+    fn forget_addresses(&self) {
+        if let Some((at, _)) = self.lock().as_mut() {
+            *at = at.checked_sub(NAME_FRESH).unwrap_or(*at);
+        }
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(Instant, Arc<[SocketAddr]>)>> {
+        lock(&self.resolved)
+    }
+}
+
+/// Tries addresses in order. One that does not respond may use half of the remaining time, so that there is time for the next.
+async fn connect_to_first(
+    target: &ConnectTarget,
+    world: &dyn World,
+    addresses: &[SocketAddr],
+    within: Duration,
+) -> Result<(BoxStream, SocketAddr), ConnectError> {
+    let started = world.now();
+    let mut failure = ConnectError::Name(io::Error::other("the name has no addresses"));
+    for (index, address) in addresses.iter().enumerate() {
+        let left = within.saturating_sub(world.now() - started);
+        let share = if index + 1 == addresses.len() { left } else { left / 2 };
+        let failed = match tokio::time::timeout(share, target.connect_to(world, *address)).await {
+            Ok(Ok(stream)) => return Ok((stream, *address)),
+            Ok(Err(error)) => ConnectError::Refused(error),
+            Err(_elapsed) => ConnectError::TimedOut,
+        };
+        // "Connection refused" is the more useful error: the other one is often only that this machine has no route for the other family.
+        if !matches!(&failure, ConnectError::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused) {
+            failure = failed;
+        }
+    }
+    Err(failure)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,154 @@
+//! Logs, also as events, when connections to an endpoint begin to fail and when they succeed again.
+//!
+//! A failed connection is not logged for each request: there is one line at the beginning of an outage and one at its end. If an endpoint
+//! alternates between both, at most one outage in [`QUIET`] is logged. The last error is kept for the admin API.
+
+use super::{
+    Upstream,
+    connect::{ConnectError, ConnectionPurpose, DialedConnection},
+};
+use crate::telemetry::events::{Event, EventKind, EventLog};
+use cluster::{World, lock};
+use config::ServiceName;
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+/// The minimum time between two logged outages of one endpoint.
+const QUIET: Duration = Duration::from_secs(60);
+
+/// Tracks whether connections to one endpoint succeed.
+pub struct Outage {
+    /// The endpoint and its service, as written in log lines.
+    endpoint: String,
+    /// Whether the last connection failed. Checked without a lock, so that successful connections are cheap.
+    is_ongoing: AtomicBool,
+    history: Mutex<OutageHistory>,
+    events: Arc<EventLog>,
+}
+
+/// Decides which failures are logged.
+#[derive(Default)]
+pub(crate) struct OutageHistory {
+    /// The error and time of the last connection; `None` if it succeeded.
+    last: Option<(Arc<str>, Instant)>,
+    /// When the beginning of an outage was last logged.
+    logged_at: Option<Instant>,
+    /// Whether the beginning was logged, so that the end has to be logged, too.
+    open: bool,
+}
+
+impl OutageHistory {
+    /// Returns whether to log the beginning of an outage.
+    pub(crate) fn record_failure(&mut self, why: Arc<str>, now: Instant) -> bool {
+        self.last = Some((why, now));
+        let should_log = !self.open && self.logged_at.is_none_or(|logged| now.saturating_duration_since(logged) >= QUIET);
+        if should_log {
+            self.logged_at = Some(now);
+            self.open = true;
+        }
+        should_log
+    }
+
+    /// Returns whether to log the end of an outage.
+    pub(crate) fn record_success(&mut self) -> bool {
+        self.last = None;
+        std::mem::take(&mut self.open)
+    }
+}
+
+impl Outage {
+    pub(super) fn new(endpoint: &str, service: &ServiceName, events: Arc<EventLog>) -> Self {
+        let endpoint = format!("{endpoint} of {}", service.as_str());
+        Self { endpoint, is_ongoing: AtomicBool::new(false), history: Mutex::default(), events }
+    }
+
+    /// The error of the last connection and its age, if no connection has succeeded since.
+    pub fn last_failure(&self, now: Instant) -> Option<(Arc<str>, Duration)> {
+        let (why, at) = self.history().last.clone()?;
+        Some((why, now.saturating_duration_since(at)))
+    }
+
+    pub(super) fn record(&self, dialed: &Result<DialedConnection, ConnectError>, world: &dyn World) {
+        match dialed {
+            Ok(_) if !self.is_ongoing.load(Relaxed) => {}
+            Ok(_) => {
+                self.is_ongoing.store(false, Relaxed);
+                if self.history().record_success() {
+                    self.log("connected", "can be connected to again", world);
+                }
+            }
+            Err(error) => {
+                self.is_ongoing.store(true, Relaxed);
+                let why = error.to_string();
+                if self.history().record_failure(why.as_str().into(), world.now()) {
+                    self.log("not_connected", &format!("cannot be connected to: {why}"), world);
+                }
+            }
+        }
+    }
+
+    fn log(&self, what: &'static str, text: &str, world: &dyn World) {
+        let text = format!("{} {text}", self.endpoint);
+        self.events.log("upstreams", Event::new(EventKind::Endpoint, what, &*self.endpoint, text, world.wall_time()));
+    }
+
+    fn history(&self) -> MutexGuard<'_, OutageHistory> {
+        lock(&self.history)
+    }
+}
+
+impl Upstream {
+    /// Opens a connection to the endpoint and records the outcome.
+    pub(super) async fn dial(
+        &self,
+        world: &dyn World,
+        purpose: ConnectionPurpose,
+        within: Duration,
+    ) -> Result<DialedConnection, ConnectError> {
+        let dialed = self.target.dial(world, self.tls().as_deref(), purpose, within).await;
+        self.outage.record(&dialed, world);
+        dialed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::RealWorld;
+
+    #[test]
+    fn an_outage_is_logged_when_it_begins_and_when_it_ends() {
+        let epoch = RealWorld::new().now();
+        let mut history = OutageHistory::default();
+        // Seconds, whether a connection succeeded, and whether that is logged.
+        for (second, connected, logged) in [
+            (0, true, false),
+            (1, false, true),
+            (2, false, false),
+            (300, false, false),
+            (301, true, true),
+            (302, true, false),
+            (310, false, true),
+            (311, true, true),
+            // The endpoint alternates.
+            (312, false, false),
+            (313, true, false),
+            (314, false, false),
+            (369, false, false),
+            // The endpoint stays unreachable.
+            (370, false, true),
+            (371, false, false),
+            (372, true, true),
+        ] {
+            let now = epoch + Duration::from_secs(second);
+            let should_log = if connected { history.record_success() } else { history.record_failure("refused".into(), now) };
+            assert_eq!(should_log, logged, "after {second} s");
+            assert_eq!(history.last.is_none(), connected);
+        }
+    }
+}

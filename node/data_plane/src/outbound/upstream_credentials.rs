@@ -1,0 +1,112 @@
+//! The credentials that requests carry to the endpoints of a service, `[service.NAME] credentials`.
+//!
+//! A fixed value is at hand from the start. Tokens are fetched by a background task of the service ([`TokenTask`]), ahead of time, so that
+//! requests only read them. Only requests that come before the first token wait for it. `[redis]` gets its tokens in the same way.
+
+mod renewal;
+mod token_fetcher;
+mod token_keeper;
+mod token_request;
+mod token_response;
+
+pub(crate) use token_fetcher::{TokenFetcher, TokenTask};
+pub(crate) use token_keeper::{TOKEN_WAIT, TokenKeeper};
+pub(crate) use token_request::{basic_authorization, encoded, form, post_form, secret_value};
+pub(crate) use token_response::lifetime as token_lifetime;
+
+use crate::protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls};
+use api::upstreams::UpstreamCredentialsReport;
+use config::UpstreamCredentials;
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use std::{
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
+
+/// The credentials of one service in one revision of the configuration.
+pub enum ServiceCredentials {
+    /// The same header for as long as the revision serves.
+    Fixed { name: HeaderName, value: HeaderValue },
+    Token {
+        tokens: Arc<TokenKeeper>,
+        /// The TLS settings for the token endpoint, with the CAs as this revision has read them.
+        tls: Option<Arc<UpstreamTls>>,
+    },
+}
+
+impl ServiceCredentials {
+    /// Loads the credentials of a service. Blocks on files. A token is taken over from `before` if it was issued for the same settings.
+    pub(crate) fn prepare(
+        credentials: &UpstreamCredentials,
+        before: Option<&Self>,
+        roots: &SystemRoots,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+        now: Instant,
+    ) -> Result<Self, TlsError> {
+        match credentials {
+            UpstreamCredentials::Basic { user, password } => {
+                return Ok(Self::Fixed { name: header::AUTHORIZATION, value: basic_authorization(user, password.reveal()) });
+            }
+            UpstreamCredentials::Header { name, value } => {
+                let value = secret_value(value.reveal()).expect("the configuration has checked the value");
+                return Ok(Self::Fixed { name: name.clone(), value });
+            }
+            UpstreamCredentials::Oauth2(_)
+            | UpstreamCredentials::AzureManagedIdentity(_)
+            | UpstreamCredentials::AzureWorkloadIdentity(_) => {}
+        }
+        let tokens = TokenKeeper::of(credentials, before.and_then(Self::tokens), now).expect("all other types have tokens");
+        let tls = tokens.load_tls(roots, read, wall)?;
+        Ok(Self::Token { tokens, tls })
+    }
+
+    /// Makes later token fetches use the CAs of this revision. Call it when the revision goes live.
+    pub(crate) fn activate(&self) {
+        if let Self::Token { tokens, tls } = self {
+            tokens.set_tls(tls.clone());
+        }
+    }
+
+    /// Returns the keeper of the service's tokens, or `None` for fixed credentials.
+    pub fn tokens(&self) -> Option<&Arc<TokenKeeper>> {
+        match self {
+            Self::Fixed { .. } => None,
+            Self::Token { tokens, .. } => Some(tokens),
+        }
+    }
+
+    /// Replaces the caller's header by the service's fixed credentials, or removes `Authorization` if the service uses tokens. Must be
+    /// called before the route's header edits, which take precedence.
+    pub(crate) fn replace(&self, headers: &mut HeaderMap) {
+        match self {
+            Self::Fixed { name, value } => _ = headers.insert(name, value.clone()),
+            Self::Token { .. } => _ = headers.remove(header::AUTHORIZATION),
+        }
+    }
+
+    /// Removes the fixed credentials that [`Self::replace`] has added, from a copy of the request that goes to another service.
+    pub(crate) fn remove(&self, headers: &mut HeaderMap) {
+        if let Self::Fixed { name, value } = self
+            && headers.get(name) == Some(value)
+        {
+            headers.remove(name);
+        }
+    }
+
+    /// Why the last attempt to fetch a token has failed.
+    pub fn failure(&self) -> Option<String> {
+        match self {
+            Self::Fixed { .. } => None,
+            Self::Token { tokens, .. } => tokens.failure(),
+        }
+    }
+
+    /// Describes the credentials for operators, without any secret.
+    pub fn describe(&self, now: Instant) -> UpstreamCredentialsReport {
+        match self {
+            Self::Fixed { name, .. } => UpstreamCredentialsReport::Fixed { header: name.to_string() },
+            Self::Token { tokens, .. } => UpstreamCredentialsReport::Token(tokens.describe(now)),
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! Reads the definitions of messages and methods: `.proto` files with their imports, or a compiled descriptor set.
+
+use super::{
+    editions::{self, EditionError},
+    wire::{Malformed, last_part, parts},
+};
+use crate::protocol::tls::ReadFile;
+use config::{ProtoSource, SourceLocation};
+use prost_reflect::{DescriptorPool, MethodDescriptor, ServiceDescriptor};
+use protox::{
+    Compiler, Error,
+    file::{ChainFileResolver, File, FileResolver, GoogleFileResolver},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// The bundled `.proto` files, by name: common imports and the error detail types. A file of the same name in `include` takes precedence.
+const BUILT_IN: [(&str, &str); 6] = [
+    ("google/api/http.proto", include_str!("builtin/google/api/http.proto")),
+    (ANNOTATIONS, include_str!("builtin/google/api/annotations.proto")),
+    ("google/api/httpbody.proto", include_str!("builtin/google/api/httpbody.proto")),
+    ("google/api/field_behavior.proto", include_str!("builtin/google/api/field_behavior.proto")),
+    (STATUS, include_str!("builtin/google/rpc/status.proto")),
+    (ERROR_DETAILS, include_str!("builtin/google/rpc/error_details.proto")),
+];
+const ANNOTATIONS: &str = "google/api/annotations.proto";
+const STATUS: &str = "google/rpc/status.proto";
+const ERROR_DETAILS: &str = "google/rpc/error_details.proto";
+
+/// The directory of the well-known types, of which the compiler has its own copies. Other files in it are looked up like any import.
+const WELL_KNOWN: &str = "google/protobuf/";
+
+/// Why protobuf definitions cannot be used. `place` is the location in a `.proto` file, if known.
+#[derive(Debug)]
+pub struct DefinitionError {
+    pub place: Option<SourceLocation>,
+    pub message: String,
+}
+
+impl DefinitionError {
+    fn in_file(path: &Path, message: String) -> Self {
+        Self { place: Some(SourceLocation { file: Arc::new(path.to_path_buf()), line: 1, column: 1 }), message }
+    }
+}
+
+pub(super) struct Definitions {
+    pub(super) pool: DescriptorPool,
+    /// Where each file was found, by the name that imports use.
+    paths: HashMap<String, PathBuf>,
+    /// The files that the configuration names. `None` for a descriptor set, which does not say which of its files are mere imports.
+    named: Option<Vec<String>>,
+}
+
+impl Definitions {
+    pub(super) fn load(source: &ProtoSource, read: ReadFile<'_>) -> Result<Self, DefinitionError> {
+        match source {
+            ProtoSource::Files { files, include } => {
+                let mut definitions = compile(files, include, read)?;
+                definitions.add_error_details();
+                Ok(definitions)
+            }
+            ProtoSource::DescriptorSet(path) => {
+                let content = read(path).map_err(|error| DefinitionError::in_file(path, unreadable(&error)))?;
+                Self::decode(&content).map_err(|error| DefinitionError::in_file(path, error.message))
+            }
+            ProtoSource::Reflection | ProtoSource::Unknown => {
+                Err(DefinitionError { place: None, message: "the service describes its methods itself".to_string() })
+            }
+        }
+    }
+
+    /// Reads an encoded `google.protobuf.FileDescriptorSet`.
+    pub(super) fn decode(set: &[u8]) -> Result<Self, DefinitionError> {
+        let incomplete = |why: &dyn fmt::Display| {
+            format!("this is no complete descriptor set ({why}); write it with `protoc --include_imports -o FILE`")
+        };
+        let failed = |message| DefinitionError { place: None, message };
+        let set = editions::rewrite(set).map_err(|error| match error {
+            EditionError::Malformed => failed(incomplete(&"it is no message of protobuf")),
+            EditionError::Unknown { file } => failed(format!("`{file}` is not written in proto2, proto3, or the edition 2023 or 2024")),
+        })?;
+        if let Ok(Some(file)) = file_in_import_cycle(&set.encoded) {
+            return Err(failed(format!("the imports of `{file}` go in a circle")));
+        }
+        let pool = DescriptorPool::decode(&*set.encoded).map_err(|error| failed(incomplete(&error)))?;
+        let mut definitions = Self { pool, paths: HashMap::new(), named: None };
+        definitions.add_error_details();
+        if set.has_option_imports {
+            definitions.add_built_in(ANNOTATIONS, "google.api.HttpRule");
+        }
+        Ok(definitions)
+    }
+
+    /// The services that callers may reach: those that are `listed`, or else those of the named files. An import is there for its types.
+    pub(super) fn published(&self, listed: &[String]) -> Result<Vec<ServiceDescriptor>, DefinitionError> {
+        let names = || self.pool.services().map(|service| format!("`{}`", service.full_name())).collect::<Vec<_>>().join(", ");
+        let is_published = |service: &ServiceDescriptor| match listed {
+            [] => self.named.as_ref().is_none_or(|named| named.iter().any(|name| name == service.parent_file().name())),
+            listed => listed.iter().any(|name| name == service.full_name()),
+        };
+        let published: Vec<_> = self.pool.services().filter(is_published).collect();
+        let message = match listed.iter().find(|name| self.pool.get_service_by_name(name).is_none()) {
+            _ if self.pool.services().all(|service| service.methods().len() == 0) => "the files define no service".to_string(),
+            Some(name) => format!("`services` names `{name}`, which is not defined; there are {}", names()),
+            None if published.is_empty() => {
+                format!("only imports define services: {}; name their files in `proto`, or list them in `services`", names())
+            }
+            None => return Ok(published),
+        };
+        Err(DefinitionError { place: None, message })
+    }
+
+    /// Where a method is defined, if its file was compiled here.
+    pub(super) fn place(&self, method: &MethodDescriptor) -> Option<SourceLocation> {
+        let file = method.parent_file();
+        let path = self.paths.get(file.name())?;
+        let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
+        let span = &locations.iter().find(|location| location.path == method.path())?.span;
+        let number = |at: usize| span.get(at).and_then(|number| u32::try_from(*number).ok()).map(|number| number + 1);
+        Some(SourceLocation { file: Arc::new(path.clone()), line: number(0)?, column: number(1)? })
+    }
+
+    /// Adds the types by which services describe errors, where the definitions do not have their own.
+    fn add_error_details(&mut self) {
+        self.add_built_in(STATUS, "google.rpc.Status");
+        self.add_built_in(ERROR_DETAILS, "google.rpc.ErrorInfo");
+    }
+
+    /// Adds a built-in file with its imports, unless the definitions have this message of it.
+    fn add_built_in(&mut self, name: &str, message: &str) {
+        if self.pool.get_message_by_name(message).is_some() {
+            return;
+        }
+        let mut compiler = Compiler::with_file_resolver(built_in());
+        let compiled = compiler.include_imports(true).open_file(name).map(|compiler| compiler.file_descriptor_set());
+        let missing = compiled.into_iter().flat_map(|set| set.file).filter(|file| self.pool.get_file_by_name(file.name()).is_none());
+        // If the definitions have other types of these names, theirs are used.
+        let mut extended = self.pool.clone();
+        if extended.add_file_descriptor_protos(missing.collect::<Vec<_>>()).is_ok() {
+            self.pool = extended;
+        }
+    }
+}
+
+/// Finds a file of a descriptor set whose imports lead into a cycle. The library would follow them until the stack overflows, which ends
+/// the process.
+fn file_in_import_cycle(set: &[u8]) -> Result<Option<String>, Malformed> {
+    const NAME: u32 = 1;
+    const IMPORT: u32 = 3;
+    let mut imports = BTreeMap::<&[u8], Vec<&[u8]>>::new();
+    for file in parts(set, 1)? {
+        imports.entry(last_part(file, NAME)?.unwrap_or_default()).or_default().extend(parts(file, IMPORT)?);
+    }
+    // A file is taken out of `imports` once all below it are followed.
+    while let Some(first) = imports.keys().next().copied() {
+        let (mut path, mut on_path) = (vec![first], BTreeSet::from([first]));
+        while let Some(&file) = path.last() {
+            match imports.get_mut(file).and_then(Vec::pop) {
+                Some(import) if !on_path.insert(import) => return Ok(Some(String::from_utf8_lossy(import).into_owned())),
+                Some(import) => path.push(import),
+                None => {
+                    imports.remove(file);
+                    on_path.remove(file);
+                    path.pop();
+                }
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn compile(files: &[PathBuf], include: &[PathBuf], read: ReadFile<'_>) -> Result<Definitions, DefinitionError> {
+    let mut sources = SourceReader { read, listed: files, folders: include.to_vec(), files: HashMap::new(), paths: HashMap::new() };
+    let names = files.iter().map(|path| sources.add_listed(path)).collect::<Result<Vec<_>, _>>()?;
+    let SourceReader { files, paths, .. } = sources;
+    let mut resolver = ChainFileResolver::new();
+    resolver.add(ParsedFiles(files));
+    resolver.add(GoogleFileResolver::new());
+    let mut compiler = Compiler::with_file_resolver(resolver);
+    for name in &names {
+        compiler.open_file(name).map_err(|error| located(&error, &paths))?;
+    }
+    Ok(Definitions { pool: compiler.descriptor_pool(), paths, named: Some(names) })
+}
+
+/// Reads and parses `.proto` files, and the files that they import.
+struct SourceReader<'a> {
+    read: ReadFile<'a>,
+    /// The files that the configuration names.
+    listed: &'a [PathBuf],
+    folders: Vec<PathBuf>,
+    files: HashMap<String, File>,
+    paths: HashMap<String, PathBuf>,
+}
+
+impl SourceReader<'_> {
+    /// Adds a file that the configuration names, and returns the name by which others import it.
+    fn add_listed(&mut self, path: &Path) -> Result<String, DefinitionError> {
+        let below = self.folders.iter().find_map(|folder| path.strip_prefix(folder).ok());
+        let name = below.or_else(|| path.file_name().map(Path::new)).unwrap_or(path).to_string_lossy().replace('\\', "/");
+        if let Some(folder) = path.parent().filter(|folder| !self.folders.iter().any(|known| known == folder)) {
+            self.folders.push(folder.to_path_buf());
+        }
+        let content = (self.read)(path).map_err(|error| DefinitionError::in_file(path, unreadable(&error)))?;
+        self.add(&name, path, content)?;
+        Ok(name)
+    }
+
+    fn add(&mut self, name: &str, path: &Path, content: Vec<u8>) -> Result<(), DefinitionError> {
+        let mut waiting = vec![(name.to_string(), path.to_path_buf(), content)];
+        while let Some((name, path, content)) = waiting.pop() {
+            if self.files.contains_key(&name) {
+                continue;
+            }
+            let text = String::from_utf8(content)
+                .map_err(|error| DefinitionError::in_file(&path, format!("this file is not UTF-8 text: {error}")))?;
+            self.paths.insert(name.clone(), path);
+            let file = File::from_source(&name, &text).map_err(|error| self.unparsed(&error))?;
+            for import in &file.file_descriptor_proto().dependency {
+                waiting.extend(self.find(import)?.map(|(path, content)| (import.clone(), path, content)));
+            }
+            self.files.insert(name, file);
+        }
+        Ok(())
+    }
+
+    /// Why a file cannot be parsed. The compiler does not know editions, and takes their first word for a mistake.
+    fn unparsed(&self, error: &Error) -> DefinitionError {
+        let mut error = located(error, &self.paths);
+        if error.message.ends_with("found 'edition'") {
+            let mut folders = self.folders.clone();
+            for folder in self.listed.iter().filter_map(|file| file.parent()) {
+                if !folders.iter().any(|known| known == folder) {
+                    folders.push(folder.to_path_buf());
+                }
+            }
+            let shown = |path: &PathBuf| if path.as_os_str().is_empty() { ".".to_string() } else { path.display().to_string() };
+            let folders: String = folders.iter().map(|folder| format!(" -I {}", shown(folder))).collect();
+            let files = self.listed.iter().map(shown).collect::<Vec<_>>().join(" ");
+            error.message = format!(
+                "files with an `edition` have to be compiled first: run `protoc --include_imports{folders} -o api.binpb {files}`, and write \
+                 descriptor_set = \"api.binpb\" in place of `proto` and `include`"
+            );
+        }
+        error
+    }
+
+    /// Looks for an import. If there is none, the compiler says so, with the place of the import.
+    fn find(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, DefinitionError> {
+        if name.starts_with(WELL_KNOWN) && GoogleFileResolver::new().open_file(name).is_ok() {
+            return Ok(None);
+        }
+        for path in self.folders.iter().map(|folder| folder.join(name)) {
+            match (self.read)(&path) {
+                Ok(content) => return Ok(Some((path, content))),
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+                Err(error) => return Err(DefinitionError::in_file(&path, unreadable(&error))),
+            }
+        }
+        let built_in = BUILT_IN.iter().find(|(known, _)| *known == name);
+        Ok(built_in.map(|(name, text)| (PathBuf::from(name), text.as_bytes().to_vec())))
+    }
+}
+
+struct ParsedFiles(HashMap<String, File>);
+
+impl FileResolver for ParsedFiles {
+    fn open_file(&self, name: &str) -> Result<File, Error> {
+        self.0.get(name).cloned().ok_or_else(|| Error::file_not_found(name))
+    }
+}
+
+/// A built-in file, encoded.
+pub(super) fn built_in_file(name: &str) -> Option<Vec<u8>> {
+    let mut compiler = Compiler::with_file_resolver(built_in());
+    compiler.open_file(name).ok()?;
+    compiler.descriptor_pool().get_file_by_name(name).map(|file| file.encode_to_vec())
+}
+
+fn built_in() -> ChainFileResolver {
+    let parsed = BUILT_IN.iter().filter_map(|(name, text)| Some((name.to_string(), File::from_source(name, text).ok()?)));
+    let mut resolver = ChainFileResolver::new();
+    resolver.add(ParsedFiles(parsed.collect()));
+    resolver.add(GoogleFileResolver::new());
+    resolver
+}
+
+fn unreadable(error: &io::Error) -> String {
+    format!("this file cannot be read: {error}")
+}
+
+/// Converts an error of the protobuf compiler, taking the location from its debug output, which begins with `file:line:column: `.
+fn located(error: &Error, paths: &HashMap<String, PathBuf>) -> DefinitionError {
+    let text = format!("{error:?}");
+    let name = error.file().unwrap_or_default();
+    let rest = text.strip_prefix(name).and_then(|rest| rest.strip_prefix(':')).unwrap_or(&text).trim_start();
+    let mut parts = rest.splitn(3, ':');
+    let position = parts.next().and_then(|line| line.parse().ok()).zip(parts.next().and_then(|column| column.parse().ok()));
+    let ((line, column), message) = position.zip(parts.next()).unwrap_or(((1, 1), rest));
+    let mut message = message.trim_start().to_string();
+    if error.is_file_not_found() {
+        message += "; name its directory in `include`";
+    }
+    let place = paths.get(name).map(|path| SourceLocation { file: Arc::new(path.clone()), line, column });
+    DefinitionError { place, message }
+}

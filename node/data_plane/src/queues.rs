@@ -1,0 +1,128 @@
+//! The queues of a node. `request/enqueue.rs` fills them, and `request/delivery.rs` empties them.
+//!
+//! `segment` has the format of the files, `log` a sequence of them, `files` all of one queue, and `queue` shares these among tasks.
+//! `books` count what has become of the messages.
+//! A queue in a broker has a `broker_link` in place of waiting files. `schedule` decides for both which message is delivered when.
+
+mod books;
+mod broker_link;
+mod broker_message;
+mod files;
+mod jobs;
+mod log;
+mod message;
+mod moves;
+mod orders;
+mod queue;
+mod recent_ids;
+mod request_states;
+mod schedule;
+mod segment;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use broker_link::Outgoing;
+pub(crate) use broker_message::{BrokerMessage, MessageReader, SigningKeys};
+pub(crate) use files::{Progress, QueueRefusal, Stored};
+pub use jobs::JobCount;
+pub(crate) use log::{Chunk, Position};
+pub(crate) use message::{Envelope, FormerKey, Message, MessageId};
+pub use orders::{DeadLetterOrder, QueueAction, QueueOrder};
+pub(crate) use orders::{LISTED_MAX, describe_dead};
+pub(crate) use queue::{BrokerStatus, DeliveryStatus};
+pub use queue::{Queue, QueueStatus};
+pub(crate) use request_states::RequestState;
+pub(crate) use schedule::{Entry, Outcome, Schedule};
+
+pub use books::FOLDER as BOOKS_FOLDER;
+
+use crate::telemetry::{Telemetry, log as node_log};
+use cluster::{World, lock, offload};
+use serde_json::Value;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+use tokio::sync::Semaphore;
+
+/// The most status page requests for which other nodes are asked at once.
+const QUESTIONS_MAX: usize = 256;
+
+/// The most bytes that the queued messages being delivered may take of the node's memory for bodies. A larger message is delivered alone.
+pub(crate) const DELIVERED_BYTES_MAX: usize = 64 << 20;
+
+/// The directory of the queues' files, within `state_dir`.
+pub const FOLDER: &str = "queues";
+
+/// The queues that are or were in the node's configuration. A queue that is removed keeps its files.
+pub struct Queues {
+    world: Arc<dyn World>,
+    telemetry: Arc<Telemetry>,
+    folder: Option<PathBuf>,
+    by_name: Mutex<BTreeMap<Arc<str>, Arc<Queue>>>,
+    has_listed: AtomicBool,
+    pub(crate) questions: Semaphore,
+    pub(crate) delivered_bytes: Arc<Semaphore>,
+}
+
+impl Queues {
+    pub fn new(world: Arc<dyn World>, telemetry: Arc<Telemetry>, state_dir: Option<&Path>) -> Self {
+        let folder = state_dir.map(|folder| folder.join(FOLDER));
+        let questions = Semaphore::new(QUESTIONS_MAX);
+        let delivered_bytes = Arc::new(Semaphore::new(DELIVERED_BYTES_MAX));
+        Self { world, telemetry, folder, by_name: Mutex::default(), has_listed: AtomicBool::new(false), questions, delivered_bytes }
+    }
+
+    fn by_name(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Arc<Queue>>> {
+        lock(&self.by_name)
+    }
+
+    pub fn get_or_add(&self, name: &Arc<str>) -> Arc<Queue> {
+        let new = || Arc::new(Queue::new(name.clone(), self.folder.clone(), self.world.clone(), self.telemetry.clone()));
+        self.by_name().entry(name.clone()).or_insert_with(new).clone()
+    }
+
+    pub fn all(&self) -> Vec<Arc<Queue>> {
+        self.by_name().values().cloned().collect()
+    }
+
+    pub fn get(&self, name: &str) -> Option<Arc<Queue>> {
+        self.by_name().get(name).cloned()
+    }
+
+    /// Adds the queues that have files or message counters on disk from an earlier run. A directory that cannot be read is logged.
+    pub async fn add_stored(&self) {
+        let (Some(folder), disk) = (self.folder.clone(), self.world.disk()) else { return };
+        let list = move || {
+            [books::folder_of(&folder), folder].map(|it| disk.list(&it).or_else(cluster::unless_missing).map_err(|error| (it, error)))
+        };
+        match offload(&*self.world, list).await {
+            [Ok(books), Ok(files)] => {
+                let locks = files.iter().filter(|path| path.extension().is_some_and(|ending| ending == files::LOCK));
+                let names = locks.filter_map(|path| path.file_stem()).chain(books.iter().filter_map(|path| path.file_name()));
+                for name in names.filter_map(|name| name.to_str()) {
+                    self.get_or_add(&name.into());
+                }
+                self.has_listed.store(true, Relaxed);
+            }
+            [Err((folder, error)), _] | [_, Err((folder, error))] => {
+                node_log::write_line(format_args!("queues: {} cannot be read, so messages may be missing: {error}", folder.display()));
+            }
+        }
+    }
+
+    /// Whether [`Self::add_stored`] has succeeded, or has nothing to do.
+    pub(crate) fn has_listed(&self) -> bool {
+        self.folder.is_none() || self.has_listed.load(Relaxed)
+    }
+
+    /// Runs an operator's command on a queue. The result is null if this node has no such queue, and has `error` if the command failed.
+    pub async fn carry_out(&self, order: QueueOrder) -> Value {
+        let Some(queue) = self.get(&order.queue) else { return Value::Null };
+        order.carry_out(queue).await
+    }
+}

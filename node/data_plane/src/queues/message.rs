@@ -1,0 +1,110 @@
+//! A stored request, and its bytes in a file.
+//!
+//! Numbers are little-endian. The [`Envelope`] is followed by texts, each after its length in four bytes: the failure, the method, the
+//! target, the raw query, and a name and a value for each header, up to an empty name. The rest is the body.
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, uri::PathAndQuery};
+use std::{
+    fmt,
+    num::{NonZeroU32, NonZeroU64},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct MessageId(pub(crate) u128);
+
+/// The metadata of a queued message: its id, the time at which it was stored, and hashes for ordering, balancing and deduplication.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Envelope {
+    pub(crate) id: MessageId,
+    /// When the message was stored, to the millisecond.
+    pub(crate) stored: SystemTime,
+    /// A hash of the message's `group` key. Messages of one group are delivered one after the other.
+    pub(crate) group: Option<NonZeroU64>,
+    /// The hash by which a hashing balancer chooses the endpoint.
+    pub(crate) affinity: Option<NonZeroU64>,
+    /// A checksum of the request, if its caller has chosen the id and may send it again.
+    pub(crate) fingerprint: Option<NonZeroU32>,
+}
+
+/// The id and the fingerprint that version 0.2.0 gave the same request. Its keys may still be on the disk or in Redis.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct FormerKey {
+    pub(crate) id: MessageId,
+    pub(crate) fingerprint: NonZeroU32,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Message {
+    pub(crate) envelope: Envelope,
+    /// Why the message is a dead letter; empty for other messages.
+    pub(crate) failure: String,
+    pub(crate) method: Method,
+    pub(crate) target: PathAndQuery,
+    pub(crate) raw_query: Option<Bytes>,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
+}
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl Envelope {
+    /// Reads the envelope from the start of an encoded message, and advances `bytes`.
+    pub(super) fn read(bytes: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            id: MessageId(bytes.try_get_u128_le().ok()?),
+            stored: UNIX_EPOCH.checked_add(Duration::from_millis(bytes.try_get_u64_le().ok()?))?,
+            group: NonZeroU64::new(bytes.try_get_u64_le().ok()?),
+            affinity: NonZeroU64::new(bytes.try_get_u64_le().ok()?),
+            fingerprint: NonZeroU32::new(bytes.try_get_u32_le().ok()?),
+        })
+    }
+
+    pub(crate) fn age(&self, wall: SystemTime) -> Duration {
+        wall.duration_since(self.stored).unwrap_or_default()
+    }
+}
+
+impl Message {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let Envelope { id, stored, group, affinity, fingerprint } = self.envelope;
+        let mut out = Vec::with_capacity(self.body.len() + 512);
+        out.put_u128_le(id.0);
+        out.put_u64_le(stored.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64);
+        for hash in [group, affinity] {
+            out.put_u64_le(hash.map_or(0, NonZeroU64::get));
+        }
+        out.put_u32_le(fingerprint.map_or(0, NonZeroU32::get));
+        let head = [&*self.failure, self.method.as_str(), self.target.as_str()].map(str::as_bytes);
+        let headers = self.headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
+        for text in head.into_iter().chain([self.raw_query.as_deref().unwrap_or_default()]).chain(headers).chain([&[][..]]) {
+            out.put_u32_le(text.len() as u32);
+            out.put_slice(text);
+        }
+        out.put_slice(&self.body);
+        out
+    }
+
+    pub(crate) fn decode(encoded: &Bytes) -> Option<Self> {
+        let mut rest = &encoded[..];
+        let envelope = Envelope::read(&mut rest)?;
+        let mut text = || {
+            let length = rest.try_get_u32_le().ok()?;
+            rest.split_off(..length as usize)
+        };
+        let failure = String::from_utf8_lossy(text()?).into();
+        let method = text()?.try_into().ok()?;
+        let target = text()?.try_into().ok()?;
+        let raw_query = Some(encoded.slice_ref(text()?)).filter(|query| !query.is_empty());
+        let mut headers = HeaderMap::new();
+        while let name @ [_, ..] = text()? {
+            headers.try_append(HeaderName::from_bytes(name).ok()?, HeaderValue::from_bytes(text()?).ok()?).ok()?;
+        }
+        Some(Self { envelope, failure, method, target, raw_query, headers, body: encoded.slice_ref(rest) })
+    }
+}

@@ -1,0 +1,488 @@
+//! The records that all nodes of a cluster share: clients, API keys and the audit log. This node keeps them in memory, on its disk, and
+//! in the registry that requests read.
+//!
+//! A change made on this node is stored before it takes effect. A caller that gets a success therefore finds the change after a crash,
+//! and if the disk fails, nothing is changed and requests are served as before. Records from other nodes take effect at once and are
+//! stored later, because the sender has them on its disk.
+//! `membership/cluster_node/record_sync.rs` sends each change on every link.
+
+pub mod acme;
+pub mod audit;
+pub mod backlogs;
+pub mod clients;
+mod logouts;
+pub mod passwords;
+mod record_writer;
+
+pub use self::record_writer::RecordWriter;
+
+use actors::credentials::api_keys::ApiKeyRegistry;
+use cluster::{
+    World,
+    documents::ChangeRecord,
+    hybrid_clock::Hlc,
+    lock, planted,
+    replica::{LOST_MAX, LostEdit, Record, RecordEdit, RecordId, RecordKind, RecordRefusal, Replica, read_batch},
+    store::{LoadedExtras, RECORDS_FILE, RecordStore, StoreError},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant, SystemTime},
+};
+use tokio::sync::Notify;
+
+pub struct ReplicatedRecords {
+    world: Arc<dyn World>,
+    /// This node's name, which records name as the place of a change.
+    pub origin: Arc<str>,
+    store: RecordStore,
+    /// Serialises writes of records to the disk, which may take any time. Taken before `state`, and never by code that only reads or
+    /// merges.
+    write_lock: Mutex<()>,
+    state: Mutex<RecordState>,
+    /// Whether the disk has not responded for too long.
+    hangs: AtomicBool,
+    /// Wakes the [`RecordWriter`].
+    work_available: Notify,
+    /// Notified after each attempt to write.
+    write_tried: Notify,
+    /// The hash over all records in `state.replica`. This and the next fields are copies that can be read while `state` is locked.
+    root: Mutex<u128>,
+    last_error: Mutex<Option<StoreError>>,
+    /// Used share of the space for records, in thousandths.
+    fill_ratio: AtomicU32,
+    /// Number of records that are not stored yet.
+    unwritten: AtomicUsize,
+    /// Number of the latest entry of the audit log, and of the latest one that is stored.
+    audit_number: AtomicU64,
+    audit_number_on_disk: AtomicU64,
+    /// Whether there was no space for the latest entry of the audit log.
+    is_audit_full: AtomicBool,
+    pub keys: Arc<ApiKeyRegistry>,
+    /// The decoded records of changes to configuration documents.
+    documents: Mutex<BTreeMap<RecordId, ChangeRecord>>,
+    /// The records of changes to configuration documents that this node may not have applied yet.
+    unfollowed: Mutex<BTreeMap<RecordId, ChangeRecord>>,
+    /// Wakes the task that applies changes of documents.
+    pub document_changed: Notify,
+    /// The records of ACME accounts, orders and certificates. The next field wakes the task that acts on their changes.
+    acme: Mutex<BTreeMap<RecordId, Record>>,
+    pub(crate) acme_changed: Notify,
+    /// Wakes the open streams of all sessions.
+    pub(crate) token_revoked: Arc<Notify>,
+    backlogs: Mutex<BTreeMap<RecordId, backlogs::NodeBacklog>>,
+    change_lock: Mutex<()>,
+    /// Whether this node started without any stored records. Other nodes may still have records that it made earlier.
+    is_blank: bool,
+    /// Why this node may lack records of other nodes, and since when.
+    catching_up: Mutex<Option<(CatchUpReason, Instant)>>,
+}
+
+/// Why a node may lack records that other nodes have. It is not ready for requests until it has them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CatchUpReason {
+    /// The node has joined, or lost its disk, and may lack any record. It would refuse valid keys, and allows no changes.
+    Joined,
+    /// The node was restarted, and lacks only what has changed since, such as revocations. Changes are allowed.
+    Restarted,
+}
+#[derive(Default)]
+struct RecordState {
+    replica: Replica,
+    /// Records that are in use and not stored yet.
+    unwritten: BTreeSet<RecordId>,
+    /// The records in `unwritten` that have shrunk or were removed. They are written first, because a full disk accepts nothing else.
+    smaller: BTreeSet<RecordId>,
+    /// The latest edits that lost against a concurrent one and are not stored yet.
+    unwritten_lost: VecDeque<LostEdit>,
+    /// Lost edits that are no longer kept and are still on the disk. Any beyond `LOST_MAX` are removed at the next start.
+    forgotten: VecDeque<LostEdit>,
+    /// Since when another process has been using the file that stores the records.
+    in_use: Option<Instant>,
+    /// The end of this node's part of the audit log.
+    audit_tail: audit::AuditTail,
+}
+
+/// Why a record was not changed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RecordWriteError {
+    Refused(RecordRefusal),
+    /// The disk failed.
+    Disk(StoreError),
+    /// Another node may have a different record of that name.
+    NotCaughtUp,
+}
+
+/// Result of merging a batch of another node.
+#[derive(Default)]
+pub(crate) struct BatchResult {
+    /// Records that were new here.
+    pub(crate) changed: Vec<Record>,
+    /// Newer records that the sender lacks.
+    pub(crate) missing_at_sender: Vec<Record>,
+    /// Number of entries that were refused or unreadable.
+    pub(crate) refused: usize,
+    /// Why the last refused entry was refused; `None` if it was unreadable.
+    pub(crate) why: Option<RecordRefusal>,
+    /// The last record of the batch, whether or not it was accepted.
+    pub(crate) last: Option<RecordId>,
+}
+
+/// Used share of the space, in thousandths, from which on a warning is logged.
+const NEARLY_FULL: u32 = 800;
+
+impl ReplicatedRecords {
+    /// Loads the records from the disk. Blocks.
+    pub fn open(world: Arc<dyn World>, site: &config::NodeConfig, keys: Arc<ApiKeyRegistry>) -> Self {
+        let disk = world.disk();
+        let is_new = site.state_dir.as_ref().is_some_and(|folder| disk.stamp(&folder.join(RECORDS_FILE)).is_err());
+        let records = Self::of(world, site.name.clone(), keys, |take| RecordStore::open(disk, site.state_dir.as_deref(), take));
+        Self { is_blank: is_new || records.store.trouble().is_some(), ..records }
+    }
+
+    /// Keeps records in memory only.
+    pub fn in_memory(world: Arc<dyn World>, origin: &str) -> Self {
+        let disk = world.disk();
+        Self::of(world, origin.into(), Arc::default(), |take| RecordStore::open(disk, None, take))
+    }
+
+    fn of(
+        world: Arc<dyn World>,
+        origin: Arc<str>,
+        keys: Arc<ApiKeyRegistry>,
+        open: impl FnOnce(&mut dyn FnMut(Record)) -> (RecordStore, LoadedExtras),
+    ) -> Self {
+        let wall = world.wall_time();
+        let mut state = RecordState::default();
+        let (store, loaded) = open(&mut |record| state.replica.load(&record));
+        let error = store.trouble().cloned();
+        if let Some(error) = &error {
+            // With only a part of the records, keys could be valid whose revocation is in the other part.
+            state.replica = Replica::default();
+            if *error != StoreError::NoStateDir {
+                log(&format!("{error}; this node uses only the clients and API keys that it gets from other nodes, and stores none"));
+            }
+        } else {
+            let forgotten: Vec<LostEdit> = loaded.lost.into_iter().filter_map(|lost| state.replica.keep_lost(lost, wall)).collect();
+            state.add_dropped_edits(forgotten);
+        }
+        let mut documents = BTreeMap::new();
+        let mut acme = BTreeMap::new();
+        let mut backlogs = BTreeMap::new();
+        keys.apply_records(state.replica.iter().inspect(|record| {
+            documents.extend(ChangeRecord::of(record).map(|it| (record.id, it)));
+            acme.extend((record.kind == RecordKind::ACME).then(|| (record.id, record.clone())));
+            backlogs.extend(backlogs::NodeBacklog::of(record).map(|it| (record.id, it)));
+        }));
+        state.audit_tail = audit::find_tail(&state.replica, &origin, wall);
+        if loaded.damaged > 0 {
+            log(&format!("{} damaged records on the disk were skipped; other nodes may have copies", loaded.damaged));
+        }
+        let records = Self {
+            world,
+            origin,
+            store,
+            root: Mutex::new(state.replica.root()),
+            state: Mutex::new(state),
+            write_lock: Mutex::default(),
+            hangs: AtomicBool::new(false),
+            work_available: Notify::new(),
+            write_tried: Notify::new(),
+            last_error: Mutex::new(error),
+            fill_ratio: AtomicU32::new(0),
+            unwritten: AtomicUsize::new(0),
+            audit_number: AtomicU64::new(0),
+            audit_number_on_disk: AtomicU64::new(0),
+            is_audit_full: AtomicBool::new(false),
+            keys,
+            unfollowed: Mutex::new(documents.clone()),
+            documents: Mutex::new(documents),
+            document_changed: Notify::new(),
+            acme: Mutex::new(acme),
+            acme_changed: Notify::new(),
+            token_revoked: Arc::default(),
+            backlogs: Mutex::new(backlogs),
+            change_lock: Mutex::default(),
+            is_blank: false,
+            catching_up: Mutex::default(),
+        };
+        records.publish(&records.state(), &[]);
+        records
+    }
+
+    /// Why this node still catches up with other nodes, and for how long it has.
+    pub fn catching_up(&self) -> Option<(CatchUpReason, Duration)> {
+        let (reason, since) = (*self.lock_catching_up())?;
+        Some((reason, self.world.now().saturating_duration_since(since)))
+    }
+
+    pub(crate) fn start_catching_up(&self, reason: CatchUpReason) {
+        *self.lock_catching_up() = Some((reason, self.world.now()));
+    }
+
+    pub(crate) fn finish_catching_up(&self) {
+        *self.lock_catching_up() = None;
+    }
+
+    fn lock_catching_up(&self) -> MutexGuard<'_, Option<(CatchUpReason, Instant)>> {
+        lock(&self.catching_up)
+    }
+
+    /// Whether this node started without any stored records.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.is_blank
+    }
+
+    /// Locks out other changes on this node, for callers that check a record before they change it.
+    pub fn lock_changes(&self) -> MutexGuard<'_, ()> {
+        lock(&self.change_lock)
+    }
+
+    /// Changes records, on the disk first. Blocks.
+    pub fn write(&self, edits: Vec<RecordEdit>) -> Result<Vec<Record>, RecordWriteError> {
+        if matches!(self.catching_up(), Some((CatchUpReason::Joined, _))) {
+            return Err(RecordWriteError::NotCaughtUp);
+        }
+        self.check_disk()?;
+        let _at_work = self.write_lock();
+        let wall = self.world.wall_time();
+        let edited = {
+            let state = self.state();
+            let edited = edits.into_iter().map(|edit| state.replica.prepare_edit(edit, &self.origin, wall));
+            edited.collect::<Result<Vec<Record>, RecordRefusal>>().map_err(RecordWriteError::Refused)?
+        };
+        let writes = if planted("told-before-written") { &[] } else { &edited[..] };
+        let written = self.store.write_with_retry(&writes.iter().map(|record| (record.id, record.encode())).collect::<Vec<_>>());
+        let mut state = self.state();
+        match written {
+            // Without a `state_dir` nothing is stored, which is logged at the start.
+            Ok(()) if state.unwritten.is_empty() => self.set_error(None),
+            Ok(()) | Err(StoreError::NoStateDir) => {}
+            Err(error) => {
+                self.set_error(Some(error.clone()));
+                return Err(RecordWriteError::Disk(error));
+            }
+        }
+        let settled: Vec<Result<Record, RecordRefusal>> = edited.into_iter().map(|record| state.apply_written(record, wall)).collect();
+        let refused = settled.iter().find_map(|settled| settled.as_ref().err().copied());
+        let changed: Vec<Record> = settled.into_iter().flatten().collect();
+        self.publish(&state, &changed);
+        refused.map_or(Ok(changed), |refused| Err(RecordWriteError::Refused(refused)))
+    }
+
+    /// Adds an entry to the audit log. The command has already been carried out, so the entry takes effect before it is stored: see
+    /// [`Self::wait_for_audit`].
+    pub(crate) fn append_audit(&self, next: impl FnOnce(&audit::AuditTail) -> (RecordEdit, audit::AuditTail)) -> Vec<Record> {
+        let mut state = self.state();
+        let (edit, last) = next(&state.audit_tail);
+        match state.replica.prepare_edit(edit, &self.origin, self.world.wall_time()) {
+            Ok(entry) => {
+                self.audit_number.store(last.number(), Relaxed);
+                state.audit_tail = last;
+                self.is_audit_full.store(false, Relaxed);
+                state.replica.load(&entry);
+                state.unwritten.insert(entry.id);
+                self.publish(&state, std::slice::from_ref(&entry));
+                self.work_available.notify_one();
+                vec![entry]
+            }
+            Err(RecordRefusal::Full) if !self.is_audit_full.swap(true, Relaxed) => {
+                log("the audit log is full: admin commands are only in the access log until older entries expire");
+                Vec::new()
+            }
+            // An entry is never too long, and never of another kind.
+            Err(_) => Vec::new(),
+        }
+    }
+
+    /// Merges a batch of another node. It takes effect before it is stored: a key that was revoked elsewhere is refused at once.
+    pub(crate) fn merge_batch(&self, batch: &[u8]) -> BatchResult {
+        let wall = self.world.wall_time();
+        let mut state = self.state();
+        let mut result = BatchResult::default();
+        let mut lost = Vec::new();
+        let mut forgotten = Vec::new();
+        for record in read_batch(batch) {
+            result.last = record.as_ref().map(|record| record.id).or(result.last);
+            let merged = match record.map(|record| state.replica.merge(record, wall)) {
+                Some(Ok(merged)) => merged,
+                refused => {
+                    result.refused += 1;
+                    result.why = refused.and_then(Result::err);
+                    continue;
+                }
+            };
+            if merged.is_sender_behind {
+                result.missing_at_sender.push(merged.record.clone());
+            }
+            lost.extend(merged.lost);
+            forgotten.extend(merged.forgotten);
+            if merged.changed {
+                state.unwritten.insert(merged.record.id);
+                result.changed.push(merged.record);
+            }
+        }
+        if !result.changed.is_empty() || !lost.is_empty() {
+            self.publish(&state, &result.changed);
+            state.add_lost_edits(lost);
+            state.add_dropped_edits(forgotten);
+            self.work_available.notify_one();
+        }
+        result
+    }
+
+    /// Whether there was no space for the latest entry of the audit log.
+    pub fn is_audit_full(&self) -> bool {
+        self.is_audit_full.load(Relaxed)
+    }
+
+    fn publish(&self, state: &RecordState, records: &[Record]) {
+        self.keys.apply_records(records);
+        if records.iter().any(|record| record.kind == RecordKind::REVOKED_TOKEN) {
+            self.token_revoked.notify_waiters();
+        }
+        for change in records.iter().filter_map(ChangeRecord::of) {
+            lock(&self.unfollowed).insert(change.id(), change.clone());
+            lock(&self.documents).insert(change.id(), change);
+            self.document_changed.notify_one();
+        }
+        for record in records.iter().filter(|record| record.kind == RecordKind::ACME) {
+            lock(&self.acme).insert(record.id, record.clone());
+            self.acme_changed.notify_one();
+        }
+        for (id, backlog) in records.iter().filter_map(|record| Some((record.id, backlogs::NodeBacklog::of(record)?))) {
+            lock(&self.backlogs).insert(id, backlog);
+        }
+        self.update_counts(state);
+        *lock(&self.root) = state.replica.root();
+        let fill = (state.replica.fill() * 1_000.0) as u32;
+        if fill >= NEARLY_FULL && self.fill_ratio.swap(fill, Relaxed) < NEARLY_FULL {
+            log("four fifths of the space for clients, API keys and the audit log are used; when it is full, no key can be created");
+        }
+        self.fill_ratio.store(fill, Relaxed);
+    }
+
+    /// Used share of the space for records, from 0 to 1.
+    pub fn fill(&self) -> f64 {
+        f64::from(self.fill_ratio.load(Relaxed)) / 1_000.0
+    }
+
+    /// Hash over all records, equal on nodes that have the same ones.
+    pub(crate) fn root(&self) -> u128 {
+        *lock(&self.root)
+    }
+
+    pub fn wall(&self) -> SystemTime {
+        self.world.wall_time()
+    }
+
+    pub(crate) fn chance<const N: usize>(&self) -> [u8; N] {
+        let mut bytes = [0; N];
+        for some in bytes.chunks_mut(8) {
+            some.copy_from_slice(&self.world.random_u64().to_le_bytes()[..some.len()]);
+        }
+        bytes
+    }
+
+    pub fn with_document_records<T>(&self, look: impl FnOnce(&BTreeMap<RecordId, ChangeRecord>) -> T) -> T {
+        look(&lock(&self.documents))
+    }
+
+    /// Returns the changes to configuration documents that this node has not applied. A change for which `has` is true is not checked
+    /// again.
+    pub fn unfollowed_changes(&self, has: impl Fn(&ChangeRecord) -> bool) -> Vec<ChangeRecord> {
+        let mut unfollowed = lock(&self.unfollowed);
+        unfollowed.retain(|_, change| !has(change));
+        unfollowed.values().cloned().collect()
+    }
+
+    pub fn with_replica<T>(&self, look: impl FnOnce(&Replica) -> T) -> T {
+        look(&self.state().replica)
+    }
+
+    /// Whether this node has a record in this version or a later one, and has stored it if it stores any.
+    pub(crate) fn is_durable(&self, id: RecordId, stamp: Hlc) -> bool {
+        let state = self.state();
+        state.replica.knows(id, stamp) && !state.unwritten.contains(&id)
+    }
+
+    /// Why records cannot be stored; `None` if they can.
+    pub fn last_error(&self) -> Option<StoreError> {
+        self.lock_error().clone()
+    }
+
+    fn set_error(&self, error: Option<StoreError>) {
+        let mut before = self.lock_error();
+        if let Some(new) = error.as_ref().filter(|new| **new != StoreError::NoStateDir && before.as_ref() != Some(*new)) {
+            log(&format!("{new}; clients and API keys cannot be stored on this node, and requests are served as before"));
+        }
+        *before = error;
+    }
+
+    fn lock_error(&self) -> MutexGuard<'_, Option<StoreError>> {
+        lock(&self.last_error)
+    }
+
+    fn write_lock(&self) -> MutexGuard<'_, ()> {
+        lock(&self.write_lock)
+    }
+
+    fn state(&self) -> MutexGuard<'_, RecordState> {
+        lock(&self.state)
+    }
+}
+
+impl RecordState {
+    /// Adds a record that has just been stored. If another node has changed it during the write, both changes are merged, which is
+    /// refused only if the result is too long; then the caller gets an error although its change is on the disk.
+    fn apply_written(&mut self, written: Record, wall: SystemTime) -> Result<Record, RecordRefusal> {
+        if !self.unwritten.contains(&written.id) || self.replica.get(written.id).is_none() {
+            self.replica.load(&written);
+            return Ok(written);
+        }
+        let merged = self.replica.merge(written, wall)?;
+        self.add_lost_edits(merged.lost);
+        self.add_dropped_edits(merged.forgotten);
+        Ok(merged.record)
+    }
+
+    fn add_lost_edits(&mut self, lost: Vec<LostEdit>) {
+        self.unwritten_lost.extend(lost);
+        keep_latest(&mut self.unwritten_lost);
+    }
+
+    fn add_dropped_edits(&mut self, forgotten: Vec<LostEdit>) {
+        self.forgotten.extend(forgotten);
+        keep_latest(&mut self.forgotten);
+    }
+}
+
+fn keep_latest(words: &mut VecDeque<LostEdit>) {
+    words.drain(..words.len().saturating_sub(LOST_MAX));
+}
+
+fn log(line: &str) {
+    crate::telemetry::log::write_line(format_args!("records: {line}"));
+}
+
+impl fmt::Display for RecordWriteError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Refused(refused) => refused.fmt(f),
+            Self::NotCaughtUp => {
+                f.write_str("this node has just joined and does not have all records yet; ask another node, or try again in a moment")
+            }
+            Self::Disk(error) => write!(f, "{error}; nothing was changed, and requests are served as before"),
+        }
+    }
+}
+
+impl std::error::Error for RecordWriteError {}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,63 @@
+//! What each node has last said of the messages on its disk, so that the cluster can show them when that node is away.
+//!
+//! Only a node that has had a backlog has a record. It never expires, because releases that do not know its kind pass it on.
+
+use super::{RecordWriteError, ReplicatedRecords};
+use cluster::{
+    lock,
+    replica::{Record, RecordEdit, RecordId, RecordKind},
+};
+use config::{ColdCollect as _, ColdSort as _};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The number of the record group that holds a node's queue backlog. Client and key records do not use it, so that no release shows a
+/// conflict as theirs.
+const GROUP: u32 = 21;
+
+/// The most queues of a node that fit into its backlog record.
+const QUEUES_MAX: usize = 40;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NodeBacklog {
+    pub node: String,
+    /// The numbers of waiting messages and of dead letters, by queue name.
+    pub queues: BTreeMap<String, (u64, u64)>,
+}
+
+impl NodeBacklog {
+    pub(super) fn of(record: &Record) -> Option<Self> {
+        if record.kind != RecordKind::BACKLOG {
+            return None;
+        }
+        serde_json::from_slice(record.content(GROUP)?).ok()
+    }
+}
+
+impl ReplicatedRecords {
+    /// Returns the backlogs of the nodes that have queued messages. Does not wait for other work on records.
+    pub fn backlogs(&self) -> Vec<NodeBacklog> {
+        lock(&self.backlogs).values().filter(|it| !it.queues.is_empty()).cloned().collect()
+    }
+
+    pub fn backlog_of(&self, node: &str) -> NodeBacklog {
+        self.backlogs()
+            .into_iter()
+            .find(|it| it.node == node)
+            .unwrap_or_else(|| NodeBacklog { node: node.into(), ..NodeBacklog::default() })
+    }
+
+    /// Stores a node's backlog, limited to the `QUEUES_MAX` queues with the most messages. Blocks.
+    pub(crate) fn write_backlog(&self, mut backlog: NodeBacklog) -> Result<Vec<Record>, RecordWriteError> {
+        let mut queues: Vec<_> = backlog.queues.into_iter().collect();
+        queues.cold_sort_by_key(|(_, (waiting, dead))| std::cmp::Reverse(waiting + dead));
+        backlog.queues = queues.into_iter().take(QUEUES_MAX).cold_collect();
+        if backlog == self.backlog_of(&backlog.node) {
+            return Ok(Vec::new());
+        }
+        let id = RecordId::of(RecordKind::BACKLOG, backlog.node.as_bytes());
+        let content = serde_json::json!(backlog).to_string();
+        let groups = vec![(GROUP, content.into())];
+        self.write(vec![RecordEdit { id, kind: RecordKind::BACKLOG, author: self.origin.clone(), groups, end: false }])
+    }
+}

@@ -1,0 +1,373 @@
+//! Keys that another gateway has made and that its operator brings along, in batches.
+//!
+//! Each batch says what some keys of one source should be, and only what differs is written, so an import can be repeated at any time. It
+//! changes no key of another source, and no decision of an operator: a revoked or disabled key stays that way. A key that its source has
+//! shut off is disabled until the source says otherwise.
+//!
+//! A key has one record for each pepper that it was imported with, because its id depends on the pepper. Importing it again after the pepper
+//! was replaced moves it to a new record, so that the old pepper can be removed.
+
+use api::clients::import::IMPORTED_AT_ONCE;
+
+use super::{
+    CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, client_for, client_record_id, find_key, last_revoked, list, name, reference,
+    scope, text, unready,
+};
+use crate::records::{ReplicatedRecords, audit::AuditChanges};
+use actors::credentials::{
+    api_keys::{ApiKeyId, ImportedApiKey},
+    record_content::{
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
+        unix_millis,
+    },
+};
+use api::clients::import::{ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome, KeyToImport};
+use bytes::Bytes;
+use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::SystemTime,
+};
+
+/// Expiries that differ by less count as the same, in milliseconds. Kong gives the remaining seconds, from which the time follows a little
+/// differently each time.
+const EXPIRY_TOLERANCE: u64 = 60_000;
+
+/// What an import would write, and what it does to each key.
+#[derive(Debug, Default)]
+pub struct ImportPlan {
+    keys: Vec<ImportedKeyReport>,
+    missing: Vec<ImportedKeyReport>,
+    edits: Vec<RecordEdit>,
+}
+
+/// The client that an imported API key belongs to, or the reason why there is none.
+#[derive(Clone)]
+enum KeyOwner {
+    Client(RecordId),
+    /// A client of this name was revoked, and no other has the name. An import does not create one, because the operator wanted it gone.
+    Revoked,
+}
+
+struct Planner<'a> {
+    records: &'a ReplicatedRecords,
+    source: Arc<str>,
+    author: &'a Arc<str>,
+    wall: SystemTime,
+    owners: BTreeMap<Arc<str>, (KeyOwner, FoundClient)>,
+    /// The ids of the keys that the batch has named so far.
+    named: BTreeSet<String>,
+}
+
+/// Compares a batch of API keys to import with the stored records, and returns the edits needed without writing them.
+pub fn plan(records: &ReplicatedRecords, import: KeyImport, author: &Arc<str>) -> Result<ImportPlan, ChangeError> {
+    if import.keys.len() > IMPORTED_AT_ONCE || import.missing.len() > IMPORTED_AT_ONCE {
+        return Err(ChangeError::Invalid(format!("a batch has up to {IMPORTED_AT_ONCE} keys; send the others in further batches")));
+    }
+    if records.keys.imported_key(&[0; 32]).is_empty() {
+        return Err(unready());
+    }
+    let source = name("source", &import.source)?.into();
+    let mut planner = Planner { records, source, author, wall: records.wall(), owners: BTreeMap::new(), named: BTreeSet::new() };
+    let mut plan = ImportPlan::default();
+    for key in import.keys {
+        let report = planner.key(key, &mut plan.edits)?;
+        plan.keys.push(report);
+    }
+    for id in import.missing {
+        let report = planner.missing(&id, &mut plan.edits)?;
+        plan.missing.push(report);
+    }
+    Ok(plan)
+}
+
+/// Imports a batch, unless one of its keys is refused.
+pub fn apply(
+    records: &ReplicatedRecords,
+    import: KeyImport,
+    author: &Arc<str>,
+) -> Result<(ImportPlan, Vec<Record>, Option<AuditChanges>), ChangeError> {
+    let source = import.source.clone();
+    let mut plan = plan(records, import, author)?;
+    if let Some((at, why)) = plan.reports().enumerate().find_map(|(at, report)| Some((at, refusal(report)?))) {
+        return Err(ChangeError::Invalid(format!("entry {} of the batch: {why}", at + 1)));
+    }
+    let edits = std::mem::take(&mut plan.edits);
+    if edits.is_empty() {
+        return Ok((plan, Vec::new(), None));
+    }
+    let changed = records.write(edits)?;
+    let mut counts = BTreeMap::<KeyOutcome, usize>::new();
+    for report in plan.reports().filter(|report| report.writes) {
+        *counts.entry(report.outcome).or_default() += 1;
+    }
+    let changes =
+        counts.into_iter().fold(AuditChanges::summary("source", source), |changes, (outcome, count)| changes.with(outcome.as_str(), count));
+    Ok((plan, changed, Some(changes)))
+}
+
+impl Planner<'_> {
+    fn key(&mut self, key: KeyToImport, edits: &mut Vec<RecordEdit>) -> Result<ImportedKeyReport, ChangeError> {
+        let written = edits.len();
+        let mut detail = None;
+        let (client, holder) = (key.client.clone(), self.holder(&key));
+        let planned = self.owner(&key, edits, &mut detail).and_then(|owner| self.key_of(key, &owner, edits, &mut detail));
+        let planned = planned.and_then(|(outcome, ids)| self.check_first(&ids).map(|()| (outcome, ids)));
+        let (outcome, ids) = match planned {
+            // Its client changes.
+            Ok((KeyOutcome::Unchanged, ids)) if edits.len() > written => (KeyOutcome::Changed, ids),
+            Ok(planned) => planned,
+            Err(ChangeError::Invalid(why)) => {
+                edits.truncate(written);
+                detail = Some(why);
+                (KeyOutcome::Refused, Vec::new())
+            }
+            Err(why) => return Err(why),
+        };
+        let client = self.owners.get(&*client).map(|(_, found)| found.clone());
+        Ok(ImportedKeyReport { outcome, ids, writes: edits.len() > written, detail, holder, client })
+    }
+
+    fn holder(&self, key: &KeyToImport) -> Option<Arc<str>> {
+        let known = self.records.keys.imported_key(&sha256(&key.sha256).ok()?);
+        let held = |key: &ImportedApiKey| self.records.with_replica(|replica| replica.get(key.id.record_id()));
+        known.iter().filter_map(held).find_map(|record| Some(HeldKey::new(record).proof?.client))
+    }
+
+    /// Finds the client of a key, or creates it, and updates its `ref`.
+    fn owner(&mut self, key: &KeyToImport, edits: &mut Vec<RecordEdit>, detail: &mut Option<String>) -> Result<KeyOwner, ChangeError> {
+        let client: Arc<str> = name("client", &key.client)?.into();
+        if let Some((owner, _)) = self.owners.get(&client) {
+            return Ok(owner.clone());
+        }
+        if self.records.with_replica(|replica| last_revoked(replica, &client)).is_some() {
+            self.owners.insert(client, (KeyOwner::Revoked, FoundClient { state: ClientState::Revoked, source_name: None }));
+            return Ok(KeyOwner::Revoked);
+        }
+        let context = ChangeContext { author: self.author, is_admin: false, idempotency_key: None, expected_state: None };
+        let (new, id) = client_for(self.records, &client, &context)?;
+        let record = self.records.with_replica(|replica| replica.get(id));
+        let before: ClientProfile = record.as_ref().and_then(|record| from_json(record.content(CLIENT_PROFILE_GROUP))).unwrap_or_default();
+        let mut profile = ClientProfile { name: client.clone(), ..before.clone() };
+        if new.is_some() {
+            profile.note = text("client_note", key.client_note.clone().unwrap_or_default(), NOTE_MAX)?;
+            profile.source_name = Some(profile.note.clone()).filter(|name| !name.is_empty());
+        }
+        if let Some(wanted) = key.client_ref.clone().map(reference).transpose()?.filter(|wanted| before.reference.as_ref() != Some(wanted))
+        {
+            match &before.reference {
+                Some(other) if before.reference_source.as_ref() != Some(&self.source) => {
+                    *detail = Some(format!("client `{client}` keeps its ref `{other}`, which this source has not set"));
+                }
+                _ => (profile.reference, profile.reference_source) = (Some(wanted), Some(self.source.clone())),
+            }
+        }
+        if new.is_some() || profile != before {
+            edits.push(self.edit(id, RecordKind::CLIENT, vec![(CLIENT_PROFILE_GROUP, to_json(&profile))]));
+        }
+        let found = match new {
+            Some(_) => FoundClient { state: ClientState::New, source_name: None },
+            None => FoundClient { state: ClientState::Known, source_name: Some(before.source_name.unwrap_or(before.note)) },
+        };
+        self.owners.insert(client, (KeyOwner::Client(id), found));
+        Ok(KeyOwner::Client(id))
+    }
+
+    fn key_of(
+        &self,
+        key: KeyToImport,
+        owner: &KeyOwner,
+        edits: &mut Vec<RecordEdit>,
+        detail: &mut Option<String>,
+    ) -> Result<(KeyOutcome, Vec<String>), ChangeError> {
+        let known = self.records.keys.imported_key(&sha256(&key.sha256)?);
+        let target = known.first().ok_or_else(unready)?;
+        let held: Vec<HeldKey> =
+            self.records.with_replica(|replica| known.iter().filter_map(|key| replica.get(key.id.record_id())).map(HeldKey::new).collect());
+        let mut sources = held.iter().filter_map(|held| held.proof.as_ref()).map(|proof| &proof.source);
+        if let Some(other) = sources.find(|source| source.as_deref() != Some(&*self.source)) {
+            let other = other.as_deref().unwrap_or("another one");
+            return Err(ChangeError::Invalid(format!(
+                "this key was imported from the source `{other}` before; remove it from one of the two"
+            )));
+        }
+        let earlier = held.iter().filter(|held| held.record.id != target.id.record_id());
+        let ids = || std::iter::once(target.id.to_string()).chain(earlier.clone().filter_map(HeldKey::id)).collect();
+        if held.iter().any(|held| held.record.end.is_some()) {
+            if !held.iter().any(|held| held.record.id == target.id.record_id() && held.record.end.is_some()) {
+                // So that it stays revoked when the old pepper is removed.
+                edits.push(RecordEdit { end: true, ..self.edit(target.id.record_id(), RecordKind::API_KEY, Vec::new()) });
+            }
+            return Ok((KeyOutcome::Revoked, ids()));
+        }
+        let KeyOwner::Client(owner) = owner else { return Ok((KeyOutcome::Revoked, ids())) };
+        let now = unix_millis(self.wall);
+        let current = held.iter().find(|held| held.terms.retires.is_none_or(|retires| retires > now)).or(held.first());
+        let client: Arc<str> = key.client.as_str().into();
+        let before = current.map(|current| current.terms.clone()).unwrap_or_default();
+        let mut terms = imported_terms(key, before.clone())?;
+        if terms.blocked.is_some() && !terms.disabled {
+            detail.get_or_insert_with(|| format!("a restricted key of `{client}` stays enabled, because an operator has enabled it"));
+        }
+        let is_moved = current.is_some_and(|current| current.proof.as_ref().is_none_or(|proof| *proof.owner != *owner.to_string()));
+        // A new name at the source must not undo what an operator has done to the client.
+        if is_moved && let Some(left) = current.and_then(|current| self.client_record(current.proof.as_ref()?)) {
+            let profile: ClientProfile = from_json(left.content(CLIENT_PROFILE_GROUP)).unwrap_or_default();
+            if left.end.is_some() {
+                return Ok((KeyOutcome::Revoked, ids()));
+            }
+            if profile.disabled {
+                terms.disabled = true;
+                terms.missing = false;
+                *detail = Some(format!("a key of `{client}` is disabled, because it comes from the disabled client `{}`", profile.name));
+            }
+        }
+        let outcome = match current {
+            None => KeyOutcome::Created,
+            Some(_) if before.disabled && !terms.disabled => KeyOutcome::Enabled,
+            Some(_) if terms.disabled && !before.disabled => KeyOutcome::Blocked,
+            Some(_) if terms != before || is_moved => KeyOutcome::Changed,
+            Some(current) if current.record.id != target.id.record_id() => KeyOutcome::Renewed,
+            Some(_) => return Ok((KeyOutcome::Unchanged, ids())),
+        };
+        let made = current.and_then(|current| current.proof.as_ref()).map(|proof| proof.made);
+        let proof = self.proof(target, &held, client, *owner, made);
+        let groups = vec![(API_KEY_PROOF_GROUP, to_json(&proof)), (API_KEY_TERMS_GROUP, to_json(&terms))];
+        edits.push(self.edit(target.id.record_id(), RecordKind::API_KEY, groups));
+        if let Some(old) = current.filter(|current| current.record.id != target.id.record_id()) {
+            let retired = ApiKeyTerms { retires: Some(now), ..old.terms.clone() };
+            edits.push(self.edit(old.record.id, RecordKind::API_KEY, vec![(API_KEY_TERMS_GROUP, to_json(&retired))]));
+        }
+        Ok((outcome, ids()))
+    }
+
+    /// The record of the client that a key belongs to.
+    fn client_record(&self, proof: &ApiKeyProof) -> Option<Record> {
+        self.records.with_replica(|replica| {
+            let mut of_name = (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(&proof.client, number)));
+            of_name.find(|record| record.id.to_string() == *proof.owner)
+        })
+    }
+
+    /// Builds the data that verifies an imported key, under the pepper for new keys.
+    fn proof(&self, target: &ImportedApiKey, held: &[HeldKey], client: Arc<str>, owner: RecordId, made: Option<u64>) -> ApiKeyProof {
+        let before = held.iter().find(|held| held.record.id == target.id.record_id()).and_then(|held| held.proof.clone());
+        let new = target.to_proof(self.source.clone(), client, owner, self.wall);
+        match before {
+            Some(before) => ApiKeyProof { client: new.client, owner: new.owner, ..before },
+            None => ApiKeyProof { made: made.unwrap_or(new.made), ..new },
+        }
+    }
+
+    /// Refuses a key that the batch has named before, because only one change of a record can be written at once.
+    fn check_first(&mut self, ids: &[String]) -> Result<(), ChangeError> {
+        let is_first = ids.iter().all(|id| !self.named.contains(id));
+        self.named.extend(ids.iter().cloned());
+        if is_first { Ok(()) } else { Err(ChangeError::Invalid("the batch names this key twice".into())) }
+    }
+
+    fn missing(&mut self, id: &str, edits: &mut Vec<RecordEdit>) -> Result<ImportedKeyReport, ChangeError> {
+        let report =
+            |outcome, writes, detail| ImportedKeyReport { outcome, ids: vec![id.to_string()], writes, detail, holder: None, client: None };
+        if let Err(ChangeError::Invalid(why)) = self.check_first(&[id.to_string()]) {
+            return Ok(report(KeyOutcome::Refused, false, Some(why)));
+        }
+        let held = find_key(self.records, id, false).map(HeldKey::new);
+        let Some(held) = held.filter(|held| held.proof.as_ref().and_then(|proof| proof.source.as_ref()) == Some(&self.source)) else {
+            return Ok(report(KeyOutcome::Refused, false, Some(format!("no key `{id}` was imported from this source"))));
+        };
+        if held.record.end.is_some() {
+            return Ok(report(KeyOutcome::Revoked, false, None));
+        }
+        if held.terms.disabled {
+            return Ok(report(KeyOutcome::Unchanged, false, None));
+        }
+        let terms = ApiKeyTerms { disabled: true, missing: true, ..held.terms };
+        edits.push(self.edit(held.record.id, RecordKind::API_KEY, vec![(API_KEY_TERMS_GROUP, to_json(&terms))]));
+        Ok(report(KeyOutcome::Disabled, true, None))
+    }
+
+    fn edit(&self, id: RecordId, kind: RecordKind, groups: Vec<(u32, Bytes)>) -> RecordEdit {
+        RecordEdit { id, kind, author: self.author.clone(), groups, end: false }
+    }
+}
+
+/// The decoded record of a stored API key.
+struct HeldKey {
+    /// The data that verifies the key. `None` if only the end of a revoked key is left.
+    proof: Option<ApiKeyProof>,
+    terms: ApiKeyTerms,
+    record: Record,
+}
+
+impl HeldKey {
+    fn new(record: Record) -> Self {
+        let terms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
+        Self { proof: from_json(record.content(API_KEY_PROOF_GROUP)), terms, record }
+    }
+
+    fn id(&self) -> Option<String> {
+        ApiKeyId::from_record_id(self.record.id).map(|id| id.to_string())
+    }
+}
+
+fn imported_terms(key: KeyToImport, mut terms: ApiKeyTerms) -> Result<ApiKeyTerms, ChangeError> {
+    if let Some(scopes) = key.scopes {
+        terms.scopes = list("scopes", scopes, scope)?;
+    }
+    if let Some(plan) = key.plan {
+        terms.plan = plan.map(|plan| name("plan", &plan).map(Arc::from)).transpose()?;
+    }
+    if let Some(expires) = key.expires {
+        let is_same = expires.zip(terms.expires).is_some_and(|(new, old)| new.abs_diff(old) < EXPIRY_TOLERANCE);
+        terms.expires = if is_same { terms.expires } else { expires };
+    }
+    if let Some(networks) = key.networks {
+        let networks = list("networks", Some(networks), |text| text.parse().ok())?;
+        if !networks.is_empty() || terms.networks == terms.source_networks {
+            terms.networks.clone_from(&networks);
+        }
+        terms.source_networks = networks;
+    }
+    let restriction = key.restriction.map(|why| text("restriction", why, NOTE_MAX)).transpose()?;
+    let is_decided_by_operator = restriction.is_some() && restriction == terms.blocked;
+    if let Some(disabled) = key.disabled {
+        terms.blocked = disabled.then(|| restriction.unwrap_or_else(|| "shut off".into()));
+        if disabled && !terms.disabled && !is_decided_by_operator {
+            terms.disabled = true;
+            terms.missing = true;
+        }
+    }
+    if terms.missing && terms.blocked.is_none() {
+        terms.disabled = false;
+        terms.missing = false;
+    }
+    Ok(terms)
+}
+
+impl ImportPlan {
+    fn reports(&self) -> impl Iterator<Item = &ImportedKeyReport> {
+        self.keys.iter().chain(&self.missing)
+    }
+
+    pub fn into_report(self) -> KeyImportReport {
+        KeyImportReport { keys: self.keys, missing: self.missing, held_by: None }
+    }
+}
+
+fn refusal(report: &ImportedKeyReport) -> Option<&str> {
+    if report.outcome == KeyOutcome::Refused { report.detail.as_deref() } else { None }
+}
+
+fn sha256(digits: &str) -> Result<[u8; 32], ChangeError> {
+    let pairs = digits.as_bytes().as_chunks::<2>().0.iter().map(|pair| {
+        let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
+        Some(digit(pair[0])? << 4 | digit(pair[1])?)
+    });
+    let bytes = if digits.len() == 64 { pairs.collect::<Option<Vec<u8>>>().and_then(|bytes| bytes.try_into().ok()) } else { None };
+    bytes.ok_or_else(|| ChangeError::Invalid("`sha256` has 64 hexadecimal digits".into()))
+}
+
+#[cfg(test)]
+mod tests;

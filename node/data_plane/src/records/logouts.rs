@@ -1,0 +1,37 @@
+//! Ends sessions of browsers on all nodes, by the same kind of record that revokes a token.
+
+use super::{RecordWriteError, ReplicatedRecords};
+use actors::credentials::session::SessionMark;
+use bytes::Bytes;
+use cluster::replica::{Record, RecordEdit, RecordKind, RecordRefusal};
+use std::sync::Arc;
+
+impl ReplicatedRecords {
+    /// Revokes the login sessions of a provider that `mark` selects. Returns the records to replicate to peers. Blocks.
+    ///
+    /// Any user can sign in and out all day. When that has filled the room for revocations, all sessions of `user` end, which takes one
+    /// record.
+    pub fn end_sessions(
+        &self,
+        provider: &str,
+        mark: SessionMark<'_>,
+        user: Option<&str>,
+        author: &Arc<str>,
+    ) -> Result<Vec<Record>, RecordWriteError> {
+        let mark = match user {
+            _ if self.keys.issued.can_revoke(self.wall()) => mark,
+            Some(user) => SessionMark::User(user),
+            None => return Err(RecordWriteError::Refused(RecordRefusal::Full)),
+        };
+        // Only the record's stamp is read. Equal content would not be written, and a second logout would leave the stamp of the first.
+        let at = self.wall().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
+        let groups = vec![(1, Bytes::from(format!("{{\"at_ms\":{at}}}")))];
+        self.write(vec![RecordEdit {
+            id: mark.record(provider),
+            kind: RecordKind::REVOKED_TOKEN,
+            author: author.clone(),
+            groups,
+            end: false,
+        }])
+    }
+}

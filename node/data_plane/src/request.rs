@@ -1,0 +1,281 @@
+//! Serves one request in four stages: admit, prepare, act, finish.
+//!
+//! This file has the order of the steps, one line each; the modules below do them, and none calls the next. A step ends the request by
+//! returning an error. One that waits stands in [`when`], and costs nothing where it is not needed.
+
+mod action;
+mod api_version;
+mod as_sent;
+mod as_served;
+mod bans;
+mod bodies;
+pub mod cache;
+mod caller_body;
+mod compression;
+mod conditions;
+pub mod connection;
+pub(crate) mod connection_timer;
+mod context;
+mod cookies;
+mod cors;
+mod cost;
+pub mod delivery;
+mod early_answer;
+pub mod endpoint_cookie;
+pub mod enqueue;
+pub mod environment;
+mod error_pages;
+mod error_service;
+mod fallback;
+pub mod files;
+mod finish;
+mod forward;
+mod grpc_call;
+mod grpc_web;
+mod head;
+pub mod hints;
+mod hooks;
+mod identify;
+mod importance;
+pub mod limits;
+pub mod links;
+mod listener_pages;
+mod login;
+mod mcp;
+mod mirror;
+pub(crate) mod open_streams;
+mod operation;
+mod overload;
+mod own_request;
+mod places;
+mod prepare;
+mod pressure;
+mod privacy;
+mod process;
+mod redirect;
+mod rejection;
+mod response_body;
+mod routing;
+pub mod sampling;
+mod sent_path;
+mod sent_values;
+mod set_cookie;
+mod step;
+mod template_context;
+pub mod token_service;
+mod transform;
+mod transparency;
+mod tunnel;
+mod unparsed_head;
+mod upstream_head;
+mod whole_response;
+
+pub use action::{ForwardTarget, ResolvedAction};
+pub(crate) use bodies::BodyResources;
+pub use bodies::{BodyProspect, ForeseenChecks, foresee_checks, prospect as body_prospect};
+pub use conditions::ExpressionUse;
+pub use context::RequestContext;
+pub use early_answer::EarlyAnswer;
+pub use head::{Arrival, CheckedRequest};
+pub use hooks::AdmitHooks;
+pub use identify::{GRANTED, MatchedRequest, PendingIdentity};
+pub use limits::{KeyInputs, LimitResult};
+pub(crate) use listener_pages::ListenerPage;
+pub use listener_pages::ListenerPages;
+pub(crate) use mirror::CopyResources;
+pub use mirror::why_not_copied;
+pub(crate) use places::HeldPlaces;
+pub use places::{PLACE_RETRY_AFTER, PlaceVerdict};
+pub use rejection::{CredentialRefusal, Rejection};
+pub(crate) use response_body::ResponseBody;
+pub(crate) use step::boxed;
+pub(crate) use unparsed_head::reject_unread;
+pub use upstream_head::UpstreamHead;
+
+use self::{
+    compression::ResponseCompression,
+    connection::ConnectionContext,
+    prepare::PreparedAction,
+    step::{apart, when},
+};
+use crate::{
+    live::snapshot::LiveRoute,
+    protocol::incoming_body::{IncomingBody, InterimResponses},
+};
+use actors::credentials::identity::Identity;
+use http::{Response, request::Parts};
+use http_body::Body as _;
+use std::sync::Arc;
+
+/// A request that may use its route.
+pub struct AdmittedRequest<'a> {
+    pub checked: CheckedRequest<'a>,
+    pub live_route: &'a LiveRoute,
+    /// The caller's identity. `None` where the route asks for no credential, or only observes credentials.
+    pub identity: Option<Arc<Identity>>,
+    pub(crate) places: HeldPlaces,
+    pub(crate) limit_result: LimitResult<'a>,
+    pub action: ResolvedAction<'a>,
+}
+
+pub type Admission<'a> = Result<AdmittedRequest<'a>, EarlyAnswer<'a>>;
+
+/// Runs the admission stage, which decides from the head whether a request may use a route or is answered at once. Only the signature of a
+/// webhook, and the name of an operation, need the body. `explain` and `diff --impact` run this stage, too.
+pub async fn admit<'a>(
+    parts: &mut Parts,
+    body: &mut IncomingBody,
+    arrival: &Arrival<'a, '_>,
+    kept: &'a mut routing::KeptRoute,
+    hooks: &mut impl AdmitHooks,
+) -> Admission<'a> {
+    let mut checked = head::check(parts, arrival, hooks)?;
+    if let Some(logins) = &arrival.snapshot.logins {
+        login::begin(logins, &mut checked, parts, arrival, hooks)?;
+    } else if checked.head.has_cookies() {
+        login::remove_former_sessions(parts, hooks);
+    }
+    if let Some(page) = ListenerPage::of(&checked, arrival.connection.listener, &arrival.snapshot.gateway.tokens) {
+        return Err(EarlyAnswer::Page(page, Box::new(checked)));
+    }
+    if arrival.snapshot.uses_mcp && mcp::login::metadata(&checked, parts, arrival.connection.listener, arrival.snapshot).is_some() {
+        return Err(EarlyAnswer::Page(ListenerPage::Resource, Box::new(checked)));
+    }
+    let live = routing::find_route(&mut checked, parts, arrival, kept, hooks)?;
+    transparency::begin(live, &mut checked, parts, arrival, hooks)?;
+    sent_values::keep(live, &mut checked, parts);
+    let live = routing::choose_version(live, &checked, parts, hooks)?;
+    routing::check_route(live, &mut checked, parts, arrival, hooks)?;
+    let mut live = routing::choose_operation(live, &checked, parts, hooks)?;
+    sent_path::check(live, &mut checked, parts, arrival)?;
+    let mut caller = identify::from_memory(live, parts, &checked, hooks);
+    identify::remove_from_query(live, &mut checked, hooks);
+    bans::check_on_route(live, &checked, &caller, hooks)?;
+    pressure::check(live, &checked, &caller, parts, hooks)?;
+    when(caller.is_pending(), || identify::by_waiting(&mut caller, live, &checked, parts, body, hooks)).await?;
+    let matched = live;
+    when(live.has_body_operations, || operation::choose(&mut live, &mut caller, &checked, parts, body, hooks)).await?;
+    conditions::evaluate(live, &mut checked, &mut caller, parts, hooks);
+    let chosen = action::choose_service(live, &checked, &caller, parts, hooks);
+    overload::check(chosen, live, &checked, &caller, parts, hooks)?;
+    let places = places::take(live, &checked, &caller, parts, hooks)?;
+    let mut taken = limits::take(live, &checked, &caller, parts, hooks)?;
+    when(taken.is_undecided() && caller.is_refused(), || limits::take_remotely(&mut taken, &checked, None, parts, hooks)).await?;
+    let identity =
+        caller.into_result().map_err(|why| if live.is_mcp { mcp::login::with_challenge(why, [matched, live], &checked) } else { why });
+    let identity = identity.map_err(|why| login::refuse(why, live, &checked, parts, arrival))?;
+    let action = action::resolve(live, chosen, &checked, identity.as_deref(), parts, arrival, hooks)?;
+    when(taken.is_undecided(), || limits::take_remotely(&mut taken, &checked, identity.as_deref(), parts, hooks)).await?;
+    Ok(AdmittedRequest { checked, live_route: live, identity, places, limit_result: taken, action })
+}
+
+async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut RequestContext, connection: &ConnectionContext) -> Answer {
+    let snapshot = context.snapshot.clone();
+    let uri = parts.uri.clone();
+    let mut route = None;
+    let arrival = Arrival { uri: &uri, declared_length: body.size_hint().exact(), connection: connection.info(), snapshot: &snapshot };
+    let mut admission = admit(parts, &mut body, &arrival, &mut route, context).await;
+    drop(snapshot);
+
+    // Prepare: deals with the body, and builds what the action needs.
+    when(caller_body::is_unneeded(&body, &admission), || caller_body::discard(&mut body, parts, context)).await;
+    let Ok(admitted) = &mut admission else { return apart(|| early_answer::respond(admission, parts, body, context)).await };
+    when(caller_body::is_declared_empty(&body, parts, admitted), || caller_body::confirm_empty(&mut body, connection)).await?;
+    let mut awaited = None;
+    when(admitted.live_route.has_processors, || process::request(&mut awaited, admitted, parts, &mut body, context)).await?;
+    cost::begin(admitted, parts, context);
+    error_service::begin(admitted, parts);
+    cache::begin(admitted, context);
+    let compression = ResponseCompression::of_route(admitted.live_route, parts);
+    if admitted.live_route.is_mcp {
+        mcp::begin(admitted, parts, context)?;
+    }
+    let mut spare = None;
+    when(admitted.live_route.fallbacks.is_some(), || fallback::begin(&mut spare, admitted, parts, &mut body, context)).await?;
+    let mut action = prepare::action(admitted, parts, body, context);
+    if whole_response::takes(admitted.live_route) {
+        whole_response::ask(&mut awaited, &mut action, admitted, parts, context);
+    }
+    when(admitted.live_route.route.files.is_some(), || files::try_first(&mut action, admitted, parts, context)).await?;
+    when(bodies::takes(admitted.live_route, &action, context), || bodies::check_request(&mut action, admitted, parts, context)).await?;
+    let copies = mirror::copy(&mut action, admitted, context);
+    when(cache::takes(admitted.live_route, &parts.method), || cache::answer(&mut action, admitted, parts, context)).await?;
+    when(grpc_call::is_wanted(&action), || grpc_call::begin(&mut action, parts, context)).await?;
+
+    // Act: gets the head of a response.
+    let mut response = match &mut action {
+        PreparedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
+        PreparedAction::Redirect(status, location) => redirect::response(*status, location.clone()),
+        PreparedAction::Files => apart(|| files::answer(admitted, parts, context)).await?,
+        PreparedAction::Enqueue(prepared) => apart(|| enqueue::store(prepared, admitted, parts, context)).await?,
+        PreparedAction::QueueStatus => apart(|| enqueue::status(admitted, parts, context)).await?,
+        PreparedAction::Answered(response) => response.take().expect("an earlier step has put it there"),
+        PreparedAction::Forward(_) if spare.is_some() => {
+            let spare = spare.expect("it was looked at");
+            apart(|| fallback::forward(spare, &mut action, &mut awaited, admitted, parts, context)).await?
+        }
+        PreparedAction::Forward(prepared) => {
+            // An endpoint may take minutes, in which the request would keep all routes of a replaced revision in memory.
+            context.snapshot.keep_only_for_report();
+            let context = &mut context.for_forwarding(prepared, &admitted.checked);
+            forward::forward(&prepared.to, &mut prepared.request, context).await.inspect_err(|_| prepared.return_headers(parts))?
+        }
+    };
+
+    // Finish: changes the response for its caller.
+    cost::watch(&mut response, &action, context);
+    when(grpc_call::is_open(&action, context), || grpc_call::finish(&mut action, &mut response, context)).await?;
+    mirror::send(copies, &mut response, context);
+    cache::finish(&mut response, admitted, context);
+    when(whole_response::takes(admitted.live_route), || whole_response::finish(awaited, &mut response, admitted, context)).await?;
+    when(admitted.live_route.is_mcp, || mcp::finish(&mut response, &action, admitted, parts, context)).await?;
+    finish::adapt_response(&mut response, &action, admitted, context);
+    finish::edit_response(&mut response, admitted, context);
+    Ok(if let Some(compression) = compression { compression.apply(response, &connection.environment) } else { response })
+}
+
+/// Serves one request, and always returns a response. The request is counted and logged when the response body ends. `interims` is `None`
+/// if the caller accepts no interim responses.
+pub(crate) async fn serve(connection: &Arc<ConnectionContext>, parts: &mut Parts, body: IncomingBody, interims: Interims) -> Reply {
+    let mut context = RequestContext::new(connection, parts, interims);
+    let answered = answer(parts, body, &mut context, connection).await;
+    let is_own = answered.is_err();
+    let mut response = answered.unwrap_or_else(|why| finish::rejection_response(why, parts, &mut context));
+    when(error_service::takes(&response, &context), || error_service::replace(&mut response, is_own, parts, &context)).await;
+    finish::complete_head(&mut response, &mut context);
+    when(context.is_guessing, || tokio::time::sleep(identify::WRONG_KEY_DELAY)).await;
+    response.body_mut().set_context(context);
+    response
+}
+
+/// Serves a request without a body, for the tests of `node`. If `serve` were public, fewer of its steps would be inlined.
+#[cfg(feature = "for-tests")]
+pub fn serve_for_test<'a>(connection: &'a Arc<ConnectionContext>, parts: &'a mut Parts) -> cluster::BoxFuture<'a, Reply> {
+    Box::pin(serve(connection, parts, IncomingBody::Empty, None))
+}
+
+type Reply = Response<ResponseBody>;
+type Answer = Result<Reply, Rejection>;
+type Interims = Option<Arc<InterimResponses>>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn size_of_output<A, B, C, D, F>(_: impl FnOnce(A, B, C, D) -> F) -> usize {
+        size_of::<F>()
+    }
+
+    /// Each request touches most of these bytes, and a first-level cache has 32 KiB for all of them and the stack.
+    #[test]
+    fn the_state_of_a_request_stays_small() {
+        let sizes = [
+            ("the future of `serve`", size_of_output(serve), 3_328),
+            ("RequestContext", size_of::<RequestContext>(), 1_024),
+            ("Admission", size_of::<Admission<'_>>(), 512),
+            ("PreparedAction", size_of::<PreparedAction<'_>>(), 384),
+            ("Answer", size_of::<Answer>(), 256),
+        ];
+        assert!(sizes.iter().all(|(_, size, most)| size <= most), "put the state of a rare feature behind a pointer: {sizes:?}");
+    }
+}

@@ -1,0 +1,150 @@
+//! Resolves the action of a route for one request: which service gets it, under which path, or where it is redirected to.
+
+use crate::{
+    live::snapshot::{LiveAction, LiveRoute, RouteService},
+    protocol::request_target,
+    request::{
+        as_served::FieldNames,
+        endpoint_cookie, grpc_call,
+        head::{Arrival, CheckedRequest},
+        hooks::AdmitHooks,
+        identify::Identification,
+        redirect,
+        rejection::Rejection,
+        template_context::TemplateContext,
+        transform,
+    },
+};
+use actors::credentials::identity::Identity;
+use config::{BalancePolicy, DirectResponse, RedirectAction, RouteRefusal, ValueTemplate};
+use http::{HeaderValue, request::Parts, uri::PathAndQuery};
+
+/// The action of the route, with what it needs resolved.
+pub enum ResolvedAction<'a> {
+    Respond(&'a DirectResponse),
+    Redirect(&'a RedirectAction, HeaderValue),
+    Files,
+    Forward(ForwardTarget<'a>),
+}
+
+pub struct ForwardTarget<'a> {
+    pub to: &'a RouteService,
+    /// The hash by which a hashing balancer chooses an endpoint.
+    pub affinity: Option<u64>,
+    /// The path and query that the endpoint receives.
+    pub path: PathAndQuery,
+}
+
+impl ResolvedAction<'_> {
+    /// Whether the action reads the request body. If it does not, the body is discarded.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    pub(super) fn reads_body(&self) -> bool {
+        match self {
+            Self::Forward(_) => true,
+            Self::Respond(_) | Self::Redirect(..) | Self::Files => false,
+        }
+    }
+}
+
+/// The service of the route, or one of its split. `None` if the route does not forward.
+#[inline(always)]
+pub(super) fn choose_service<'a>(
+    live: &'a LiveRoute,
+    checked: &CheckedRequest<'_>,
+    caller: &Identification,
+    parts: &Parts,
+    hooks: &mut impl AdmitHooks,
+) -> Option<&'a RouteService> {
+    let LiveAction::Forward(to) = &live.action else { return None };
+    Some(match &to.split[..] {
+        [only] => only,
+        _ => endpoint_cookie::side(to, &parts.headers).unwrap_or_else(|| {
+            let keys = checked.key_inputs(&parts.headers, &live.route, caller.identity());
+            to.choose_service(keys.split_number(to.sticky.as_deref(), || hooks.random_u64()))
+        }),
+    })
+}
+
+#[inline(always)]
+pub(super) fn resolve<'a>(
+    live: &'a LiveRoute,
+    chosen: Option<&'a RouteService>,
+    checked: &CheckedRequest<'_>,
+    identity: Option<&Identity>,
+    parts: &Parts,
+    arrival: &Arrival<'_, '_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<ResolvedAction<'a>, Rejection> {
+    let route = &live.route;
+    Ok(match &live.action {
+        LiveAction::Respond(respond) => match route.object_rules().and_then(|rules| rules.refusal.as_ref()) {
+            None => ResolvedAction::Respond(respond),
+            Some(RouteRefusal::NoRoute) => return Err(Rejection::NoRoute),
+            Some(RouteRefusal::InvalidRule(_)) => return Err(Rejection::InvalidRule),
+            Some(RouteRefusal::InvalidIngress(_)) => return Err(Rejection::InvalidIngress),
+        },
+        LiveAction::Redirect(redirect) => ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?),
+        LiveAction::Files => ResolvedAction::Files,
+        LiveAction::Forward(_) => {
+            let to = chosen.expect("a route that forwards has a service");
+            ResolvedAction::Forward(forward_target(live, to, checked, identity, parts, (arrival.uri, arrival.declared_length), hooks)?)
+        }
+    })
+}
+
+#[inline(always)]
+pub(super) fn forward_target<'a>(
+    live: &'a LiveRoute,
+    to: &'a RouteService,
+    checked: &CheckedRequest<'_>,
+    identity: Option<&Identity>,
+    parts: &Parts,
+    (uri, declared_length): (&http::Uri, Option<u64>),
+    hooks: &mut impl AdmitHooks,
+) -> Result<ForwardTarget<'a>, Rejection> {
+    let route = &live.route;
+    let keys = checked.key_inputs(&parts.headers, route, identity);
+    if to.share.as_ref().is_some_and(|share| share.is_refused) {
+        return Err(Rejection::InvalidRule);
+    }
+    let service = &to.service;
+    let affinity = match &service.service.balance {
+        BalancePolicy::Hash { key, .. } => match route.object_rules().and_then(|rules| rules.hash_by.as_ref()) {
+            Some(by) => hash_of(&TemplateContext { route, checked, identity, request_id: hooks.request_id() }, by),
+            None => keys.hash_part(key),
+        },
+        BalancePolicy::Cookie { name, .. } => Some(endpoint_cookie::number(
+            &parts.headers,
+            name,
+            service,
+            matches!(&live.action, LiveAction::Forward(forward) if forward.split.len() > 1),
+            || hooks.random_u64(),
+        )),
+        BalancePolicy::PeakEwma | BalancePolicy::RoundRobin | BalancePolicy::LeastRequests => None,
+    };
+    transform::check_upgrade(checked, &parts.method, route)?;
+    let template = TemplateContext { route, checked, identity, request_id: hooks.request_id() };
+    let mut path = transform::upstream_path(&template, uri)?;
+    if service.methods.is_some()
+        && route.request.has_query_edits()
+        && let Some(names) = FieldNames::of(live, checked, &parts.method)
+    {
+        path = names.without_other_names(route, path);
+    }
+    if transform::wants_raw_query(service, route, checked)
+        && let Some(sent) = uri.query()
+    {
+        path = request_target::with_raw_query(path, sent).map_err(|_| Rejection::BadTarget("the query is no query"))?;
+    }
+    if let Err(too_large) = transform::check_declared_length(route, declared_length)
+        && !grpc_call::is_exempt_from_max_body(route, service, parts, &path)
+    {
+        return Err(too_large);
+    }
+    Ok(ForwardTarget { to, affinity, path })
+}
+
+#[cold]
+fn hash_of(context: &TemplateContext<'_>, template: &ValueTemplate) -> Option<u64> {
+    context.render(template).map(|text| cluster::stable_hash(&[text.as_bytes()]))
+}

@@ -1,0 +1,125 @@
+//! What all connections and requests of a node share.
+
+use crate::{
+    bodies::memory::MemoryBudget,
+    cache::{
+        ResponseCache,
+        tier::{TierAnswer, TierQuestion},
+    },
+    live::{
+        bans::Bans,
+        connection_counts::{ConnectionCountLimits, ConnectionCounts},
+        current_snapshot::CurrentSnapshot,
+        pressure::NodePressure,
+        status::NodeStatus,
+    },
+    membership::cluster_node::ClusterNode,
+    outbound::redis::RedisStore,
+    protocol::http2::WindowBudget,
+    queues::{Queues, SigningKeys},
+    request::{BodyResources, CopyResources, ListenerPages},
+    telemetry::{Telemetry, access_log::UnreadableLine, unreadable_requests::UnreadableCause},
+    world::workers::WorkerSet,
+};
+use actors::{
+    credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle},
+    limiter::Limiter,
+};
+use cluster::World;
+use config::{QueueConfig, RegionTier};
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+pub struct RequestEnvironment {
+    pub world: Arc<dyn World>,
+    pub workers: WorkerSet,
+    pub snapshot: Arc<CurrentSnapshot>,
+    pub status: Arc<NodeStatus>,
+    pub telemetry: Arc<Telemetry>,
+    pub connections: Arc<ConnectionCounts>,
+    pub pressure: Arc<NodePressure>,
+    pub bans: Arc<Bans>,
+    /// The memory for receive windows of HTTP/2, which connections to endpoints use as well.
+    pub windows: Arc<WindowBudget>,
+    /// The memory budget for compression. When it is used up, responses are sent uncompressed.
+    pub compression_memory: MemoryBudget,
+    pub bodies: BodyResources,
+    pub copies: CopyResources,
+    pub keys: Arc<ApiKeyRegistry>,
+    pub login_throttle: Arc<LoginThrottle>,
+    pub limiter: Arc<Limiter>,
+    pub redis_store: Arc<RedisStore>,
+    pub cache: Arc<ResponseCache>,
+    pub queues: Arc<Queues>,
+    pub redis_queues: Arc<RedisStore>,
+    pub redis_responses: Arc<RedisStore>,
+    /// This node's part in the cluster. `None` without a `[cluster]`.
+    pub cluster_node: Option<Arc<ClusterNode>>,
+    pub pages: ListenerPages,
+}
+
+impl RequestEnvironment {
+    pub(crate) fn connection_limits(&self) -> ConnectionCountLimits {
+        let node = &self.snapshot.load().gateway.node;
+        ConnectionCountLimits { total: node.max_connections, per_address: node.max_connections_per_address }
+    }
+
+    pub(crate) fn signing_keys(&self, queue: &QueueConfig) -> Arc<SigningKeys> {
+        match &self.cluster_node {
+            Some(cluster) if queue.secrets.is_empty() => cluster.signing_keys.load_full(),
+            _ => Arc::new(SigningKeys::new(queue.secrets.iter().map(|secret| secret.reveal().as_bytes()))),
+        }
+    }
+
+    pub(crate) fn is_trusted(&self, address: IpAddr) -> bool {
+        self.snapshot.load().is_trusted(address)
+    }
+
+    /// Counts a request that was refused before it could be read, and logs it unless there were many like it.
+    pub(crate) fn log_unread(&self, client_ip: IpAddr, cause: UnreadableCause, request_id: Option<&str>) {
+        let snapshot = self.snapshot.load();
+        if snapshot.reporting.log.wants_errors() && self.telemetry.stats.unread_requests.count(client_ip, cause, self.world.now()) {
+            let line = UnreadableLine { wall: self.world.wall_time(), request_id, client_ip: Some(client_ip), cause, count: 1 };
+            self.telemetry.access_log.write_unreadable(&snapshot.reporting.log, &line);
+        }
+    }
+
+    /// Logs the counts of unreadable requests that were not logged singly: those whose interval is over, or `all`.
+    pub fn log_unread_counts(&self, all: bool) {
+        let snapshot = self.snapshot.load();
+        for (client_ip, cause, count) in self.telemetry.stats.unread_requests.take(self.world.now(), all) {
+            self.telemetry.access_log.write_unreadable(
+                &snapshot.reporting.log,
+                &UnreadableLine { wall: self.world.wall_time(), request_id: None, client_ip, cause, count },
+            );
+        }
+    }
+
+    /// Asks the cache that the region's nodes share for a response that this node lacks. Asks a second time if the first attempt fails.
+    pub(crate) async fn ask_region(&self, question: TierQuestion) -> TierAnswer {
+        let until = self.world.now() + question.fetch_time;
+        match self.ask_tier(question).await {
+            // The key has another owner now, which the other nodes ask as well.
+            TierAnswer::Failed => {
+                self.ask_tier(TierQuestion { fetch_time: until.saturating_duration_since(self.world.now()), ..question }).await
+            }
+            answer => answer,
+        }
+    }
+
+    async fn ask_tier(&self, question: TierQuestion) -> TierAnswer {
+        let tier = self.snapshot.load().gateway.cache.region;
+        let answer = match (tier, &self.cluster_node) {
+            (RegionTier::Peers, Some(cluster)) => cluster.ask_cache_owner(question).await,
+            (RegionTier::Redis, Some(cluster)) => {
+                self.redis_responses.ask_for_response(question, cluster.region().clone(), self.cache.clone(), self.world.clone()).await
+            }
+            (RegionTier::None, _) | (_, None) => None,
+        };
+        answer.inspect(|answer| self.cache.metrics.count_question(answer.as_str())).unwrap_or(TierAnswer::Nothing)
+    }
+
+    /// Returns the longest time for which any region has been unreachable.
+    pub fn region_silence(&self) -> Duration {
+        self.cluster_node.as_ref().map_or(Duration::ZERO, |cluster| cluster.region_silence())
+    }
+}

@@ -1,0 +1,192 @@
+//! What [`admit`](super::admit) needs from outside and reports on its way. Requests act on it; `explain` and
+//! `diff --impact` only record it.
+
+use crate::{
+    live::{
+        auth::{HeaderEdit, LoginAttempt},
+        bans::{BanCaller, FoundBan},
+        snapshot::{LiveProvider, LiveRoute, LiveService},
+    },
+    protocol::incoming_body::IncomingBody,
+    request::{
+        conditions::ExpressionUse,
+        head::CheckedRequest,
+        identify::{self, MatchedRequest, PendingIdentity},
+        limits::{KeyInputs, LimitResult},
+        places::PlaceVerdict,
+        rejection::{CredentialRefusal, Rejection},
+        sampling::RoutedRequest,
+    },
+    telemetry::{
+        hints::Hint,
+        request_id::RequestId,
+        request_sample::{ProviderAnswer, SampleSlot},
+    },
+};
+use actors::{
+    credentials::{
+        api_keys::{ApiKey, ApiKeyRegistry, RefusedApiKey},
+        certificate::ShownCertificate,
+        identity::Identity,
+        token_verifier::TokenRefusal,
+    },
+    limiter::{Decision, LimitCheck},
+    overload::Verdict,
+};
+use bytes::Bytes;
+use config::{Expression, Importance, Route, RoutingRequest, RoutingTable};
+use http::{HeaderMap, request::Parts};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+#[expect(async_fn_in_trait, reason = "each task knows the type of its hooks, and so whether their futures are `Send`")]
+pub trait AdmitHooks {
+    /// Reports that the head has been checked. Called again if the path changes to the form with repeated slashes.
+    fn head_checked(&mut self, checked: &CheckedRequest<'_>);
+
+    fn find_route<'t>(&mut self, table: &'t RoutingTable, ask: &RoutingRequest<'_>) -> Option<&'t Arc<Route>>;
+
+    /// Reports the route that has matched. Called again for the route of the version that the request gets.
+    fn route_found(&mut self, live: &Arc<LiveRoute>, headers: &HeaderMap);
+
+    /// Reports that the route is `transparent` (it passes requests on as sent), so the caller's request id and the listener's limits for
+    /// such routes apply.
+    fn route_is_transparent(&mut self, _headers: &HeaderMap) {}
+
+    /// Reports that the request goes on without a header that its caller may rely on.
+    fn something_dropped(&mut self, _hint: Hint) {}
+
+    /// Offers the request to the sample of recent traffic after routing, while the head still has its credentials. Called once, unless the
+    /// request has ended before.
+    #[inline(always)]
+    fn offer_to_sample<'r>(&mut self, _slot: SampleSlot, _request: impl FnOnce() -> RoutedRequest<'r>) {}
+
+    /// Returns a provider's recorded answer for a sampled request, whose credential is gone. With `None` the provider is asked.
+    #[inline(always)]
+    fn recorded_answer(&mut self, _provider: &LiveProvider) -> Option<ProviderAnswer> {
+        None
+    }
+
+    fn wall_time(&self) -> SystemTime;
+
+    /// Returns the request body, if it is available without waiting.
+    fn known_body(&self) -> Option<&[u8]> {
+        None
+    }
+
+    /// Reads the whole body, and leaves it in place. `None` if it cannot be known, as for a sampled request.
+    async fn whole_body(&mut self, _body: &mut IncomingBody, _live: &LiveRoute) -> Result<Option<Bytes>, Rejection> {
+        Ok(None)
+    }
+
+    /// Runs work whose time grows with the size of a body.
+    async fn work_on_body<T: Send + 'static>(&mut self, body: Bytes, work: impl FnOnce(&[u8]) -> T + Send + 'static) -> T {
+        work(&body)
+    }
+
+    /// The certificate that the listener has verified, if the caller has shown one.
+    fn client_certificate(&self) -> Option<&ShownCertificate> {
+        None
+    }
+
+    /// Returns the registry of API keys. `None` where requests have no credentials.
+    fn keys(&self) -> Option<&ApiKeyRegistry> {
+        None
+    }
+
+    /// Verifies an API key.
+    fn authenticate_key(&self, shown: &[u8]) -> Result<Arc<ApiKey>, RefusedApiKey>;
+
+    /// Checks whether a login's password may be verified now. `Err` is how long the caller has to wait because of wrong passwords for the
+    /// name.
+    fn check_login(&self, login: &LoginAttempt) -> Result<(), Duration>;
+
+    /// Reports whether a password that was checked from memory is right.
+    fn login_checked(&self, _login: &LoginAttempt, _is_right: bool) {}
+
+    /// Reports that the caller has shown a credential of this identity. `is_refused` if the credential was revoked, has expired or is
+    /// disabled.
+    fn caller_identified(&mut self, identity: &Arc<Identity>, is_refused: bool);
+
+    /// Reports that the caller has shown a valid key that does not allow this request. `is_misplaced` if that is because of its address.
+    fn key_denied(&mut self, identity: &Arc<Identity>, _is_misplaced: bool) {
+        self.caller_identified(identity, false);
+    }
+
+    /// Takes a provider's header edits, which apply to whatever response the request gets.
+    fn edit_response(&mut self, _edits: Vec<HeaderEdit>) {}
+
+    /// Whether the node knows of any ban.
+    #[inline(always)]
+    fn has_bans(&self) -> bool {
+        false
+    }
+
+    fn find_ban(&mut self, _caller: BanCaller<'_>) -> Option<FoundBan> {
+        None
+    }
+
+    /// Returns the longest time for which any region has been out of contact. Keys may have been revoked there.
+    fn region_silence(&self) -> Duration;
+
+    /// Reports the result of one authentication provider.
+    fn provider_tried(&mut self, _provider: &LiveProvider, _result: &'static str, _why: Option<&CredentialRefusal>) {}
+
+    /// Reports that a provider has accepted the caller as this identity.
+    fn provider_accepted(&mut self, provider: &LiveProvider, _identity: &Arc<Identity>) {
+        self.provider_tried(provider, identify::GRANTED, None);
+    }
+
+    /// Reports that a provider cannot decide from memory. `why` is the reason why a token is not accepted with the keys at hand.
+    fn provider_waits(&mut self, _provider: &LiveProvider, _why: Option<&TokenRefusal>) {}
+
+    /// Refuses the request if the node itself is too overloaded for one of this importance.
+    fn check_pressure(&self, _importance: impl FnOnce() -> Importance) -> Result<(), Rejection> {
+        Ok(())
+    }
+
+    /// Asks the providers that cannot decide from memory.
+    async fn ask_providers(
+        &mut self,
+        pending: PendingIdentity,
+        request: &MatchedRequest<'_>,
+        parts: &mut Parts,
+        body: &mut IncomingBody,
+    ) -> Result<Option<Arc<Identity>>, Rejection>;
+
+    /// Whether all values that a condition reads are known for the request. If not, the condition counts as true.
+    #[inline(always)]
+    fn can_evaluate(&mut self, _condition: &Arc<Expression>) -> bool {
+        true
+    }
+
+    /// Reports the result of an expression: whether the condition holds or the value exists, or else why the expression has failed.
+    fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>);
+
+    /// Whether a service with `overload` has room for the request. `caller` is a hash.
+    fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict;
+
+    /// Reports that a service has no room for the request. The request goes on unless `is_enforced`.
+    fn overload_refused(&mut self, _service: &Arc<LiveService>, _importance: Importance, _is_enforced: bool) {}
+
+    /// Takes a slot of a concurrency limit.
+    fn take_place(&mut self, check: &LimitCheck<'_>) -> PlaceVerdict;
+
+    /// Charges a request to its rate limits. `None` where another node or a store has to decide.
+    fn take_from_limits(&mut self, takes: &[LimitCheck<'_>]) -> Option<Decision>;
+
+    /// Returns what these rate limits would decide now, without charging them. `None` where another node or a store has to decide.
+    fn peek_limits(&self, checks: &[LimitCheck<'_>]) -> Option<Decision>;
+
+    /// Has another node or a store decide the limits that [`AdmitHooks::take_from_limits`] has left open.
+    async fn take_remotely(&mut self, limits: &mut LimitResult<'_>) -> Result<(), Rejection>;
+
+    /// Reports that a limit has refused the request, which has these values for the limit's key.
+    fn limit_refused(&mut self, _why: &Rejection, _keys: &KeyInputs<'_>) {}
+
+    fn random_u64(&mut self) -> u64;
+
+    fn request_id(&self) -> &RequestId;
+}

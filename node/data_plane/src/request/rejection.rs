@@ -1,0 +1,586 @@
+//! The list of errors that shoal itself answers with. This is the only place that gives them a status.
+//!
+//! `protocol/error_codes.rs` explains the error codes.
+
+mod body_fault;
+mod call_error;
+mod client_form;
+mod credential_refusal;
+mod cut_response;
+mod file_refusal;
+mod login_refusal;
+mod operation_refusal;
+mod path_refusal;
+mod queue_refusal;
+
+pub use credential_refusal::CredentialRefusal;
+pub(crate) use cut_response::{CALLER_GONE, ResponseCut, caller_gone_status, response_error_code};
+pub(crate) use file_refusal::FileRefusal;
+pub(crate) use login_refusal::LoginRefusal;
+pub(super) use login_refusal::{help_line, notice_page, plain_page, signed_out};
+pub(crate) use operation_refusal::OperationRefusal;
+pub(crate) use path_refusal::PathRefusal;
+
+use crate::{
+    bodies::fault::BodyFault,
+    live::auth::RefusedResponse,
+    protocol::{
+        field_values::seconds_rounded_up,
+        head_checks::{self, RequestHeadError},
+        problem_document::{self, ProblemDocument, ProblemValue},
+        request_target::TargetError,
+        transcoding::{BadAnswer, CallRefusal},
+    },
+    queues::QueueRefusal,
+    request::{RequestContext, ResponseBody, api_version::VersionError, limits::RateLimitFields},
+};
+use actors::{
+    credentials::{identity::AccessDenial, session::SessionFault, webhook::SignatureRefusal},
+    service::BreakerRefusal,
+};
+use bytes::Bytes;
+use config::Importance;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use std::{borrow::Cow, time::Duration};
+
+/// Why shoal refuses a request or cannot complete it. Each reason has one status, one code and one title.
+#[derive(Clone, Debug)]
+pub enum Rejection {
+    /// The head is ambiguous, or contains something that no endpoint should receive.
+    BadRequest(&'static str),
+    /// A header's name has an underscore, which the listener refuses.
+    Underscore(HeaderName),
+    /// The target cannot be read, or cannot be rewritten.
+    BadTarget(&'static str),
+    /// The path cannot be normalised, or is spelled in a way that its route does not allow.
+    Path(PathRefusal),
+    Method,
+    NotImplemented,
+    HeadTooLarge,
+    UriTooLong,
+    /// The host is not one that the connection's certificate covers.
+    Misdirected,
+    NoRoute,
+    /// The route does not serve the API version that the request asks for.
+    Version(Box<VersionError>),
+    /// The requested API version is no longer served, because its `sunset` date has passed.
+    VersionEnded,
+    /// The route's networks do not allow the caller's address.
+    NetworkDenied,
+    /// The caller has sent no valid credential.
+    Unidentified(AuthenticationRejection),
+    Login(LoginRefusal),
+    /// The credential is valid and does not allow this request.
+    Forbidden(AccessDenial),
+    /// A valid token does not allow this request; with the value of `WWW-Authenticate` (RFC 6750, section 3.1).
+    TokenForbidden(AccessDenial, HeaderValue),
+    /// A condition of `require` is false, or has failed.
+    Condition,
+    /// An external service refuses the caller, with this response.
+    External(RefusedResponse),
+    /// A processor has answered in the endpoint's place.
+    Processor(RefusedResponse),
+    /// A processor has not answered in time, or its answer is invalid.
+    ProcessorFailed,
+    /// A processor has failed on the response, or the response is too large to show to it.
+    ResponseUnprocessed,
+    /// The service that decides about callers does not answer.
+    ExternalUnavailable,
+    /// The node has had no contact with a region for too long to know whether the credential is still valid.
+    Stale,
+    /// The head took longer than the listener's `head_timeout`.
+    HeadTooSlow,
+    BodyTooLarge,
+    BodyTooSlow,
+    /// The caller closed its connection while its body was being read.
+    CallerGone,
+    Limited(LimitRejection),
+    /// The request has no value for a limit's key, and the limit refuses such requests.
+    LimitKey,
+    /// There were too many wrong passwords for the name. The next one is looked at after this time.
+    LoginThrottled(Duration),
+    /// The caller is banned for this much longer.
+    Banned(Duration),
+    /// The node is near its memory limit, or its workers are behind. The caller may try again after this time.
+    NodeOverloaded(Duration),
+    /// The node has no configuration from its cluster.
+    Unconfigured,
+    /// The node cannot serve the current version of a configuration document that the route belongs to or needs.
+    Closed,
+    /// A rule or a backend of an HTTPRoute or GRPCRoute is invalid.
+    InvalidRule,
+    /// An Ingress cannot be served as it is written.
+    InvalidIngress,
+    /// No endpoint could be reached.
+    Unreachable,
+    /// All connections to the chosen endpoint are busy.
+    ConnectionsBusy,
+    /// The service has its maximum of requests in flight.
+    ServiceFull,
+    /// Load shedding refuses the request: the service gets more requests than it can answer in time, and others are more important or have
+    /// their turn.
+    Overloaded {
+        importance: Importance,
+        retry_after: Duration,
+    },
+    /// The maximum number of requests is already waiting for a connection to the service.
+    WaitingFull,
+    /// The breakers of all endpoints that are left are open.
+    BreakersOpen,
+    /// The service has no endpoint: its name has no address at the moment.
+    NoEndpoint,
+    /// The service needs a token that could not be fetched.
+    NoCredentials,
+    /// The endpoint sent no valid response.
+    BadGateway,
+    /// The head of the endpoint's response is beyond shoal's limits.
+    ResponseHeadTooLarge,
+    FirstByteTimeout,
+    DeadlinePassed,
+    /// The caller has asked for nothing but a stored response, and there is none.
+    NotCached,
+    /// The range lies beyond the end of a stored response or a file of this length.
+    Range(u64),
+    UpgradeNotAllowed,
+    /// This node has already forwarded the request by the same route.
+    Loop,
+    /// The request is no call of the gRPC service at this address.
+    Call(CallRefusal),
+    /// The service has not described its gRPC methods yet.
+    NoMethods,
+    /// The endpoint's response to a gRPC call cannot be translated.
+    Answer(BadAnswer),
+    /// The OpenAPI document has no operation for the request. The list has the methods that the document has for the path.
+    NoOperation(Vec<Method>),
+    /// The request body names none of the operations that its route defines.
+    Operation(OperationRefusal),
+    /// The route validates or transforms requests, and refuses this request's body or parameters.
+    Body(Box<BodyFault>),
+    /// The route transforms response bodies, and cannot transform that of the endpoint's response.
+    ResponseBody,
+    /// No file of the route answers the request.
+    File(FileRefusal),
+    /// The route's queue has not confirmed that it has the request.
+    Queue(QueueRefusal),
+}
+
+/// The details of a refusal by a rate or concurrency limit that the caller is told.
+#[derive(Clone, Debug)]
+pub struct LimitRejection {
+    pub(crate) policy: config::LimitName,
+    pub(crate) retry_after: Duration,
+    pub(crate) fields: Option<Box<RateLimitFields>>,
+    /// Whether the limit counts concurrent requests.
+    pub(crate) is_concurrent: bool,
+}
+
+/// The details of a failed authentication that the caller is told: the reason, and the challenges.
+#[derive(Clone, Debug)]
+pub struct AuthenticationRejection {
+    /// Why the credential is refused. `None` if the caller has sent no credential.
+    pub(crate) why: Option<CredentialRefusal>,
+    /// The values of `WWW-Authenticate` (RFC 9110, section 11.6.1).
+    pub(crate) challenges: Vec<HeaderValue>,
+}
+
+struct RejectionKind {
+    status: StatusCode,
+    code: &'static str,
+    title: &'static str,
+    grpc: u8,
+}
+
+const fn shape(status: StatusCode, code: &'static str, title: &'static str, grpc: u8) -> RejectionKind {
+    RejectionKind { status, code, title, grpc }
+}
+
+impl Rejection {
+    fn shape(&self) -> RejectionKind {
+        match self {
+            Self::BadRequest(_) | Self::Underscore(_) => shape(StatusCode::BAD_REQUEST, "E4000", "malformed request", 13),
+            Self::BadTarget(_) | Self::Path(_) => shape(StatusCode::BAD_REQUEST, "E4001", "malformed request target", 13),
+            Self::Method => shape(StatusCode::METHOD_NOT_ALLOWED, "E4050", "method not allowed", 12),
+            Self::NotImplemented => shape(StatusCode::NOT_IMPLEMENTED, "E5010", "method not implemented", 12),
+            Self::HeadTooLarge => shape(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "E4310", "request head too large", 8),
+            Self::UriTooLong => shape(StatusCode::URI_TOO_LONG, "E4140", "request target too long", 8),
+            Self::Misdirected => shape(StatusCode::MISDIRECTED_REQUEST, "E4210", "host not served on this connection", 14),
+            Self::NoRoute => shape(StatusCode::NOT_FOUND, "E4040", "no route", 12),
+            Self::Version(_) => shape(StatusCode::NOT_FOUND, "E4041", "no such version", 12),
+            Self::VersionEnded => shape(StatusCode::GONE, "E4100", "the version has ended", 12),
+            Self::NetworkDenied => shape(StatusCode::FORBIDDEN, "E4030", "address not allowed", 7),
+            Self::Unidentified(AuthenticationRejection { why, .. }) => match why {
+                None
+                | Some(CredentialRefusal::Signature(SignatureRefusal::Missing(_)) | CredentialRefusal::Session(_, SessionFault::Missing)) => {
+                    shape(StatusCode::UNAUTHORIZED, "E4010", "no credentials", 16)
+                }
+                Some(CredentialRefusal::Signature(SignatureRefusal::TooOld(_) | SignatureRefusal::TooNew(_))) => {
+                    shape(StatusCode::UNAUTHORIZED, "E4015", "signed at another time", 16)
+                }
+                Some(CredentialRefusal::Signature(_)) => shape(StatusCode::UNAUTHORIZED, "E4014", "signature not valid", 16),
+                Some(why) if why.has_ended() => shape(StatusCode::UNAUTHORIZED, "E4012", "credentials not valid any more", 16),
+                Some(_) => shape(StatusCode::UNAUTHORIZED, "E4011", "credentials not valid", 16),
+            },
+            Self::External(response) => shape(response.status(), "E4013", "refused by the service that decides about callers", 16),
+            Self::Processor(response) => shape(response.status(), "E4039", "refused by a processor", 7),
+            Self::ProcessorFailed => shape(StatusCode::SERVICE_UNAVAILABLE, "E5309", "request cannot be checked", 14),
+            Self::ResponseUnprocessed => shape(StatusCode::BAD_GATEWAY, "E5025", "response cannot be checked", 13),
+            Self::ExternalUnavailable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5037", "callers cannot be checked", 14),
+            Self::Forbidden(AccessDenial::Network) => shape(StatusCode::FORBIDDEN, "E4032", "key not allowed from this address", 7),
+            Self::Forbidden(AccessDenial::Method) => shape(StatusCode::FORBIDDEN, "E4033", "key not allowed to do this", 7),
+            Self::Forbidden(AccessDenial::Scope) => shape(StatusCode::FORBIDDEN, "E4034", "key without the scope for this", 7),
+            Self::Forbidden(AccessDenial::Role) => shape(StatusCode::FORBIDDEN, "E4035", "token without the role for this", 7),
+            Self::Forbidden(AccessDenial::Claim) => shape(StatusCode::FORBIDDEN, "E4036", "token without the claim for this", 7),
+            Self::Forbidden(AccessDenial::ClaimTooLong) => shape(StatusCode::FORBIDDEN, "E4037", "token without its list of groups", 7),
+            Self::TokenForbidden(why, _) => Self::Forbidden(*why).shape(),
+            Self::Condition => shape(StatusCode::FORBIDDEN, "E4038", "request does not meet a condition", 7),
+            Self::Stale => shape(StatusCode::SERVICE_UNAVAILABLE, "E5035", "credentials cannot be checked", 14),
+            Self::HeadTooSlow => shape(StatusCode::REQUEST_TIMEOUT, "E4081", "request head too slow", 4),
+            Self::BodyTooLarge => shape(StatusCode::PAYLOAD_TOO_LARGE, "E4130", "request body too large", 8),
+            Self::BodyTooSlow => shape(StatusCode::REQUEST_TIMEOUT, "E4080", "request body too slow", 4),
+            Self::CallerGone => shape(StatusCode::BAD_REQUEST, "E4990", "request body ended early", 1),
+            Self::Limited(limited) if limited.is_concurrent => {
+                shape(StatusCode::TOO_MANY_REQUESTS, "E4293", "too many requests at once", 8)
+            }
+            Self::Limited(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4290", "limit exceeded", 8),
+            Self::LimitKey => shape(StatusCode::TOO_MANY_REQUESTS, "E4291", "request has no value for the key of its limit", 8),
+            Self::LoginThrottled(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4292", "too many wrong passwords", 8),
+            Self::Banned(_) => shape(StatusCode::TOO_MANY_REQUESTS, "E4294", "caller is banned", 8),
+            Self::NodeOverloaded(_) => shape(StatusCode::SERVICE_UNAVAILABLE, "E5300", "gateway is overloaded", 14),
+            Self::Unreachable => shape(StatusCode::BAD_GATEWAY, "E5020", "no endpoint reachable", 14),
+            Self::BadGateway => shape(StatusCode::BAD_GATEWAY, "E5021", "endpoint gave no valid answer", 14),
+            Self::ResponseHeadTooLarge => shape(StatusCode::BAD_GATEWAY, "E5026", "response head too large", 8),
+            Self::ConnectionsBusy => shape(StatusCode::SERVICE_UNAVAILABLE, "E5030", "all connections to the service are busy", 14),
+            Self::ServiceFull => shape(StatusCode::SERVICE_UNAVAILABLE, "E5031", "service has as many requests as it may have", 14),
+            Self::Overloaded { .. } => shape(StatusCode::SERVICE_UNAVAILABLE, "E5039", "service is overloaded", 14),
+            Self::WaitingFull => shape(StatusCode::SERVICE_UNAVAILABLE, "E5032", "too many requests wait for the service", 14),
+            Self::BreakersOpen => shape(StatusCode::SERVICE_UNAVAILABLE, "E5033", "service fails and is given time to recover", 14),
+            Self::NoEndpoint => shape(StatusCode::SERVICE_UNAVAILABLE, "E5034", "service has no endpoint", 14),
+            Self::NoCredentials => shape(StatusCode::SERVICE_UNAVAILABLE, "E5036", "gateway has no credentials for the service", 14),
+            Self::FirstByteTimeout => shape(StatusCode::GATEWAY_TIMEOUT, "E5040", "endpoint did not answer in time", 4),
+            Self::Unconfigured => shape(StatusCode::SERVICE_UNAVAILABLE, "E5301", "gateway has no configuration", 14),
+            Self::Closed => shape(StatusCode::SERVICE_UNAVAILABLE, "E5308", "route is closed at this node", 14),
+            Self::InvalidRule => shape(StatusCode::INTERNAL_SERVER_ERROR, "E5002", "route is not valid", 14),
+            Self::InvalidIngress => shape(StatusCode::SERVICE_UNAVAILABLE, "E5310", "route is not valid", 14),
+            Self::NotCached => shape(StatusCode::GATEWAY_TIMEOUT, "E5043", "response is not in the cache", 14),
+            Self::Range(_) => shape(StatusCode::RANGE_NOT_SATISFIABLE, "E4160", "range is beyond the end", 11),
+            Self::DeadlinePassed => shape(StatusCode::GATEWAY_TIMEOUT, "E5041", "deadline passed", 4),
+            Self::Loop => shape(StatusCode::LOOP_DETECTED, "E5080", "request goes in a loop", 13),
+            Self::UpgradeNotAllowed => shape(StatusCode::FORBIDDEN, "E4031", "upgrade not allowed on this route", 7),
+            Self::Call(CallRefusal::Path) => shape(StatusCode::NOT_FOUND, "E4042", "no method has this path", 12),
+            Self::Call(CallRefusal::Method(_)) => shape(StatusCode::METHOD_NOT_ALLOWED, "E4051", "path has other methods", 12),
+            Self::Call(CallRefusal::Content(_)) => shape(StatusCode::BAD_REQUEST, "E4002", "request does not fit the method", 3),
+            Self::Call(CallRefusal::TooLarge | CallRefusal::TextTooLarge) => {
+                shape(StatusCode::PAYLOAD_TOO_LARGE, "E4130", "request body too large", 8)
+            }
+            Self::Call(CallRefusal::MediaType(_) | CallRefusal::Coding(_)) => {
+                shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4150", "type or coding of the call not supported", 12)
+            }
+            Self::NoOperation(allowed) if allowed.is_empty() => shape(StatusCode::NOT_FOUND, "E4043", "no operation has this path", 12),
+            Self::NoOperation(_) => shape(StatusCode::METHOD_NOT_ALLOWED, "E4052", "path has other methods", 12),
+            Self::Body(fault) => body_fault::kind(fault),
+            Self::File(why) => why.kind(),
+            Self::Login(why) => why.kind(),
+            Self::Queue(why) => queue_refusal::kind(*why),
+            Self::ResponseBody => shape(StatusCode::BAD_GATEWAY, "E5024", "response cannot be changed", 13),
+            Self::Operation(why) => why.shape(),
+            Self::NoMethods => shape(StatusCode::SERVICE_UNAVAILABLE, "E5038", "methods of the service not known yet", 14),
+            Self::Answer(why) => {
+                shape(StatusCode::BAD_GATEWAY, "E5023", "answer cannot be translated", if why.is_too_large() { 8 } else { 13 })
+            }
+        }
+    }
+
+    pub fn status(&self) -> StatusCode {
+        self.shape().status
+    }
+
+    pub fn code(&self) -> &'static str {
+        self.shape().code
+    }
+
+    pub fn title(&self) -> &'static str {
+        self.shape().title
+    }
+
+    /// Returns the text that tells the caller what to do about the rejection. It discloses nothing about the services behind the gateway.
+    pub fn detail(&self) -> Cow<'static, str> {
+        let detail = match self {
+            Self::Underscore(name) => {
+                let ways = "underscores_in_headers = \"keep\" of the listener passes it on, and \"drop\" leaves it out";
+                return format!("the header `{name}` has an underscore in its name; {ways}").into();
+            }
+            Self::BadRequest(what) | Self::BadTarget(what) => what,
+            Self::Path(why) => why.detail(),
+            Self::Method => "this method is not forwarded",
+            Self::NotImplemented => "this method is not supported",
+            Self::HeadTooLarge => "send fewer or shorter header fields",
+            Self::UriTooLong => "send parameters in the body instead",
+            Self::Misdirected => "open a new connection for this host",
+            Self::NoRoute => "nothing is served at this address",
+            Self::Version(why) => return why.detail(),
+            Self::Overloaded { importance, .. } => {
+                return format!("not all requests of importance `{}` can be served now; try again later", importance.as_str()).into();
+            }
+            Self::VersionEnded => "this version of the API is not served any more",
+            Self::NetworkDenied => "requests from your network address are not allowed",
+            Self::Unidentified(AuthenticationRejection { why, .. }) => match why {
+                None => "send credentials, as WWW-Authenticate says",
+                Some(why) => return why.detail(),
+            },
+            Self::External(_) | Self::Processor(_) => "your request was not accepted",
+            Self::ExternalUnavailable | Self::ProcessorFailed => "try again later",
+            Self::Forbidden(AccessDenial::Role) => "the token lacks a role that this address requires",
+            Self::Forbidden(AccessDenial::Claim) => "the token lacks a claim that this address requires",
+            Self::Forbidden(AccessDenial::ClaimTooLong) => {
+                "you are in more groups than a token can list, and this address asks for groups; have the issuer send only those of the application"
+            }
+            Self::Forbidden(AccessDenial::Network) => "the API key may not be used from your network address",
+            Self::Forbidden(AccessDenial::Method) => "the API key may not be used with this method",
+            Self::Forbidden(AccessDenial::Scope) => "the credential lacks a scope that this address requires",
+            Self::TokenForbidden(why, _) => return Self::Forbidden(*why).detail(),
+            Self::Condition => "this address does not allow this request",
+            Self::Stale => "try again later",
+            Self::HeadTooSlow => "send the whole head at once",
+            Self::BodyTooLarge => "the body is larger than this address accepts (`max_body`)",
+            Self::BodyTooSlow => "the body paused for too long, or came slower than this address accepts",
+            Self::CallerGone => "the body ended before it was complete",
+            Self::Limited(limited) if limited.is_concurrent => "try again when one of your other requests has ended",
+            Self::Limited(_) | Self::NodeOverloaded(_) => "wait as long as Retry-After says",
+            Self::LimitKey => "send the value that the limit counts by",
+            Self::LoginThrottled(_) => "no password for this name is looked at before Retry-After has passed, not even the right one",
+            Self::Banned(_) => "requests of this caller are refused until Retry-After has passed",
+            Self::Unreachable => "try again later",
+            Self::BadGateway => "the service at this address sent no valid response",
+            Self::ResponseHeadTooLarge => "the service at this address has sent more or longer header fields than the gateway passes on",
+            Self::ConnectionsBusy | Self::ServiceFull | Self::WaitingFull | Self::BreakersOpen | Self::NoEndpoint | Self::NoCredentials => {
+                "try again later"
+            }
+            Self::Unconfigured | Self::Closed => "try again later",
+            Self::InvalidRule | Self::InvalidIngress => "those who run this address have to correct its configuration",
+            Self::NotCached => "send the request without `only-if-cached`",
+            Self::Range(_) => "ask for a range within the length that Content-Range gives",
+            Self::FirstByteTimeout | Self::DeadlinePassed => "the service at this address took too long to respond",
+            Self::Loop => "the service at this address leads back to the gateway, so the request would loop",
+            Self::UpgradeNotAllowed => "this address does not accept WebSockets",
+            Self::Call(CallRefusal::Path) => "the service at this address has no method with this path",
+            Self::NoOperation(allowed) if allowed.is_empty() => "the API at this address has no operation with this path",
+            Self::Body(fault) => return fault.to_string().into(),
+            Self::Operation(why) => why.detail(),
+            Self::File(why) => why.detail(),
+            Self::Login(why) => why.detail(),
+            Self::Queue(why) => queue_refusal::detail(*why),
+            Self::ResponseBody | Self::ResponseUnprocessed => {
+                "the service at this address has handled the request, and its response cannot be passed on"
+            }
+            Self::Call(CallRefusal::Method(_)) | Self::NoOperation(_) => "send the request with a method that Allow lists",
+            Self::Call(why) => return why.to_string().into(),
+            Self::NoMethods => "try again later",
+            Self::Answer(why) => why.as_str(),
+        };
+        detail.into()
+    }
+
+    /// Returns how long the caller has to wait before it tries again, for `Retry-After`.
+    pub fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Self::Limited(limited) => Some(limited.retry_after),
+            Self::LoginThrottled(wait) | Self::Banned(wait) | Self::NodeOverloaded(wait) | Self::Overloaded { retry_after: wait, .. } => {
+                Some(*wait)
+            }
+            Self::Queue(_) if self.status().is_server_error() => Some(queue_refusal::RETRY_AFTER),
+            _ => None,
+        }
+    }
+
+    /// Whether the connection closes after the response, because the rest of the request cannot be skipped.
+    fn closes_connection(&self) -> bool {
+        matches!(
+            self,
+            Self::BadRequest(_)
+                | Self::Underscore(_)
+                | Self::HeadTooSlow
+                | Self::HeadTooLarge
+                | Self::UriTooLong
+                | Self::BodyTooLarge
+                | Self::Call(CallRefusal::TooLarge | CallRefusal::TextTooLarge)
+                | Self::BodyTooSlow
+                | Self::CallerGone
+        )
+    }
+
+    /// If the caller is refused for want of a session: the `index` of the provider, and the reason.
+    pub(crate) fn ended_session(&self) -> Option<(u32, SessionFault)> {
+        match self {
+            Self::Unidentified(AuthenticationRejection { why: Some(CredentialRefusal::Session(provider, why)), .. }) => {
+                Some((*provider, *why))
+            }
+            _ => None,
+        }
+    }
+
+    /// Builds the response for the rejection: a problem document (RFC 9457), or a trailers-only response for gRPC callers.
+    pub(crate) fn into_response(self, context: &RequestContext, grpc: bool) -> Response<ResponseBody> {
+        if let (Self::External(refused) | Self::Processor(refused), false) = (&self, grpc) {
+            return Response::clone(refused).map(ResponseBody::whole);
+        }
+        let response = match self {
+            _ if grpc => self.grpc(context),
+            Self::Login(why) => why.page(context),
+            _ => self.problem(&self.shape(), context),
+        };
+        self.with_advice(response, context)
+    }
+
+    /// Adds the headers that say what the caller can do next, whatever the form of the error.
+    fn with_advice(&self, mut response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
+        let headers = response.headers_mut();
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        if let Some(wait) = self.retry_after() {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds_rounded_up(wait)));
+        }
+        match self {
+            Self::Limited(limited) => {
+                if let Some(fields) = &limited.fields {
+                    fields.clone().write_to(headers, context.wall_time());
+                }
+            }
+            Self::ConnectionsBusy
+            | Self::ServiceFull
+            | Self::WaitingFull
+            | Self::BreakersOpen
+            | Self::NoEndpoint
+            | Self::NoCredentials
+            | Self::NoMethods
+            | Self::Unconfigured
+            | Self::Closed
+            | Self::Stale
+            | Self::ProcessorFailed
+            | Self::ExternalUnavailable => {
+                headers.insert(header::RETRY_AFTER, HeaderValue::from(1_u64));
+            }
+            Self::Body(fault) if **fault == BodyFault::NoMemory => {
+                headers.insert(header::RETRY_AFTER, HeaderValue::from(1_u64));
+            }
+            Self::Unidentified(unidentified) => {
+                for challenge in &unidentified.challenges {
+                    headers.append(header::WWW_AUTHENTICATE, challenge.clone());
+                }
+            }
+            Self::TokenForbidden(_, challenge) => {
+                headers.insert(header::WWW_AUTHENTICATE, challenge.clone());
+            }
+            Self::Range(length) => {
+                headers.insert(header::CONTENT_RANGE, format!("bytes */{length}").try_into().expect("a number is a value"));
+            }
+            Self::File(FileRefusal::Method) => _ = headers.insert(header::ALLOW, HeaderValue::from_static("GET, HEAD")),
+            Self::Method => {
+                headers.insert(header::ALLOW, HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"));
+            }
+            Self::Call(CallRefusal::Method(allowed)) | Self::NoOperation(allowed) if !allowed.is_empty() => {
+                let allowed: Vec<_> = allowed.iter().map(Method::as_str).collect();
+                headers.extend(HeaderValue::from_str(&allowed.join(", ")).ok().map(|allowed| (header::ALLOW, allowed)));
+            }
+            _ => {}
+        }
+        if self.closes_connection() && context.is_h1() {
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+
+    fn problem(&self, shape: &RejectionKind, context: &RequestContext) -> Response<ResponseBody> {
+        // The quota problem type is IANA's; the others are documented by their code.
+        let limited = matches!(self, Self::Limited(_));
+        let kind = if limited { ProblemType::Quota } else { ProblemType::Code };
+        let (policies, errors): ([&str; 1], serde_json::Value);
+        let extra: &[(&str, ProblemValue<'_>)] = match self {
+            Self::Limited(limited) => {
+                policies = [limited.policy.as_str()];
+                &[
+                    ("violated-policies", ProblemValue::Texts(&policies)),
+                    ("retry_after_s", ProblemValue::Number(seconds_rounded_up(limited.retry_after))),
+                ]
+            }
+            Self::LoginThrottled(wait) | Self::Banned(wait) | Self::NodeOverloaded(wait) => {
+                &[("retry_after_s", ProblemValue::Number(seconds_rounded_up(*wait)))]
+            }
+            _ if !self.violations().is_empty() => {
+                errors = serde_json::json!(self.violations());
+                &[("errors", ProblemValue::Json(&errors))]
+            }
+            _ => &[],
+        };
+        let client = context.report.route.as_deref().and_then(|live| client_form::of(live, shape.title, &self.detail(), shape.code));
+        let with_client: Vec<_> = client.iter().flat_map(|it| it.members()).chain(extra.iter().copied()).collect();
+        let extra = &with_client[..];
+        let body = ProblemDocument {
+            status: shape.status,
+            code: shape.code,
+            kind: &kind.uri(shape.code),
+            title: shape.title,
+            detail: Some(&self.detail()),
+            request_id: context.request_id().as_str(),
+            trace_id: Some(&context.trace().trace_id.text()),
+            extra,
+        }
+        .to_json();
+        let head_only = context.method() == Method::HEAD;
+        let length = body.len();
+        let mut response = Response::new(ResponseBody::whole(if head_only { Bytes::new() } else { body }));
+        *response.status_mut() = shape.status;
+        let headers = response.headers_mut();
+        let content_type = client.and_then(|it| it.content_type()).unwrap_or(problem_document::CONTENT_TYPE);
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+        headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+        response
+    }
+}
+
+impl Rejection {
+    /// Converts the error from checking a request head into a rejection. `headers` are those of the request.
+    pub(crate) fn of_head(error: RequestHeadError, headers: &HeaderMap) -> Self {
+        if error == RequestHeadError::Underscore
+            && let Some(name) = head_checks::first_underscored(headers)
+        {
+            return Self::Underscore(name.clone());
+        }
+        match error {
+            RequestHeadError::MethodConnect => Self::NotImplemented,
+            RequestHeadError::MethodTrace => Self::Method,
+            RequestHeadError::TargetLength => Self::UriTooLong,
+            RequestHeadError::HeadSize | RequestHeadError::HeadCount => Self::HeadTooLarge,
+            error => Self::BadRequest(error.as_str()),
+        }
+    }
+}
+
+impl From<BreakerRefusal> for Rejection {
+    fn from(refused: BreakerRefusal) -> Self {
+        match refused {
+            BreakerRefusal::EndpointFull | BreakerRefusal::ServiceFull => Self::ServiceFull,
+            BreakerRefusal::WaitingFull => Self::WaitingFull,
+            BreakerRefusal::HalfOpen | BreakerRefusal::Open => Self::BreakersOpen,
+            BreakerRefusal::NoEndpoint => Self::NoEndpoint,
+        }
+    }
+}
+
+impl From<TargetError> for Rejection {
+    fn from(error: TargetError) -> Self {
+        Self::Path(PathRefusal::Target(error))
+    }
+}
+
+enum ProblemType {
+    Quota,
+    Code,
+}
+
+impl ProblemType {
+    fn uri(&self, code: &'static str) -> Cow<'static, str> {
+        match self {
+            Self::Quota => "https://iana.org/assignments/http-problem-types#quota-exceeded".into(),
+            Self::Code => format!("/errors/{code}").into(),
+        }
+    }
+}

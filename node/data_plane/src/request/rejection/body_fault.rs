@@ -1,0 +1,39 @@
+//! Rejections for bodies and parameters that a route checks or changes.
+
+use super::{Rejection, RejectionKind, shape};
+use crate::bodies::fault::{BodyFault, Violation};
+use config::TemplateFailure;
+use http::StatusCode;
+
+impl From<BodyFault> for Rejection {
+    fn from(fault: BodyFault) -> Self {
+        Self::Body(Box::new(fault))
+    }
+}
+
+impl Rejection {
+    /// Returns where a request does not fit its schemas. Empty for other rejections.
+    pub fn violations(&self) -> &[Violation] {
+        if let Self::Body(fault) = self
+            && let BodyFault::Invalid(violations) = &**fault
+        {
+            return violations;
+        }
+        &[]
+    }
+}
+
+pub(super) fn kind(fault: &BodyFault) -> RejectionKind {
+    match fault {
+        BodyFault::Invalid(_) => shape(StatusCode::BAD_REQUEST, "E4003", "request does not fit its schema", 3),
+        BodyFault::Template(TemplateFailure::Malformed) => shape(StatusCode::INTERNAL_SERVER_ERROR, "E5001", "template has failed", 13),
+        BodyFault::Damaged | BodyFault::Partial | BodyFault::Json(_) | BodyFault::Form | BodyFault::Template(_) => {
+            shape(StatusCode::BAD_REQUEST, "E4004", "request body cannot be read", 3)
+        }
+        BodyFault::MediaType(_) | BodyFault::Coding => {
+            shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4151", "type or coding of the body not supported", 12)
+        }
+        BodyFault::TooLarge | BodyFault::TooManyValues => Rejection::BodyTooLarge.shape(),
+        BodyFault::NoMemory => shape(StatusCode::SERVICE_UNAVAILABLE, "E5302", "gateway has no memory for the body", 14),
+    }
+}

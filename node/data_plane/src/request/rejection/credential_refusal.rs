@@ -1,0 +1,80 @@
+//! The reasons for which a credential is refused, as callers, operators and metrics get them.
+
+use crate::live::auth::PasswordRefusal;
+use actors::credentials::{
+    api_keys::KeyRefusal, certificate::CertificateRefusal, session::SessionFault, token_verifier::TokenRefusal, webhook::SignatureRefusal,
+};
+use std::borrow::Cow;
+
+/// Why a caller's credential is not accepted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CredentialRefusal {
+    Key(KeyRefusal),
+    Token(TokenRefusal),
+    Password(PasswordRefusal),
+    Signature(SignatureRefusal),
+    Certificate(CertificateRefusal),
+    /// The session is missing or not valid. The number is the `index` of the provider at which a browser could sign in.
+    Session(u32, SessionFault),
+    /// The credential is in a cookie that a page of another origin has had the browser send.
+    ForeignOrigin,
+}
+
+impl CredentialRefusal {
+    /// Returns the `result` label of this refusal in metrics.
+    pub(crate) fn as_str(&self) -> &'static str {
+        match self {
+            Self::Key(why) => why.as_str(),
+            Self::Token(why) => why.as_str(),
+            Self::Password(PasswordRefusal::Malformed) => "malformed",
+            Self::Password(_) => "wrong_password",
+            Self::Signature(why) => why.as_str(),
+            Self::Certificate(why) => why.as_str(),
+            Self::Session(_, why) => why.as_str(),
+            Self::ForeignOrigin => "foreign_origin",
+        }
+    }
+
+    /// Tells operators what is wrong with the credential, with the values that do not fit. `None` where there is nothing to add to the
+    /// result.
+    pub fn operator_text(&self) -> Option<String> {
+        match self {
+            Self::Token(why) => Some(why.to_string()),
+            Self::Certificate(why) => Some(why.to_string()),
+            Self::Signature(why) => Some(why.caller_text()),
+            Self::Session(_, why) => Some(why.text().into()),
+            Self::ForeignOrigin => {
+                Some("the cookie does not count: `Origin` is not the host's own, nor named in `cors.origins`".to_string())
+            }
+            Self::Key(_) | Self::Password(_) => None,
+        }
+    }
+
+    /// Whether the refused credential was valid at an earlier time.
+    pub(super) fn has_ended(&self) -> bool {
+        match self {
+            Self::Key(why) => *why != KeyRefusal::Unknown,
+            Self::Token(why) => matches!(why, TokenRefusal::Expired { .. }),
+            Self::Certificate(why) => *why == CertificateRefusal::Expired,
+            Self::Session(_, why) => !matches!(why, SessionFault::Missing | SessionFault::Damaged),
+            Self::Password(_) | Self::Signature(_) | Self::ForeignOrigin => false,
+        }
+    }
+
+    pub(super) fn detail(&self) -> Cow<'static, str> {
+        Cow::Borrowed(match self {
+            Self::Signature(why) => return why.caller_text().into(),
+            Self::Key(KeyRefusal::Unknown) => "the API key is not known",
+            Self::Key(KeyRefusal::Revoked) => "the API key was revoked",
+            Self::Key(KeyRefusal::Expired) => "the API key has expired",
+            Self::Key(KeyRefusal::Disabled) => "the API key is disabled",
+            Self::Token(why) => why.caller_text(),
+            Self::Certificate(why) => why.caller_text(),
+            Self::Password(PasswordRefusal::Malformed) => "the credentials are not a name and a password in the scheme Basic",
+            Self::Password(_) => "the name or the password is wrong",
+            Self::Session(_, SessionFault::Missing) => "sign in, or send credentials, as WWW-Authenticate says",
+            Self::Session(..) => "the session is not valid any more; load the page again to sign in",
+            Self::ForeignOrigin => "a cookie does not count for this request from a page of another origin",
+        })
+    }
+}

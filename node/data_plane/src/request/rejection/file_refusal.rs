@@ -1,0 +1,34 @@
+//! The errors of a route with `files`.
+
+use super::{RejectionKind, shape};
+use http::StatusCode;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileRefusal {
+    /// The file does not exist, or is not served. Both look alike, so that callers do not learn of such a file.
+    Missing,
+    Method,
+    /// `If-Match` or `If-Unmodified-Since` is not met.
+    Changed,
+    Unreadable,
+}
+
+impl FileRefusal {
+    pub(super) fn kind(self) -> RejectionKind {
+        match self {
+            Self::Missing => shape(StatusCode::NOT_FOUND, "E4045", "no such file", 12),
+            Self::Method => shape(StatusCode::METHOD_NOT_ALLOWED, "E4053", "files can only be read", 12),
+            Self::Changed => shape(StatusCode::PRECONDITION_FAILED, "E4120", "file has changed", 9),
+            Self::Unreadable => shape(StatusCode::SERVICE_UNAVAILABLE, "E5307", "file cannot be read", 14),
+        }
+    }
+
+    pub(super) fn detail(self) -> &'static str {
+        match self {
+            Self::Missing => "there is no file at this address",
+            Self::Method => "send the request with a method that Allow lists",
+            Self::Changed => "ask for the whole file again",
+            Self::Unreadable => "try again later",
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Why a route with `operations_by` or `mcp` refuses a request.
+
+use super::{RejectionKind, shape};
+use crate::bodies::operation_name::UnclearBody;
+use http::StatusCode;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OperationRefusal {
+    Unclear(UnclearBody),
+    /// The body is not plain JSON in UTF-8.
+    MediaType,
+    Unknown,
+    /// The MCP tool is not known. This is no 404, which would make a client begin a new session.
+    UnknownTool,
+    /// No endpoint matches the mark in the MCP session id.
+    SessionGone,
+    /// An MCP route that is open to all callers and hosts is called by a web page with an unknown `Origin`.
+    ForeignOrigin,
+}
+
+impl OperationRefusal {
+    pub(super) fn shape(self) -> RejectionKind {
+        match self {
+            Self::Unclear(_) => shape(StatusCode::BAD_REQUEST, "E4005", "body can be read in two ways", 3),
+            Self::MediaType => shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, "E4152", "body is not plain JSON", 12),
+            Self::Unknown => shape(StatusCode::NOT_FOUND, "E4046", "no such operation", 12),
+            Self::UnknownTool => shape(StatusCode::BAD_REQUEST, "E4006", "no such tool", 12),
+            Self::ForeignOrigin => shape(StatusCode::FORBIDDEN, "E4300", "origin is not allowed", 7),
+            Self::SessionGone => shape(StatusCode::NOT_FOUND, "E4047", "session has ended", 5),
+        }
+    }
+
+    pub(super) fn detail(self) -> &'static str {
+        match self {
+            Self::Unclear(why) => why.detail(),
+            Self::MediaType => "send the body with one `Content-Type: application/json`, in UTF-8, and without `Content-Encoding`",
+            Self::Unknown => "the body names no model or operation that is served at this address",
+            Self::UnknownTool => "this tool is not served at this address",
+            Self::ForeignOrigin => "pages of this origin may not call this server",
+            Self::SessionGone => "the server of this session is gone; initialize a new session",
+        }
+    }
+}
+
+impl From<UnclearBody> for super::Rejection {
+    fn from(why: UnclearBody) -> Self {
+        Self::Operation(OperationRefusal::Unclear(why))
+    }
+}

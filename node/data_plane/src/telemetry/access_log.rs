@@ -1,0 +1,275 @@
+//! The access log: one line for each request, in JSON unless the configuration has another format.
+//!
+//! A line is encoded on the thread of its request and appended to that thread's buffer in memory. [`AccessLog::run`] writes the
+//! buffers to their target. If that is too slow, the buffers fill, and lines that do not fit are dropped and counted. Requests never wait
+//! for the target.
+//!
+//! Lines of one thread stay in order; lines of different threads may not.
+//!
+//! An `ExportQueue` has the same lines for a collector, if `[telemetry.otlp]` says so.
+
+mod attempts;
+mod format;
+mod line;
+mod query;
+
+pub use attempts::{AttemptOutcome, AttemptRecord};
+pub(crate) use format::{FieldValue, Logged};
+pub use line::*;
+
+use super::{
+    metrics::Counter,
+    otlp::{ExportQueue, encode_audit_line, encode_line, encode_unreadable_line},
+};
+use cluster::{Disk, WorkQueue, World, lock, offload_in_order, per_worker::WORKER_SLOTS};
+use config::AccessLogTarget;
+use std::{
+    cell::RefCell,
+    io::{self, Write},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, SystemTime},
+};
+use tokio::sync::Notify;
+
+/// Longest time that a line stays in a buffer.
+pub const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The number of bytes in one buffer from which it is written without waiting for `FLUSH_INTERVAL`.
+const FLUSH_SIZE: usize = 64 * 1024;
+
+/// Size of one buffer, in bytes.
+const BUFFER_MAX: usize = 1024 * 1024;
+
+/// Memory that a thread keeps for encoding after a long line, in bytes.
+const SCRATCH_MAX: usize = 16 * 1024;
+
+/// Buffered lines and their target. One for each node, across all revisions.
+#[derive(Debug)]
+pub struct AccessLog {
+    buffers: Box<[LineBuffer]>,
+    /// Index of the buffer for the next thread.
+    next: AtomicUsize,
+    /// Notified when there are lines to write.
+    work_available: Notify,
+    failure: Mutex<Option<String>>,
+    /// Notified when there are [`FLUSH_SIZE`] bytes to write.
+    enough: Notify,
+    target: Mutex<LogDestination>,
+    dropped: Counter,
+    pub(crate) exported: Arc<ExportQueue>,
+    is_exported: AtomicBool,
+}
+
+/// A buffer of encoded log lines. It is aligned so that two threads do not share a cache line.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct LineBuffer(Mutex<Vec<u8>>);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum LogDestination {
+    Nowhere,
+    Stdout,
+    File(std::path::PathBuf),
+}
+
+struct LineScratch {
+    text: Vec<u8>,
+    /// Index of the buffer that this thread uses.
+    home: Option<usize>,
+}
+
+thread_local! {
+    static SCRATCH: RefCell<LineScratch> = const { RefCell::new(LineScratch { text: Vec::new(), home: None }) };
+}
+
+impl AccessLog {
+    /// Creates the access log. `threads` is the number of threads that write at the same time; `dropped` counts dropped lines.
+    pub(crate) fn new(threads: usize, dropped: Counter, exported: Arc<ExportQueue>) -> Self {
+        Self {
+            buffers: (0..threads.clamp(1, WORKER_SLOTS)).map(|_| LineBuffer::default()).collect(),
+            next: AtomicUsize::new(0),
+            work_available: Notify::new(),
+            failure: Mutex::default(),
+            enough: Notify::new(),
+            target: Mutex::new(LogDestination::Nowhere),
+            dropped,
+            exported,
+            is_exported: AtomicBool::new(false),
+        }
+    }
+
+    /// Sets whether lines of the audit log go to a collector, too. For requests their [`AccessLogPolicy`] says it.
+    pub fn set_exported(&self, is_exported: bool) {
+        self.is_exported.store(is_exported, Relaxed);
+    }
+
+    /// Sets the target, also for lines that are already buffered. If the log is turned off, these still go to the old target.
+    pub fn send_to(&self, to: &AccessLogTarget) {
+        let target = match to {
+            AccessLogTarget::Off => return,
+            AccessLogTarget::Stdout => LogDestination::Stdout,
+            AccessLogTarget::File(path) => LogDestination::File(path.clone()),
+        };
+        *lock(&self.target) = target;
+    }
+
+    /// Buffers the line of a request. The caller has checked that the policy wants it.
+    pub fn write(&self, policy: &AccessLogPolicy, line: &AccessLogLine<'_>) {
+        SCRATCH.with_borrow_mut(|scratch| {
+            let home = *scratch.home.get_or_insert_with(|| self.next.fetch_add(1, Relaxed));
+            if policy.writes_default_line {
+                scratch.text.clear();
+                policy.encode(line, &mut scratch.text);
+                if !self.buffer_line(home, &scratch.text) {
+                    self.dropped.add(1);
+                }
+            }
+            if policy.has_other_forms {
+                self.write_other_forms(policy, line, home, &mut scratch.text);
+            }
+            scratch.text.shrink_to(SCRATCH_MAX);
+        });
+    }
+
+    #[inline(never)]
+    fn write_other_forms(&self, policy: &AccessLogPolicy, line: &AccessLogLine<'_>, home: usize, text: &mut Vec<u8>) {
+        if let Some(format) = &policy.format {
+            text.clear();
+            format.encode(policy, Logged::Request(line), text);
+            if !self.buffer_line(home, text) {
+                self.dropped.add(1);
+            }
+        }
+        if policy.is_exported {
+            text.clear();
+            encode_line(policy, line, text);
+            self.exported.add(text, 1, home);
+        }
+    }
+
+    /// Buffers a line about requests that could not be parsed.
+    pub(crate) fn write_unreadable(&self, policy: &AccessLogPolicy, line: &UnreadableLine) {
+        let mut text = Vec::with_capacity(512);
+        if let Some(format) = &policy.format {
+            format.encode(policy, Logged::Unreadable(line), &mut text);
+            self.append(&text);
+        } else if policy.writes_default_line {
+            policy.encode_unreadable(line, &mut text);
+            self.append(&text);
+        }
+        if policy.is_exported {
+            text.clear();
+            encode_unreadable_line(policy, line, &mut text);
+            self.exported.add(&text, 1, 0);
+        }
+    }
+
+    /// Buffers a line of the audit log, which ends with a line feed.
+    pub(crate) fn write_audit(&self, wall: SystemTime, line: &str) {
+        self.append(line.as_bytes());
+        if self.is_exported.load(Relaxed) {
+            let mut record = Vec::with_capacity(512);
+            encode_audit_line(wall, line.trim_end(), &mut record);
+            self.exported.add(&record, 1, 0);
+        }
+    }
+
+    /// Buffers encoded lines. Without an access log, they are discarded.
+    fn append(&self, lines: &[u8]) {
+        if *lock(&self.target) != LogDestination::Nowhere && !self.buffer_line(0, lines) {
+            self.dropped.add(1);
+        }
+    }
+
+    /// Appends a line to a buffer, and returns whether there was room. Other threads hold the lock only to add a line or to exchange the
+    /// buffer.
+    fn buffer_line(&self, home: usize, text: &[u8]) -> bool {
+        let mut buffer = lock(&self.buffers[home % self.buffers.len()].0);
+        let before = buffer.len();
+        if before + text.len() > BUFFER_MAX {
+            return false;
+        }
+        buffer.extend_from_slice(text);
+        drop(buffer);
+        if before == 0 {
+            self.work_available.notify_one();
+        }
+        if before < FLUSH_SIZE && before + text.len() >= FLUSH_SIZE {
+            self.enough.notify_one();
+        }
+        true
+    }
+
+    /// Writes buffered lines until the future is dropped. Calls `on_error` for the first error after a success.
+    pub async fn run(&self, world: &dyn World, on_error: impl Fn(&io::Error)) {
+        // A task that was restarted may have taken the notice of lines that it has not written.
+        if self.buffers.iter().any(|buffer| !lock(&buffer.0).is_empty()) {
+            self.work_available.notify_one();
+        }
+        loop {
+            self.work_available.notified().await;
+            // The timeout and enough lines are handled alike.
+            let _ = tokio::time::timeout(FLUSH_INTERVAL, self.enough.notified()).await;
+            let error = self.flush(world).await.err();
+            let before = std::mem::replace(&mut *lock(&self.failure), error.as_ref().map(io::Error::to_string));
+            if let (Some(error), None) = (&error, before) {
+                on_error(error);
+            }
+        }
+    }
+
+    /// Why the last lines could not be written.
+    pub fn failure(&self) -> Option<String> {
+        lock(&self.failure).clone()
+    }
+
+    /// Writes all buffered lines now. A node does so at its end, and the caller limits the time. Lines that cannot be written are dropped
+    /// and counted.
+    pub async fn flush(&self, world: &dyn World) -> io::Result<()> {
+        let taken: Vec<Vec<u8>> = self.buffers.iter().map(LineBuffer::take).filter(|lines| !lines.is_empty()).collect();
+        if taken.is_empty() {
+            return Ok(());
+        }
+        let (disk, target, dropped) = (world.disk(), lock(&self.target).clone(), self.dropped.clone());
+        offload_in_order(world, WorkQueue::AccessLog, move || {
+            let mut outcome = Ok(());
+            for lines in taken {
+                if let Err(error) = target.append(&*disk, &lines) {
+                    dropped.add(lines.iter().filter(|byte| **byte == b'\n').count() as u64);
+                    outcome = Err(error);
+                }
+            }
+            outcome
+        })
+        .await
+    }
+}
+
+impl LineBuffer {
+    fn take(&self) -> Vec<u8> {
+        let mut lines = lock(&self.0);
+        // The next lines will need about as much space. With exactly as much, every second buffer would be copied to grow.
+        let next = Vec::with_capacity(lines.len() + lines.len() / 2);
+        std::mem::replace(&mut lines, next)
+    }
+}
+
+impl LogDestination {
+    fn append(&self, disk: &dyn Disk, lines: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Nowhere => Err(io::Error::new(io::ErrorKind::NotFound, "the access log has no target")),
+            Self::File(path) => disk.append(path, lines),
+            Self::Stdout => {
+                let mut stdout = io::stdout().lock();
+                stdout.write_all(lines)?;
+                stdout.flush()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,78 @@
+//! Logs once that file descriptors for connections have run out, and how to get more.
+
+use super::log;
+use cluster::lock;
+use rustix::io::Errno;
+use std::{
+    fmt, io,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+/// A shortage ends when accepting has not failed for this long. During a shortage single connections are still accepted.
+const OVER_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub struct DescriptorShortage {
+    /// When accepting failed last.
+    last: Mutex<Option<Instant>>,
+}
+
+/// Which limit on descriptors was reached.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ShortageScope {
+    Process { limit: u64 },
+    Machine,
+}
+
+impl DescriptorShortage {
+    /// Handles an error of accepting a connection.
+    pub fn accept_failed(&self, error: &io::Error, now: Instant) {
+        let limit = || rlimit::Resource::NOFILE.get_soft().unwrap_or_default();
+        let scope = match error.raw_os_error().map(Errno::from_raw_os_error) {
+            Some(Errno::MFILE) => ShortageScope::Process { limit: limit() },
+            Some(Errno::NFILE) => ShortageScope::Machine,
+            _ => return,
+        };
+        if self.begins(now) {
+            log::write_line(scope);
+        }
+    }
+
+    pub fn is_current(&self, now: Instant) -> bool {
+        lock(&self.last).is_some_and(|last| now.saturating_duration_since(last) < OVER_AFTER)
+    }
+
+    fn begins(&self, now: Instant) -> bool {
+        let last = lock(&self.last).replace(now);
+        last.is_none_or(|last| now.saturating_duration_since(last) >= OVER_AFTER)
+    }
+}
+
+impl fmt::Display for ShortageScope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (what, help) = match self {
+            Self::Process { limit } => (
+                format!("all {limit} file descriptors of this process"),
+                "raise LimitNOFILE= of its systemd unit, or `ulimit -n` where it is started, or lower max_connections of [node]",
+            ),
+            Self::Machine => ("all file descriptors of this machine".into(), "raise the sysctl fs.file-max"),
+        };
+        write!(f, "connections: {what} are in use, and new connections wait until others end; {help}")
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "an instant to count from")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_shortage_is_logged_once() {
+        let shortage = DescriptorShortage::default();
+        let start = Instant::now();
+        let logged =
+            [0, 50, 100, 9_000, 18_000, 28_000, 28_050, 60_000].map(|millis| shortage.begins(start + Duration::from_millis(millis)));
+        assert_eq!(logged, [true, false, false, false, false, true, false, true]);
+    }
+}

@@ -1,0 +1,200 @@
+//! Remembers what happened on this node, for a timeline of the whole cluster: members that came and went, changed configurations, endpoints
+//! that failed, limits that refused.
+//!
+//! Events are rare, and no request adds one. What the node logs on standard error as well is added by the same call. All else is found by
+//! comparing published state once a second (`admin/watch.rs`). Each kind has a part of the memory of its own, so that an endpoint that fails all
+//! the time does not push out who has changed the configuration.
+
+use super::log;
+use cluster::lock;
+use std::{
+    collections::VecDeque,
+    sync::{Mutex, MutexGuard},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// The most events of one kind that the event log keeps. `BYTES_MAX` is the most bytes that they may take.
+const EVENTS_MAX: usize = 1_000;
+const BYTES_MAX: usize = 128 * 1024;
+
+/// The most characters that are kept of an event's text.
+const TEXT_MAX: usize = 500;
+
+/// The bytes that an event takes in addition to its strings.
+const OVERHEAD: usize = size_of::<(u64, Event)>();
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum EventKind {
+    Node,
+    Member,
+    Config,
+    Endpoint,
+    Limit,
+    Certificate,
+    Actor,
+    Problem,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Event {
+    pub kind: EventKind,
+    /// One word that says what happened in the event.
+    pub what: &'static str,
+    /// The subject of the event: the name of a member, endpoint, limit or the like. Nodes that report the same `what` about the same
+    /// subject have seen the same event.
+    pub about: String,
+    pub text: String,
+    /// How many requests were refused.
+    pub refused: Option<u64>,
+    pub at: SystemTime,
+}
+
+#[derive(Debug, Default)]
+pub struct EventLog(Mutex<Parts>);
+
+#[derive(Debug, Default)]
+struct Parts {
+    by_kind: [Part; EventKind::ALL.len()],
+    last_id: u64,
+}
+
+/// The events of one kind with their ids, in the order in which they were added.
+#[derive(Debug, Default)]
+struct Part {
+    events: VecDeque<(u64, Event)>,
+    bytes: usize,
+    /// The time of the last event that was evicted to make room.
+    forgotten: Option<SystemTime>,
+}
+
+impl EventKind {
+    /// All kinds of events, in the order of their parts of the event log.
+    pub const ALL: [Self; 8] =
+        [Self::Node, Self::Member, Self::Config, Self::Endpoint, Self::Limit, Self::Certificate, Self::Actor, Self::Problem];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Node => "node",
+            Self::Member => "member",
+            Self::Config => "config",
+            Self::Endpoint => "endpoint",
+            Self::Limit => "limit",
+            Self::Certificate => "certificate",
+            Self::Actor => "actor",
+            Self::Problem => "problem",
+        }
+    }
+
+    pub fn of(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.name() == name)
+    }
+}
+
+impl Event {
+    pub fn new(kind: EventKind, what: &'static str, about: impl Into<String>, text: impl Into<String>, at: SystemTime) -> Self {
+        Self { kind, what, about: about.into(), text: text.into(), refused: None, at }
+    }
+
+    fn bytes(&self) -> usize {
+        self.about.len() + self.text.len() + OVERHEAD
+    }
+}
+
+impl EventLog {
+    /// Adds an event and writes its text to the node's own log, as a line that begins with `area`.
+    pub fn log(&self, area: &str, event: Event) {
+        log::write_line(format_args!("{area}: {}", event.text));
+        self.add(event);
+    }
+
+    /// Adds an event to the event log, and evicts the oldest events of its kind if there is no room.
+    pub fn add(&self, mut event: Event) {
+        if let Some((end, _)) = event.text.char_indices().nth(TEXT_MAX) {
+            event.text.truncate(end);
+            event.text.push('…');
+        }
+        let mut parts = self.parts();
+        // Ids begin with the time, so that those of a restarted node are new.
+        let micros = event.at.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        parts.last_id = (parts.last_id + 1).max(u64::try_from(micros).unwrap_or_default());
+        let id = parts.last_id;
+        let part = &mut parts.by_kind[event.kind as usize];
+        part.bytes += event.bytes();
+        part.events.push_back((id, event));
+        while part.events.len() > EVENTS_MAX || part.bytes > BYTES_MAX {
+            let Some((_, oldest)) = part.events.pop_front() else { break };
+            part.bytes -= oldest.bytes();
+            part.forgotten = part.forgotten.max(Some(oldest.at));
+        }
+    }
+
+    /// All events with their ids, by kind.
+    pub fn all(&self) -> Vec<(u64, Event)> {
+        self.parts().by_kind.iter().flat_map(|part| part.events.iter().cloned()).collect()
+    }
+
+    /// Returns the kinds of which events were evicted, each with the time of the last evicted one.
+    pub fn forgotten(&self) -> Vec<(EventKind, SystemTime)> {
+        let parts = self.parts();
+        EventKind::ALL.into_iter().zip(&parts.by_kind).filter_map(|(kind, part)| Some((kind, part.forgotten?))).collect()
+    }
+
+    fn parts(&self) -> MutexGuard<'_, Parts> {
+        lock(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn event(kind: EventKind, second: u64, text: &str) -> Event {
+        Event::new(kind, "happened", "x", text, UNIX_EPOCH + Duration::from_secs(second))
+    }
+
+    #[test]
+    fn many_events_of_one_kind_leave_the_others_alone() {
+        let log = EventLog::default();
+        log.add(event(EventKind::Config, 1, "reloaded"));
+        for second in 2..5_000 {
+            log.add(event(EventKind::Endpoint, second, "ejected"));
+        }
+        let all = log.all();
+        assert_eq!(all.iter().filter(|(_, event)| event.kind == EventKind::Config).count(), 1);
+        assert_eq!(all.len(), 1 + log.parts().by_kind[EventKind::Endpoint as usize].events.len());
+        assert_eq!(all.last().map(|(_, event)| event.at), Some(UNIX_EPOCH + Duration::from_secs(4_999)));
+        let oldest = all.iter().find(|(_, event)| event.kind == EventKind::Endpoint).map(|(_, event)| event.at).expect("it has some");
+        assert_eq!(log.forgotten(), [(EventKind::Endpoint, oldest - Duration::from_secs(1))]);
+    }
+
+    #[test]
+    fn the_memory_is_bounded_by_number_and_bytes() {
+        let log = EventLog::default();
+        for second in 0..3_000 {
+            log.add(event(EventKind::Node, second, ""));
+            log.add(event(EventKind::Member, second, &"é".repeat(100_000)));
+        }
+        let parts = log.parts();
+        assert_eq!(parts.by_kind[EventKind::Node as usize].events.len(), EVENTS_MAX);
+        let long = &parts.by_kind[EventKind::Member as usize];
+        assert!(long.bytes <= BYTES_MAX && long.events.len() > 50, "{} in {}", long.events.len(), long.bytes);
+        assert_eq!(long.bytes, long.events.iter().map(|(_, event)| event.bytes()).sum::<usize>());
+    }
+
+    #[test]
+    fn ids_only_rise_even_if_the_clock_is_set_back() {
+        let log = EventLog::default();
+        for second in [5, 3, 3, 9] {
+            log.add(event(EventKind::Node, second, ""));
+        }
+        let ids: Vec<u64> = log.all().into_iter().map(|(id, _)| id).collect();
+        assert_eq!(ids, [5_000_000, 5_000_001, 5_000_002, 9_000_000]);
+    }
+
+    #[test]
+    fn a_kind_is_found_by_its_name() {
+        assert!(EventKind::ALL.iter().enumerate().all(|(at, kind)| *kind as usize == at && EventKind::of(kind.name()) == Some(*kind)));
+        assert_eq!(EventKind::of("breaker"), None);
+    }
+}

@@ -1,0 +1,56 @@
+//! Hints tell an operator which setting would have let a request pass. The node's log gets each once for a route.
+
+use super::log;
+use cluster::{lock, stable_hash};
+use std::{collections::HashSet, sync::Mutex};
+
+/// The most hints that the node's log gets. Further hints are shown only with their requests.
+const LOGGED_MAX: usize = 1_000;
+
+#[derive(Clone, Debug)]
+pub struct Hint {
+    /// Identifies the kind of hint. It is equal for hints that differ only in what a caller has sent.
+    pub(crate) topic: &'static str,
+    pub text: String,
+}
+
+impl Hint {
+    /// The setting that would let the request pass, if it is a limit or a default of shoal. Guards and faults of endpoints have none.
+    pub(crate) fn setting(&self) -> Option<&'static str> {
+        Some(match self.topic {
+            "max_body" | "encoded_slash" | "semicolon" | "double_escape" | "websocket" => self.topic,
+            "path" => "transparent",
+            "underscores_refused" => "underscores_in_headers",
+            "uri_size" => "bounds.uri_size",
+            "head_size" => "bounds.head_size",
+            "head_timeout" => "bounds.head_timeout",
+            "body_idle" => "bounds.body_idle",
+            "write_stall" => "bounds.write_stall",
+            "first_byte" => "deadlines.first_byte",
+            "total" => "deadlines.total",
+            "idle" => "deadlines.idle",
+            "max_connections" | "max_waiting" => "pool.max_connections",
+            "max_requests" => "breaker",
+            _ => return None,
+        })
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct HintLog {
+    logged: Mutex<HashSet<u64>>,
+}
+
+impl HintLog {
+    pub(crate) fn write_once(&self, hint: &Hint, route: Option<&str>, request_id: &str) {
+        if self.is_first(hint, route) {
+            let route = route.map(|route| format!("route {route}, ")).unwrap_or_default();
+            log::write_line(format_args!("hint: {} ({route}request {request_id}; logged once)", hint.text));
+        }
+    }
+
+    fn is_first(&self, hint: &Hint, route: Option<&str>) -> bool {
+        let mut logged = lock(&self.logged);
+        logged.len() < LOGGED_MAX && logged.insert(stable_hash(&[hint.topic.as_bytes(), route.unwrap_or_default().as_bytes()]))
+    }
+}

@@ -1,0 +1,110 @@
+//! Every kind of problem, with its severity, its title and the command that tells more. docs/reference/problems.md says when each is raised.
+
+use api::problems::Severity;
+use std::time::Duration;
+
+pub struct KindFacts {
+    /// The problem's name in the admin API and in `shoal_problems`. A released name does not change.
+    pub name: &'static str,
+    pub severity: Severity,
+    /// How long a new problem is not shown, because it also happens for a moment when all is well.
+    pub(crate) delay: Duration,
+    /// The problem's title, which is followed by its subjects.
+    pub title: &'static str,
+    /// The command that tells more about the problem, without the program's name.
+    pub next: &'static str,
+}
+
+macro_rules! kinds {
+    ($($kind:ident $name:literal $severity:ident $delay:literal $title:literal $next:literal;)*) => {
+        /// The kinds of problems, in the order in which they are shown: causes before their effects.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum ProblemKind {
+            $($kind,)*
+        }
+
+        impl ProblemKind {
+            pub const ALL: &[Self] = &[$(Self::$kind,)*];
+
+            pub fn facts(self) -> KindFacts {
+                let (name, severity, delay, title, next) = match self {
+                    $(Self::$kind => ($name, Severity::$severity, $delay, $title, $next),)*
+                };
+                KindFacts { name, severity, delay: Duration::from_secs(delay), title, next }
+            }
+        }
+    };
+}
+
+kinds! {
+    NodeNotReady "node_not_ready" Problem 0 "nodes that are not ready" "events";
+    MemberGone "member_gone" Problem 0 "nodes that are down or cut off" "members --views";
+    MemberSilent "member_silent" Problem 0 "nodes that have not said in time how they are" "members";
+    ViewsDisagree "views_disagree" Problem 10 "nodes that some others cannot reach" "members --views";
+    ClockWrong "clock_wrong" Problem 0 "nodes whose clock is wrong" "members";
+    DiskFailing "disk_failing" Problem 0 "nodes that cannot write to their disk" "events";
+    NodeOverloaded "node_overloaded" Problem 0 "nodes that are overloaded and refuse requests" "events --kind node";
+    OutOfDescriptors "out_of_descriptors" Problem 0 "nodes that are out of file descriptors" "events";
+    ListenerFull "listener_full" Problem 0 "listeners that refuse connections" "members";
+    ActorDown "actor_down" Problem 0 "actors that fail again and again" "actors";
+    ReloadRefused "reload_refused" Problem 0 "nodes that have refused their file and serve the one before" "events --kind config";
+    DocumentHeld "document_held" Problem 0 "documents that a node cannot serve" "config conflicts";
+    ObjectNotServed "object_not_served" Problem 0 "Kubernetes objects with a rule that is closed or missing" "routes";
+    KubernetesFailing "kubernetes_failing" Problem 0 "watches of Kubernetes that fail" "events --kind config";
+    ServiceDown "service_down" Problem 0 "services without an endpoint that works" "upstreams";
+    ServiceEmpty "service_empty" Problem 5 "services without any endpoint" "upstreams";
+    EndpointFailing "endpoint_failing" Problem 0 "endpoints that fail" "upstreams";
+    EndpointSlow "endpoint_slow" Problem 0 "endpoints that are much slower than the others" "upstreams";
+    DiscoveryFailing "discovery_failing" Problem 5 "names of endpoints that cannot be resolved" "upstreams";
+    ServiceOverloaded "service_overloaded" Problem 0 "services that are overloaded" "upstreams";
+    CredentialsFailing "credentials_failing" Problem 0 "services for which no token can be fetched" "upstreams";
+    MethodsUnknown "methods_unknown" Problem 0 "gRPC services that do not describe their methods" "upstreams";
+    ServerErrors "server_errors" Problem 0 "routes with many server errors" "requests --status 5xx";
+    ProcessorFailing "processor_failing" Problem 0 "processors that fail" "requests";
+    ApplicationRefused "application_refused" Problem 0 "logins whose issuer does not accept the application" "requests --reason E5311";
+    RefreshesFailing "refreshes_failing" Problem 0 "logins whose sessions cannot be refreshed" "requests";
+    LoginFailing "login_failing" Problem 0 "hosts at which logins fail" "requests --reason E5311";
+    IssuerUnreachable "issuer_unreachable" Problem 0 "providers whose issuer's keys cannot be fetched" "auth status";
+    ApiKeysRefused "api_keys_refused" Problem 0 "nodes that lack the pepper of some API keys" "keys list";
+    RecordsFull "records_full" Problem 0 "stores of records that are nearly full" "keys list";
+    CertificateExpired "certificate_expired" Problem 0 "certificates that are missing or have expired" "certificates";
+    RenewalFailing "renewal_failing" Problem 0 "certificates whose renewal fails" "certificates";
+    RedisUnreachable "redis_unreachable" Problem 0 "uses of Redis that fail" "limits";
+    KeyVaultFailing "key_vault_failing" Problem 0 "secrets that Key Vault does not give" "events";
+    QueueUnavailable "queue_unavailable" Problem 5 "queues whose broker or files cannot be used" "queues";
+    QueueLost "queue_lost" Problem 0 "queues that have lost messages" "queues";
+    QueueStranded "queue_stranded" Problem 0 "queues whose messages nothing delivers" "queues";
+    QueueFailing "queue_failing" Problem 0 "queues whose deliveries fail" "queues";
+    QueueFull "queue_full" Problem 0 "queues that are nearly full" "queues";
+    TelemetryLost "telemetry_lost" Problem 0 "logs or traces that are lost" "events --kind node";
+    NodeChanging "node_changing" Note 0 "nodes that are starting or leaving" "members";
+    NodeOlder "node_older" Note 0 "nodes whose release reports no problems" "members";
+    ClockDiffers "clock_differs" Note 0 "nodes whose clock is a little off" "members";
+    ConfigurationDiffers "configuration_differs" Note 0 "nodes that serve another configuration" "members";
+    ChangeNotServed "change_not_served" Note 0 "documents with a change that is not served" "config conflicts";
+    EndpointUntried "endpoint_untried" Note 0 "endpoints that have failed and have had no request since" "upstreams";
+    ServiceWasOverloaded "service_was_overloaded" Note 0 "services that were overloaded lately" "upstreams";
+    RecentServerError "recent_server_error" Note 0 "routes with a server error in the last five minutes" "requests --status 5xx";
+    SlowRequests "slow_requests" Note 0 "routes with slow requests in the last five minutes" "requests --kind slow";
+    RefusedBySetting "refused_by_setting" Note 0 "settings that have refused requests in the last five minutes" "requests --kind refused";
+    LoginsRefused "logins_refused" Note 0 "hosts with logins that were not completed in the last five minutes" "requests --reason E4016";
+    LimitRefusing "limit_refusing" Note 0 "limits that refuse requests" "limits";
+    QueuePaused "queue_paused" Note 0 "paused queues with messages" "queues";
+    DeadLetters "dead_letters" Note 0 "queues with dead letters" "queues";
+    CertificateEnding "certificate_ending" Note 0 "certificates that end within 14 days" "certificates";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_each_kind_with_its_severity() {
+        let page = include_str!("../../../../../docs/reference/problems.md");
+        let (problems, notes) = page.split_once("## Notes").expect("a section for notes");
+        for KindFacts { name, severity, .. } in ProblemKind::ALL.iter().map(|kind| kind.facts()) {
+            let section = if severity == Severity::Problem { problems } else { notes };
+            assert!(section.contains(&format!("| `{name}` |")), "{name}");
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Counts the requests that have failed, were slow or were refused, by what an operator would look at. A request that went well is not counted.
+
+use cluster::lock;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+/// The interval by which failed, slow and refused requests are counted. A recent count covers one to two intervals.
+const STEP: Duration = Duration::from_secs(15);
+
+/// How long the count of failed, slow or refused requests for a route, host or other subject is kept after the last such request.
+const KEPT: Duration = Duration::from_secs(5 * 60);
+
+/// The most subjects, such as routes, for which one kind of failure or refusal is counted. Callers choose some of them, such as hosts.
+const SUBJECTS_MAX: usize = 200;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Symptom {
+    /// Responses with a server error, counted by route.
+    ServerError,
+    SlowRoute,
+    /// Slow responses, counted by `ENDPOINT of SERVICE`.
+    SlowEndpoint,
+    /// Refusals, counted by the setting that would have let the request pass.
+    Refusal,
+    /// Requests that a limit has refused, counted by limit.
+    Limited,
+    /// Failures of processors, counted by processor.
+    ProcessorFailure,
+    /// Logins that fail because the issuer or this node cannot sign anybody in, counted by host.
+    LoginFailure,
+    /// Refused logins, counted by host. The browser or the user may be the cause.
+    LoginRefusal,
+    /// Refused connections, counted by listener.
+    RefusedConnection,
+}
+
+#[derive(Default)]
+pub struct RequestTallies(Mutex<BTreeMap<Symptom, BTreeMap<String, Tally>>>);
+
+#[derive(Clone, Debug)]
+pub struct Tally {
+    /// The number of requests since the subject was last forgotten.
+    pub total: u64,
+    pub last: Instant,
+    /// The cause of the symptom in a request of the last seconds.
+    pub cause: String,
+    step_began: Instant,
+    in_step: u64,
+    in_step_before: u64,
+}
+
+impl RequestTallies {
+    pub(crate) fn count(&self, symptom: Symptom, subject: &str, now: Instant, cause: impl FnOnce() -> String) {
+        let mut all = lock(&self.0);
+        let subjects = all.entry(symptom).or_default();
+        if !subjects.contains_key(subject) {
+            if subjects.len() >= SUBJECTS_MAX {
+                let oldest = subjects.iter().min_by_key(|(_, tally)| tally.last).map(|(subject, _)| subject.clone());
+                subjects.remove(&oldest.unwrap_or_default());
+            }
+            subjects.insert(
+                subject.into(),
+                Tally { total: 0, last: now, cause: String::new(), step_began: now, in_step: 0, in_step_before: 0 },
+            );
+        }
+        let tally = subjects.get_mut(subject).expect("it has just been added");
+        tally.advance(now);
+        // A flood of equal requests makes few texts.
+        if tally.in_step < 10 {
+            tally.cause = cause();
+        }
+        tally.total += 1;
+        tally.in_step += 1;
+        tally.last = now;
+    }
+
+    /// Returns the tallies of all symptoms and subjects, and forgets the expired ones.
+    pub fn all(&self, now: Instant) -> Vec<(Symptom, String, Tally)> {
+        let mut all = Vec::new();
+        for (symptom, subjects) in lock(&self.0).iter_mut() {
+            subjects.retain(|_, tally| now.saturating_duration_since(tally.last) < KEPT);
+            for (subject, tally) in subjects {
+                tally.advance(now);
+                all.push((*symptom, subject.clone(), tally.clone()));
+            }
+        }
+        all
+    }
+}
+
+/// Earlier readings of the response and error totals of routes with recent server errors, from which their recent error rates are computed.
+#[derive(Default)]
+pub struct RouteBaselines(BTreeMap<String, VecDeque<(Instant, Responses)>>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Responses {
+    pub all: u64,
+    pub errors: u64,
+}
+
+impl RouteBaselines {
+    /// Records the current response totals of these routes, and returns each one's increase since its first reading, in the last 30 seconds
+    /// at most. For a route without an increase, as at its first reading, returns the totals since the node's start.
+    pub fn update(&mut self, totals: BTreeMap<&str, Responses>, now: Instant) -> BTreeMap<String, Responses> {
+        self.0.retain(|route, _| totals.contains_key(route.as_str()));
+        let mut recent = BTreeMap::new();
+        for (route, total) in totals {
+            let earlier = self.0.entry(route.into()).or_default();
+            // Counters begin at zero again if their route was removed and added.
+            earlier.retain(|(at, then)| {
+                now.saturating_duration_since(*at) <= 2 * STEP && then.all <= total.all && then.errors <= total.errors
+            });
+            let since = |then: &Responses| Responses { all: total.all - then.all, errors: total.errors - then.errors };
+            recent.insert(route.into(), earlier.front().map(|(_, then)| since(then)).filter(|since| since.all > 0).unwrap_or(total));
+            if earlier.back().is_none_or(|(at, _)| now.saturating_duration_since(*at) >= Duration::from_secs(1)) {
+                earlier.push_back((now, total));
+            }
+        }
+        recent
+    }
+}
+
+impl Tally {
+    /// Returns the number of requests in the last 15 to 30 seconds.
+    pub fn recent(&self) -> u64 {
+        self.in_step + self.in_step_before
+    }
+
+    fn advance(&mut self, now: Instant) {
+        let age = now.saturating_duration_since(self.step_began);
+        if age >= 2 * STEP {
+            self.in_step_before = 0;
+            self.in_step = 0;
+            self.step_began = now;
+        } else if age >= STEP {
+            self.in_step_before = std::mem::take(&mut self.in_step);
+            self.step_began += STEP;
+        }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "an instant to count from")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_recent_for_half_a_minute_at_most_and_forgotten_after_five() {
+        let (tallies, start) = (RequestTallies::default(), Instant::now());
+        tallies.count(Symptom::ServerError, "shop", start, String::new);
+        let recent = |second| tallies.all(start + Duration::from_secs(second)).first().map(|(.., tally)| tally.recent());
+        assert_eq!([0, 29, 30, 299, 300].map(recent), [Some(1), Some(1), Some(0), Some(0), None]);
+    }
+
+    #[test]
+    fn invented_subjects_take_bounded_memory_and_keep_no_new_one_out() {
+        let (tallies, start) = (RequestTallies::default(), Instant::now());
+        for host in 0..1_000 {
+            tallies.count(Symptom::LoginRefusal, &host.to_string(), start + Duration::from_millis(host), String::new);
+        }
+        let all = tallies.all(start + Duration::from_secs(1));
+        assert!(all.len() == SUBJECTS_MAX && all.iter().any(|(_, host, _)| host == "999"));
+    }
+}

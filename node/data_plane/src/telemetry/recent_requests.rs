@@ -1,0 +1,172 @@
+//! Remembers recent requests, so that operators can ask what became of one: failed, refused, slow and retried ones, and a share of all others.
+//!
+//! Each kind has a part of the memory of its own, so that many refused callers do not push out the few requests that have failed. A record
+//! is the request's line of the access log with some more fields, and has no secrets either. Requests never wait: while another thread uses
+//! a part, a record is left out and counted.
+
+use cluster::lock;
+use config::RecentRequestsConfig;
+use std::{
+    collections::VecDeque,
+    sync::{
+        Mutex, TryLockError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+/// Why a request is kept in the node's list of recent requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RequestKind {
+    /// A request with a status from 500 on, or with a response that broke off.
+    Failed,
+    /// A request with another status from 400 on, or another error.
+    Refused,
+    Slow,
+    /// A request that succeeded after an attempt that had failed.
+    Retried,
+    /// A request that was chosen at random from all others.
+    Sampled,
+}
+
+/// All kinds of remembered requests, in the order of their parts of the memory.
+const KINDS: [RequestKind; 5] = [RequestKind::Failed, RequestKind::Refused, RequestKind::Slow, RequestKind::Retried, RequestKind::Sampled];
+
+/// The share of the memory that each kind may use, in percent.
+const SHARES: [u64; 5] = [40, 20, 15, 15, 10];
+
+/// The bytes that a record takes in addition to its text.
+const OVERHEAD: u64 = 32;
+
+#[derive(Debug, Default)]
+pub struct RecentRequests {
+    parts: [Mutex<Part>; 5],
+    left_out: AtomicU64,
+}
+
+/// The records of one kind, the oldest first.
+#[derive(Debug, Default)]
+struct Part {
+    records: VecDeque<Box<[u8]>>,
+    bytes: u64,
+    /// Whether older records of this kind of request were evicted to make room.
+    has_forgotten: bool,
+}
+
+/// The facts about a completed request that decide whether it is kept in the list of recent requests.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestOutcome {
+    pub(crate) status: u16,
+    /// The node itself has refused the request, whatever the status: gRPC calls always have 200.
+    pub(crate) has_error: bool,
+    pub(crate) is_broken_off: bool,
+    pub(crate) is_retried: bool,
+    /// The time until the head of the response.
+    pub(crate) waited: Duration,
+}
+
+impl RequestKind {
+    /// Returns why a request is remembered, or `None` if it is not. `chance` is random.
+    pub(crate) fn of(outcome: &RequestOutcome, settings: &RecentRequestsConfig, chance: u64) -> Option<Self> {
+        if settings.memory.0 == 0 {
+            return None;
+        }
+        match outcome.status {
+            _ if outcome.is_broken_off => Some(Self::Failed),
+            500.. => Some(Self::Failed),
+            400.. => Some(Self::Refused),
+            _ if outcome.has_error => Some(Self::Refused),
+            _ if outcome.waited >= settings.slow => Some(Self::Slow),
+            _ if outcome.is_retried => Some(Self::Retried),
+            _ => (((chance >> 32) as f64 / (1u64 << 32) as f64) < settings.share.0).then_some(Self::Sampled),
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Failed => "failed",
+            Self::Refused => "refused",
+            Self::Slow => "slow",
+            Self::Retried => "retried",
+            Self::Sampled => "sampled",
+        }
+    }
+}
+
+impl RecentRequests {
+    /// Adds a request's record to the recent requests, and evicts the oldest of its kind if there is no room.
+    pub fn add(&self, kind: RequestKind, record: &[u8], settings: &RecentRequestsConfig) {
+        let room = settings.memory.0 * SHARES[kind as usize] / 100;
+        let mut part = match self.parts[kind as usize].try_lock() {
+            Ok(part) => part,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => {
+                self.left_out.fetch_add(1, Relaxed);
+                return;
+            }
+        };
+        part.records.push_back(record.into());
+        part.bytes += record.len() as u64 + OVERHEAD;
+        while part.bytes > room
+            && let Some(oldest) = part.records.pop_front()
+        {
+            part.bytes -= oldest.len() as u64 + OVERHEAD;
+            part.has_forgotten = true;
+        }
+    }
+
+    /// All records with their kind. Those of one kind are in the order in which they came.
+    pub fn all(&self) -> Vec<(RequestKind, Box<[u8]>)> {
+        let of = |kind: RequestKind| {
+            let part = lock(&self.parts[kind as usize]);
+            part.records.iter().map(|record| (kind, record.clone())).collect::<Vec<_>>()
+        };
+        KINDS.into_iter().flat_map(of).collect()
+    }
+
+    /// Returns the kinds of recent requests of which older records were evicted to make room.
+    pub fn forgotten(&self) -> impl Iterator<Item = RequestKind> {
+        KINDS.into_iter().filter(|kind| lock(&self.parts[*kind as usize]).has_forgotten)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use config::{ByteSize, Ratio};
+
+    fn settings(memory: u64) -> RecentRequestsConfig {
+        RecentRequestsConfig { memory: ByteSize(memory), slow: Duration::from_secs(1), share: Ratio(0.5) }
+    }
+
+    #[test]
+    fn failures_refusals_and_slow_requests_are_remembered_and_a_share_of_the_others() {
+        let good =
+            RequestOutcome { status: 200, has_error: false, is_broken_off: false, is_retried: false, waited: Duration::from_millis(3) };
+        let kind = |outcome, chance| RequestKind::of(&outcome, &settings(1_000), chance);
+        assert_eq!(kind(RequestOutcome { status: 502, ..good }, u64::MAX), Some(RequestKind::Failed));
+        assert_eq!(kind(RequestOutcome { is_broken_off: true, ..good }, u64::MAX), Some(RequestKind::Failed));
+        assert_eq!(kind(RequestOutcome { status: 429, ..good }, u64::MAX), Some(RequestKind::Refused));
+        assert_eq!(kind(RequestOutcome { has_error: true, ..good }, u64::MAX), Some(RequestKind::Refused), "a gRPC call");
+        assert_eq!(kind(RequestOutcome { waited: Duration::from_secs(1), ..good }, u64::MAX), Some(RequestKind::Slow));
+        assert_eq!(kind(RequestOutcome { is_retried: true, ..good }, u64::MAX), Some(RequestKind::Retried));
+        assert_eq!(kind(good, 0), Some(RequestKind::Sampled));
+        assert_eq!(kind(good, u64::MAX), None);
+        assert_eq!(RequestKind::of(&RequestOutcome { status: 502, ..good }, &settings(0), 0), None, "turned off");
+    }
+
+    #[test]
+    fn many_refusals_do_not_push_out_a_failure() {
+        let recent = RecentRequests::default();
+        let settings = settings(1_000);
+        recent.add(RequestKind::Failed, b"the failure", &settings);
+        for number in 0..1_000 {
+            recent.add(RequestKind::Refused, format!("refused {number}").as_bytes(), &settings);
+        }
+        let all = recent.all();
+        assert_eq!(&*all[0].1, b"the failure");
+        assert_eq!(&*all.last().expect("the newest refusal").1, b"refused 999");
+        assert!(all.iter().map(|(_, record)| record.len()).sum::<usize>() < 1_000);
+        assert_eq!(recent.forgotten().collect::<Vec<_>>(), [RequestKind::Refused]);
+    }
+}

@@ -1,0 +1,104 @@
+//! Decides which share of each route's requests is sampled. At level `n` it is one in 2ⁿ.
+//!
+//! Each sampled request adds to a debt of the node, which time pays off. While that debt is small, all requests are sampled. Beyond that,
+//! routes get debts of their own, and the level of a route rises with its debt: a flood on one route costs a few samples for each doubling,
+//! and leaves the other routes as they are. If very many routes are in use, the node's debt grows further and sets a level for all.
+//!
+//! The level is fixed before a request is drawn, so a request that is weighted by 2ⁿ gives an unbiased estimate however levels change.
+
+use cluster::stable_hash;
+use std::collections::BTreeMap;
+
+/// The node's sampling debt up to which routes get no debt of their own, so that all requests are sampled. Each sampled request adds to the
+/// debt, and time pays it off.
+const NODE_BURST: u32 = 500;
+
+/// The node's sampling debt (sampled requests that time has not paid off yet) above which the sampling rate of all routes is lowered.
+const NODE_DEBT_TOLERATED: u32 = 1_500;
+
+/// By how much the node's sampling debt, which each sampled request adds to, falls each second. `BUSY_ROUTES_RATE` is the same for all busy
+/// routes together.
+const NODE_RATE: u32 = 5;
+const BUSY_ROUTES_RATE: u32 = 2;
+
+/// The growth of the node's sampling debt that halves the sampling rate of all routes. `ROUTE_STEP` is the same for one route.
+const NODE_STEP: u32 = 16;
+const ROUTE_STEP: u32 = 4;
+
+const LEVEL_MAX: u32 = 24;
+
+/// A route's index in the sampler, the same in all revisions. Routes with the same slot are sampled at the same rate.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct SampleSlot(u16);
+
+impl SampleSlot {
+    pub(super) const COUNT: usize = 1 << 14;
+
+    pub(crate) const NO_ROUTE: Self = Self(0);
+
+    pub(crate) fn of_route(id: &str) -> Self {
+        Self((1 + stable_hash(&[id.as_bytes()]) % (Self::COUNT as u64 - 1)) as u16)
+    }
+
+    /// Returns the slot as an array index. Taking the remainder saves a bounds check.
+    #[inline(always)]
+    pub(super) fn index(self) -> usize {
+        usize::from(self.0) % Self::COUNT
+    }
+}
+
+#[derive(Default)]
+pub(super) struct SamplingRates {
+    node_debt: u32,
+    route_debts: BTreeMap<SampleSlot, u32>,
+    /// The route whose sampling debt was reduced last. Busy routes take turns.
+    last_paid: SampleSlot,
+}
+
+impl SamplingRates {
+    /// Adds a sampled request to the sampling debts. Returns its route's level: at level `n`, one in 2ⁿ requests is sampled.
+    pub(super) fn charge(&mut self, slot: SampleSlot, cost: u32) -> u32 {
+        // A route that is drawn in spite of the node's level is probably busy. Its own level takes over, so that the node's can fall.
+        let least = self.node_level() * ROUTE_STEP;
+        self.node_debt = (self.node_debt + cost).min(NODE_DEBT_TOLERATED + LEVEL_MAX * NODE_STEP);
+        if self.node_debt <= NODE_BURST && !self.route_debts.contains_key(&slot) {
+            return 0;
+        }
+        let debt = self.route_debts.entry(slot).or_default();
+        *debt = (least.max(*debt) + cost).min(LEVEL_MAX * ROUTE_STEP);
+        *debt / ROUTE_STEP
+    }
+
+    /// Returns the least sampling level that applies to all routes. At level `n`, one in 2ⁿ requests is sampled.
+    pub(super) fn node_level(&self) -> u32 {
+        self.node_debt.saturating_sub(NODE_DEBT_TOLERATED) / NODE_STEP
+    }
+
+    /// Reduces the sampling debts for one second that has passed. `set_level` receives each route whose sampling level may have changed.
+    pub(super) fn pass_second(&mut self, mut set_level: impl FnMut(SampleSlot, u32)) {
+        self.node_debt = self.node_debt.saturating_sub(NODE_RATE);
+        if self.node_debt == 0 {
+            // The node has room, so routes need not wait for their turn.
+            let each = if self.route_debts.len() == 1 { BUSY_ROUTES_RATE } else { 1 };
+            self.route_debts.retain(|slot, debt| {
+                *debt = debt.saturating_sub(each);
+                set_level(*slot, *debt / ROUTE_STEP);
+                *debt > 0
+            });
+            return;
+        }
+        for _ in 0..BUSY_ROUTES_RATE {
+            let Some(slot) = self.next_busy_route() else { return };
+            let debt = self.route_debts.entry(slot).or_default();
+            *debt -= 1;
+            set_level(slot, *debt / ROUTE_STEP);
+            self.last_paid = slot;
+        }
+    }
+
+    fn next_busy_route(&self) -> Option<SampleSlot> {
+        let next = SampleSlot(self.last_paid.0 + 1);
+        let mut in_turn = self.route_debts.range(next..).chain(self.route_debts.range(..next));
+        in_turn.find(|(_, debt)| **debt >= ROUTE_STEP).map(|(slot, _)| *slot)
+    }
+}

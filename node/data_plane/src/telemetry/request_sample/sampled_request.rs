@@ -1,0 +1,180 @@
+//! What is kept of a sampled request: enough to admit it again, and no secret.
+//!
+//! Everything is copied. The head of a request shares its memory with the credential, and with the beginning of the body.
+
+use super::BodyShape;
+use crate::protocol::caller_address::ConnectionFacts;
+use actors::credentials::{
+    api_keys::KeyRefusal,
+    identity::{AccessDenial, Identity},
+    token_verifier::TokenRefusal,
+};
+use config::{AuthProvider, ListenerName, Revision, RouteMatcher, ValueMatch};
+use fnv::FnvHasher;
+use http::{HeaderName, Method, Version};
+use serde_json::Value;
+use std::{
+    hash::{Hash, Hasher},
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
+
+/// The placeholder for a query value that the request sample does not keep. It is not UTF-8, so it meets no condition on a value.
+pub(crate) const HIDDEN_PARAMETER: &str = "%FF";
+
+/// What an allocation or an entry of a map takes beside its content, in bytes.
+const OVERHEAD: usize = 64;
+
+#[derive(Debug)]
+pub struct SampledRequest {
+    pub at: Instant,
+    /// The number of requests that this one stands for.
+    pub weight: u32,
+    /// The random number that decides a `split`, alike under every configuration.
+    pub chance: u64,
+    pub listener: ListenerName,
+    pub connection: ConnectionFacts,
+    pub method: Method,
+    pub version: Version,
+    /// The request's path and query.
+    pub target: Box<str>,
+    pub headers: KeptHeaders,
+    /// The declared length of the body. `None` if its length is unknown.
+    pub declared_length: Option<u64>,
+    /// The shape of the body. Set once the whole body has come, if a schema could be about it and it is not too large.
+    pub shape: OnceLock<BodyShape>,
+    /// The revision that has refused the request's parameters or body, if any.
+    pub refused_in: OnceLock<Revision>,
+    pub hidden_matches: Vec<HiddenMatch>,
+    /// The answers of all providers, also those that the request's route does not use.
+    pub answers: Vec<(Arc<AuthProvider>, ProviderAnswer)>,
+}
+
+/// What a provider says about the credential of a request, before the rules of any route.
+#[derive(Clone, Debug)]
+pub enum ProviderAnswer {
+    Accepted(Arc<Identity>),
+    /// The key is valid, but not from this address or for this method.
+    Forbidden(Arc<Identity>, AccessDenial),
+    NoCredential,
+    KeyRefused(KeyRefusal),
+    TokenRefused(TokenRefusal),
+    PasswordRefused,
+    ForeignOrigin,
+    /// The provider could not decide from memory.
+    Unknown,
+}
+
+/// Whether a request has met the conditions of a route on headers and parameters, one of which reads a value that is not kept.
+#[derive(Clone, Copy, Debug)]
+pub struct HiddenMatch {
+    /// The hash of the route's conditions, from [`HiddenMatch::fingerprint`].
+    pub conditions: u64,
+    pub is_met: bool,
+}
+
+/// The headers of a sampled request: a line `name:value` for each, or only its name if the value is not kept.
+#[derive(Default)]
+pub struct KeptHeaders(Vec<u8>);
+
+impl SampledRequest {
+    /// Estimates the sampled request's memory in bytes. An identity counts in full, although requests may share it.
+    pub(super) fn size(&self) -> usize {
+        let answer = |(_, answer): &(_, ProviderAnswer)| match answer {
+            ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => identity_size(identity),
+            ProviderAnswer::TokenRefused(why) => why.to_string().len(),
+            _ => 0,
+        };
+        let lists = size_of_val(&*self.hidden_matches) + size_of_val(&*self.answers) + self.answers.iter().map(answer).sum::<usize>();
+        size_of::<Self>() + OVERHEAD + self.method.as_str().len() + self.target.len() + self.headers.0.capacity() + lists
+    }
+
+    /// The caller, as the first provider that knows it has found it.
+    pub fn identity(&self) -> Option<&Arc<Identity>> {
+        self.answers.iter().find_map(|(_, answer)| match answer {
+            ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => Some(identity),
+            _ => None,
+        })
+    }
+
+    pub fn query(&self) -> &str {
+        self.target.split_once('?').map_or("", |(_, query)| query)
+    }
+}
+
+fn identity_size(identity: &Identity) -> usize {
+    let names: usize = identity.scopes.iter().chain(&identity.roles).map(|name| name.len() + OVERHEAD).sum();
+    size_of::<Identity>() + 3 * identity.h1_fields.len() + names + identity.claims.members().iter().map(member_size).sum::<usize>()
+}
+
+fn member_size((name, value): (&String, &Value)) -> usize {
+    name.len() + OVERHEAD + value_size(value)
+}
+
+fn value_size(value: &Value) -> usize {
+    let content = match value {
+        Value::String(text) => text.len(),
+        Value::Array(entries) => entries.iter().map(value_size).sum(),
+        Value::Object(members) => members.iter().map(member_size).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    };
+    size_of::<Value>() + content
+}
+
+impl HiddenMatch {
+    /// Hashes a route's conditions on headers and parameters. Routes with the same conditions get the same hash.
+    pub fn fingerprint(matcher: &RouteMatcher) -> u64 {
+        let headers = matcher.headers.iter().map(|(name, wanted)| ("header", name.as_str(), wanted));
+        let parameters = matcher.query.iter().map(|(name, wanted)| ("query", &**name, wanted));
+        let mut hash = FnvHasher::default();
+        for (place, name, wanted) in headers.chain(parameters) {
+            let wanted = match wanted {
+                ValueMatch::Exact(text) => ("exact", &**text),
+                ValueMatch::Regex(regex) => ("regex", regex.as_str()),
+                ValueMatch::Present => ("present", ""),
+                ValueMatch::Absent => ("absent", ""),
+            };
+            (place, name, wanted).hash(&mut hash);
+        }
+        hash.finish()
+    }
+}
+
+impl KeptHeaders {
+    /// Copies headers for the sample. A value of `None` keeps only the header's name.
+    pub(crate) fn new<'a>(headers: &[(&'a HeaderName, Option<&'a [u8]>)]) -> Self {
+        let size = headers.iter().map(|(name, value)| name.as_str().len() + value.map_or(0, <[u8]>::len) + 2).sum();
+        let mut text = Vec::with_capacity(size);
+        for (name, value) in headers {
+            text.extend_from_slice(name.as_str().as_bytes());
+            if let Some(value) = value {
+                text.push(b':');
+                text.extend_from_slice(value);
+            }
+            text.push(b'\n');
+        }
+        Self(text)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.0.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).map(|line| match memchr::memchr(b':', line) {
+            Some(colon) => (&line[..colon], Some(&line[colon + 1..])),
+            None => (line, None),
+        })
+    }
+
+    pub fn contains(&self, name: &HeaderName) -> bool {
+        self.iter().any(|(kept, _)| kept == name.as_str().as_bytes())
+    }
+
+    /// Whether the request had a value of this header that is not kept.
+    pub fn hides(&self, name: &HeaderName) -> bool {
+        self.iter().any(|(kept, value)| value.is_none() && kept == name.as_str().as_bytes())
+    }
+}
+
+impl std::fmt::Debug for KeptHeaders {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?}", String::from_utf8_lossy(&self.0))
+    }
+}

@@ -1,7 +1,8 @@
 //! Decides which callers are banned, and what nodes tell each other about that.
 //!
-//! Every node hears the strikes of all nodes that it can reach, and bans a caller when they add up. So no node owns a caller, and each
-//! side of a cut decides for itself. The bans are spread as well, for nodes that have missed strikes, and for what operators decide.
+//! Every node hears the strikes of all nodes that it can reach, and bans a caller when they add up. So no node owns a caller, and each side
+//! of a network partition decides for itself. Bans are replicated as well, so that they reach nodes that have missed strikes, and so that
+//! operators' changes reach all nodes.
 //!
 //! A strike is a response that matches a ban rule. Representatives pass strikes on between regions. The node's `membership/ban_task.rs`
 //! sends the messages.
@@ -54,7 +55,7 @@ impl BanKeeper {
         Self { counts: StrikeCounts::new(now), strikes: StrikeExchange::new(id, now), tables: TableExchange::new(id) }
     }
 
-    /// Counts a response of this node. Returns whether the caller has to be banned now.
+    /// Counts a strike: a response of this node that matches a ban rule. Returns whether the caller has to be banned now.
     pub fn strike(&mut self, rule: &BanRule, key: &BanKey, now: Instant) -> bool {
         self.strikes.add(key);
         self.counts.add(rule, key, 1, Duration::ZERO, now)

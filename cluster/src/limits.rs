@@ -57,8 +57,8 @@ pub struct RateTerms {
     pub burst: f64,
     /// What a region may admit while it cannot hear the others.
     pub partitioned: PartitionPolicy,
-    /// Whether requests are charged after they were admitted. Such charges come in lumps, which no lease can pace and nothing predicts: nodes
-    /// are told the level after each, and a debt is kept until it is paid.
+    /// Whether requests are charged after they were admitted. Such charges arrive in unpredictable bursts that a lease cannot pace. Nodes
+    /// are therefore sent the bucket's level after each charge, and a debt is kept until the refill has covered it.
     pub carries_debt: bool,
 }
 

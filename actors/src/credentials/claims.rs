@@ -62,7 +62,7 @@ impl Claims {
         self.0.is_empty()
     }
 
-    /// These claims, and those of `other` that have other names.
+    /// Returns the union of these claims and those of `other`. If both have a claim of the same name, the value in `self` wins.
     pub fn joined_with(&self, other: &Self) -> Self {
         Self(other.0.clone().into_iter().chain(self.0.clone()).collect())
     }

@@ -39,7 +39,8 @@ pub struct Identity {
     pub scopes: Vec<Arc<str>>,
     /// The scopes, separated by spaces, as endpoints receive them. `None` where there are none.
     pub scopes_header: Option<HeaderValue>,
-    /// The [`header_fields`](Self::header_fields) as HTTP/1.1 has them, made once: each request that names a caller writes them.
+    /// The [`header_fields`](Self::header_fields) serialised as HTTP/1.1 header lines. They are built once, because every request that
+    /// forwards the caller's identity writes them.
     pub h1_fields: Box<[u8]>,
     pub roles: Vec<Arc<str>>,
     /// What the issuer of a token says of the caller. Empty for other credentials.
@@ -54,7 +55,8 @@ pub struct Identity {
     plan: Option<Arc<str>>,
 }
 
-/// The fields of a certificate as placeholders have them, in the order of [`CertificateField::ALL`]. One that it lacks is empty.
+/// The fields of a client certificate as strings for template placeholders, in the order of [`CertificateField::ALL`]. A field that the
+/// certificate lacks is an empty string.
 #[derive(Debug)]
 pub struct CertificateTexts(pub [String; CertificateField::ALL.len()]);
 
@@ -241,7 +243,7 @@ impl Client {
         }
     }
 
-    /// A client that has no record: something other than shoal's own keys names it.
+    /// Creates a client that has no stored record, because its name comes from a credential other than shoal's own API keys.
     pub fn external(name: Arc<str>) -> Self {
         let client = Self::new(name);
         client.known.store(true, Release);

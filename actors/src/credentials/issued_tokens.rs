@@ -42,7 +42,7 @@ pub struct TokenContent<'a> {
     pub lifetime: Duration,
 }
 
-/// A token that this cluster has signed. It may have ended since.
+/// A token that this cluster has signed. It may have expired or been revoked since.
 pub struct SignedToken {
     pub claims: Claims,
     pub client: Arc<Client>,
@@ -109,14 +109,14 @@ impl ApiKeyRegistry {
         token.expires > seconds(wall) && token.client.is_active() && !self.issued.revoked().contains_key(&token.id)
     }
 
-    /// The client that a verified token was issued to. Its record may have ended.
+    /// Returns the client that a verified token was issued to. Fails if the token is revoked, or if the client is deleted or disabled.
     pub(crate) fn owner_of_token(&self, claims: &Claims) -> Result<Arc<Client>, TokenRefusal> {
         let (id, client) = self.token_owner(claims)?;
         if client.is_active() && !self.issued.revoked().contains_key(&id) { Ok(client) } else { Err(TokenRefusal::Revoked) }
     }
 
-    /// The id of a token's revocation, and its client. The token's id begins with that of the client's record: a later client of the same name
-    /// has another one.
+    /// Returns the id of the record that would revoke a token, and the token's client. The `jti` claim begins with the client's record id,
+    /// so the token does not match a later client of the same name.
     fn token_owner(&self, claims: &Claims) -> Result<(RecordId, Arc<Client>), TokenRefusal> {
         let text = claims.get("jti").and_then(Value::as_str).ok_or(TokenRefusal::Missing("jti"))?;
         let bytes = BASE64URL.decode(text).map_err(|_| TokenRefusal::Missing("jti"))?;

@@ -143,7 +143,8 @@ pub struct ApiKeyTerms {
     pub retires: Option<u64>,
     #[serde(skip_serializing_if = "is_false")]
     pub disabled: bool,
-    /// Whether an import has disabled the key, because its file did not have it or said that it is `blocked`. An import enables it again.
+    /// Whether an import disabled the key, because the imported file omitted the key or marked it as `blocked`. A later import can enable
+    /// such a key again.
     #[serde(skip_serializing_if = "is_false")]
     pub missing: bool,
     /// Why the key must not be used, according to the last import that said anything about it.

@@ -121,8 +121,9 @@ impl BucketRule {
         RateTerms::new(TickClock::TICKS_PER_SECOND as f64 / self.interval as f64, self.burst as f64)
     }
 
-    /// The debt of a bucket with `left` tokens. `left` may be negative, down to one burst or half a second of the rate,
-    /// whichever is more. That bounds how long a key waits. A limit that `carries_debt` goes further down.
+    /// The debt of a bucket with `left` tokens. `left` may be negative, down to one burst or half a second of the rate, whichever is more.
+    /// That bounds how long a key waits. With `carries_debt`, `left` may go down to minus the tokens that are refilled in
+    /// `CARRIED_DEBT_MAX`.
     pub(crate) fn debt_for(self, left: f64, carries_debt: bool) -> u64 {
         let RateTerms { rate, burst, .. } = self.terms();
         let left = left.max(if carries_debt { -rate * CARRIED_DEBT_MAX.as_secs_f64() } else { -burst.max(rate / 2.0) });

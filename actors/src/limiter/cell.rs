@@ -148,7 +148,7 @@ impl BucketCell {
         }
     }
 
-    /// Takes tokens from the balance of a lease that binds, also if it has too few.
+    /// Deducts `cost` tokens from the lease's balance if a lease is in effect, even if the balance becomes negative.
     pub(crate) fn charge_lease(&self, now: u64, cost: u64) {
         let packed = self.packed_lease();
         if packed.is_binding(now) {

@@ -1,5 +1,5 @@
-//! Takes what a request has turned out to cost, after it was admitted. Nothing can be refused any more, so a bucket may go below empty: its
-//! key is then refused until the rate has paid the debt, or until the next window of a quota begins.
+//! Charges the actual cost of a request after it was admitted. The request can no longer be refused, so the bucket may become negative.
+//! Further requests for the key are then refused until the refill has covered the debt, or until the next window of a quota begins.
 
 use super::{LimitCheck, Limiter, bucket::ticks, key::KeyHash, table::AssignedCell};
 use cluster::limits::CARRIED_DEBT_MAX;

@@ -49,7 +49,8 @@ pub struct PlaceUsage {
 
 pub(super) struct PlaceTable {
     shards: Box<[PlaceShard]>,
-    /// The number of nodes by which a cluster's limit is divided for keys without a share. Above 1 only right after a restart.
+    /// The number of nodes by which a cluster-wide concurrency limit is divided while this node has not been granted a share for a key. It
+    /// is above 1 only right after a restart.
     expected_nodes: AtomicU32,
 }
 
@@ -73,7 +74,8 @@ pub(super) struct PlaceCounter {
     requests: AtomicU64,
     refused: AtomicU32,
     share: AtomicU32,
-    /// The number of the limit on this node in the upper half, and its places in the lower half, as of the last request.
+    /// The concurrency limit as of the last request. The upper 32 bits identify the limit on this node, and the lower 32 bits hold its
+    /// maximum of requests in flight and the `EXACT` flag.
     limit: AtomicU64,
     is_queued: AtomicBool,
     /// The shard's queue of changed counters; `None` if this node counts the key alone.
@@ -113,7 +115,7 @@ impl Limiter {
         PlaceUsage { held, allowed: self.places.allowed(policy, share) }
     }
 
-    /// Whether the key that another node has named belongs to a limit on requests at once.
+    /// Whether a key received from another node belongs to a concurrency limit.
     pub fn is_concurrent(&self, key: &LimitKey) -> bool {
         self.registry().limit_by_id(key.limit).is_some_and(|registered| registered.limit.concurrent.is_some())
     }
@@ -164,7 +166,7 @@ impl PlaceTable {
         Arc::clone(counters.by_key.entry(key).or_insert_with(|| Arc::new(new())))
     }
 
-    /// The counters of a cluster's limits that have changed since the last call.
+    /// Returns the counters of cluster-wide concurrency limits that have changed since the last call.
     pub(super) fn take_changed(&self) -> impl Iterator<Item = Arc<PlaceCounter>> {
         let of_shard = |shard: &PlaceShard| std::mem::take(&mut *lock(&shard.changed));
         self.shards.iter().flat_map(of_shard).inspect(|counter| counter.is_queued.store(false, SeqCst))

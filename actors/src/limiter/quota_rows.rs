@@ -114,7 +114,8 @@ impl Limiter {
 
     /// Merges the [rows](Self::quota_rows_for_peer) of another node.
     ///
-    /// The accounts that this node is to hold are taken over, too. It may have lacked their quotas when the earlier holders sent them.
+    /// The rows also update the quota accounts that this node is responsible for, because those quotas may not have been configured here
+    /// yet when the previous holders handed the accounts over.
     pub fn merge_peer_quotas(&self, owners: &mut KeyOwners, rows: &[QuotaRow], now: Instant) {
         let me = owners.own_name().clone();
         let mut accounts: BTreeMap<LimitKey, (ActiveQuota, QuotaAccount)> = BTreeMap::new();

@@ -251,7 +251,8 @@ impl QuotaSync {
         }
     }
 
-    /// Applies an operator's reset. The holders of the account record it for nodes that are away.
+    /// Applies an operator's reset of a quota key. The nodes that hold the key's account record the reset for nodes that are down or
+    /// unreachable.
     pub(super) fn apply_reset(
         &mut self,
         limiter: &Limiter,

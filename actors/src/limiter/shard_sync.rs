@@ -364,7 +364,7 @@ impl ShardSync {
         self.quota_sync.apply_reset(limiter, &mut self.owners, limit_key, stamp, now);
     }
 
-    /// Other nodes that use this node's reports or grants for the key of a rate.
+    /// Returns the nodes to notify when a rate limit key is reset: those that use this node's reports or grants for the key.
     fn reset_listeners(&mut self, key: u64) -> Vec<LimitNode> {
         let own_name = Arc::clone(self.owners.own_name());
         let owner = self.owners.owner_in_region(key);

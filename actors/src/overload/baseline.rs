@@ -1,5 +1,5 @@
-//! What each route of a service takes in calm times. Latency is compared by route, so that more requests for a slow route are not taken
-//! for overload.
+//! Tracks the baseline latency of each route of a service under normal load. Latency is compared by route, so that more requests for a slow
+//! route are not mistaken for overload.
 
 use super::window::{Measurement, Window, approach};
 use std::{collections::BTreeMap, time::Duration};

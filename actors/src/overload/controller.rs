@@ -16,7 +16,8 @@ use cluster::load::{COHORTS, LoadDecision, LoadLimit, LoadReport, ROUTES_MAX};
 use config::{LimitMode, OverloadPolicy};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The seconds over which the usual rate and the standing requests are averaged.
+/// The averaging period, in seconds, for the usual request rate and for the number of requests in flight that give no latency sample, such
+/// as long polls.
 const USUAL_SECONDS: f64 = 5.0;
 
 /// The factor by which a service's request rate has to exceed its usual rate to count as a spike.
@@ -71,7 +72,7 @@ pub(super) struct Controller {
     window: Window,
     /// The service's latency and request counts in the last complete measurement window.
     seen: Measurement,
-    /// Requests per second that are sent to the service in calm times, and the seconds of those times.
+    /// The requests per second that the service gets under normal load. `calm_seconds` is how long normal load has been observed.
     usual_rate: f64,
     calm_seconds: f64,
     usual_given_up: f64,
@@ -82,7 +83,7 @@ pub(super) struct Controller {
     /// The rate of requests per second that load shedding has let pass. The next field has those that limits have let through as well.
     passed: f64,
     started: f64,
-    /// The windows since the service became slow, while it is not taken for overloaded.
+    /// The measurements since the service became slow. They are collected while it is not yet considered overloaded.
     slow: Vec<Measurement>,
     /// The latency samples of the windows in `slow`.
     slow_samples: Window,
@@ -260,7 +261,7 @@ impl Controller {
         seen.started > (SPIKE_FACTOR * usual).max(usual + 4.0 * usual.sqrt())
     }
 
-    /// Whether more requests are in flight than a service that is not slow would have, also by chance.
+    /// Whether requests are queueing at the service: more are in flight than an acceptable latency and random variation can explain.
     fn has_queue(&self, in_flight: f64) -> bool {
         let seen = &self.seen;
         let throughput = if seen.samples > 0.0 { seen.throughput() } else { 0.0 };

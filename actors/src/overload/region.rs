@@ -28,8 +28,8 @@ const CALM_WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest that a node's load report is used if no newer one arrives.
 const REPORT_LASTS: Duration = Duration::from_millis(500);
 
-/// A node decides for itself when it has had no decision for this long. Links notice a dead member sooner, so another one has taken over
-/// by then.
+/// A node makes its own overload decisions once it has received none for this long. Peer links detect a dead node sooner, so another node
+/// has normally taken over by then.
 const DECISION_LASTS: Duration = Duration::from_secs(2);
 
 /// The most nodes whose reports are kept for a service.
@@ -77,7 +77,7 @@ struct WatchedService {
 }
 
 impl RegionLoad {
-    /// Adds a service, or changes it. One without a policy is only watched, by each node for itself.
+    /// Adds or updates a service. A service without an overload policy is only monitored, and each node monitors it separately.
     pub fn set_service(&mut self, load: &Arc<ServiceLoad>, policy: Option<OverloadPolicy>) {
         load.report_use_to(&self.newly_used);
         self.configured.insert(load.id(), (load.clone(), policy));

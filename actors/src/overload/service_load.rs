@@ -34,7 +34,7 @@ const SUM_BITS: u32 = 44;
 /// The cap on one latency sample, in microseconds, so that the packed sum does not overflow into the sample count.
 const SAMPLE_MAX: u64 = 600_000_000;
 
-/// The ids of services that have got a request after a rest.
+/// The ids of services that have received a request after an idle period.
 pub(super) type NewlyUsed = Arc<Mutex<BTreeSet<u64>>>;
 
 #[derive(Debug)]

@@ -7,7 +7,8 @@
 use super::window::{approach, per_second};
 use cluster::load::{CLASSES, COHORTS, LoadReport};
 
-/// The seconds over which the rates of classes are averaged, and the rates of cohorts, which have fewer requests each.
+/// The averaging periods, in seconds, for the request rates of importance classes and of cohorts (groups of callers). The period for
+/// cohorts is longer, because each has fewer requests.
 const CLASS_SECONDS: f64 = 0.4;
 const COHORT_SECONDS: f64 = 1.5;
 

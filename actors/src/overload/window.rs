@@ -7,14 +7,15 @@ use std::collections::BTreeMap;
 const SAMPLES_MIN: f64 = 20.0;
 const SECONDS_MAX: f64 = 1.0;
 
-/// The requests of all nodes over some time. Counts are fractions, because reports cover other times than ticks do.
+/// The request counts of all nodes over one measurement period. They are fractional, because each report is scaled from the time that it
+/// covers to the length of the controller's tick.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Window {
     pub(super) seconds: f64,
     pub(super) started: f64,
     pub(super) ended: f64,
     pub(super) given_up: f64,
-    /// Requests in flight times seconds.
+    /// The number of requests in flight, integrated over time, in request-seconds.
     pub(super) occupied: f64,
     /// By route, the number of samples and their sum in seconds.
     pub(super) routes: BTreeMap<u64, (f64, f64)>,
@@ -92,7 +93,7 @@ impl Measurement {
         (self.samples - self.given_up).max(0.0) / self.seconds
     }
 
-    /// All responses per second, also those that are no samples.
+    /// Returns the responses per second, including those that give no latency sample.
     pub(super) fn answered(&self) -> f64 {
         (self.ended - self.given_up).max(0.0) / self.seconds
     }

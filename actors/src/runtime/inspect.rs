@@ -241,7 +241,7 @@ impl ActorSlot {
         record.is_waking = record.incarnation == 0;
     }
 
-    /// Has the tree forget this actor and those below it when they are removed.
+    /// Marks the actor as stopping only because it is idle. The tree then keeps no history of it or its descendants when they are removed.
     pub fn mark_going_to_rest(&self) {
         self.record().is_going_to_rest = true;
     }

@@ -140,7 +140,7 @@ struct ServiceActor {
     verdicts: ServiceReport,
     next_check: Instant,
     last_check: Instant,
-    /// The number of requests at the last check, and when there was last a reason to check.
+    /// The total number of requests at the last check. `busy_at` is when the service was last active enough to need periodic checks.
     picks: u64,
     busy_at: Instant,
 }

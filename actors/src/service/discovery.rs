@@ -36,8 +36,8 @@ pub const ADDRESSES_MAX: usize = 256;
 /// Most targets of SRV records whose addresses are queried.
 pub const TARGETS_MAX: usize = 64;
 
-/// How long the first responses wait for each other. So the addresses of a name appear together, and none counts as new
-/// beside the others.
+/// How long discovery waits for all initial DNS responses before it publishes addresses. The addresses of a name then appear together, and
+/// none counts as newer than the others.
 const FIRST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A discovered address with its attributes.

@@ -46,7 +46,8 @@ const FIRST_REPLY_COST: Duration = Duration::from_secs(1);
 /// its high cost would keep away the request that could show that it works again.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// Within this factor of the measured latency, failures no longer show in the balancer's average, and one average serves for both.
+/// Once the balancer's latency average, which includes penalties for failures, is within this factor of the measured latency, the measured
+/// average is no longer kept separately.
 const SAME_LATENCY: f32 = 1.02;
 
 /// Resolution of `since`, as a power of two in milliseconds: 64 ms. 32 bits then last for eight years.
@@ -90,7 +91,8 @@ struct ColdFields {
     resets: AtomicU64,
     /// The counts for the breaker's error ratio, as a packed [`ErrorWindow`].
     window: AtomicU64,
-    /// [`LatencyAverage`] of the times that requests really took, while failures make the other one higher. Otherwise zero.
+    /// The [`LatencyAverage`] of actual response times, kept while penalties for failures inflate the balancer's average. Otherwise it is
+    /// zero.
     measured: AtomicU64,
     refusals: RefusalShare,
 }
@@ -351,7 +353,7 @@ impl EndpointState {
         u128::from(self.stamp(now).wrapping_sub(last)) >= RECHECK.as_millis()
     }
 
-    /// Publishes a verdict without a particular time.
+    /// Marks the endpoint as healthy or unhealthy, with the epoch as the time of the change.
     #[cfg(test)]
     pub(super) fn set_eligible(&self, eligible: bool) {
         self.set_healthy(eligible, self.cold.epoch);

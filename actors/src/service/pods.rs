@@ -1,10 +1,10 @@
-//! Determines the endpoints behind a Service of Kubernetes from what the API server says of it.
+//! Determines the endpoints behind a Kubernetes Service from the objects that the API server returns.
 //!
 //! Which pods belong to a Service is in its EndpointSlices, with the ports of the pods by name. Which port has which name is in the Service
 //! itself. [`ServicePods`] holds both as they are at one time, and is shared by everything that names the Service.
 //!
-//! An empty list from the API server removes the endpoints: unlike DNS, it says nothing that it does not know. If it cannot be reached, or
-//! refuses to answer, the last known pods stay in use.
+//! An empty list from the API server removes the endpoints: unlike an empty DNS response, it can be trusted. If the API server cannot be
+//! reached, or refuses to answer, the last known pods stay in use.
 
 mod endpoint_slice;
 
@@ -186,7 +186,7 @@ impl ServicePods {
     }
 }
 
-/// The ports of a Service for TCP. One number may also stand for UDP.
+/// Reads the TCP ports of a Kubernetes Service. The Service may list the same port number for UDP as well.
 fn read_ports(service: &Value) -> Vec<ServicePort> {
     let ports = service["spec"]["ports"].as_array().map(Vec::as_slice).unwrap_or_default();
     let read = |port: &Value| {

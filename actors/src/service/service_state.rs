@@ -85,7 +85,8 @@ pub struct ServiceState {
     passed: AtomicU64,
     failed: AtomicU64,
     ejections: [AtomicU64; VerdictReason::ALL.len()],
-    /// Whether no actor has looked since all endpoints were in rotation, so that the next one has to count their ejections.
+    /// Whether no actor has monitored the service since all its endpoints were last in rotation. If so, the next actor to start has to
+    /// count the ejections that it finds.
     is_unwatched: AtomicBool,
 }
 

@@ -117,7 +117,7 @@ pub enum EndpointFailure {
     Reset,
 }
 
-/// The statuses of gRPC that count as a failure of the endpoint.
+/// The gRPC status codes that count as a failure of the endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GrpcFailure {
     Unknown,

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most callers that are counted. Then the half with the fewest strikes is forgotten.
+/// The maximum number of callers whose strikes are counted. When another caller arrives, the half with the fewest strikes is evicted.
 pub(super) const COUNTED_MAX: usize = 65_536;
 
 /// A period is counted in this many parts. A part counts only while all of it lies in the period, so nobody is banned too early.

@@ -1,4 +1,5 @@
-//! Decides when strikes are told to other nodes, where they are passed on, and how old those of others are.
+//! Decides when strikes (responses that match a ban rule) are sent to other nodes and where they are relayed, and estimates the age of
+//! received strikes.
 
 use super::{BanKey, StrikeBatch, millis};
 use proto::bans::STRIKES_MAX;
@@ -7,7 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A node with rules sends a batch at least this often, so that the others can tell when a later one has been delayed.
+/// A node with ban rules sends a batch of strikes at least this often, even an empty one, so that peers can tell when a later batch has
+/// been delayed.
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// A node that has been silent for this long is forgotten.

@@ -52,7 +52,8 @@ pub fn subject_text(subject: &BanSubject) -> String {
     }
 }
 
-/// The subject itself, and the wider networks around it that have one of these prefixes, which are bits of IPv4 and of IPv6.
+/// Returns the subject, followed by the enclosing networks whose prefix length is in `prefixes`. These are two bit masks, for IPv4 and for
+/// IPv6, in which bit n stands for prefix length n.
 pub(super) fn with_wider(subject: BanSubject, prefixes: [u64; 2]) -> impl Iterator<Item = BanSubject> {
     let (mut bits, own) = match subject {
         BanSubject::V4(_, prefix) => (prefixes[0], prefix),

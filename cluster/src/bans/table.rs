@@ -148,7 +148,7 @@ impl BanTable {
         true
     }
 
-    /// The first few bans that have begun since the last call, and the number of all.
+    /// Returns the first few bans that have started since the last call, and how many have started in total.
     pub fn take_begun(&mut self) -> (Vec<(BanKey, Ban)>, u64) {
         std::mem::take(&mut self.begun)
     }
@@ -157,7 +157,8 @@ impl BanTable {
         self.last_change
     }
 
-    /// At most `count` bans that have changed after this change, and the number of the last change that they cover.
+    /// Returns at most `count` bans that have changed since sequence number `after`, and the sequence number of the last change that they
+    /// cover.
     pub(super) fn changes(&self, after: u64, count: usize, now: Instant) -> (Vec<SentBan>, u64) {
         let mut changed = self.changed.range((Excluded(after), Unbounded));
         let sent = |(_, key): (_, &BanKey)| {

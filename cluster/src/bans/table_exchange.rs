@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often a peer is told the number of the last change, by which it finds that the last message was lost.
+/// How often a peer is sent the sequence number of the ban table's latest change, so that it can detect that the last message was lost.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]

@@ -1,4 +1,5 @@
-//! A map by the name of a document, in parts that its copies share. A change copies one part, and a comparison skips the shared ones.
+//! A map keyed by document name, split into copy-on-write shards. A change copies one shard, and a comparison of two maps skips the shards
+//! that they share.
 
 use super::BlobId;
 use bytes::Bytes;

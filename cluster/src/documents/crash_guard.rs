@@ -1,7 +1,9 @@
-//! Keeps a node from crashing with the same configuration for ever. A trial misses a crash that comes late, or with rare requests.
+//! Keeps a node out of an endless crash loop caused by a configuration. Trying a change on one node first does not catch crashes that come
+//! late or only with rare requests.
 //!
-//! The node notes on its disk what it is about to load, and calls that good once it has run for [`GOOD_AFTER`]. After
-//! [`UNCLEAN_ENDS_MAX`] ends before that, it starts with an earlier configuration, and tries the current one again from time to time.
+//! The node records on disk which configuration it is about to load, and marks it as known good once it has run for [`GOOD_AFTER`]. After
+//! [`UNCLEAN_ENDS_MAX`] crashes before that, the node starts with an earlier configuration, and tries the current one again from time to
+//! time.
 
 use super::BlobId;
 use crate::{backoff::backoff, planted};
@@ -34,9 +36,9 @@ pub struct CrashGuard {
     /// Whether a crash now would count against the current configuration, the fallback, or neither.
     at_risk: Option<Risk>,
     unclean_ends: u32,
-    /// Unclean ends while the earlier configuration was loaded.
+    /// The number of crashes with the fallback configuration.
     failed_fallbacks: u32,
-    /// Configurations that are not good yet, and since when they were served.
+    /// The configurations that have not run long enough to be marked as known good, each with the time when the node began to serve it.
     #[serde(skip)]
     candidates: VecDeque<(Instant, BlobId)>,
 }

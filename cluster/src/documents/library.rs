@@ -183,7 +183,8 @@ impl Library {
         state.list(head.revision.set.map_or(Some(head.revision.list), |set| Some(state.set(set)?.before))?)
     }
 
-    /// The blobs to fetch next for a revision; those may name further ones. `with_list` is for the latest change, whose list is served.
+    /// Returns the blobs to fetch next for a revision, which may refer to further blobs. Set `with_list` for the latest change, because its
+    /// document list is served and is therefore needed too.
     pub fn missing(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let state = self.state();
         state.wanted(revision, with_list).into_iter().filter(|id| !state.blobs.contains_key(id)).collect()
@@ -426,7 +427,7 @@ impl LibraryState {
         needed
     }
 
-    /// The blobs that a revision needs, as far as those that are here tell.
+    /// Returns the blobs that a revision needs, as far as that can be determined from the blobs that this node already has.
     fn needed(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let Some(head) = self.head(revision) else { return vec![revision] };
         let mut needed: Vec<BlobId> = [revision].into_iter().chain(head.revision.content).collect();

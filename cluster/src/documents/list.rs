@@ -24,7 +24,7 @@ impl PartialEq for DocumentList {
 pub struct ListEntry {
     /// The served version of the document; `None` if its only changes are set aside.
     pub served: Option<ServedVersion>,
-    /// For each node, the stamp of its latest change of the document that has been decided on.
+    /// For each node, the timestamp of its latest change to the document that this list has taken into account, whether served or not.
     pub known: BTreeMap<Arc<str>, u64>,
     /// A later revision of the document that is not served because it conflicts with other documents, and the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -47,7 +47,7 @@ pub struct Conflict {
 pub enum ConflictReason {
     /// The change does not fit changes of other documents that were made at the same time.
     SetAside(String),
-    /// This change of the same document was made at the same time, and has the later stamp.
+    /// The change lost against the given concurrent change to the same document, which has a later timestamp.
     Lost(Arc<Head>),
 }
 

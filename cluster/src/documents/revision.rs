@@ -26,7 +26,7 @@ pub struct DocumentRevision {
     pub parent: Option<BlobId>,
     /// Revisions of this document that were not served, and that the author could see as conflicts.
     pub settles: Vec<BlobId>,
-    /// For each node, the stamp of its latest change of this document that was known.
+    /// For each node, the timestamp of its latest change to this document that was known when this revision was made.
     pub knew: BTreeMap<Arc<str>, u64>,
     /// The hash of the document list that was served before. The change was checked together with the other documents in it.
     pub list: BlobId,
@@ -34,7 +34,7 @@ pub struct DocumentRevision {
     pub protected: Vec<Arc<str>>,
     /// The protected routes that this change opens to every caller, with the author's consent.
     pub opened: Vec<Arc<str>>,
-    /// The patterns of the documents to which the author was confined. Empty for other authors.
+    /// The patterns of the document names that the author was allowed to change. The list is empty if the author was not restricted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub confinement: Vec<Arc<str>>,
     /// The [`ChangeSet`](super::ChangeSet) that it belongs to, if the change is of several documents.

@@ -1,4 +1,4 @@
-//! The members and regions that an operator has had forgotten.
+//! Tracks the members and regions that an operator has told the cluster to forget.
 //!
 //! A member is forgotten up to a generation, so that it can only come back with a new one. Every node that learns of it
 //! keeps the entry for a day, which is longer than any node remembers the member itself.

@@ -87,7 +87,7 @@ impl std::ops::AddAssign for GossipRejections {
 pub(super) struct SynDigest(BTreeMap<u32, (u64, u64)>);
 
 impl SynDigest {
-    /// Whether the sender knows so few members that it could hardly ask others.
+    /// Whether the sender knows so few members that it has hardly any other peer to gossip with.
     pub(super) fn is_of_newcomer(&self) -> bool {
         self.0.len() < NAMED_MAX
     }

@@ -91,7 +91,8 @@ pub struct AccountContext {
     pub live_nodes: usize,
     /// The part of the region's share for the nodes that are reachable: [`super::reachable_share`].
     pub reachable_share: f64,
-    /// The part of the limit for the nodes that this one knows, if it has restarted and misses others. It binds `partitioned = "keep"`.
+    /// The fraction of the limit for the nodes that this node knows, if it has restarted and has not found all its former peers again. It
+    /// caps the share of limits with `partitioned = "keep"`.
     pub share_beside_missed: Option<f64>,
     /// How many starts of nodes in other regions this node has seen.
     pub other_region_starts: u64,
@@ -122,7 +123,8 @@ pub struct Account {
     /// Owners of the key in other regions, by region and node. There may be two for one region while its nodes
     /// disagree.
     regions: SmallMap<(u32, u32), RegionUsage>,
-    /// Regions that are or were unreachable: since when, and when that was last so.
+    /// The regions that are or recently were unreachable, each with the time when it was lost and the time when it was last seen to be
+    /// unreachable.
     unreachable_regions: BTreeMap<u32, (Instant, Instant)>,
     saturated: bool,
     /// Whether less than half of the rate is requested and more than half of the burst is left. Small errors do not matter then.
@@ -147,7 +149,8 @@ pub struct Account {
     unreported_for: Duration,
     /// Whether tokens have been charged since the last step, which other nodes and regions should learn of.
     has_new_charges: bool,
-    /// Tokens charged because one region reported a lower level, for other regions that had not reported yet.
+    /// Tokens that were charged because one region reported a lower bucket level than its own usage explains. They are attributed to
+    /// regions that have not reported yet, and offset against their first reports.
     charged_in_advance: f64,
 }
 
@@ -250,8 +253,7 @@ impl Account {
         );
     }
 
-    /// Applies a changed rate or burst. The bucket stays full to the same part, and a debt takes as long to recover as
-    /// before.
+    /// Applies a changed rate or burst. The bucket keeps its fill percentage, and a debt takes as long to recover as before.
     pub fn set_terms(&mut self, terms: RateTerms) {
         if terms != self.terms {
             let predicted_by_nodes: f64 = self.nodes.values_mut().map(|node| std::mem::take(&mut node.predicted)).sum();

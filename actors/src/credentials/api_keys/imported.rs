@@ -50,7 +50,8 @@ impl ApiKeyRegistry {
         self.peppers.load().iter().filter_map(|pepper| ImportedApiKey::new(pepper, sha256)).collect()
     }
 
-    /// Whether a header's value is an imported key, valid or not. Such keys have no form by which [`contains_api_key`] could tell.
+    /// Whether a header value is an imported API key, valid or not. Imported keys have no fixed format, so [`contains_api_key`] cannot
+    /// recognise them.
     ///
     /// [`contains_api_key`]: super::contains_api_key
     pub fn contains_imported_key(&self, value: &[u8]) -> bool {
@@ -97,7 +98,7 @@ impl ApiKeyRegistry {
     }
 }
 
-/// The most imported keys that have a shortcut. Others displace them, and displaced keys are verified again.
+/// The capacity of the lookup cache for verified imported keys. New entries evict others, and an evicted key is verified again.
 const SHORTCUTS: usize = 1 << 16;
 /// The slots in which a key's shortcut can be stored. They share a cache line.
 const WAYS: usize = 8;

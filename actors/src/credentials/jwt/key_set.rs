@@ -94,7 +94,8 @@ impl KeySet {
         &self.unused
     }
 
-    /// The unused key that a token may be signed with: that of its key id, or without ids one that is only of the wrong size.
+    /// Finds a key that was rejected as unusable and may have signed the token. Keys are matched by key id. If the token or the key has no
+    /// id, a key matches if it was rejected for its size.
     pub fn unused_key(&self, id: Option<&str>) -> Option<&UnusedKey> {
         self.unused.iter().find(|key| match (key.id.as_deref(), id) {
             (Some(known), Some(id)) => known == id,
@@ -102,7 +103,8 @@ impl KeySet {
         })
     }
 
-    /// The keys that a token may be signed with: those of its key id, or all of a fitting type if the token or the only key has none.
+    /// Returns the keys that may have signed a token: those that fit its algorithm and its key id. Ids are compared only if both the token
+    /// and the key have one.
     pub fn candidates<'k>(&'k self, id: Option<&str>, algorithm: TokenAlgorithm) -> impl Iterator<Item = &'k VerifyingKey> {
         let is_named = move |key: &&VerifyingKey| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
         self.keys.iter().filter(is_named).filter(move |key| key.is_for(algorithm))

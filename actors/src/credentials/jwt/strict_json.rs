@@ -7,7 +7,7 @@ use std::fmt;
 /// The deepest allowed nesting of JSON objects and arrays.
 const DEPTH_MAX: u8 = 16;
 
-/// Returns the members of the object that the text is. `None` if it is anything else.
+/// Parses `text` as a JSON object and returns its members. Returns `None` for any other input.
 pub(super) fn parse_object(text: &[u8]) -> Option<Map<String, Value>> {
     let mut reader = serde_json::Deserializer::from_slice(text);
     let value = Strict { depth: 0 }.deserialize(&mut reader).ok()?;

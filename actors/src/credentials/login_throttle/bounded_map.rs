@@ -22,7 +22,7 @@ impl<V> BoundedMap<V> {
         self.groups.get(self.group(key))?.iter().find(|(other, _)| *other == key).map(|(_, value)| value)
     }
 
-    /// Returns the value of this key. If it has none, `new` makes one from the value that it replaces.
+    /// Returns the value of `key`, and inserts the result of `new` if the key is absent. `new` receives the evicted value, if there is one.
     pub(super) fn get_or_insert<W: Ord>(&mut self, key: u64, worth: impl Fn(&V) -> W, new: impl FnOnce(Option<&V>) -> V) -> &mut V {
         if self.groups.is_empty() {
             self.groups.resize_with(self.count, Vec::new);

@@ -1,4 +1,5 @@
-//! Chooses the claims that a session holds, and notes which reads it can answer. A claim that was left out must not count as absent.
+//! Chooses the claims that a session stores, and records which claim lookups they can answer. A claim that was left out of the session must
+//! not be mistaken for one that the user lacks.
 
 use config::ClaimUse;
 use serde::{Deserialize, Serialize};
@@ -8,7 +9,7 @@ use serde_json::{Map, Value};
 /// omitted groups.
 const ALWAYS: [&str; 7] = ["sub", "oid", "tid", "scope", "scp", "_claim_names", "hasgroups"];
 
-/// A list up to this size is kept whole, so that a route which asks for another of its values needs no refresh.
+/// A list claim of up to this many bytes is stored whole, so that a route that checks for another of its values needs no session refresh.
 const WHOLE_MAX: usize = 256;
 
 /// The bytes that the cookie needs to record one claim lookup in `known`.

@@ -1,7 +1,8 @@
-//! A login that is under way, and what becomes of its callback.
+//! The state of an OIDC login in progress, and the decision how to handle the issuer's callback.
 //!
-//! A browser has one small cookie for all its tabs, and all else travels sealed in `state`, so that cookies do not pile up. Tabs that begin
-//! at once, before there is such a cookie, each get one with a name of its own, so that they do not overwrite each other.
+//! A browser has one small cookie for all its tabs, and all other data is encrypted into the `state` parameter, so that cookies do not pile
+//! up. Tabs that start a login at the same time, before that cookie exists, each get a cookie with a different name, so that they do not
+//! overwrite each other.
 
 use aws_lc_rs::{constant_time, digest};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
@@ -22,7 +23,7 @@ const RETURN_MAX: usize = 1_024;
 #[derive(Clone)]
 pub struct Browser {
     id: String,
-    /// Logins in quick succession, and when the last was completed.
+    /// The number of logins in quick succession, which reveals a redirect loop. `last` is when the latest one was completed.
     logins: u32,
     last: u64,
 }

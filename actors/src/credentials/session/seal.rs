@@ -1,4 +1,4 @@
-//! Seals what a browser carries, so that only nodes of the cluster can read or make it.
+//! Encrypts and authenticates the session and login data that a browser holds, so that only nodes of the cluster can read or create it.
 
 use crate::credentials::api_keys::ApiKeyRegistry;
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};

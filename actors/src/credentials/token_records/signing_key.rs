@@ -29,7 +29,7 @@ const PUBLISHED_FOR: Duration = HOUR;
 /// A key is replaced at this age.
 const REPLACED_AFTER: Duration = DAY.saturating_mul(30);
 
-/// At this age, any node makes the next key, and does not leave it to others.
+/// Once the signing key is this old, its rotation is overdue: any node creates the next key without waiting for another node to do so.
 const OVERDUE_AFTER: Duration = DAY.saturating_mul(32);
 
 /// Tokens of a key are accepted until this age. Its record is removed later.

@@ -104,7 +104,7 @@ impl ReportedKey {
     }
 }
 
-/// A key that is no longer reported gets no further grant.
+/// Removes the owner's last grant from the key's counter, because a key that is no longer reported gets no further grants.
 impl Drop for ReportedKey {
     fn drop(&mut self) {
         self.counter.set_share(UNRESTRICTED);

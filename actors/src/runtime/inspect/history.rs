@@ -11,7 +11,7 @@ pub(crate) const INCARNATIONS_MAX: usize = 16;
 /// Bytes that are kept of a panic's message or another reason.
 const TEXT_MAX: usize = 1024;
 
-/// Why an actor is killed whose supervisor has failed.
+/// The kill reason that is recorded for an actor when its supervisor has failed.
 pub(crate) const SUPERVISOR_ENDED: &str = "its supervisor ended";
 
 /// How one run (incarnation) of an actor ended.

@@ -96,7 +96,7 @@ impl ActorTree {
         removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
     }
 
-    /// Remembers an actor that was removed while it rested.
+    /// Lists an actor as removed although it had no slot in the tree, because it was not running while its service was idle.
     pub fn note_removed(&self, id: ActorPath, kind: &'static str) {
         let TreeSlots { present, removed } = &mut *self.locked();
         if !present.contains_key(&id) && removed.iter().all(|slot| *slot.id() != id) {

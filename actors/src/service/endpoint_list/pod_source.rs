@@ -1,4 +1,4 @@
-//! The endpoints that the pods of one Service of Kubernetes give.
+//! Turns the pods of one Kubernetes Service into endpoints.
 
 use super::LocatedEndpoint;
 use crate::service::{

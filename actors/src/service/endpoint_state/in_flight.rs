@@ -112,7 +112,7 @@ impl InFlightRequest {
         }
     }
 
-    /// Whether the request tests an endpoint that may still fail. Its caller should not bear the outcome.
+    /// Whether the request tests if a failing endpoint has recovered. A failure of such a request should not reach the client.
     pub fn is_trial(&self) -> bool {
         self.recheck || self.trial_round.load(Relaxed) != 0
     }
@@ -121,8 +121,8 @@ impl InFlightRequest {
         &self.load
     }
 
-    /// Counts a success of a test. When the endpoint is back in rotation, its latency starts anew, without what its
-    /// failures counted as.
+    /// Counts a successful trial request. Once the endpoint is back in rotation, its latency average restarts without the penalties for its
+    /// failures.
     #[cold]
     fn record_trial_success(&self, latency: f32, now: Instant) {
         let load = &*self.load;

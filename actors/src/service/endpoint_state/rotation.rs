@@ -85,8 +85,8 @@ impl RotationState {
         self.0 & NOT_FREE == 0
     }
 
-    /// Whether the endpoint takes one of the places for endpoints that are out. Draining and removed ones do not,
-    /// because the number of places is calculated without them.
+    /// Whether the endpoint counts against the maximum number of endpoints out of rotation. Draining and removed endpoints do not, because
+    /// that maximum is calculated without them.
     pub(super) fn is_counted(self) -> bool {
         self.0 & (UNHEALTHY.mask() | OUT.mask()) != 0 && self.0 & (DRAINING.mask() | WITHDRAWN.mask() | RETIRED.mask()) == 0
     }

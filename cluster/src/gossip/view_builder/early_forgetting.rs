@@ -1,9 +1,9 @@
-//! Forgets gone members of this region as early as they have asked for with `forget_after`, unless they may be cut off.
+//! Forgets unresponsive members of this region once their own `forget_after` time has passed, unless they may be behind a network
+//! partition.
 //!
-//! No member can distinguish dead members from unreachable ones, but those behind a cut fall silent together. A member is
-//! therefore forgotten early only where more members are in contact than fell silent with it. Of two parts of a region at
-//! most one forgets the other, which goes on dialing it. Other regions follow what this one reports; if the whole region
-//! is silent, they remember it for a day.
+//! No member can distinguish dead members from unreachable ones, but those behind a partition fall silent together. A member is therefore
+//! forgotten early only where more members are in contact than fell silent with it. Of two parts of a region at most one forgets the other,
+//! which goes on dialing it. Other regions follow what this one reports; if the whole region is silent, they remember it for a day.
 
 use super::{IncarnationId, OwnRegionMember, RingTable};
 use crate::member::{MemberLiveness, MemberSource};
@@ -19,8 +19,8 @@ const TOGETHER: Duration = Duration::from_secs(30);
 /// For this time other members may still name a dead one by gossip.
 const NAMED_AFTERWARDS: Duration = Duration::from_secs(15 * 60);
 
-/// The members of this region that have been gone for as long as they have asked to be remembered. `ours` includes this
-/// node.
+/// Returns the members of this region that can be forgotten: they have been gone for their `forget_after` time, and more members are in
+/// contact than fell silent with them. `ours` includes this node.
 pub(super) fn due(ours: &BTreeMap<Arc<str>, OwnRegionMember>, now: Instant) -> BTreeSet<Arc<str>> {
     let silent_since = |known: &OwnRegionMember| match known.member.liveness {
         MemberLiveness::Gone { since } => Some(since),
@@ -36,7 +36,8 @@ pub(super) fn due(ours: &BTreeMap<Arc<str>, OwnRegionMember>, now: Instant) -> B
     ours.iter().filter(|(_, known)| is_due(known)).map(|(name, _)| Arc::clone(name)).collect()
 }
 
-/// The members that were forgotten early. They stay so while others still name them, until they are heard again.
+/// The members that were forgotten after their `forget_after` time. They stay forgotten while peers still mention them in gossip, unless
+/// their heartbeats resume.
 #[derive(Default)]
 pub(super) struct EarlyForgotten(BTreeMap<Arc<str>, (u64, Instant)>);
 

@@ -19,8 +19,8 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(5);
 pub(super) struct OtherRegions {
     /// The record of each member of another region, and the representative that it comes from.
     pub(super) records: BTreeMap<Arc<str>, (MemberRecord, Arc<str>)>,
-    /// The records that this node may pass on into its region: those that it hears directly, and those that have no
-    /// author any more.
+    /// The member records that this node may relay into its region: those that it receives directly, and those that no other representative
+    /// relays any more.
     pub(super) to_pass_on: BTreeMap<Arc<str>, MemberRecord>,
     /// Records about other regions that other live representatives pass on into this region.
     pub(super) passed_on: BTreeMap<Arc<str>, MemberRecord>,
@@ -29,8 +29,8 @@ pub(super) struct OtherRegions {
     pub(super) own_region_records: BTreeMap<Arc<str>, MemberRecord>,
     /// Records about this region from representatives that are not heard in the region ring: they represent another part of a split region.
     pub(super) partitioned_records: BTreeMap<Arc<str>, MemberRecord>,
-    /// Members of this region that are heard through other regions, but not in the region ring: the region is split. A
-    /// representative passes on into its part what it hears of the others in the world ring.
+    /// Members of this region that are heard through other regions, but not in the region ring: the region is split. A representative
+    /// relays to its side of the partition what it learns about the other side in the world ring.
     pub(super) neighbours: BTreeMap<Arc<str>, (MemberRecord, Arc<str>)>,
     /// The representatives of each other region that this node hears directly.
     pub(super) representatives: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,

@@ -31,7 +31,8 @@ pub(super) const GOODBYE_FOR: Duration = Duration::from_millis(1_500);
 pub(super) struct RepresentativeRole {
     elected_since: Option<Instant>,
     unelected_since: Option<Instant>,
-    /// Since when there is a link into an unknown region, and when such a link last existed for long enough.
+    /// Since when this node has had a peer link into an unknown region. `bridged` is the last time that such a link was old enough to
+    /// justify being in the world ring.
     bridges_since: Option<Instant>,
     bridged: Option<Instant>,
     entered: Option<Instant>,

@@ -1,8 +1,9 @@
-//! Decides which purges of cached responses a node sends to which peers, and which of those that it receives are new.
+//! Decides which cache purges a node sends to which peers, and which received purges are new.
 //!
-//! Each node numbers its purges in a log of its own, and keeps the ends of all logs. New purges are pushed: to all peers by the node that
-//! made them, and across the border of its region by each node that has links there. Peers also tell each other their positions, and are
-//! sent what they lack. That repairs lost frames and cuts, over any path. A gap that cannot be filled is reported, and the cache is emptied.
+//! Each node numbers its purges in its own log, and keeps the latest entries of every node's log. The node that makes a purge pushes it to
+//! all its peers, and each node with links to other regions forwards it across the region boundary. Peers also exchange their log
+//! positions, and are sent the entries that they lack. This repairs the effects of lost frames and network partitions, over any path. A gap
+//! that cannot be filled is reported, and the cache is emptied.
 
 mod other_caches;
 

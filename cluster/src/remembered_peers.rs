@@ -1,7 +1,7 @@
-//! The members of a node's previous run that it has not heard of in this one.
+//! Tracks the cluster members that a node knew before its restart and has not heard of since.
 //!
-//! Gossip begins empty with each start, so after an outage of all nodes the first one that is back would miss no member. Operators are
-//! shown these peers as gone. Links, gossip and limits do not count them, but for limits with `partitioned = "keep"`.
+//! Gossip state is empty after each start, so after an outage of all nodes the first one to return would not notice that any member is
+//! missing. Operators see these peers as gone. Links, gossip and limits ignore them, except for limits with `partitioned = "keep"`.
 
 use crate::{
     member::{ClusterView, Member, MemberInfo, MemberLiveness, MemberSource, MemberState, REMEMBERED_FOR},

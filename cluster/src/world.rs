@@ -95,8 +95,9 @@ pub trait World: Send + Sync + 'static {
         self.offload(work)
     }
 
-    /// Calls `look` on a thread of its own, and again after the time that it returns, until that is `None`. It is for watching the memory of
-    /// the process, and may use the disk. A world whose node has no process of its own, such as a simulated one, never calls it.
+    /// Calls `look` repeatedly on a dedicated thread. Each call returns the delay until the next, or `None` to stop. The callback is meant
+    /// for monitoring the process's memory, and may use the disk. It is never called if the node has no process of its own, as in a
+    /// simulation.
     fn repeat_on_thread(&self, _look: Box<dyn FnMut() -> Option<Duration> + Send>) {}
 
     /// Returns the node's access to files. Once the node serves requests, it must only be used inside [`World::offload`].
@@ -134,8 +135,8 @@ pub trait Disk: Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Returns the absolute path without symbolic links, whether or not there is such a file. With a disk that cannot tell, documents of the
-    /// configuration can name no file of the node.
+    /// Returns the absolute path with symbolic links resolved, whether or not the file exists. If an implementation does not support this,
+    /// configuration documents cannot refer to any file on the node.
     fn real_path(&self, _path: &Path) -> io::Result<PathBuf> {
         Err(io::ErrorKind::Unsupported.into())
     }

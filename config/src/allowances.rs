@@ -1,9 +1,10 @@
-//! Decides what a document may name of the node that serves it: files, variables, secrets of Key Vault, identities and addresses.
+//! Decides which of a node's resources a configuration document may refer to: files, environment variables, Key Vault secrets, identities
+//! and addresses.
 //!
-//! The right to apply a document must not be the right to read the node's files, so a document gets only what `[config] allow` lists, and
-//! never the node's own secrets. `file/permission.rs` asks for every key that a document has. The node asks again for what no key names:
-//! the imports of `.proto` files, and the addresses that names resolve to. Those two checks are in the node's `live/grpc_methods.rs` and
-//! `world/address_guard.rs`.
+//! Permission to apply a document must not imply permission to read the node's files, so a document gets only what `[config] allow` lists,
+//! and never the node's own secrets. `file/permission.rs` runs this check for every key of a document. The node also runs it for resources
+//! that no key names: the imports of `.proto` files (`live/grpc_methods.rs`), and the addresses that host names resolve to
+//! (`world/address_guard.rs`).
 
 mod addresses;
 mod paths;

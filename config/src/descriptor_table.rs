@@ -1,7 +1,7 @@
-//! Finds the limit for a descriptor of Envoy, as envoyproxy/ratelimit does.
+//! Finds the limit for an Envoy rate limit descriptor, as envoyproxy/ratelimit does.
 //!
-//! Entries are taken one after the other: an exact value wins over one with `*`, and that over any value. A choice is never taken back, and
-//! only a limit with all of the descriptor's entries applies.
+//! Entries are matched in order. An exact value wins over a pattern with `*`, which wins over an entry that accepts any value. The search
+//! never backtracks, and a limit applies only if it has all of the descriptor's entries.
 
 use crate::{DescriptorEntry, EnvoyRate, Limit};
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};

@@ -1,4 +1,5 @@
-//! What reading or checking a part leaves in the reader beside its result. It is added again when the result is used again.
+//! Records the side effects of reading or checking a part of the configuration, such as reported problems and referenced files. They are
+//! replayed into the reader when the cached result is reused.
 
 use crate::{
     file::{ConfigReader, reader::NodeValueUse},

@@ -1,4 +1,5 @@
-//! Cuts networks out of others, for lists that cannot say what is denied: that of a key, or one in which the first line counts.
+//! Subtracts IP networks from each other. This is needed where deny rules cannot be expressed directly: in the allow list of an API key,
+//! and for access lists in which the first matching line wins.
 
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -9,7 +10,7 @@ pub const NETWORKS_MAX: usize = 64;
 /// The number of pieces at which subtracting networks is given up.
 const PIECES_MAX: usize = 1_024;
 
-/// Reads networks and single addresses, and joins those that touch. `None` if one is neither.
+/// Parses networks and single IP addresses, and merges adjacent or overlapping ones. Returns `None` if any string cannot be parsed.
 pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<IpNet>> {
     let network = |text: &str| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
     Some(IpNet::aggregate(&texts.into_iter().map(|text| network(text.trim())).collect::<Option<_>>()?))

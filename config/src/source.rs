@@ -15,8 +15,8 @@ pub trait ConfigSource {
     /// Lists the files in a folder, in any order. The paths include the folder.
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
     fn env(&self, name: &str) -> Option<String>;
-    /// Returns the absolute path without symbolic links, whether or not there is such a file. A source that cannot tell lets documents name
-    /// none of its files.
+    /// Returns the absolute path with symbolic links resolved, whether or not the file exists. If a source does not support this,
+    /// configuration documents cannot refer to any of its files.
     fn real_path(&self, _path: &Path) -> io::Result<PathBuf> {
         Err(io::ErrorKind::Unsupported.into())
     }

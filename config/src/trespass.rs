@@ -1,9 +1,9 @@
-//! Finds what a change by a confined operator takes from documents that are not the operator's own: requests, services, limits
-//! and domains of Envoy.
+//! Checks a configuration change by an operator who may edit only some documents. Finds what the change takes from other documents:
+//! requests, services, limits and Envoy rate limit domains.
 //!
-//! Requests are not enumerated. Each new or changed route is compared with the routes of others over which it has precedence, and the
-//! requests that both match must have belonged to one of the operator's routes before. Where that cannot be shown, as with two different
-//! regular expressions, the route trespasses.
+//! Requests are not enumerated. Each new or changed route is compared with the routes of other documents over which it has precedence, and
+//! the requests that both match must have belonged to one of the operator's routes before. Where that cannot be proved, as with two
+//! different regular expressions, the route is reported as a violation (a trespass).
 
 pub(crate) mod route_index;
 

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-/// The domains of Key Vault in Azure's clouds. Each is also the name of what its tokens are for.
+/// The Key Vault domains of Azure's clouds. Each also names the resource for which that cloud's access tokens are requested.
 pub(crate) const DOMAINS: [&str; 3] = ["vault.azure.net", "vault.usgovcloudapi.net", "vault.azure.cn"];
 
 /// The address of a secret, in lower case as Key Vault compares it: `https://HOST/secrets/NAME[/VERSION]`.

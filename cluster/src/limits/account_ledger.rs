@@ -1,8 +1,6 @@
-//! All accounts of one node: those of keys that it owns, and those of keys whose owner it is in the view of other
-//! nodes.
+//! Holds all rate limit accounts of one node: for the keys that it owns, and for the keys that other nodes believe it owns.
 //!
-//! The number of accounts is bounded. A node that reports a key for which there is no room is told so, and counts the
-//! key by itself.
+//! The number of accounts is limited. If a node reports a key for which there is no room, it is told so and counts that key locally.
 
 use super::{Account, AccountContext, AccountOutput, ItemStamp, LimitKey, RateTerms, RegionReport, UsageReport};
 use std::{

@@ -15,8 +15,8 @@ const ALL_HOLD_MAX: usize = 5;
 /// How long after its start a node may not yet have reported the rate limit tokens that it admitted before it saw other nodes.
 const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long a restarted node expects a link to a node that it remembers, and how long it expects gossip once it has one. Both count from
-/// its start.
+/// How long a restarted node waits for a link to a peer from its previous run. Once it has a link, it waits for gossip until `SEEN_WITHIN`.
+/// Both times count from the node's start.
 const LINKED_WITHIN: Duration = Duration::from_secs(2);
 const SEEN_WITHIN: Duration = Duration::from_secs(5);
 

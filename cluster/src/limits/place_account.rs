@@ -1,13 +1,15 @@
-//! Decides, at the owner of one key of a limit on requests at once, how many requests each node may have in flight.
+//! Decides how many requests each node may have in flight for one key of a concurrency limit. This runs on the node that owns the key.
 //!
-//! While the key keeps to its limit, every node may take all places that are not known to be taken, so that a caller can send its requests
-//! to any node. Once it asks for more, the places are *divided*: each node gets a share by its demand, and a place goes to another node only
-//! after the first has confirmed that it no longer uses it. Delays then leave places unused, and never exceed the sum of the shares.
+//! While the key stays within its limit, every node may take all slots (places, in the code) that are not known to be taken, so that a
+//! caller can send its requests to any node. Once demand exceeds the limit, the slots are *divided*: each node gets a share according to
+//! its demand, and a slot moves to another node only after its holder has confirmed that it no longer uses it. Delayed messages can then
+//! leave slots unused, but never let usage exceed the sum of the shares.
 //!
-//! That sum is the limit, and up to one more for each further node while the places are not all in use: a share is idle between two requests
-//! at its node, even if other nodes refuse some.
+//! The shares add up to the limit, plus up to one slot for each additional node while some slots are unused. The reason is that a node's
+//! share is idle between two of its requests, even while other nodes refuse requests.
 //!
-//! The places of an *exact* limit are divided as soon as any is wanted, and their sum is the limit. A node without a share takes none.
+//! The slots of an *exact* limit are divided as soon as any is wanted, and the shares add up to the limit. A node without a share takes no
+//! slot.
 
 pub use proto::places::{ITEMS_MAX, PlaceBody, PlaceGrant, PlaceItem, PlaceReport, UNRESTRICTED};
 use std::{

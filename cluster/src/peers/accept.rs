@@ -1,4 +1,4 @@
-//! Accepts connections from peers, up to the link or the call that they are for.
+//! Accepts and authenticates connections from peers, and dispatches each to the long-lived link or the RPC that it was opened for.
 
 use super::{
     PeersInner,

@@ -1,8 +1,9 @@
-//! Keeps what the members say of their routes with a cache. A node purges only for routes that it knows to have one, unless another member
-//! has others: one that tries a change, has got it first, or has another file.
+//! Tracks which routes have a cache on other cluster members. A node purges only for routes that it knows to be cached, unless another
+//! member caches different routes. That happens if the member is trying a configuration change, received it first, or has a different file.
 //!
-//! Each member has a digest of its routes. Digests travel among the positions, under ids that no log has and that earlier releases pass over.
-//! The id is the number of nodes that have passed the digest on, so that it reaches nodes without a link to its member, and does not circle.
+//! Each member has a digest of its cached routes. Digests are sent in the list of purge log positions, under ids that no log uses and that
+//! earlier releases ignore. The id is the digest's hop count, so that a digest can be forwarded to nodes without a link to its member, and
+//! cannot loop.
 
 use proto::purges::LOGS_MAX;
 use std::{

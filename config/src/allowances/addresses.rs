@@ -1,4 +1,4 @@
-//! Recognises the addresses that documents may not reach unasked, however they are written.
+//! Recognises, in any notation, the addresses that configuration documents may not reach without explicit permission.
 
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 /// Where most clouds have their metadata service.
 const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 
-/// Metadata services that are not link-local: of Azure, Alibaba and Oracle, and by IPv6 of AWS (two), Google, Oracle, Scaleway and Akamai.
+/// The cloud metadata addresses that are not link-local: IPv4 for Azure, Alibaba and Oracle, and IPv6 for AWS (two), Google, Oracle,
+/// Scaleway and Akamai.
 const OTHER_METADATA: [IpAddr; 9] = [
     IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),

@@ -1,4 +1,4 @@
-//! Finds where a path leads, also if there is nothing yet.
+//! Resolves the symbolic links, `.` and `..` in a file path, even if the file does not exist yet.
 
 use std::{
     io,

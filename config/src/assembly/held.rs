@@ -1,8 +1,9 @@
-//! Decides what a node serves of documents that it cannot serve as they are. Each stands or falls alone.
+//! Decides what a node falls back to when it cannot serve the current version of a configuration document. Each document is handled
+//! separately.
 //!
-//! A document with an error at this node is first *kept*: it stays as the node has served it, with the secrets that it had then. If there
-//! is no such version, or it no longer fits, the document is *closed*: its routes keep their places and answer 503 (`check/closed.rs`). The
-//! node's `live/snapshot/closed_routes.rs` refuses those requests.
+//! A document with an error on this node is first *kept*: the node goes on serving the previous version, with the secrets that it had then.
+//! If there is no such version, or it fails too, the document is *closed*: its routes still match their requests and answer 503
+//! (`check/closed.rs`). The node's `live/snapshot/closed_routes.rs` refuses those requests.
 
 use crate::{
     ColdCollect as _, ConfigProblem, Document, GatewayConfig, HeldDocument, HeldDocuments, HeldState, MAIN_DOCUMENT, SourceLocation,

@@ -1,4 +1,5 @@
-//! How closely texts are held to their `format`. Frameworks, their clients and browsers write some otherwise than JSON Schema has them.
+//! Decides how strictly strings are validated against their `format`. Frameworks, their clients and browsers write some formats differently
+//! from what JSON Schema specifies.
 
 use regex::Regex;
 use serde::Serialize;

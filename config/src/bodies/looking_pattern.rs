@@ -1,6 +1,7 @@
-//! Matches patterns that look ahead, behind or back. Their engine may take any time, so all matches for one value share a bound of work.
+//! Matches regular expressions with lookahead, lookbehind or backreferences. These need a backtracking engine, which has no time limit, so
+//! all matches for one value share a work budget.
 //!
-//! In a schema such a pattern stands as a format, whose name is [`FORMAT_START`] and the pattern.
+//! In a schema, such a pattern is represented as a format whose name is [`FORMAT_START`] followed by the pattern.
 
 use jsonschema::{PatternOptions, Validator, error::ValidationErrorKind};
 use serde_json::json;

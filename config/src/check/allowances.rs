@@ -1,4 +1,4 @@
-//! Checks `[[config.allow]]`, and finds what of the node no entry covers.
+//! Checks `[[config.allow]]`, and collects the node's private resources, which no entry can grant to a configuration document.
 
 use super::NodeSections;
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 };
 use std::{path::Path, sync::Arc};
 
-/// The keys of `[admin]` and `[cluster]` whose files and variables are no secrets. Any other key counts as one.
+/// The keys of `[admin]` and `[cluster]` whose files and environment variables are not secret. Those of all other keys count as secret.
 const PUBLIC_KEYS: [&str; 4] = ["cert", "ca", "client_ca", "advertise"];
 
 pub(super) fn allowance(table: &AllowTable, r: &mut ConfigReader<'_>) -> Allowance {

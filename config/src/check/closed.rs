@@ -1,5 +1,6 @@
-//! Builds a configuration in which some documents are closed: their errors do not count, nothing that they define is used, and each
-//! route that belongs to one or needs one keeps only its place and its limits, whose counts must not be forgotten.
+//! Builds a configuration in which some documents are closed, meaning that they cannot be served. Their errors are ignored and their
+//! definitions are not used. A route that belongs to or depends on such a document answers 503. It keeps only its place in the routing
+//! table and its limits, whose counters must not be lost.
 
 use super::{ConfigDefinitions, queue::plain_route};
 use crate::{

@@ -1,4 +1,4 @@
-//! Checks that a route can have what its conditions read.
+//! Checks that the inputs which a route's conditions read, such as path captures and the caller's identity, are available on that route.
 
 use crate::{
     AuthMethod, AuthProvider, Expression, Input, InputRead, Limit, PathPattern, RouteRules, SentValue,

@@ -1,4 +1,4 @@
-//! Checks the limits that count descriptors of Envoy, and the listeners that are asked for them.
+//! Checks the limits that count Envoy rate limit descriptors, and the listeners that answer Envoy's rate limit calls.
 
 use super::ConfigDefinitions;
 use crate::{

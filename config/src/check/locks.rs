@@ -1,4 +1,5 @@
-//! Keeps other documents from turning off the defaults that are `locked`, and their queues within the bounds of `[defaults]`.
+//! Prevents other configuration documents from turning off the `locked` keys of `[defaults]`, and keeps their queues within the limits that
+//! `[defaults]` sets.
 
 use super::{ConfigDefinitions, auth::is_open, limit};
 use crate::{

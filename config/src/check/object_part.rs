@@ -1,4 +1,5 @@
-//! Checks the part that an object of Kubernetes has become, alone and by the code that checks files. An error in it costs no other part.
+//! Checks the configuration fragment that was translated from a Kubernetes object. Each fragment is checked on its own, by the same code as
+//! configuration files, so an error in one does not affect the others.
 
 use super::{
     ConfigDefinitions, Definitions, Part, SharedTables,

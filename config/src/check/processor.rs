@@ -1,4 +1,4 @@
-//! Checks `[processor.NAME]` and `process`, and makes the routes by which processors are asked.
+//! Checks `[processor.NAME]` and `process`, and builds the internal routes through which external processors are called.
 
 use super::{ConfigDefinitions, place, queue::own_route};
 use crate::{

@@ -1,4 +1,5 @@
-//! Finds routes whose derived id, and with it their counts and usage, a change gives to a new route.
+//! Finds cases in which a configuration change gives an existing route's derived id to a new route, which would inherit its counters and
+//! usage.
 
 use crate::{ConfigProblem, GatewayConfig, Route, gateway::common_requests::is_same, names::route_id_from_match, problem::codes};
 

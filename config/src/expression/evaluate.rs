@@ -1,4 +1,4 @@
-//! Evaluates an expression for one request. An error is a sentence that has nothing of what the caller has sent.
+//! Evaluates a CEL expression for one request. An error is a sentence that contains no data sent by the caller.
 
 use super::{
     Expression, InputForm, InputRead, InputValue, RequestInputs, TURNS_MAX, WORK_MAX,

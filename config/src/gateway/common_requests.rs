@@ -1,6 +1,7 @@
-//! The requests that two routes both match, and whether other routes match all of them. Hosts are left to the caller.
+//! Computes the set of requests that two routes both match, and whether other routes cover that set. The calling code has to compare hosts.
 //!
-//! Both answers err on one side only: requests may be taken to be common that are not, and to be unmatched although they are matched.
+//! Both results are conservative: the set may include requests that do not match both routes, and a covered set may be reported as not
+//! covered.
 
 use crate::{ListenerName, PathPattern, PathSegment, RouteMatcher, ValueMatch, path_pattern::literal};
 use http::Method;

@@ -142,7 +142,7 @@ pub struct EndpointTls {
     pub check: Option<CertificateCheck>,
 }
 
-/// What is asked of an endpoint's certificate in place of the server name.
+/// How an endpoint's certificate is checked when it is not verified against the server name.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateCheck {

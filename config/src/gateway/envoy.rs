@@ -13,7 +13,7 @@ pub struct EnvoyMatch {
     pub replaces: Vec<LimitName>,
     /// Whether a descriptor's hits report usage that has already happened.
     pub reported: bool,
-    /// Whether the limit matches only descriptors that ask for its rate.
+    /// Whether the limit matches only Envoy descriptors that carry a rate limit override equal to this limit's rate.
     pub by_override: bool,
 }
 

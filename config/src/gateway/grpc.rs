@@ -1,4 +1,4 @@
-//! How a service of gRPC is called by callers that send JSON.
+//! The settings for JSON-to-gRPC transcoding, which lets callers that send JSON call a gRPC service.
 
 use crate::ByteSize;
 use serde::Serialize;
@@ -28,13 +28,13 @@ pub enum ProtoSource {
     Files { files: Vec<PathBuf>, include: Vec<PathBuf> },
     /// A compiled `google.protobuf.FileDescriptorSet`.
     DescriptorSet(PathBuf),
-    /// The endpoints themselves, by `grpc.reflection`.
+    /// The definitions are fetched from the endpoints by gRPC server reflection (`grpc.reflection`).
     Reflection,
     /// No definitions are available, so callers that send JSON cannot be served.
     Unknown,
 }
 
-/// What becomes of a request with fields that its message does not have.
+/// How a JSON request is handled if it has fields that its Protobuf message does not define.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UnknownFields {

@@ -28,7 +28,7 @@ pub struct ListenerConfig {
     pub serve_auth: bool,
     /// Whether this listener serves the keys that verify tokens of the cluster. `serve_auth` includes it.
     pub serve_jwks: bool,
-    /// The names, sorted, for which this listener answers the challenges of ACME: those of all listeners.
+    /// The sorted host names for which this listener answers ACME challenges. They include the ACME names of all listeners.
     #[serde(skip)]
     pub challenged_names: Option<Arc<[Arc<str>]>>,
     /// If set, http requests are redirected to https.
@@ -40,7 +40,7 @@ pub struct ListenerConfig {
     /// releases compute the same revision.
     #[serde(skip)]
     pub transparent: TransparentListener,
-    /// For a listener of a Gateway of Kubernetes: the port that callers see. It serves only the routes that name it.
+    /// The port that callers see, if the listener belongs to a Kubernetes Gateway. Such a listener serves only the routes that name it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway_port: Option<u16>,
     pub place: SourceLocation,

@@ -1,4 +1,4 @@
-//! Services of the operator's that are shown requests, and may refuse or change them.
+//! The settings of external processors: services run by the operator that inspect requests, and may refuse or change them.
 
 use crate::{LimitMode, Route, SourceLocation};
 use serde::Serialize;
@@ -36,7 +36,7 @@ pub enum ProcessorProtocol {
     ExtProc,
 }
 
-/// What a processor is shown of a request or a response.
+/// Which part of a request or response is sent to an external processor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShownPart {

@@ -88,7 +88,7 @@ pub struct Route {
     pub transparent: bool,
     /// The maximum size of a request body. `None` is unlimited.
     pub max_body: Option<ByteSize>,
-    /// Whether the route or `[defaults]` has `max_body`. If not, it does not count for client streams of gRPC.
+    /// Whether the route or `[defaults]` sets `max_body` explicitly. The default limit does not apply to client-streaming gRPC calls.
     pub is_max_body_written: bool,
     /// The route's timeouts. `None` means those of the service.
     pub deadlines: Option<Box<Deadlines>>,
@@ -444,7 +444,7 @@ pub struct ResponseRewrite {
     pub cookies: Option<Arc<CookieFlags>>,
 }
 
-/// In which headers the endpoint's paths are turned into those of callers.
+/// Selects the response headers in which the endpoint's paths are rewritten to the paths that callers use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkRewrite {
     Keep,

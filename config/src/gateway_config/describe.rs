@@ -109,7 +109,8 @@ impl GatewayConfig {
     }
 }
 
-/// Removes what the credentials of a service take from the node's environment unasked, which differs between nodes with the same file.
+/// Removes from a service's description the credential settings that were taken implicitly from the node's environment. They can differ
+/// between nodes with the same configuration file.
 fn without_environment(mut service: Value) -> Value {
     if let Some(Value::Object(credentials)) = service.get_mut("credentials") {
         credentials.retain(|key, _| key != "from_environment");

@@ -1,8 +1,8 @@
-//! Decides about a request in a table in which some route takes its paths in any letter case.
+//! Matches requests in a routing table that has at least one route with a case-insensitive path.
 //!
-//! All routes of such a table are searched in any case, so that the order of precedence holds for every spelling. A route that wants its own
-//! spelling does not take another one. But then no less specific route that ignores case may take it either: its endpoint would read the
-//! path as that of the first route, whose rules the request has not passed.
+//! All routes of such a table are searched case-insensitively, so that precedence is the same for every spelling. A case-sensitive route
+//! does not match a path that differs in case. No less specific case-insensitive route may then match it either: its endpoint would treat
+//! the path as that of the case-sensitive route, whose checks the request has not passed.
 
 use super::{RouteMismatch, RoutingRequest, condition};
 use crate::{PathSegment, Route};

@@ -1,7 +1,7 @@
-//! Writes the values of a template so that none can leave its place.
+//! Escapes the values that a template inserts, so that no value can break out of its context in the output.
 //!
-//! How a value is escaped depends on the text around it, which the library does not show. So each value is first written as JSON between
-//! two control characters, which JSON never contains. [`resolve`] then goes through the whole result.
+//! The right escaping depends on the surrounding text, which MiniJinja does not expose. So each value is first written as JSON between two
+//! control characters, which JSON never contains. [`resolve`] then processes the whole output.
 
 use super::{BodyFormat, TemplateFailure};
 use crate::percent;

@@ -1,6 +1,7 @@
-//! Makes the route at which callers see what has become of a request with `Prefer: respond-async`.
+//! Builds the route at which callers poll the status of a request that they sent with `Prefer: respond-async`.
 //!
-//! It lies below the fixed beginning of its route's path, so that whatever leads callers to the one leads them to the other.
+//! Its path lies under the literal prefix of the original route's path, so that whatever directs callers to the original route also directs
+//! them to the status route.
 
 use crate::{
     DirectResponse, Enqueue, Expression, Input, PathPattern, PathSegment, Route, RouteAction, RouteId, RouteMatcher, RouteRules,

@@ -1,4 +1,5 @@
-//! Makes one table for each match of a route, and gives each path what `path_regex` and `path_case` add to it.
+//! Splits a route with several matches into one route table per match, applies `path_case` to `path_regex`, and adds the named groups of
+//! `path_regex` to each path as captures.
 
 use crate::{
     MatchList, PathGroups,

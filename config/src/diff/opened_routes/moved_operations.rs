@@ -1,6 +1,8 @@
-//! Finds requests that a change opens by moving them from or to an operation of an OpenAPI document that is protected otherwise than its route.
+//! Finds requests that lose protection because a configuration change moves them from or to an OpenAPI operation whose access checks differ
+//! from its route's.
 //!
-//! Such a route is compared in pieces, one for each operation. Between routes, that of the route counts as their precedence.
+//! Such a route is compared in pieces, one for each operation. When compared with another route, each piece has the precedence of its
+//! route.
 
 use super::{
     judge::Judge,

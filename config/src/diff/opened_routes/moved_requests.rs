@@ -1,7 +1,8 @@
-//! Finds requests that a change moves from a protected route to an open one, because one of the two matches other requests than before.
+//! Finds requests that a configuration change moves from a protected route to an open one, because the match of either route has changed.
 //!
-//! Requests are not enumerated. Of those that both routes match, each must have had a better route than the protected one before, or have
-//! a better one than the open one now. Where that cannot be shown, as with two different regular expressions, they count as moved.
+//! Requests are not enumerated. Each request that both routes match must either have gone to a route with higher precedence than the
+//! protected one before, or go to a route with higher precedence than the open one now. Where that cannot be proved, as with two different
+//! regular expressions, the requests count as moved.
 
 use super::judge::{Judge, Loss};
 use crate::{

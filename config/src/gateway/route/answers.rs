@@ -21,7 +21,7 @@ pub struct FileFolder {
     pub endings: Vec<Arc<str>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub precompressed: bool,
-    /// Whether a request for a file gets 405 in place of the service, unless it is a GET or HEAD.
+    /// Whether a request for a static file with a method other than GET or HEAD gets 405 instead of being forwarded to the service.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_other_methods: bool,
     #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "header_map")]

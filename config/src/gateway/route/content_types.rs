@@ -1,4 +1,4 @@
-//! The media types of files by the endings of their names. The list is built in, so that all nodes answer alike.
+//! Maps file extensions to media types. The list is built in, so that all nodes send the same type.
 
 #[rustfmt::skip]
 const TYPES: &[(&str, &str)] = &[

@@ -1,4 +1,4 @@
-//! The cost of a request that only its response tells: where it is written, and what counts if it is not.
+//! The settings for a request cost that is only known from the response: where the response reports it, and what is charged if it does not.
 
 use crate::{JsonPath, LimitName, json_path::parse_json_path};
 use http::HeaderName;
@@ -31,7 +31,7 @@ pub enum CostSource {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CostFields {
-    /// The numbers that are added up, each with all paths at which it may stand.
+    /// The numbers that are added up to the cost. Each is given as the list of JSON paths at which it may appear.
     pub terms: Vec<Vec<JsonPath>>,
     /// The other fields that matter in a language model's response, each with its meaning.
     pub signs: Vec<(ModelSign, JsonPath)>,
@@ -51,7 +51,7 @@ pub enum ModelSign {
     /// The text that the model has generated. It stands in for a token count that never arrives.
     Text,
     Id,
-    /// `true` or `"batch"` if the response is made in the background.
+    /// A field that is `true` or `"batch"` if the model generates the response in a background job.
     Background,
     Status,
 }

@@ -1,4 +1,4 @@
-//! What few routes have: conditions, further services that see their requests, and no access log.
+//! Settings that few routes use, such as conditions, additional services that see the route's requests, and turning off the access log.
 
 use crate::{BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, Mirror, ValueTemplate};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub struct ErrorService {
     pub headers: Vec<(http::HeaderName, http::HeaderValue)>,
 }
 
-/// Why a route takes requests only to refuse them. It holds its place, so that no wider route gets them.
+/// Why a route refuses all requests that it matches. The route stays in the routing table, so that no less specific route gets them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RouteRefusal {
     /// The host has no route for the path.

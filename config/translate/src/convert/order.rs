@@ -1,7 +1,8 @@
-//! Writes matches under which shoal chooses the route that the original would: the first of a list that fits.
+//! Generates route matches so that shoal chooses the same route as the original gateway, which takes the first matching rule of a list.
 //!
-//! shoal compares the host, the path, whether a method is named, the number of headers and of parameters, whether there is a `path_regex`,
-//! and `priority`. A route that would lose against a later one gets that one's host, path or methods as a further match, and then a priority.
+//! shoal ranks routes by host, path, whether a method is named, the number of header and parameter conditions, whether there is a
+//! `path_regex`, and `priority`. A route that would lose against a later rule gets an additional match with that rule's host, path or
+//! methods, and then a priority.
 
 use super::{
     ConvertError,

@@ -1,4 +1,4 @@
-//! Sets of paths, as a location or a route of the original takes them, and changes of their start.
+//! Represents the set of paths that a location or route of the original configuration matches, and rewrites of their prefix.
 
 use super::toml_text::Keys;
 use regex::Regex;

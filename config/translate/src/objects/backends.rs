@@ -1,4 +1,5 @@
-//! Makes a service of a port of a Service. Routes that ask the same of it share one, and so its connections and its health.
+//! Translates a port of a Kubernetes Service into a shoal service. Routes that use the port with the same settings share one service, and
+//! so its connections and health state.
 
 use super::{
     ObjectKey,

@@ -1,4 +1,5 @@
-//! What the translation of one object may read. All of it is noted, so that the object is translated again only when some of it changes.
+//! Gives the translation of one Kubernetes object access to its inputs. Every read is recorded as a dependency, so that the object is
+//! translated again only when one of those inputs changes.
 
 use super::{
     GATEWAY_GROUP, ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore,
@@ -226,8 +227,8 @@ impl<'a> Context<'a> {
         Ok(path)
     }
 
-    /// Reads a reference of Gateway API to an object of the core group. One in another namespace needs a ReferenceGrant there.
-    /// `kinds` begins with the default, and `wrong_kind` is the reason for any other.
+    /// Resolves a Gateway API reference to an object of the core API group. A target in another namespace needs a ReferenceGrant there.
+    /// `kinds` lists the allowed kinds, the default first. `wrong_kind` is the reason that is reported for any other kind.
     pub(super) fn reference(
         &self,
         from: &ObjectKey,

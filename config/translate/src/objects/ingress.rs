@@ -1,6 +1,6 @@
-//! Ingresses, with the annotations and the habits of ingress-nginx.
+//! Translates Kubernetes Ingresses, following the annotations and the behaviour of ingress-nginx.
 //!
-//! What restricts access and is not understood closes the Ingress: its routes keep their places and answer 503.
+//! An Ingress with an access restriction that shoal does not understand fails closed: its routes still match their requests and answer 503.
 
 mod access;
 mod annotations;

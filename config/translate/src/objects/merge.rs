@@ -1,6 +1,6 @@
-//! Puts the parts of all objects beside the configuration of the file or the documents.
+//! Merges the fragments translated from Kubernetes objects into the configuration from the node's file or the cluster's documents.
 //!
-//! Routes follow each other by the age of their objects. Equally specific routes keep their order, so the older one wins.
+//! Routes are ordered by the age of their objects. Equally specific routes keep that order, so the older one wins.
 
 use super::{
     ObjectKey,

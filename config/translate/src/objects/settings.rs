@@ -1,6 +1,7 @@
-//! Reads a ConfigMap with keys of shoal, and decides what of the node and of its namespace these may name.
+//! Reads a ConfigMap with shoal settings, and decides which resources of the node and of the ConfigMap's namespace they may refer to.
 //!
-//! The providers and limits that it defines apply to its routes, and have names that no other ConfigMap can have.
+//! The providers and limits that a ConfigMap defines apply to the routes that use it, and get names that cannot collide with those of
+//! another ConfigMap.
 
 use super::{
     ObjectKey, ObjectKind,

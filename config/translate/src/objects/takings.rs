@@ -1,4 +1,5 @@
-//! Finds the routes that take the requests of another namespace, and those that can never match. No author of an object sees the others.
+//! Finds routes that take over requests from another Kubernetes namespace, and routes that can never match. They are reported because the
+//! author of one object cannot see the other objects.
 
 use super::{
     ObjectKey,

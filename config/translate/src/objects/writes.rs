@@ -1,8 +1,8 @@
-//! Decides what a node writes to its API server, and when. No node is elected.
+//! Decides what a node writes to the Kubernetes API server, and when. There is no leader election.
 //!
-//! Each node compares what should be there with what it has seen. The nodes have a rank for each object: the first writes at once, and each
-//! further one when the object has been wrong for five seconds more. Every write names the version that it replaces.
-//! `node/src/objects/writer.rs` sends the writes.
+//! Each node compares the desired state with the observed state. The nodes are ranked for each object: the first writes at once, and each
+//! further node waits five seconds longer and writes if the object is still wrong. Every write names the `resourceVersion` that it
+//! replaces. `node/src/objects/writer.rs` sends the writes.
 
 use super::{
     Object, ObjectKey, ObjectKind, ObjectStore,

@@ -1,4 +1,4 @@
-//! Keeps a copy of a body while that passes, up to a size. The body itself never waits for its copy, and never fails for it.
+//! Copies a body while it streams through, up to a size limit. Copying never delays the body and never makes it fail.
 
 use super::memory::{MemoryBudget, ReservedMemory};
 use bytes::Bytes;

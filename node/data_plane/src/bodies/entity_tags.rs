@@ -38,7 +38,8 @@ pub(crate) fn keep_own_tags(headers: &mut HeaderMap, suffix: &str) {
     }
 }
 
-/// Takes the suffix of any route off the tags of `If-Match`: the route that writes is seldom the one that has read.
+/// Removes the suffix that any route's response edits have added from the entity tags in `If-Match`. A write seldom uses the same route as
+/// the read that returned the tag.
 pub(crate) fn remove_any_suffix(headers: &mut HeaderMap) {
     let original = |tag: &str| {
         let (start, digits) = tag.strip_suffix('"')?.rsplit_once(START)?;

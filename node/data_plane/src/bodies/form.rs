@@ -1,4 +1,4 @@
-//! Checks a form against the schema of its operation. As with parameters, one way to read it that fits is enough.
+//! Validates a form body against the schema of its OpenAPI operation. As with parameters, it passes if any one interpretation is valid.
 
 use super::{
     parameters::plain,

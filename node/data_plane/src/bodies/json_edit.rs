@@ -1,7 +1,8 @@
-//! Changes a text of JSON by cutting it and inserting into it. Each edit is one pass that also checks the whole text.
+//! Edits a JSON document in its text form, by cutting and inserting. Each edit is one pass that also checks the syntax of the whole
+//! document.
 //!
-//! Paths lead through lists whether or not they say so. An edit that hides or replaces a field also takes the names that some program
-//! would read as that field.
+//! Paths descend into arrays whether or not they say so explicitly. An edit that hides or replaces a field also applies to other spellings
+//! of its name that some parser would read as the same field.
 
 #[cfg(test)]
 mod tests;

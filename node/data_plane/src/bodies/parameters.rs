@@ -1,7 +1,7 @@
-//! Checks the parameters of a request against those of its operation in an OpenAPI document.
+//! Validates the parameters of a request against those of its OpenAPI operation.
 //!
-//! A parameter is text, and its schema is about JSON. Where the text can be read in several ways, such as `5` as a number or as a text,
-//! one way that fits is enough.
+//! A parameter is a string, but its schema describes JSON. If it has several interpretations, such as `5` as a number or as a string, it
+//! passes if any one of them is valid.
 
 use super::{
     fault::{VIOLATIONS_MAX, Violation},

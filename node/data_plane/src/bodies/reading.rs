@@ -1,4 +1,4 @@
-//! Makes JSON of the texts of a parameter or a form, so that a schema can judge them.
+//! Converts the strings of a parameter or a form into JSON, so that they can be validated against a schema.
 
 use super::json_scanner::count_values;
 use config::ValueShape;
@@ -21,7 +21,7 @@ pub(super) struct Typing {
     pub(super) is_typed: bool,
     /// Whether values may be written as HTML forms send them: a boolean as a checkbox's value, and a number as `.5`.
     pub(super) is_lenient: bool,
-    /// Whether a text may have a list or an object as JSON.
+    /// Whether a string value may contain a JSON-encoded array or object.
     pub(super) reads_json: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Takes the shape of a request's body, for the sample by which drafts are judged.
+//! Extracts the structure of a request body, for the sample of recent requests against which draft configurations are evaluated.
 
 use super::{content_head::ContentHead, form, json_scanner::count_values};
 use crate::telemetry::request_sample::{BodyShape, FieldHash, Shape};
@@ -13,7 +13,7 @@ pub(crate) const SIZE_MAX: usize = 64 << 10;
 /// The most parts that the recorded structure of a body may have. A larger structure is not kept.
 const PARTS_MAX: usize = 1_000;
 
-/// Whether a schema can say something about bodies of this type.
+/// Whether bodies of this content type can be validated against a schema: JSON, URL-encoded forms and multipart forms.
 pub(crate) fn has_shape(head: &ContentHead) -> bool {
     matches!(head.format, Some(BodyFormat::Json | BodyFormat::Form)) || head.media_type == MULTIPART_FORM
 }

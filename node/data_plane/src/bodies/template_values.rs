@@ -1,4 +1,4 @@
-//! Makes the values that a template reads of JSON and of forms.
+//! Converts JSON and form data into the values that templates read.
 
 use super::json_scanner::{JsonError, JsonScanner};
 use crate::protocol::request_target::unescape;

@@ -1,10 +1,11 @@
-//! Decides what a caller gets of a whole response: all of it, a part, or only that its own copy is current (RFC 9110, sections 13 and 14).
+//! Evaluates conditional and range requests against a complete response: the caller gets all of it, a range, 304 or 416 (RFC 9110,
+//! sections 13 and 14).
 
 use super::directives::date;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use std::ops::Range;
 
-/// The conditions of a request, and its range if that counts bytes.
+/// The conditional headers of a request, and its `Range` header if the unit is bytes.
 #[derive(Clone, Default)]
 pub(crate) struct Conditions {
     if_none_match: Vec<HeaderValue>,

@@ -1,4 +1,4 @@
-//! Counts the bytes that the cache has let go and that responses to slow readers still hold.
+//! Counts the bytes of bodies that have left the cache but are still held by responses to slow readers.
 
 use bytes::Bytes;
 use std::{

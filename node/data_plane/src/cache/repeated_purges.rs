@@ -1,5 +1,5 @@
-//! Decides when the purges of a write without an answer are made again. Its endpoint may carry it out later, and a reader may have stored
-//! the old response again by then.
+//! Schedules repeated cache purges for a write request that got no response. The endpoint may still carry out the write later, and by then
+//! a read may have cached the old response again.
 
 use super::tags::Tag;
 use cluster::purges::Purge;
@@ -15,7 +15,7 @@ const LAST_AFTER: Duration = Duration::from_secs(64);
 /// The most tags whose purges are repeated. Further tags are purged only once.
 const TAGS_MAX: usize = 4096;
 
-/// For each tag, when its write has ended, and how long after that it is purged next.
+/// For each cache tag, the time at which the write request ended, and the delay from then until the tag's next purge.
 #[derive(Default)]
 pub(super) struct RepeatedPurges(BTreeMap<Tag, (Instant, Duration)>);
 

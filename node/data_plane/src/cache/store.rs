@@ -1,6 +1,7 @@
-//! The memory of the cache: what is stored under which key, and how much of it there may be.
+//! The in-memory store of the response cache: which item is stored under which key, and how much memory the items may use.
 //!
-//! quick_cache evicts what was asked for once before what was asked for often, so endless URLs or variants do not push that out.
+//! quick_cache evicts items that were requested once before items that are requested often, so a flood of unique URLs or variants does not
+//! evict popular responses.
 
 use super::{
     key::CacheKey,
@@ -32,7 +33,7 @@ const HOT_SHARE: f64 = 0.8;
 /// The bytes that quick_cache needs for an item and for remembering an evicted one, spare capacity included.
 const ITEM_OVERHEAD: usize = 320;
 
-/// The size of an item by which quick_cache reckons how many evicted keys it remembers.
+/// The typical size of an item in bytes, used to estimate how many evicted keys quick_cache remembers.
 const USUAL_ITEM: usize = 4096;
 
 /// The largest body that fits into a socket's buffer at once, so that no slow reader holds it.

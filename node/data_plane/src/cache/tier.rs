@@ -1,8 +1,9 @@
-//! What a node asks of its region before it fetches a response, and the form in which responses travel. The other nodes answer
-//! (`membership/cluster_node/cache_tier.rs`), or a Redis does (`outbound/redis/responses.rs`).
+//! Defines the lookup in the region's shared cache tier that precedes a fetch from an endpoint, and the wire format of shared responses.
+//! The tier is either the other nodes (`membership/cluster_node/cache_tier.rs`) or Redis (`outbound/redis/responses.rs`).
 //!
-//! A response travels with the time since its fetch began, which is subtracted from the time of asking. So no clocks are compared, the
-//! receiver never takes it for newer than it is, and a node that has purged refuses the old copy of one that has not.
+//! A response is sent with the time elapsed since its fetch began, which the receiver subtracts from the time of its lookup. So no clocks
+//! are compared, the receiver never considers a response newer than it is, and a node that has applied a purge rejects a stale copy from a
+//! node that has not.
 
 use super::{
     ResponseCache,
@@ -32,7 +33,7 @@ pub(crate) struct TierQuestion {
     pub(crate) newer_than: Instant,
     /// How long the node waits for any answer from the cache tier.
     pub(crate) wait: Duration,
-    /// How long a fetch may take, that of another node or that of this one.
+    /// How long fetching the response may take, whether this node or another one fetches it.
     pub(crate) fetch_time: Duration,
 }
 

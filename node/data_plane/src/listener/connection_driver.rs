@@ -196,7 +196,8 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
     .await
 }
 
-/// [`has_fired`] for a timer that stays with one task. `awaited` is the deadline at which it wakes that task, for which it need not be polled again.
+/// Like [`has_fired`], for a timer that is always polled by the same task. `awaited` holds the deadline for which that task's waker is
+/// already registered, so that the timer need not be polled again until it elapses or is reset.
 fn is_due(mut timer: Pin<&mut Sleep>, awaited: &mut Option<Instant>, cx: &mut Context<'_>) -> bool {
     if *awaited == Some(timer.deadline()) && !timer.is_elapsed() {
         return false;

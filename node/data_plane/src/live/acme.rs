@@ -1,7 +1,8 @@
-//! The certificates that the cluster gets by ACME: gives listeners those that are in the records, and tells how each name stands.
+//! Manages the cluster's ACME certificates: loads them from the replicated records into the listeners, and reports the status of each host
+//! name.
 //!
-//! Each name has a certificate of its own, so that one that no longer leads to the cluster keeps no other from being renewed. `task.rs` orders
-//! them when `schedule.rs` says so.
+//! Each name has its own certificate, so that a name that no longer points to the cluster does not block the renewal of others. `task.rs`
+//! orders certificates at the times that `schedule.rs` decides.
 
 mod authority;
 mod order;

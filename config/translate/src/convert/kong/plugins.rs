@@ -1,4 +1,5 @@
-//! Finds the plugins that run on a route, and converts those that are neither about callers nor transformers.
+//! Finds the Kong plugins that apply to a route, and converts them. Other modules convert the transformer plugins and the plugins that
+//! authenticate, authorize or limit callers.
 
 use super::{Converter, entities::Entity, transformers::Edits};
 use crate::convert::{

@@ -1,4 +1,4 @@
-//! Makes a service of Kong's service and its upstream.
+//! Converts a Kong service and its upstream into a shoal service.
 
 use super::{
     Converter,

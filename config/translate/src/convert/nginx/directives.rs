@@ -1,4 +1,4 @@
-//! The directives that are known. Every other one closes the routes of its block.
+//! Lists the nginx directives that the converter knows. If a block has an unknown directive, the routes made from it refuse all requests.
 
 /// A kind of block, as a letter: `m`ain, `h`ttp, `s`erver, `l`ocation, `i`f, limit_e`x`cept or `u`pstream.
 pub(super) type BlockKind = char;

@@ -1,4 +1,4 @@
-//! What refuses requests: networks, passwords, a service that is asked, and limits.
+//! Converts the nginx directives that can refuse a request: `allow` and `deny`, `auth_basic`, `auth_request`, and limits.
 
 use super::{Converter, syntax::Directive, way::Way};
 use crate::convert::{

@@ -1,4 +1,4 @@
-//! Makes a service of an `upstream`, or of the address in `proxy_pass`.
+//! Converts an nginx `upstream`, or the address in `proxy_pass`, into a shoal service.
 
 use super::{Converter, proxy::Destination, scope::Block, syntax::Directive, values, way::Way};
 use crate::convert::toml_text::{Keys, balance_by_hash, text};

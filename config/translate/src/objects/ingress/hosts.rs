@@ -1,4 +1,5 @@
-//! What all Ingresses together make of a host. In ingress-nginx some annotations of one hold for the paths of all.
+//! Combines the settings of all Ingresses that share a host. In ingress-nginx, some annotations of one Ingress apply to all paths of the
+//! host.
 
 use super::{
     annotations::Annotations,

@@ -1,4 +1,5 @@
-//! Makes a part of one rule at one place. A rule that cannot be served as it is written answers 500, so that no wider rule gets its requests.
+//! Translates one HTTPRoute or GRPCRoute rule into a configuration fragment, for one group of listening sockets of a Gateway. A rule that
+//! cannot be served as written answers 500, so that no less specific rule gets its requests.
 
 use super::{
     Place, RuleProblems, filters,

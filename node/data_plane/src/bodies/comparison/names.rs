@@ -1,6 +1,7 @@
-//! Tells the fields of a service from names that callers have chosen, such as the keys of a map, where no document lists the fields.
+//! Distinguishes a service's own JSON field names from names that callers have chosen, such as map keys, when no OpenAPI document lists the
+//! fields.
 //!
-//! A name counts as a field if it looks like one, and has been in the answers to several different requests that did not have it themselves.
+//! A name counts as a field if it looks like one, and has appeared in the responses to several different requests that did not contain it.
 
 use cluster::stable_hash;
 use serde_json::Value;
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How many different requests must return a field name before it counts as common. While there have been fewer, all must.
 const REQUESTS_NEEDED: usize = 3;
 
-/// The most names that are remembered, and that are taken from one answer.
+/// The maximum number of JSON field names that are remembered. The next constant limits how many are collected for one request.
 const NAMES_MAX: usize = 5_000;
 const OF_ANSWER_MAX: usize = 1_000;
 

@@ -1,4 +1,5 @@
-//! Adds up the differences of one mirror at one node, and decides when the present service is asked again to find noise.
+//! Counts the response differences of one mirror on one node. Also decides when to repeat a request at the route's own service, to find
+//! differences that are only noise.
 
 use super::{
     Difference,

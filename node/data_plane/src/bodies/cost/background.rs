@@ -1,4 +1,5 @@
-//! Remembers what has been charged for the work that models do in the background. Each request that asks for its result is told all tokens.
+//! Remembers how many tokens have been charged for each background job of a language model. Every poll for a job's result reports the job's
+//! full token count, which must not be charged again.
 
 use cluster::lock;
 use std::{

@@ -1,7 +1,8 @@
-//! Finds the numbers of a cost in JSON that comes in pieces. It keeps one name or number at a time, and a level for each step of a path.
+//! Extracts the numbers that make up a request's cost from streamed JSON. It buffers one name or number at a time, and keeps one nesting
+//! level for each step of a JSON path.
 //!
-//! It does not check the JSON. Of several values at the paths of one number, the last one above zero counts: streams repeat running totals,
-//! and some end with zeros for what they have reported before.
+//! It does not validate the JSON. If the paths of one number yield several values, the last value above zero counts: streams repeat running
+//! totals, and some end with zeros for what they have already reported.
 
 use super::{BYTES_PER_TOKEN, Reported, StoredWork, parse_cost};
 use cluster::stable_hash;

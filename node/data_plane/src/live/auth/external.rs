@@ -1,9 +1,8 @@
-//! Asks an external service whether a request may pass.
+//! Asks an external authorization service whether a request may pass.
 //!
-//! [`http_check`] has the exchanges that are judged by their status, as nginx, Traefik and Envoy have them, [`grpc_check`] that of Envoy over
-//! gRPC, and [`opa_check`] that of Open Policy Agent: what the service is told, and what its answer means.
-//! [`connections`] keeps connections to the service open. The service is on the same network, so it is never
-//! asked through a proxy.
+//! One module for each protocol builds the check request and interprets the response. [`http_check`] implements the HTTP checks of nginx,
+//! Traefik and Envoy, in which the status decides. [`grpc_check`] implements Envoy's gRPC check, and [`opa_check`] that of Open Policy
+//! Agent. [`connections`] keeps connections to the service open. The service is on the same network, so it is never called through a proxy.
 
 mod connections;
 mod grpc_check;

@@ -1,4 +1,5 @@
-//! The bans of a node, shared by requests, peers and operators. `cluster::bans` decides who is banned; this file, which bans a request meets.
+//! The bans of a node, shared by requests, peers and operators. `cluster::bans` decides which callers are banned; this module finds the
+//! bans that apply to a request.
 
 mod saved;
 mod trial;

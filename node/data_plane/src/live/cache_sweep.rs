@@ -1,7 +1,7 @@
-//! Removes from the cache what a purge or a change of the configuration has made useless.
+//! Removes cached responses that a purge or a configuration change has invalidated.
 //!
-//! Neither looks at the stored responses, and those of a changed route have keys that no request has any more. They would stay until the
-//! cache is full.
+//! Purges and configuration changes do not visit the cache entries, and a changed route no longer looks up its old cache keys. Without this
+//! sweep, such entries would stay until the cache is full.
 
 use super::current_snapshot::CurrentSnapshot;
 use crate::cache::ResponseCache;

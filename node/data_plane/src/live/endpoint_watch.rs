@@ -54,7 +54,8 @@ pub struct WaitingEndpoint {
     pub in_flight_before: u64,
     /// Whether the endpoint gets requests only because of the draft configuration.
     pub is_new: bool,
-    /// How long the service took to answer before the trial, as a cumulative histogram with the bounds of requests.
+    /// The service's response times before the draft configuration went on trial, as a cumulative histogram with the buckets used for
+    /// request durations.
     pub usual: [u64; 18],
 }
 

@@ -1,5 +1,5 @@
-//! Logs that an address has all the connections that it may have: the first refusal, and then at most one in [`QUIET`] for all addresses
-//! together. Behind a load balancer that hides its callers, this bound refuses everybody, and callers see only a closed connection.
+//! Logs connections refused by the per-address connection limit: the first refusal, and then at most one per [`QUIET`] across all
+//! addresses. Behind a load balancer that hides client addresses, this limit refuses all callers, and they see only a closed connection.
 
 use crate::telemetry::log;
 use cluster::lock;

@@ -24,7 +24,8 @@ use std::{
 };
 use tokio::sync::{Notify, futures::Notified, oneshot};
 
-/// Connections that are accepted for health pages while new ones are refused. It is many times what a listener accepts before other tasks run.
+/// The most connections kept open for health checks while the node refuses other new connections. This is many times the number that a
+/// listener accepts before it yields to other tasks.
 const SPARE_CONNECTIONS_MAX: usize = 160;
 
 /// The level of load shedding: how much a node refuses under memory or CPU pressure. Each step includes those before it.

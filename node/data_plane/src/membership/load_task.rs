@@ -1,4 +1,5 @@
-//! Reports the load of services to the member that decides for the region, or decides and tells the others.
+//! Reports the load of services to the member that makes overload decisions for the region. If this node is that member, it makes the
+//! decisions and sends them to the others.
 
 use super::cluster_node::ClusterNode;
 use crate::live::{

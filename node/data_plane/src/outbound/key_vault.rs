@@ -62,7 +62,7 @@ impl KeyVault {
         Self { world: RealWorld::new(), environment, secrets: Mutex::default(), asking: Mutex::default() }
     }
 
-    /// Names the node's own file, which has `[key_vault]` and `state_dir`.
+    /// Sets the path of the node's configuration file, from which `[key_vault]` and `state_dir` are read.
     pub fn use_settings_of(&self, own_file: &Path) {
         lock(&self.asking).own_file = Some(own_file.to_path_buf());
     }

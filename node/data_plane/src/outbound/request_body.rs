@@ -122,7 +122,7 @@ impl UploadStatus {
         self.is_waiting_for_caller.load(Relaxed)
     }
 
-    /// Whether the endpoint may be waiting for the rest of the body, so that the time says nothing about it.
+    /// Whether the endpoint may be waiting for the rest of the request body, in which case a slow response is not the endpoint's fault.
     pub(crate) fn holds_up_endpoint(&self) -> bool {
         self.is_waiting_for_caller() || self.failure().is_some()
     }
@@ -199,7 +199,7 @@ struct Translation {
     messages: RequestStream,
     /// The body's trailers, which follow the last message.
     trailers: Option<HeaderMap>,
-    /// How many times messages were made since the caller was read or other tasks had their turn.
+    /// The number of message batches produced since this task last read from the caller or yielded to other tasks.
     batches: u8,
 }
 
@@ -224,7 +224,7 @@ impl LimitedUpload {
         self.watchers.push(watcher);
     }
 
-    /// Has each message of the body sent in another form, as soon as it has come.
+    /// Makes the upload translate the request body into gRPC messages, each as soon as it has arrived.
     pub(crate) fn translate(&mut self, messages: RequestStream) {
         self.translation = Some(Box::new(Translation { messages, trailers: None, batches: 0 }));
     }

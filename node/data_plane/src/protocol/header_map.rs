@@ -1,4 +1,4 @@
-//! Ways to use a `HeaderMap` for less than its own functions cost.
+//! `HeaderMap` helpers that are cheaper than its own methods: they reuse allocations and find headers to remove in one pass.
 
 use http::{HeaderMap, HeaderName};
 use std::cell::Cell;

@@ -1,7 +1,7 @@
-//! Calls methods of gRPC for callers of HTTP that send JSON, as `google.api.http` describes it, and for callers by Connect.
+//! Transcodes HTTP/JSON requests into gRPC calls as `google.api.http` describes, and does the same for Connect protocol requests.
 //!
-//! Everything here decides about bytes and waits for nothing; `request/grpc_call.rs` reads and sends them. JSON is written as protobuf while it
-//! is read, and the other way round, because a tree of the values would need a hundred times the memory of the message.
+//! This module only transforms bytes and never waits; `request/grpc_call.rs` reads and sends them. JSON is converted to protobuf while it
+//! is parsed, and vice versa, because a tree of the values would need a hundred times the memory of the message.
 
 mod answer;
 mod binding;

@@ -1,7 +1,8 @@
-//! The books of a queue on disk: taken = delivered + waiting + dead + discarded + lost, also over restarts.
+//! The persistent message counters of a disk queue: taken = delivered + waiting + dead + discarded + lost, also across restarts.
 //!
-//! They are written in place after each change, and synced only before a file is shortened or deleted, and after a loss. So they never
-//! know of a record that was not on stable storage, and a record that is missing at a start is never the work of a kill or a power cut.
+//! The counters are written in place after each change, and synced only before a file is truncated or deleted, and after a loss. They never
+//! count a record that was not on stable storage, so a record that is missing at startup was not lost to a killed process or a power
+//! failure.
 
 use api::queues::Books;
 use bytes::{Buf as _, BufMut as _};
@@ -86,7 +87,7 @@ impl BooksFile {
         Ok(())
     }
 
-    /// Has the next write make a new file if this one has been deleted.
+    /// Checks whether the counters file has been deleted. If so, the next write creates it again.
     pub(super) fn check(&mut self, disk: &dyn Disk) {
         if self.file.is_some() && disk.stamp(&self.path).is_err() {
             (self.file, self.written) = (None, Balance::default());

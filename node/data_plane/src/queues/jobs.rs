@@ -1,4 +1,4 @@
-//! Runs the orders of operators that may take long. Each has a task of its own, which goes on when its operator has stopped waiting.
+//! Runs long queue commands as background jobs. Each has its own task, which continues after the operator has stopped waiting.
 
 use api::queues::QueueOrderResult;
 use cluster::lock;

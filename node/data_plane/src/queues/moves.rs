@@ -1,4 +1,4 @@
-//! Remembers where messages have been copied to, so that delivery can go on calling them by the positions at which it has read them.
+//! Tracks where compaction has moved queued messages, so that the delivery task can keep referring to them by their original positions.
 
 use super::Position;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What operators have each node do with a queue.
+//! The queue commands that operators send to each node, such as pause, replay and move.
 
 use super::{
     Queue,

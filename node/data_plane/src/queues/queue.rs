@@ -1,4 +1,5 @@
-//! One queue as requests, delivery and operators share it. Its files are used by one of them at a time, apart from the workers.
+//! A queue, shared by requests, the delivery task and operator commands. Only one of them accesses its files at a time, and does so outside
+//! the worker threads.
 
 use super::{
     broker_link::{BrokerLink, Outgoing},
@@ -36,7 +37,7 @@ const PENDING_BYTES_MAX: usize = 32 << 20;
 /// A queue logs at most one error in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the files are checked, and losses reported at most.
+/// The interval between checks of the queue's files, and the minimum time between two reports of lost messages.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 const ERROR_LENGTH_MAX: usize = 500;
@@ -95,7 +96,7 @@ pub struct QueueStatus {
     /// The position after the last message.
     pub(crate) end: Position,
     pub delivery: DeliveryStatus,
-    /// Set while the queue is in a broker. The counts above are then what is left of a queue on disk with its name.
+    /// Set while the queue is stored in a broker. The counts above then describe messages left over from a disk queue of the same name.
     pub broker: Option<BrokerStatus>,
     /// Set when the node leaves. No delivery begins then.
     pub is_stopped: bool,

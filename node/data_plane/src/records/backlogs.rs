@@ -1,6 +1,7 @@
-//! What each node has last said of the messages on its disk, so that the cluster can show them when that node is away.
+//! Each node's last reported backlog of messages on disk, replicated so that the cluster can show it while that node is down.
 //!
-//! Only a node that has had a backlog has a record. It never expires, because releases that do not know its kind pass it on.
+//! Only a node that has had a backlog has a record. The record never expires, because releases that do not know this record kind keep
+//! replicating it.
 
 use super::{RecordWriteError, ReplicatedRecords};
 use cluster::{

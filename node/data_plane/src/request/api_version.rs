@@ -145,7 +145,7 @@ fn in_media_type(api: &ApiConfig, media_type: &str) -> Option<Result<usize, Stri
     words.iter().find(looks_like_one).map(|word| find(api, word))
 }
 
-/// Tells callers what they should know about their version, whatever the response is.
+/// Adds the headers that inform callers about their API version to a response, whatever its status.
 pub(super) fn announce(announcements: &[(HeaderName, HeaderValue)], headers: &mut HeaderMap) {
     for (name, value) in announcements {
         if *name == header::LINK || *name == header::VARY {

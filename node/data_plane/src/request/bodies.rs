@@ -1,7 +1,7 @@
-//! Reads the bodies of a route that checks or changes them, and has `crate::bodies` work on them. Other routes stream.
+//! Buffers the bodies of routes that validate or edit them, and passes them to `crate::bodies`. Other routes stream their bodies.
 //!
-//! A request is dealt with before the cache and before it becomes a call of gRPC, and a response after both. `incoming` has what
-//! `explain` and the impact do, too.
+//! A request is processed before the cache and gRPC transcoding, and a response after both. `incoming` holds the logic that is shared with
+//! `explain` and with the impact analysis of a configuration change.
 
 mod incoming;
 mod response;

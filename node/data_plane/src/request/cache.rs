@@ -127,7 +127,7 @@ fn bypass(
     overload::check_before_fetch(forward, admitted, context).map(|()| None)
 }
 
-/// Whether any member has a cache that a write may concern.
+/// Whether this node or another cluster member has a response cache that a write request may have to invalidate.
 #[inline(always)]
 pub(super) fn is_anywhere(snapshot: &Snapshot, environment: &RequestEnvironment) -> bool {
     snapshot.uses_cache || environment.cache.is_elsewhere_too(snapshot.cached_routes)

@@ -1,7 +1,8 @@
 //! Evaluates the expressions of a route, once the caller is known: `require`, `when` of its limits, and computed values.
 //!
-//! An expression that fails never works for the caller: `require` refuses, the limit counts, and the header is removed. Nor does a path
-//! that can be read in several ways: `require` has to hold for all, and a limit counts if it does for one. `as_served` has these ways.
+//! An evaluation error never benefits the caller: `require` refuses the request, the limit applies, and the computed header is removed. Nor
+//! does an ambiguous path: `require` has to hold for every interpretation, and a limit applies if its condition holds for any. `as_served`
+//! lists the interpretations.
 
 use super::{
     AdmitHooks, AdmittedRequest, CheckedRequest, Rejection,

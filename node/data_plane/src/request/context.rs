@@ -51,7 +51,7 @@ pub struct RequestContext {
     pub(super) interims: Option<Arc<InterimResponses>>,
     /// Whether the caller has sent a gRPC call.
     pub(crate) is_grpc: bool,
-    /// The request's `Origin`, which browsers send for a page, if the route lets pages call.
+    /// The request's `Origin` header, if the route has a CORS policy.
     pub(crate) page_origin: Option<HeaderValue>,
     /// The `index` of the authentication provider that has accepted the caller.
     pub(crate) accepted_by: Option<u32>,

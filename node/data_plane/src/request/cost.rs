@@ -26,7 +26,7 @@ use std::{
 /// The cost of a request whose response has not ended.
 pub(crate) struct PendingCost {
     live: Arc<LiveCost>,
-    /// The buckets that have given the minimum, and are charged the rest.
+    /// The rate limit buckets that were charged the minimum cost at admission. They are charged the rest when the request ends.
     buckets: Vec<(Arc<LimitPolicy>, KeyHash)>,
     meter: SharedMeter,
     read_path: Option<u64>,

@@ -1,9 +1,9 @@
-//! The cookie that keeps a caller at its endpoint.
+//! The session affinity cookie, which keeps a caller on the same endpoint.
 //!
-//! Its value is a random number and a mark. The mark is a hash of the endpoint under the secret of the cluster, or of the
-//! `state_dir` of a node that has none. So it shows no address, and holds while endpoints come and go. A node that knows no such
-//! mark, because it has another secret, hashes the number to an endpoint, which gives the same one on all nodes. The number ends with a
-//! tag of the service, which keeps the caller on its side of a split.
+//! Its value is a random number and a mark. The mark is a hash of the endpoint, keyed with the cluster's secret or, without a cluster, the
+//! secret in `state_dir`. So it reveals no address, and stays valid while other endpoints come and go. A node with another secret does not
+//! recognise the mark and hashes the number instead, which selects the same endpoint on all nodes. The number ends with a tag of the
+//! service, which keeps the caller on the same service of a traffic split.
 
 use super::{AdmittedRequest, RequestContext, ResolvedAction, cookies::cookies, prepare::PreparedForward};
 use crate::{

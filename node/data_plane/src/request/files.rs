@@ -191,7 +191,7 @@ fn validators(OpenFile { stamp, digest, .. }: &OpenFile, now: SystemTime) -> Hea
     headers
 }
 
-/// Whether the caller asks for another version of the file, as one does that resumes a download.
+/// Whether the request's `If-Match` or `If-Unmodified-Since` fails, as when a caller resumes the download of a file that has changed.
 fn has_changed(asked: &HeaderMap, own: &HeaderMap) -> bool {
     if asked.contains_key(header::IF_MATCH) {
         let mut tags = asked.get_all(header::IF_MATCH).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));

@@ -1,6 +1,6 @@
-//! Keeps the keys of an issuer in the node's `state_dir`, for a start while the issuer is away.
+//! Saves a token issuer's keys in the node's `state_dir`, so that the node can start while the issuer is down.
 //!
-//! They count only for the address that they came from, and for as long after their fetch as they would have in a node that went on running.
+//! Saved keys are valid only for the URL that they were fetched from, and expire when they would have if the node had kept running.
 
 use crate::protocol::tls::ReadFile;
 use actors::credentials::token_verifier::key_refresh::STALE_MAX;

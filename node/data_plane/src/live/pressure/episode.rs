@@ -1,4 +1,5 @@
-//! Decides when a time of refusals has begun and ended, so that a node at the edge of a step has two events and not thousands.
+//! Decides when an episode of load shedding begins and ends, so that a node that hovers around a threshold emits two events and not
+//! thousands.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,8 @@
-//! Decides from the memory in use how much the node refuses, and when to look again.
+//! Decides from memory usage how much load the node sheds, and when to measure again.
 //!
-//! Refusing helps only against memory that requests hold. What stays in use while hardly any are in progress, such as API keys, or pages
-//! that the allocator cannot give back, is the base: the steps then begin above it. Otherwise an idle node could refuse for ever.
+//! Shedding load frees only memory that requests hold. Memory that stays in use while the node is nearly idle, such as API keys or pages
+//! that the allocator cannot release, is called the base, and the shedding thresholds are moved above it. Otherwise an idle node could
+//! refuse requests for ever.
 
 use super::PressureStep;
 use std::time::{Duration, Instant};
@@ -32,7 +33,8 @@ const BASE_AFTER: Duration = Duration::from_secs(10);
 const REQUEST_BYTES: f64 = 256.0 * 1024.0;
 const QUIET_SHARE: f64 = 0.05;
 
-/// The fastest growth that is expected, in bytes a second. The next look comes before memory can reach the last step at this rate.
+/// The fastest expected growth of memory usage, in bytes per second. The next measurement is scheduled before usage can reach the highest
+/// load shedding threshold at this rate.
 const GROWTH_MAX: f64 = 4.0 * 1024.0 * 1024.0 * 1024.0;
 const LOOK_INTERVAL_MIN: Duration = Duration::from_millis(2);
 pub(super) const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);

@@ -1,8 +1,8 @@
-//! Decides from how long a ready task waits for a worker how much the node refuses.
+//! Decides how much load the node sheds from the scheduling delay: how long a ready task waits for a worker thread.
 //!
-//! Only a queue that stands counts: a burst, a reload or a paused machine delays one look and not the next. The node refuses one step more
-//! for as long as the queue stands and one less when it has gone, so that it settles near what its workers can do. Critical requests on
-//! open connections are never refused for this.
+//! Only sustained delay counts: a burst, a reload or a paused machine delays one measurement but not the next. The shedding level rises
+//! step by step while the delay lasts and falls step by step afterwards, so the load settles near the workers' capacity. Critical requests
+//! on open connections are never refused because of this delay.
 
 use super::PressureStep;
 use std::time::{Duration, Instant};

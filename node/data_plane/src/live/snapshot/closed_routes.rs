@@ -1,4 +1,4 @@
-//! Decides whether a request is refused because the node does not serve a document as it is.
+//! Decides whether a request is refused because the node cannot serve a configuration document as it is currently written.
 
 use arc_swap::ArcSwapOption;
 use config::{GatewayConfig, NewerProtection, Route, RoutingRequest};

@@ -1,4 +1,4 @@
-//! What a route that checks or changes bodies has at hand.
+//! The per-route state for validating and editing request and response bodies.
 
 use crate::{
     bodies::entity_tags,
@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub(crate) struct LiveBodies {
     /// The suffix for the `ETag` of the route's responses. `None` if their bodies are not changed.
     pub(crate) tag_suffix: Option<String>,
-    /// Whether a response gets a value that differs between callers.
+    /// Whether the route's edits put a caller-specific value into the response body.
     pub(crate) is_response_personal: bool,
     route: RouteId,
     metrics: Arc<Metrics>,

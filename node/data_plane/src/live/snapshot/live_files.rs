@@ -1,4 +1,4 @@
-//! What all routes with `files` share: the files of the node that none of them serves, and the bound on reads at once.
+//! State shared by all routes with `files`: the node's private files, which must never be served, and the limit on concurrent reads.
 
 use crate::cache::store::{KeyedCache, keyed_cache};
 use cluster::Disk;
@@ -59,7 +59,8 @@ impl LiveFiles {
         self.are_used
     }
 
-    /// Whether a real path below `root` leads to the node's state, its configuration, or a key or secret that this names. Blocks.
+    /// Whether the canonical path `real` below `root` belongs to the node's state, its configuration, or a key or secret file that the
+    /// configuration names. Blocks.
     pub(crate) fn is_private(&self, real: &Path, root: &Path, disk: &dyn Disk) -> bool {
         let mut near = self.links.iter().filter(|(_, folder)| folder.starts_with(root) || root.starts_with(folder));
         self.private.iter().any(|private| real.starts_with(private))

@@ -156,8 +156,8 @@ impl LiveService {
         self.endpoints.store(Arc::new(endpoints));
     }
 
-    /// Has health checks and new connections use these endpoints and certificates. To be called when the revision serves, and when its
-    /// endpoints have changed.
+    /// Switches health checks and new connections to this service's current endpoints and certificates. Call it when the configuration
+    /// revision goes live, and whenever the endpoints change.
     pub(crate) fn activate(&self, world: &Arc<dyn World>) {
         if let Some(credentials) = &self.credentials {
             credentials.activate();

@@ -1,4 +1,5 @@
-//! Says whose responses the routes of a document may purge by a tag: those of all, unless a confined operator has written the document.
+//! Decides which cached responses the routes of a configuration document may purge by tag. They may purge any response, unless the
+//! document's last author has access to only some documents. Routes from Kubernetes objects are confined to their namespace.
 
 use arc_swap::ArcSwap;
 use config::{ColdCollect as _, GatewayConfig, is_within_confinement};

@@ -1,4 +1,4 @@
-//! The place of a connection pool in the tree of actors, and what its actor may do to the connections.
+//! A connection pool's entry in the supervision tree, and the operations that the pool's actor can perform on its connections.
 
 use super::{Supervision, resting::UseWatch};
 use crate::outbound::upstream::Upstream;

@@ -1,7 +1,7 @@
-//! Lets the actors of unused services and pools rest, and wakes them when requests come. Requests pay nothing for it.
+//! Suspends the actors of idle services and connection pools, and wakes them when requests arrive. This adds no cost to requests.
 //!
-//! After some seconds, actors only look less often. A service that needs no probes, lookups or warm connections has no actors at all
-//! before its first request and after a long rest. They are listed all the same, and start when an operator asks for one of them.
+//! After a few idle seconds, actors just poll less often. A service that needs no probes, lookups or warm connections has no actors at all
+//! before its first request and after a long idle period. Its actors are still listed, and start when an operator asks for one of them.
 
 use super::{
     ServiceActors, Supervision, log_unsupervised,
@@ -48,7 +48,7 @@ impl UseWatch {
     }
 }
 
-/// Returns whether the service can do without actors until its next connection, which is then reported.
+/// Returns whether the service can run without actors. If so, its next upstream connection is reported, so that the actors can start.
 pub(super) fn try_rest(live: &LiveService) -> bool {
     let service = &live.service;
     let finds_endpoints =

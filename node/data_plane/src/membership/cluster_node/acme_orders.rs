@@ -1,4 +1,4 @@
-//! What a node that orders certificates needs of its cluster: its turn, and that the others have what it has stored.
+//! Cluster support for ACME orders: ranks this node among the members that could place an order, and replicates its records to them.
 
 use super::ClusterNode;
 use crate::live::acme::OrderingMember;

@@ -1,4 +1,5 @@
-//! Tells the other members what has been charged for work of a model in the background. Its caller may ask any of them for the result.
+//! Tells the other cluster members how many tokens were charged for an AI model's background job. The caller may fetch the job's result
+//! through any member, which would otherwise charge for it again.
 
 use super::{ClusterNode, peer_handler::HOPS};
 use crate::bodies::cost::background::ChargedWork;

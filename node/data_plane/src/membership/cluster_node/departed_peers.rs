@@ -1,8 +1,8 @@
-//! Decides at which stored addresses no node is expected any more.
+//! Tracks stored peers that have departed, so that this node stops trying their addresses.
 //!
-//! A node looks for unknown nodes where stored peers were, for as long as it runs: two halves of a cluster that have
-//! forgotten each other meet again by this. Members that have left, or that the cluster has forgotten before a day was
-//! over, are not waited for. They find the others when they come back.
+//! A node keeps trying the addresses of its stored peers for as long as it runs. That reunites two halves of a cluster that have forgotten
+//! each other. It skips members that have left, or that the cluster forgot after less than a day: those find the cluster themselves when
+//! they return.
 
 use cluster::member::{ClusterView, MemberLiveness, REMEMBERED_FOR};
 use std::{collections::BTreeSet, sync::Arc, time::Instant};

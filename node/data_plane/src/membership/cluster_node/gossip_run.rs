@@ -1,4 +1,5 @@
-//! Runs gossip, and starts it again with a later generation where others know a later one.
+//! Runs gossip. If peers know this node under a higher generation (the number that tells its runs apart), gossip restarts with a generation
+//! above that.
 
 use super::ClusterNode;
 use cluster::{gossip::GossipEndReason, offload};

@@ -100,7 +100,7 @@ impl ClusterNode {
         }
     }
 
-    /// Marks the stored peers that are no members any more, so that the next run does not miss them.
+    /// Marks the stored peers that are no longer cluster members, so that they are not reported as missing after a restart.
     pub(super) async fn mark_former_peers(&self) {
         let view = self.operator_view();
         let is_former = move |peer: &KnownPeer| !view.members.contains_key(&peer.name);

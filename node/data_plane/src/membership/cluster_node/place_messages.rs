@@ -1,4 +1,4 @@
-//! Runs the rounds in which nodes count requests at once together, and carries their items over the links.
+//! Runs the periodic rounds that synchronise cluster-wide concurrency limits, and sends and receives their messages over the peer links.
 
 use super::ClusterNode;
 use actors::limiter::{PLACE_ROUND_INTERVAL, PlaceSync};

@@ -1,4 +1,4 @@
-//! Passes an operator's order about a queue on to the other members, and tells them what this node has.
+//! Forwards an operator's queue command to the other cluster members, and publishes this node's queue backlog to them.
 
 use super::ClusterNode;
 use crate::{

@@ -1,4 +1,5 @@
-//! Has one member refresh a session for all. An issuer that sees a refresh token twice ends the session.
+//! Lets one cluster member refresh a login session on behalf of all nodes, because an issuer that sees a refresh token twice ends the
+//! session.
 
 use super::{ClusterNode, MemberEnvironment};
 use crate::live::auth::{RefreshOrder, RefreshingMember};

@@ -1,4 +1,4 @@
-//! Gives usage the members, and carries its questions to them, directly or by way of others.
+//! Connects usage accounting to the cluster: lists the members, and sends usage queries to them, directly or through other members.
 
 use super::{ClusterNode, peer_handler::HOPS};
 use crate::usage::{AskFailure, UsageMember, UsagePeers};

@@ -1,4 +1,4 @@
-//! Converts between messages of AMQP and those of queues.
+//! Converts between AMQP messages and shoal's queue messages.
 
 use crate::queues::BrokerMessage;
 use bytes::Bytes;

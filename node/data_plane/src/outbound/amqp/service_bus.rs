@@ -1,4 +1,5 @@
-//! What Azure Service Bus adds to AMQP: tokens that are put to `$cbs`, locks that end unless they are renewed, and reasons of dead letters.
+//! Azure Service Bus extensions to AMQP: authorisation tokens sent to `$cbs`, message locks that expire unless renewed, and dead-letter
+//! reasons.
 
 use super::{
     AmqpClient,
@@ -24,7 +25,7 @@ use fe2o3_amqp_management::{client::MgmtClient, error::Error as ManagementError,
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::time::{sleep, timeout};
 
-/// The life of a token that is made from a shared key. The next one is put after a third of it.
+/// The lifetime of a token derived from a shared key. A new token is sent after a third of this time.
 const KEY_TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 
 /// The bounds of the time between two renewals of locks. A lock lasts between 5 seconds and 5 minutes.
@@ -147,7 +148,7 @@ impl AmqpClient<'_> {
         Ok(())
     }
 
-    /// Whether there are more messages at the address, locked or not. A namespace that is too busy to tell may have.
+    /// Whether `address` holds more than `count` messages, locked or not. Also `true` if the Service Bus namespace is too busy to answer.
     pub(super) async fn has_more_than(&self, count: usize, address: &str, session: &mut SessionHandle<()>) -> Result<bool, AmqpFailure> {
         let mut client = attach(&format!("{address}/$management"), session, self.outbound.world.random_u64()).await?;
         let peeking = async {

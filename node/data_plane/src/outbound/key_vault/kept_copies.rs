@@ -1,4 +1,4 @@
-//! The copies of secrets in `state_dir`, with which a node starts while its vault is away. Only the node's user can read the file.
+//! Copies of Key Vault secrets in `state_dir`, which let a node start while the vault is down. Only the node's user can read the file.
 
 use cluster::Disk;
 use config::{Secret, VaultSecret};

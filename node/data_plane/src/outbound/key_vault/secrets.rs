@@ -117,7 +117,8 @@ impl Secrets {
         Some(pause.until.saturating_duration_since(now)).filter(|wait| has_none && *wait <= WAITED_PAUSE_MAX)
     }
 
-    /// Notes that a configuration is served with what it has read of these secrets.
+    /// Records that a configuration has gone live with the values it read for these secrets, and schedules those values to be saved to
+    /// disk.
     pub(super) fn mark_served(&mut self, secrets: impl Iterator<Item = VaultSecret>, now: Instant) {
         for secret in secrets {
             let Some(entry) = self.entries.get_mut(&secret).filter(|entry| entry.served.is_none() || entry.is_ahead()) else { continue };

@@ -1,4 +1,4 @@
-//! The Services of Kubernetes whose pods the node follows: each once, whatever number of `[service.NAME]` have its pods as endpoints.
+//! Watches the pods of Kubernetes Services. Each Service has one watch, however many `[service.NAME]` sections use its pods as endpoints.
 
 use super::{ApiServer, outage_log::OutageLog, service_changes::ServiceReads, service_watch::ServiceWatch};
 use crate::telemetry::problems::{FoundProblems, ProblemKind};

@@ -133,7 +133,7 @@ struct Reader<'a> {
     upkeep_at: Instant,
     /// Where the search for abandoned entries goes on; `None` until the next upkeep.
     cursor: Option<String>,
-    /// Where the search goes on for entries that this node has read in an earlier run, or in a reply that it has not got.
+    /// The cursor for re-reading this node's own pending entries: those read before a restart, or sent in a reply that never arrived.
     own: Option<String>,
     has_group: bool,
 }

@@ -1,4 +1,5 @@
-//! Tells the node when a service whose actors rest is used. Such a service has no connection, so only the opening of one looks.
+//! Notifies the node when an idle service without running actors is used. Such a service has no open connections, so the check is needed
+//! only when a connection is opened.
 
 use cluster::lock;
 use config::ServiceName;

@@ -1,7 +1,7 @@
-//! The certificates of objects of Kubernetes, which are chosen by the host that their object names.
+//! TLS certificates from Kubernetes objects, selected by the host that each object names.
 //!
-//! An exact host comes before the longest wildcard, which stands for any number of labels, and that before the entry for all hosts.
-//! One that has expired is still shown: its tenant's callers then learn why they are refused.
+//! An exact host wins, then the longest wildcard, which matches any number of labels, then the entry for all hosts. An expired certificate
+//! is still presented, so that the tenant's callers can see why their handshake fails.
 
 use super::{ReadFile, certificates::ServerCertificate, pem};
 use config::{HostCertificates, HostPattern};

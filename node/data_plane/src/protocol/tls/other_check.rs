@@ -1,4 +1,5 @@
-//! Checks an endpoint's certificate for other names than the server name, or not at all. Only objects of Kubernetes ask for that.
+//! Verifies an endpoint's certificate against configured names instead of the server name, or skips verification. Only Kubernetes objects
+//! can configure this.
 
 use config::CertificateCheck;
 use rustls::{

@@ -1,4 +1,4 @@
-//! The answers of a method, from the messages of gRPC to the body that callers of HTTP receive.
+//! Translates the response messages of a gRPC method into the body that HTTP callers receive.
 
 use super::{
     GrpcCall,
@@ -33,7 +33,7 @@ pub(crate) enum StreamForm {
 }
 
 impl StreamForm {
-    /// The form that the caller prefers. Without a preference it is an array.
+    /// Chooses the format of a streamed response from the caller's `Accept` header. The default is a JSON array.
     pub(super) fn accepted(headers: &HeaderMap) -> Self {
         let mut best = (Self::Array, 0);
         let ranges = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));

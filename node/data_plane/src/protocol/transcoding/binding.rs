@@ -27,10 +27,10 @@ pub(super) struct Binding {
     pub(super) response_body: Option<FieldDescriptor>,
 }
 
-/// What the body of a request is.
+/// The part of the gRPC request message that the HTTP request body maps to.
 #[derive(Clone, Debug)]
 pub(super) enum BoundBody {
-    /// Nothing: the other fields are in the query.
+    /// The body maps to no field. Fields that are not in the path come from the query.
     None,
     /// The whole message, so that nothing is in the query.
     Message,

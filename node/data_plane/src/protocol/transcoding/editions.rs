@@ -1,7 +1,8 @@
 //! Protobuf's editions. The library that reads descriptors knows only proto2 and proto3, so a file of an edition is rewritten as proto2.
 //!
-//! proto2 can say which lists are packed and which messages are delimited. It cannot say that a field has no presence, and its enums are
-//! read as open ones here. Those two features are noted as values that no file can have, in places that nothing else reads.
+//! proto2 can express packed lists and delimited messages. It cannot express a field without presence, and its enums are treated as open
+//! here. So fields without presence and closed enums are marked with sentinel values that no real file can contain, in descriptor fields
+//! that nothing else reads.
 
 use super::wire::{Malformed, Scalar, WireValue, last_part, next_field, parts, write_bytes, write_key};
 use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind};

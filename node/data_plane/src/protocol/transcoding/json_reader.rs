@@ -303,7 +303,7 @@ impl<'de> DeserializeSeed<'de> for ScalarSeed<'_> {
     }
 }
 
-/// Reads a value that is no message. `None` for an unknown name of an enum that is ignored.
+/// Reads a scalar or enum value from JSON. Returns `None` for an unknown enum name if `ignores_unknown` is set.
 fn read_scalar<'de, D: Deserializer<'de>>(kind: &Kind, source: D, ignores_unknown: bool) -> Result<Option<Scalar>, D::Error> {
     let visitor = ScalarVisitor { kind, ignores_unknown };
     match kind {

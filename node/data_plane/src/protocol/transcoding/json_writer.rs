@@ -191,7 +191,7 @@ impl JsonWriter {
         if written.len() > self.options.length_max { Err(NotJson::TooLong) } else { Ok(()) }
     }
 
-    /// Appends the fields of a message, after its type if it is the content of an `Any`.
+    /// Appends a message as a JSON object. If the message is the content of an `Any`, `kind` is written first, as `@type`.
     fn object(&mut self, message: &MessageDescriptor, data: &[u8], kind: Option<&str>, to: &mut Vec<u8>) -> Result<(), NotJson> {
         let fields = Fields::read(message, data, self.options.has_closed_enums)?;
         to.push(b'{');
@@ -524,7 +524,7 @@ fn float(value: f64, short: Option<f32>, to: &mut Vec<u8>) {
     written.expect("a number can be written into memory");
 }
 
-/// Appends a value that is no message.
+/// Appends a scalar or enum value as JSON.
 fn scalar(kind: &Kind, value: WireValue<'_>, to: &mut Vec<u8>) -> Result<(), NotJson> {
     let unzigzag = |value: u64| (value >> 1) as i64 ^ -((value & 1) as i64);
     match (kind, value) {
@@ -553,7 +553,7 @@ fn number(value: impl Serialize, to: &mut Vec<u8>) {
     serde_json::to_writer(to, &value).expect("a number can be written into memory");
 }
 
-/// Appends a number of 64 bits, which JSON has as text.
+/// Appends a 64-bit integer as a JSON string, as protobuf's JSON mapping requires.
 fn long(value: impl Serialize, to: &mut Vec<u8>) {
     to.push(b'"');
     number(value, to);

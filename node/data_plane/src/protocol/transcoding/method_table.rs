@@ -1,4 +1,4 @@
-//! Finds the method that a request of HTTP calls.
+//! Finds the gRPC method that an HTTP request maps to.
 
 use super::{
     binding::Binding,

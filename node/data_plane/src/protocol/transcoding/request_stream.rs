@@ -1,7 +1,7 @@
-//! Translates the messages of a caller one by one, as they come.
+//! Translates a request body into gRPC messages one by one, as it arrives.
 //!
-//! Few bytes of a body may become many: a message may be compressed, and each gets the fields of the path and the query. So messages are
-//! made when they can be sent, and not when their bytes come.
+//! A small body can expand greatly: messages may be compressed, and each also gets the fields from the path and the query. So a message is
+//! built only when it can be sent, not when its bytes arrive.
 
 use super::{
     CallRefusal, GrpcCall,
@@ -29,13 +29,13 @@ pub(crate) struct RequestStream {
 }
 
 enum BodyForm {
-    /// Each value of JSON is a message.
+    /// Each JSON value in the body becomes one gRPC message.
     Json { call: GrpcCall, fields: UrlFields, values: JsonValues },
     /// Each piece of the body is the data of a `google.api.HttpBody`.
     Raw { call: GrpcCall, fields: UrlFields, content_type: Option<HeaderValue> },
     /// The envelopes of the Connect protocol.
     Connect { call: ConnectCall, messages: MessageReader },
-    /// Messages of gRPC, which stay as they are.
+    /// The body consists of gRPC messages, which are passed on unchanged.
     Grpc(MessageLengths),
 }
 
@@ -65,7 +65,7 @@ impl RequestStream {
         Self::new(BodyForm::Connect { call, messages })
     }
 
-    /// Leaves messages of gRPC as they are, and refuses one of more than `message_max` bytes.
+    /// Passes gRPC messages on unchanged, and refuses any that is longer than `message_max` bytes.
     pub(crate) fn unchanged(message_max: usize) -> Self {
         Self::new(BodyForm::Grpc(MessageLengths::new(message_max)))
     }

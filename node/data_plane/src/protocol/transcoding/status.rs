@@ -1,4 +1,4 @@
-//! How a call of gRPC ended, and what callers of HTTP are told about it.
+//! The final status of a gRPC call, and how it is reported to HTTP callers.
 
 use super::{
     field_path::decode_base64,
@@ -88,7 +88,7 @@ impl GrpcStatus {
         self.code == 0
     }
 
-    /// The status of HTTP that `google/rpc/code.proto` gives each code.
+    /// The HTTP status that `google/rpc/code.proto` assigns to this gRPC status code.
     pub(crate) fn http_status(&self) -> StatusCode {
         let status = match self.code {
             0 => 200,

@@ -70,7 +70,7 @@ impl GrpcCall {
         one.fields().zip(other.fields()).all(|(one, other)| one == other) && own_key.zip(other_key).is_none_or(|(own, other)| own == other)
     }
 
-    /// Whether a parameter that is no field is passed over.
+    /// Whether this query parameter is ignored if it matches no field of the message.
     fn may_be_unknown(&self, name: &str) -> bool {
         self.ignores_unknown() || self.route_parameters.iter().any(|own| **own == *name)
     }

@@ -115,7 +115,7 @@ pub(super) fn next_packed<'d>(kind: &Kind, data: &mut &'d [u8]) -> Result<Option
     }))
 }
 
-/// The number by which a field's key says how long its value is.
+/// The protobuf wire type of a field of this kind. It is part of the field's key and determines how the value's length is found.
 fn wire_type(kind: &Kind) -> u8 {
     match kind {
         Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => 1,
@@ -178,7 +178,7 @@ pub(super) fn end_length(begin: usize, to: &mut Vec<u8>) {
     to[begin - 1..begin + more].copy_from_slice(&prefix);
 }
 
-/// A single value that is no message.
+/// A single protobuf scalar or enum value, by wire type.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Scalar {
     Varint(u64),
@@ -243,7 +243,7 @@ impl Scalar {
         (short.is_finite() || !value.is_finite()).then(|| Self::Fixed32(short.to_bits()))
     }
 
-    /// A value that is written as text, in a path, a query, or as the key of a map. `Err` says what it is not.
+    /// Parses a value from a path, a query or a map key. `Err` describes what was expected, such as "a number".
     pub(super) fn from_text(kind: &Kind, text: &str) -> Result<Self, String> {
         let expected = match kind {
             Kind::String => return Ok(Self::Bytes(text.as_bytes().to_vec())),
@@ -273,7 +273,8 @@ pub(super) fn enum_number(values: &EnumDescriptor, name: &str) -> Option<i32> {
     values.get_value_by_name(name).map(|value| value.number())
 }
 
-/// A whole number, which may be written with a fraction or an exponent: `1.5e3`. It never is a float on the way, which has only 53 bits.
+/// Parses an integer that may be written with a fraction or an exponent, such as `1.5e3`. The value is never converted to a floating-point
+/// number, which has only 53 bits of precision.
 pub(super) fn whole(text: &str) -> Option<i128> {
     if let Ok(value) = text.parse() {
         return Some(value);

@@ -58,7 +58,7 @@ impl QueueFiles {
         Ok((messages.len() as u64, next))
     }
 
-    /// Stores messages of another queue, whatever ids this one remembers. Returns `false` if `size` leaves no room for them.
+    /// Stores messages moved from another queue, without checking for duplicate ids. Returns `false` if they would exceed the limit `size`.
     pub(crate) fn take_over(&mut self, is_dead: bool, messages: &[Message], size: u64) -> io::Result<bool> {
         let encoded: Vec<_> = messages.iter().map(Message::encode).collect();
         let needed = encoded.iter().map(|message| (RECORD_HEAD + message.len()) as u64).sum::<u64>();

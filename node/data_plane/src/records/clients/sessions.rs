@@ -1,7 +1,7 @@
 //! Tokens with which users have signed in to the admin API.
 //!
-//! They are tokens of operators that belong to the record of a user, and are refused with it. Each node has a fixed number of records for
-//! each user, which it uses again and again, so that a program that signs in every second does not fill the space of the cluster.
+//! These are operator tokens that belong to a user's record, so they are refused whenever the user is. Each node reuses a fixed number of
+//! token records per user, so that a program that signs in every second does not fill the cluster's record storage.
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, first, store_key,

@@ -67,7 +67,7 @@ pub fn revoke_token(
     apply_edits(records, vec![end_of(&before, context)], before.id, |record| changed_key(records, record))
 }
 
-/// Returns all tokens of operators, sorted by name. Those with which users have signed in are left out once they are over.
+/// Returns all operator tokens, sorted by name. Users' sign-in tokens are omitted once they are no longer valid.
 pub fn tokens(records: &ReplicatedRecords) -> Vec<ApiKeyReport> {
     let is_listed = |record: &Record| is_operators(record) && !sessions::is_over(record, records.wall());
     let all: Vec<Record> = records.with_replica(|replica| replica.iter().filter(is_listed).collect());

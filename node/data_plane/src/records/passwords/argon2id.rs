@@ -17,7 +17,7 @@ const PASSES_MAX: u32 = 8;
 /// this hash.
 pub(super) const STAND_IN: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
-/// Hashes a new password. Takes some 20 milliseconds. The error says what a password is.
+/// Hashes a new password, which takes about 20 milliseconds. For an invalid password, the error states the rules that it has to meet.
 pub(crate) fn hash_password(password: &str, salt: [u8; 16]) -> Result<String, String> {
     if password.chars().count() < LENGTH_MIN || password.len() > LENGTH_MAX || password.chars().any(char::is_control) {
         return Err(format!(

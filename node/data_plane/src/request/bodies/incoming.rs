@@ -1,4 +1,4 @@
-//! Decides about a request on a route that checks or changes bodies, without waiting for anything.
+//! The synchronous part of handling a request on a route that validates or edits bodies.
 
 use super::variables::RequestValues;
 use crate::{
@@ -70,7 +70,7 @@ pub fn prospect(
     Ok(BodyProspect { sent: Some(sent), shadow: shadow.or(fault.map(|fault| fault.operator_text())) })
 }
 
-/// What a route's checks make of a request whose body is not at hand.
+/// The predicted result of a route's validation for a request whose body is not available.
 #[derive(Default)]
 pub struct ForeseenChecks {
     /// The rejection that follows from the head alone, if any.
@@ -148,7 +148,8 @@ impl<'a> IncomingRequest<'a> {
         values.work(rules, body, self.is_protobuf, memory)
     }
 
-    /// Refuses what the head alone shows not to fit. Returns what a check in shadow mode has found.
+    /// Rejects a request if its head alone shows that it is invalid for the route. Returns the violation that a check in shadow mode has
+    /// found, if any.
     pub(super) fn check_head(&self, is_checked: &dyn Fn(&ApiParameter) -> bool) -> Result<Option<String>, Rejection> {
         let route = &self.live.route;
         if !route.request.body.is_empty() || !route.response.body.is_empty() {
@@ -230,7 +231,8 @@ impl<'a> IncomingRequest<'a> {
         }
     }
 
-    /// The target without the parameters by which a caller of gRPC could fill a field that the route removes or sets. `None` if it has none.
+    /// The request target without the query parameters that gRPC transcoding would map to a field that the route removes or sets. `None` if
+    /// there are no such parameters.
     pub(super) fn without_hidden_parameters(&self) -> Option<PathAndQuery> {
         let request = &self.live.route.request;
         if !self.is_protobuf {

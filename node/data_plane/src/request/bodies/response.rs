@@ -17,7 +17,7 @@ use http::{HeaderMap, Method, Response, header};
 use http_body::Body as _;
 use std::borrow::Cow;
 
-/// So much of an unreadable error is read, so that its connection can be used again.
+/// The most bytes that are read and discarded from an error response that cannot be edited, so that its connection can be reused.
 const DISCARDED_MAX: usize = 64 << 10;
 
 enum Unchanged {

@@ -125,7 +125,8 @@ impl Write {
     }
 }
 
-/// The path that a reference leads to from the path `own`. `None` if it leads to another host, whose responses are not this one's to purge.
+/// Resolves a URI reference against the request path `own`. `None` if it points to another host, whose cached responses this request may
+/// not purge.
 fn located_path(reference: &str, host: &str, own: &str) -> Option<String> {
     let reference = reference.split(['?', '#']).next().filter(|reference| !reference.is_empty() && !reference.starts_with("//"))?;
     let path = match tags::split_url(reference) {

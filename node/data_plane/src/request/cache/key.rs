@@ -1,8 +1,9 @@
-//! Decides which requests get the same stored response.
+//! Builds the cache key, which decides which requests get the same stored response.
 //!
-//! The key has the URL, all that shoal adds to a request and that could change its response, and the caller unless sharing is written out.
-//! A credential that the endpoint checks is either in the key, too, or the response has to say `public`. `live/snapshot/live_cache.rs`
-//! provides the part of the key that depends on the route's settings.
+//! The key includes the URL, everything that shoal adds to the request that could change the response, and the caller's identity unless
+//! sharing is explicitly configured. Unless responses are shared per client, per claim or among all callers, a credential that the endpoint
+//! checks is either in the key too, or the response has to be marked `public`. `live/snapshot/live_cache.rs` provides the part of the key
+//! that depends on the route's settings.
 
 use crate::{
     cache::{

@@ -150,7 +150,7 @@ impl<'a> Miss<'a> {
         }
     }
 
-    /// Waits for the fetch of another request. `None` if it has nothing for this one, which then looks into the cache again.
+    /// Waits for another request's fetch. Returns `None` if this request cannot use the result and has to repeat its cache lookup.
     async fn wait(&mut self, mut fetch: AwaitedFetch, found: Found, until: Instant) -> Option<Answer> {
         let joined = self.now();
         let mut looked = self.now();
@@ -223,7 +223,7 @@ impl<'a> Miss<'a> {
         self.asked.only_if_cached.then_some(Err(Rejection::NotCached))
     }
 
-    /// Whether other requests can use what this one would fetch, and this one what they do.
+    /// Whether this request may be coalesced with others, so that one fetch from the endpoint serves them all.
     fn may_share_fetch(&self, found: &Found) -> bool {
         let wants_own = self.asked.no_cache || self.asked.no_store || self.asked.max_age.is_some_and(|max| max.is_zero());
         // The whole of an unknown response may be far larger than the part.
@@ -418,7 +418,7 @@ pub(super) fn is_error(status: StatusCode) -> bool {
     matches!(status.as_u16(), 500 | 502..=504)
 }
 
-/// The headers of the request together with those that would be written only with the endpoint's head.
+/// The request's headers, including the added and identity headers that are normally written only when the request is sent to the endpoint.
 pub(super) fn sent_headers(forward: &PreparedForward<'_>, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> HeaderMap {
     let mut headers = forward.request.headers.clone();
     if !admitted.live_route.names_added_header {

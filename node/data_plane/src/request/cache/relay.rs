@@ -1,4 +1,4 @@
-//! Hands a body to a caller while its fetch reads on at its own pace. No more than `body_max` waits in between.
+//! Streams a response body to the caller while the cache fetch keeps reading at its own pace. At most `body_max` is buffered in between.
 
 use crate::{
     cache::coming_body::{BodyPiece, BodyReader},

@@ -1,4 +1,4 @@
-//! Makes a caller's response of a stored one, and says in it what the cache has done (RFC 9211).
+//! Builds the caller's response from a cached one, and reports the cache status in it (RFC 9211).
 
 use super::relay::Relay;
 use crate::{

@@ -17,7 +17,8 @@ use std::{
 /// Bytes that are compressed in one turn, which takes about 0.2 ms.
 const TURN: usize = 16 * 1024;
 
-/// What a frame costs of a turn besides its data, so that a turn also ends if an endpoint sends many tiny ones.
+/// The bytes that each frame counts against the compression budget in addition to its data, so that the task also yields if an endpoint
+/// sends many tiny frames.
 const FRAME_COST: usize = 64;
 
 /// While the endpoint does not pause, smaller pieces of output wait for more.

@@ -1,4 +1,5 @@
-//! What a real request does when it is admitted: it takes from limits, counts wrong passwords, and notes what was found.
+//! The side effects of admitting a real request, as opposed to a simulated one: it is counted against limits, wrong passwords are counted,
+//! and the results are recorded in its context.
 
 use crate::{
     live::{

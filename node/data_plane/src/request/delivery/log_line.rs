@@ -1,4 +1,5 @@
-//! Writes an attempt to deliver a message into the access log and among the recent requests. It is no usage: its request was.
+//! Records a delivery attempt of a queued message in the access log and the recent requests. It does not count as usage, because the
+//! request that enqueued the message already did.
 
 use super::attempt::Delivery;
 use crate::{

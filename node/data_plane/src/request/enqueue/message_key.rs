@@ -1,5 +1,5 @@
-//! Decides whether a request is one that its caller sends again: by an id made of the caller and its key, and a checksum of the request
-//! as it came. Both are the same on every node and in every run.
+//! Detects repeated requests to a queue, by an id derived from the caller and its idempotency key, and a checksum of the request as
+//! received. Both are the same on every node and across restarts.
 
 use crate::{
     bodies::json_field,

@@ -1,4 +1,4 @@
-//! What is known of the attempts of one request, and what they hold of their service and endpoints until the response has ended.
+//! Tracks the upstream attempts of one request, and the permits and in-flight counts that they hold until the response has ended.
 
 use crate::{
     live::snapshot::LiveService,

@@ -1,6 +1,7 @@
-//! Watches the answer to a gRPC call as the endpoint sends it, before any translation, and counts it for the endpoint.
+//! Observes an endpoint's gRPC response before any transcoding, and records the outcome for the endpoint's health.
 //!
-//! A head is no success yet, because a failure may follow in the trailers. The first message is one, until the status says otherwise.
+//! Response headers alone do not count as a success, because the trailers may report a failure. The first message counts as a success,
+//! until the final status says otherwise.
 
 use super::{
     ForwardContext,

@@ -1,4 +1,5 @@
-//! Decides what the course of a gRPC call says about its endpoint. The status of HTTP says nothing: it is 200 for calls that fail, too.
+//! Decides whether a gRPC call counts as a success or a failure of its endpoint. The HTTP status cannot tell: it is 200 for failed calls
+//! too.
 
 use crate::telemetry::otlp::GrpcStatus;
 use actors::service::EndpointFailure;

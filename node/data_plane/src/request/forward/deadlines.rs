@@ -28,7 +28,8 @@ pub(super) struct AttemptDeadlines<'a> {
     total: Option<Instant>,
     /// The deadline that is sent to the endpoint. `None` unless the request is a gRPC call with `grpc-timeout`.
     call_deadline: Option<CallDeadline>,
-    /// The timer of a connection that carries one request at a time. It serves for the response, too, and saves the request one of its own.
+    /// The timer of a connection that carries one request at a time. It also enforces the response deadline, so the request needs no timer
+    /// of its own.
     connection_timer: Option<&'a ConnectionTimer>,
     pub(super) world: &'a Arc<dyn World>,
 }

@@ -1,4 +1,5 @@
-//! The exchange over gRPC: `Check` of Envoy's `envoy.service.auth.v3.Authorization`. What this does not say is as Envoy has it.
+//! External authorisation over gRPC, by `Check` of Envoy's `envoy.service.auth.v3.Authorization`. Unless noted otherwise, it behaves as in
+//! Envoy.
 
 use super::{ExternalAccept, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers, refusal};
 use crate::{live::auth::external::REFUSED_BY_SERVICE, outbound::http_client::HttpResponse};

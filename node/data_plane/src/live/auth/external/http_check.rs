@@ -10,8 +10,8 @@ use config::{ExternalAuthPolicy, ExternalAuthProtocol};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::Full;
 
-/// Headers of the caller's request that the service never gets, unless it is to have them by name. They are about the body, which is not sent,
-/// or would have the service answer 304 or 206.
+/// Request headers that are not sent to the authorisation service unless the configuration lists them. They describe the body, which is not
+/// sent, or would make the service answer 304 or 206.
 const UNSENT: [HeaderName; 12] = [
     header::CONTENT_TYPE,
     header::CONTENT_ENCODING,

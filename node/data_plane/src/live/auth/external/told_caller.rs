@@ -1,4 +1,4 @@
-//! Reads who the caller is from the headers in which the usual services say so.
+//! Reads the caller's user name and groups from the response headers of common authentication services, such as oauth2-proxy and Authelia.
 
 use super::ToldCaller;
 use http::{HeaderMap, HeaderName};

@@ -1,7 +1,7 @@
-//! Spends each refresh token once, however many requests and nodes bring it.
+//! Redeems each refresh token only once, however many requests present it on however many nodes.
 //!
-//! One member asks the issuer for all, and keeps the result for the requests that still have the old cookie. A refresh is a task of its
-//! own: if it ended with its request, the new token would be lost.
+//! One cluster member calls the issuer on behalf of all nodes, and keeps the result for requests that still carry the old cookie. A refresh
+//! runs in its own task: if it were cancelled with its request, the new token would be lost.
 
 use super::{GrantError, LiveLogin};
 use crate::outbound::Outbound;

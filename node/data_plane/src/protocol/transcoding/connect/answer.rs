@@ -1,4 +1,4 @@
-//! What callers by Connect receive: messages, errors with the names of their codes, and the envelope that ends a stream.
+//! Encodes Connect protocol responses: messages, errors with the names of their codes, and the envelope that ends a stream.
 
 use super::ConnectCall;
 use crate::protocol::transcoding::{

@@ -23,7 +23,8 @@ fn peers() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Only the messages: the node carries them on connections of its own. Those in `secret` may have a caller's credentials.
+/// Generates only the message types of an Envoy API, without client or server, because the node sends them over its own connections. The
+/// types in `secret` get no derived `Debug`, because they may contain a caller's credentials.
 fn envoy_messages(file: &str, secret: &[&str]) -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed={file}");
     let descriptors = protox::compile([file], ["proto"])?;

@@ -1,4 +1,4 @@
-//! Items between nodes about limits on requests at once, sent as [`Frame::Places`](crate::frame::Frame::Places).
+//! Items that nodes exchange about concurrency limits, sent as [`Frame::Places`](crate::frame::Frame::Places).
 //!
 //! Each item names its sender and its recipient, so that a node which forwards between regions can put those of many nodes into one frame.
 //!

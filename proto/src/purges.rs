@@ -11,7 +11,7 @@ pub const BYTES_MAX: usize = 66 << 10;
 /// The most purge logs whose positions one message lists. Each node numbers its cache purges in a log of its own.
 pub const LOGS_MAX: usize = 4096;
 
-/// The most purges in one message, where each batch counts as [`BATCH_COST`] more.
+/// The maximum number of purges in one message. Each batch in the message counts as [`BATCH_COST`] additional purges.
 pub const PURGES_MAX: usize = 4096;
 pub const BATCH_COST: usize = 4;
 

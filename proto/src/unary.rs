@@ -1,4 +1,4 @@
-//! The body of a call of gRPC, or of its answer, that has exactly one message.
+//! The body of a unary gRPC request or response, which has exactly one message.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use prost::Message;

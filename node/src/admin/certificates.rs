@@ -1,4 +1,4 @@
-//! The page of the certificates that a node shows to callers, operators and other nodes, and the request to renew one.
+//! Admin API handlers that list the certificates a node presents to callers, operators and other nodes, and that request a renewal.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply};
 use crate::node::Node;

@@ -1,7 +1,7 @@
-//! The page for browsers: its files, its sign-in, and the buttons that it has in a demo.
+//! The web console: its files, its sign-in, and its buttons for the demo.
 //!
-//! The page reads what the commands of `shoal` read, with a session in place of a token. `sessions` says what a session is; [`restore`]
-//! turns its cookie into the token again, before the request is handled like any other.
+//! The console reads the same admin API as the `shoal` commands, with a session in place of a token. `sessions` defines sessions;
+//! [`restore`] turns a session cookie back into the token before the request is handled like any other.
 //!
 //! The browser gets the JavaScript modules in `console/web` as they are written; `files.rs` lists them. `console.js` maps addresses to
 //! views. A view is a function from the address to elements. It names the admin API paths that it reads, and `reading.js` draws it again

@@ -1,4 +1,4 @@
-//! Updates the metrics whose values are counted elsewhere, and removes those of what a revision no longer has.
+//! Updates the metrics whose values are counted elsewhere, and removes the series of objects that are no longer configured.
 
 use crate::node::Node;
 use actors::{

@@ -1,4 +1,4 @@
-//! Says what objects of Kubernetes would change if they were applied, and what would become of this node's recent requests.
+//! Reports what applying Kubernetes objects would change, and how that would affect this node's recent requests.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, documents::read_object, impact};
 use crate::node::Node;

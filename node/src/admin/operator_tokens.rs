@@ -1,6 +1,7 @@
-//! Operators with a token of a provider, as `[[admin.operators]]` allows them.
+//! Authenticates operators by a token from an authentication provider, as configured in `[[admin.operators]]`.
 //!
-//! The same provider may let callers of routes in. Only the claims that an entry names make an operator of one of them.
+//! The same provider may also authenticate callers of routes. Such a caller is an operator only if its token has the claims that an entry
+//! requires.
 
 use super::{AccessPolicy, AdminBackend, AdminError, access::bearer_token, roles::Operator};
 use crate::node::Node;

@@ -7,7 +7,7 @@ use config::ColdSort as _;
 use data_plane::{membership::member_pages::MemberAnswer, telemetry::recent_requests::RecentRequests};
 use std::collections::BTreeSet;
 
-/// Which requests are asked for. Each member is compared only if it is set.
+/// A filter for recent requests. Each field is compared only if it is set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct RequestFilter {
     /// A request id or a trace id.

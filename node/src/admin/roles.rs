@@ -111,7 +111,7 @@ impl Operator {
         self.has(AdminRole::Operator) || place.document().is_some_and(|document| self.may_change(document))
     }
 
-    /// The error for an order that concerns more than the operator's own documents.
+    /// Returns the error for a command that needs the `operator` role because it affects more than the operator's own documents.
     pub(super) fn lacks_operator_role(&self) -> AdminError {
         AdminError::Role { name: self.name.to_string(), needed: Some(AdminRole::Operator) }
     }

@@ -1,6 +1,6 @@
-//! Users who show the admin API their name and password (RFC 7617).
+//! Authenticates users of the admin API by name and password (HTTP Basic, RFC 7617).
 //!
-//! Checking a password takes a while, so it happens before the request is handled, which carries the result along.
+//! Checking a password is slow, so it happens before the request is handled. The result is stored in the request's extensions.
 
 use super::{AccessPolicy, AdminError, page_match::AdminTarget, page_table::PageScope, roles::Operator};
 use crate::node::Node;

@@ -1,4 +1,4 @@
-//! `shoal certificates`: the certificates of a node with their ends, and how orders by ACME stand.
+//! `shoal certificates`: a node's certificates with their expiry dates, and the status of ACME orders.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,

@@ -1,4 +1,5 @@
-//! `shoal convert`: a configuration for one of nginx, Kong or envoyproxy/ratelimit, for an OpenAPI document, or for objects of Kubernetes.
+//! `shoal convert`: generates a shoal configuration from an nginx, Kong or envoyproxy/ratelimit configuration, from an OpenAPI document, or
+//! from Kubernetes objects.
 
 use super::{CliContext, CliError, Exit, Terminal, keys::import::yaml};
 use crate::{lifecycle::saved_configuration::node_source, objects::NodeObjectHost};

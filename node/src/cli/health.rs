@@ -1,4 +1,4 @@
-//! `shoal health`: the health check of a container. It saves the image another program.
+//! `shoal health`: a health check for containers, so that the image needs no separate program for it.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,

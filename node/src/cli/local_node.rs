@@ -1,5 +1,5 @@
-//! Lets commands reach a node on the same machine without options: its address from `./shoal.toml`, and the token that it has made up from
-//! a file that only its user can read.
+//! Lets commands reach a node on the same machine without options. The address comes from `./shoal.toml`. The admin token that the node
+//! generated comes from a file that only the node's user can read.
 
 use super::{CliContext, FILE, admin_client::HostAddress};
 use std::{

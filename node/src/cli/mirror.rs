@@ -1,4 +1,4 @@
-//! `shoal mirror`: what has become of the copies of all nodes, and where the answers to them differ.
+//! `shoal mirror`: the outcomes of mirrored requests on all nodes, and where the mirrors' responses differ from the original ones.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,

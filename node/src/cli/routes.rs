@@ -1,4 +1,4 @@
-//! `shoal routes`: the routes of a configuration file, with their operations and the methods of gRPC that callers with JSON reach by them.
+//! `shoal routes`: the routes of a configuration file, with their operations and the gRPC methods that they expose by JSON transcoding.
 
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, error, table::aligned};
 use crate::DryRun;
@@ -65,7 +65,7 @@ pub(super) fn routes(args: &Args, context: &CliContext, terminal: &mut Terminal<
     Ok(Exit::Ok)
 }
 
-/// A line for each route, and below it one for each of its operations and for each path of its services that callers with JSON can use.
+/// Formats one line for each route, followed by one for each of its operations and each JSON transcoding path of its services.
 fn text(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> String {
     let mut rows = vec![["route", "match", "to"].map(str::to_string)];
     for live in &snapshot.routes {

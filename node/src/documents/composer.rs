@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a configuration that was assembled for a change is used again. Its secrets may change meanwhile.
+/// How long a configuration that was assembled for a change may be reused. The time is short because its secrets may change.
 pub(super) const ASSEMBLED_FRESH: Duration = Duration::from_secs(5);
 
 /// How many assembled configurations are kept. Changes overlap: one is stored while the next is judged, and a member on trial serves both.

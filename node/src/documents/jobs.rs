@@ -1,4 +1,4 @@
-//! Work for another member that may take longer than a call between nodes may. The member asks again until there is a result.
+//! Jobs that this node runs for another member and that may outlast the timeout of a call between nodes. The member polls for the result.
 
 use super::lock;
 use serde_json::Value;

@@ -19,7 +19,7 @@ use std::{sync::Arc, time::Duration};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a member that is called waits to hear of its caller by gossip.
+/// How long a node that is called by an unknown member waits for gossip to list that member.
 const GOSSIP_WAIT: Duration = Duration::from_secs(3);
 
 /// How long a member may take to fetch and load a draft.

@@ -171,7 +171,7 @@ impl Documents {
         Some(RevisionWithFiles { summary, conflicts: None, main: Some(main), files: Some(files) })
     }
 
-    /// The revisions of one document or of all, the latest first, each with a key for pages.
+    /// Returns the revisions of one document or of all, the latest first, each with its pagination key.
     pub(crate) fn history(&self, document: Option<&str>, after: Option<&str>, count: usize) -> Vec<(String, ListedRevision)> {
         let current = self.current();
         let names = current.merged.heads.documents().filter(|name| document.is_none_or(|document| ***name == *document));

@@ -1,5 +1,6 @@
-//! Has the node serve the current documents, with the drafts that are on trial here. A document that it cannot serve is held back
-//! alone (`held.rs`). If that does not help, the node holds: it goes on with the whole configuration that it had, and says why.
+//! Makes the node serve the current configuration documents, plus the drafts that are on trial on this node. If a document cannot be
+//! served, only that document is held back (`held.rs`). If that does not help, the node keeps its whole previous configuration and reports
+//! why. This state is called a hold.
 
 mod first;
 mod held;
@@ -82,7 +83,7 @@ pub(super) struct Hold {
 enum HoldCause {
     /// The list of documents with this id cannot be served.
     Unusable(BlobId),
-    /// The node has crashed with these documents, each with this content or without any.
+    /// The node has crashed with the documents in `suspects`. Each is listed with its content at the time, or `None` if it was absent.
     Crashes {
         suspects: Vec<(Arc<str>, Option<BlobId>)>,
         /// Whether the node still reads the current documents, without their files, to learn what they protect.
@@ -380,7 +381,8 @@ impl Documents {
         assembled.map(|()| reload)
     }
 
-    /// Returns whether the reload has another configuration to try, without the part of a document that has failed.
+    /// After a reload has failed on a document, assembles the configuration again without the failed part. Returns whether there is a new
+    /// configuration to try.
     pub(crate) async fn retry_reload(self: &Arc<Self>, reload: &mut OwnReload<'_>, error: &StartError) -> bool {
         reload.unprepared.note(error, &[]) && self.add_documents(reload).await.is_ok()
     }

@@ -1,4 +1,5 @@
-//! Runs the trial of a draft: has some members serve it, watches them beside the others, and takes it back. `verdict.rs` judges.
+//! Runs a canary trial of a draft configuration: some members serve it and are compared with the others, and then the draft is withdrawn.
+//! `verdict.rs` decides whether the trial has failed.
 
 use super::{
     ChangeError, Documents,

@@ -6,8 +6,9 @@ use std::{
     sync::Arc,
 };
 
-/// Groups of endpoints of which one has to accept a connection: each endpoint that gets requests for the first time, and the endpoints
-/// of each service that a route has newly. The services of a route's processors count as its own.
+/// Returns groups of endpoints to probe; in each group, one endpoint has to accept a connection. There is a group for each endpoint that
+/// gets requests for the first time, and for each service already in use that a route starts to use. A route's services include those of
+/// its processors.
 pub(super) fn endpoints_to_try(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<(Arc<ServiceConfig>, Vec<Endpoint>)> {
     fn active(service: &ServiceConfig) -> impl Iterator<Item = &Endpoint> {
         service.endpoints.iter().filter(|endpoint| !endpoint.drain && endpoint.weight > 0)

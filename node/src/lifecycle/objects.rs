@@ -1,4 +1,4 @@
-//! Has a node serve the objects of Kubernetes, at its start and whenever they change.
+//! Makes a node serve the Kubernetes objects, at startup and whenever they change.
 
 use super::switch::ConfigurationSwitch;
 use crate::objects::Objects;

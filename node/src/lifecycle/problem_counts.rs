@@ -1,4 +1,4 @@
-//! How many there are of something, in words.
+//! Counts configuration errors and warnings, and formats a count with its noun, such as `2 errors`.
 
 use config::{ConfigProblem, Severity};
 use std::fmt;

@@ -75,12 +75,12 @@ impl ConfigFiles {
         config::load_text(&self.path, text, &SourceWithoutSecrets(DiskSource { disk: world.disk(), environment: self.environment.clone() }))
     }
 
-    /// Takes the file for an OpenAPI document, and returns a first configuration for it. Blocks.
+    /// Reads the file as an OpenAPI document, and returns a starter configuration for it. Blocks.
     pub(crate) fn convert_openapi(&self, world: &dyn World) -> Result<String, Box<config::ConfigProblem>> {
         translate::convert_openapi(&self.path.to_string_lossy(), &DiskSource { disk: world.disk(), environment: self.environment.clone() })
     }
 
-    /// Takes `text` for a configuration of nginx, whose includes start at this file. Blocks.
+    /// Converts `text` as an nginx configuration, whose includes are resolved relative to this file. Blocks.
     pub(crate) fn convert_nginx(
         &self,
         world: &dyn World,

@@ -1,5 +1,5 @@
-//! A node that serves, as the program sees it that has started it: what it listens on, reloads, and requests of operators to end it.
-//! How it ends is in `shutdown.rs`.
+//! The handle to a running node for the program that started it: listener addresses, reloads, and operators' shutdown requests. The
+//! shutdown itself is in `shutdown.rs`.
 
 use super::{switch::ConfigurationSwitch, tasks::NodeTasks};
 use crate::{admin::NodeBackend, node::Node};

@@ -20,7 +20,7 @@ const LATE_REQUESTS: Duration = Duration::from_secs(5);
 /// How long connections that are cut off may take to end, and their records to be exported.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the last step may take: writing the last lines, and that the run has ended.
+/// The timeout for the last step of a shutdown: writing the remaining log lines, and recording that this run of the node has ended.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node that ends may take to export its last spans and log records.

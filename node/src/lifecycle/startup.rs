@@ -255,8 +255,8 @@ async fn record_run(node: &Node, name: &str) {
     }
 }
 
-/// The secrets of a node that is in no cluster: those that it had in one, or its own. Only the pepper is ever used. A cluster that begins
-/// with this node takes it over.
+/// Returns the keyring of a standalone node: the one stored when it was in a cluster, or else its own. Only the pepper is ever used. A
+/// cluster that is created from this node inherits the pepper.
 fn own_keyring(store: Option<&NodeStore>, world: &dyn World) -> Keyring {
     let fresh = || {
         let words: [[u8; 8]; 4] = std::array::from_fn(|_| world.random_u64().to_le_bytes());

@@ -1,4 +1,4 @@
-//! Starts the tree of actors, with all that runs beside the requests until the node ends.
+//! Starts the tree of actors and all background tasks, which run until the node shuts down.
 
 use crate::{
     admin::{

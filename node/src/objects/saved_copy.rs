@@ -1,5 +1,5 @@
-//! The copy of the objects in `state_dir`, with which a node starts while its API server is away. Only the node's user can read it,
-//! because it has the Secrets that objects name.
+//! The copy of the Kubernetes objects in `state_dir`, with which a node starts while the API server is down. Only the node's user can read
+//! the file, because it contains the Secrets that the objects refer to.
 
 use cluster::{World, lock, offload};
 use data_plane::telemetry::log;

@@ -24,7 +24,7 @@ const WATCH_DURATION: Duration = Duration::from_secs(75);
 
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(200);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How often a kind is looked for whose definition is not installed.
+/// The longest wait between attempts to list a kind of object whose CRD is not installed.
 const DEFINITION_WAIT: Duration = Duration::from_secs(60);
 /// How long a 404 for Gateways or routes counts as a failure rather than a missing CRD. An API server that has just started may not serve a
 /// kind yet.

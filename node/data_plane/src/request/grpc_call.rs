@@ -1,4 +1,5 @@
-//! Turns a request into a call of gRPC where its service says so. `transcoding` decides what is sent, and `response` what comes back.
+//! Translates a request into a gRPC call if its service is configured for that. `transcoding` decides what is sent to the endpoint, and
+//! `response` decides what the caller gets back.
 
 mod response;
 mod translated_body;
@@ -263,7 +264,8 @@ impl CallRequest<'_> {
     }
 }
 
-/// Whether the route's `max_body` does not count for a request: it is the default, and the body has the messages of a client stream.
+/// Whether a request is exempt from the route's `max_body`. It is if the route uses the default limit and the request calls a
+/// client-streaming gRPC method.
 pub(super) fn is_exempt_from_max_body(route: &Route, service: &LiveService, parts: &Parts, path: &PathAndQuery) -> bool {
     if route.is_max_body_written {
         return false;

@@ -1,5 +1,5 @@
-//! What [`admit`](super::admit) needs from outside and reports on its way. Requests act on it; `explain` and
-//! `diff --impact` only record it.
+//! The hooks through which [`admit`](super::admit) gets outside state and reports its steps. For real requests the hooks have effects; for
+//! `explain` and `diff --impact` they only record the steps.
 
 use crate::{
     live::{
@@ -180,7 +180,7 @@ pub trait AdmitHooks {
     /// Returns what these rate limits would decide now, without charging them. `None` where another node or a store has to decide.
     fn peek_limits(&self, checks: &[LimitCheck<'_>]) -> Option<Decision>;
 
-    /// Has another node or a store decide the limits that [`AdmitHooks::take_from_limits`] has left open.
+    /// Asks another node or a store to decide the limits that [`AdmitHooks::take_from_limits`] could not decide locally.
     async fn take_remotely(&mut self, limits: &mut LimitResult<'_>) -> Result<(), Rejection>;
 
     /// Reports that a limit has refused the request, which has these values for the limit's key.

@@ -207,7 +207,7 @@ pub(super) async fn by_waiting(
     bans::check_client(live_route, checked, caller, hooks)
 }
 
-/// Identifies a caller by any of these providers, for a page of the listener.
+/// Authenticates a caller with any one of these providers, for a path that the listener serves itself rather than through a route.
 pub(super) fn identify_by_any(
     providers: &[Arc<LiveProvider>],
     parts: &Parts,
@@ -432,8 +432,8 @@ fn check_login(passwords: &PasswordFile, login: &LoginAttempt, hooks: &impl Admi
     Some(checked)
 }
 
-/// Asks an external service. `known` is the caller as other providers have found it. `edits` receives what the service tells the
-/// endpoint.
+/// Asks an external authorisation service about the request. `known` is the identity that other providers have established. `edits`
+/// receives the header changes that the service wants in the upstream request.
 async fn ask_service(
     service: &ExternalAuth,
     provider: &LiveProvider,

@@ -294,8 +294,8 @@ pub(super) async fn take_remotely(
     taken.inspect_err(|why| hooks.limit_refused(why, &checked.key_inputs(&parts.headers, &limits.live.route, identity)))
 }
 
-/// Checks a request against all limits of its route that apply, by `take`: either all of them admit it, or it is refused and none counts
-/// it. Limits by client or API key do not apply to a caller that is not `identified`.
+/// Calls `take` to check a request against all applicable limits of its route. Either all limits admit the request, or it is refused and
+/// none counts it. Limits by client or API key do not apply to a caller that is not `identified`.
 pub(crate) fn check_limits<'a>(
     live: &'a LiveRoute,
     keys: &KeyInputs<'_>,

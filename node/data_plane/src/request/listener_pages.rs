@@ -1,5 +1,5 @@
-//! The pages that a listener serves beside its routes: health, metrics, answers to the challenges of ACME, callers' own limits and usage, and
-//! Envoy's rate limit service.
+//! The built-in paths that a listener serves in addition to its routes: health, metrics, ACME challenge responses, callers' own limits and
+//! usage, and Envoy's rate limit service.
 
 mod envoy_decision;
 mod envoy_service;

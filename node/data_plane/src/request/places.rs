@@ -1,4 +1,4 @@
-//! Takes a place of each limit on requests at once. The request holds them until its response or its tunnel has ended.
+//! Takes a slot in each concurrency limit of a route. The request holds the slots until its response or its tunnel has ended.
 
 use crate::{
     live::snapshot::{LiveLimit, LiveRoute},

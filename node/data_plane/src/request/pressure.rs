@@ -1,4 +1,4 @@
-//! Refuses a request for the sake of the node itself. `live/pressure.rs` decides how much is refused.
+//! Sheds requests when the node itself is overloaded. `live/pressure.rs` decides how many are refused.
 
 use super::{AdmitHooks, CheckedRequest, Rejection, RequestContext, identify::Identification, importance, overload::retry_after};
 use crate::live::{

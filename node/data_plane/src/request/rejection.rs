@@ -144,7 +144,7 @@ pub enum Rejection {
     UpgradeNotAllowed,
     /// This node has already forwarded the request by the same route.
     Loop,
-    /// The request is no call of the gRPC service at this address.
+    /// The request is not a valid call to the gRPC service at this address.
     Call(CallRefusal),
     /// The service has not described its gRPC methods yet.
     NoMethods,

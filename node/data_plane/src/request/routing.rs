@@ -77,7 +77,7 @@ pub(super) fn find_again<'t>(table: &'t RoutingTable, routing: &RoutingRequest<'
         .or_else(|| table.find(routing, &mut ()))
 }
 
-/// The route as it is for the version of its API that the request asks for; the route itself if it has no versions.
+/// Returns the variant of the route for the requested API version, or the route itself if it has no versions.
 #[inline(always)]
 pub(super) fn choose_version<'a>(
     live: &'a Arc<LiveRoute>,
@@ -95,7 +95,7 @@ pub(super) fn choose_version<'a>(
     Ok(&live.versions[index])
 }
 
-/// The route as it is for the operation of its OpenAPI document that the request asks for; the route itself if it has no document.
+/// Returns the variant of the route for the requested OpenAPI operation, or the route itself if it has no OpenAPI document.
 #[inline(always)]
 pub(super) fn choose_operation<'a>(
     live: &'a LiveRoute,

@@ -200,7 +200,7 @@ impl MismatchObserver for HiddenMatches<'_> {
     }
 }
 
-/// Names what a condition of a route reads, if that is a value which the sample lacks.
+/// Names the header or query parameter that a route's match condition compares, if its value was left out of the sampled request.
 pub fn hidden_condition(sampled: &SampledRequest, route: &Route, condition: RouteMismatch) -> Option<String> {
     let reads_value = |wanted: &ValueMatch| matches!(wanted, ValueMatch::Exact(_) | ValueMatch::Regex(_));
     match condition {

@@ -80,7 +80,8 @@ fn count_and_first(values: impl Iterator<Item = Vec<u8>>) -> (usize, Vec<u8>) {
     values.fold((0, Vec::new()), |(count, first), value| (count + 1, if first.is_empty() { value } else { first }))
 }
 
-/// Whether only an external service may set this header. A copy would give the caller's text the trust that the service has.
+/// Whether only an external authorisation service may set this header. If the caller's value were copied, it would be trusted as if it came
+/// from that service.
 pub(super) fn is_of_service(sent: &SentValue, providers: &[Arc<AuthProvider>]) -> bool {
     let SentValue::Header(name) = sent else { return false };
     let sets =

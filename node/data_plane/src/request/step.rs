@@ -1,4 +1,4 @@
-//! Makes a step that waits an ordinary line among the steps of a request.
+//! Wraps optional async steps of request handling, so that each is written as one line and costs little when a request skips it.
 
 use std::{
     pin::Pin,

@@ -26,7 +26,7 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf, copy, split};
 
-/// The caller of a tunnel, and what usage counts its bytes for.
+/// The caller's side of a tunnel: its connection, and the identity and route to which the tunnel's bytes are attributed in usage reports.
 pub(crate) struct TunnelCaller {
     connection: Arc<ConnectionContext>,
     identity: Option<Arc<Identity>>,

@@ -142,7 +142,7 @@ impl Metrics {
         }
     }
 
-    /// Has the next [`Metrics::remove_objects`] ask about a route or service that was found earlier.
+    /// Marks a route or service for the next [`Metrics::remove_objects`] to check, even if an earlier check found it to be configured.
     pub fn check_again(&self, object: ConfigObject, name: &str) {
         lock(&self.to_check).insert((object, name.into()));
     }

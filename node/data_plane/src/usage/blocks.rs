@@ -1,4 +1,4 @@
-//! The format of a file of usage: blocks of sorted, compressed rows.
+//! The format of a usage file: blocks of sorted, compressed rows.
 //!
 //! A block is the length and the checksum of its head, four bytes each, then the head and the rows. Each version of a file adds one or more
 //! blocks with what was counted since the version before. The first version in a file is its base, and has all earlier ones in it.

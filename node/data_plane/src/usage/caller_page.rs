@@ -1,4 +1,5 @@
-//! What a caller is shown of its own client's usage. All members work for such a page, so pages are made one at a time, and kept.
+//! The usage report that a caller can request for its own client. Each report makes work for all cluster members, so reports are built one
+//! at a time and cached.
 
 use super::{
     Usage, lock,

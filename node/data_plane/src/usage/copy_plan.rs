@@ -1,4 +1,4 @@
-//! Decides which members keep a file of usage, which files a node offers them, and when it may remove its own copy.
+//! Decides which members keep a usage file, which files a node offers them, and when the node may remove its own copy.
 
 use super::{
     file_name::{DAY, FileName},

@@ -1,4 +1,4 @@
-//! Names a file of usage, and says which time it covers and how long it is kept.
+//! The name of a usage file, the period that the file covers, and how long it is kept.
 
 use std::{fmt, sync::Arc};
 

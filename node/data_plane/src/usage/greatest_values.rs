@@ -1,4 +1,5 @@
-//! A number for each key of twelve bytes, which all members share. The greater one counts, so they can pass on what they know in any order.
+//! A map from 12-byte keys to numbers, replicated to all members. A merge keeps the greater number, so members can exchange updates in any
+//! order.
 
 use super::messages::{ChangePosition, ChangedValues};
 use cluster::World;

@@ -1,6 +1,6 @@
-//! What tells whether a report is complete: since when the cluster has counted, and the times for which that is in doubt.
+//! Records when the cluster began to count usage and for which periods counts may be missing. This shows whether a report is complete.
 //!
-//! Members pass it on to each other. Times are in seconds since 1970.
+//! Members exchange this history. Times are in seconds since 1970.
 
 use super::file_name::{DAY, Resolution};
 use serde::{Deserialize, Serialize};

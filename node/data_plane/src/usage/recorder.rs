@@ -19,8 +19,8 @@ use std::{
     sync::Arc,
 };
 
-/// For one file, the most rows and the most bytes of their keys: of clients with API keys, of other clients, and of the callers of versions.
-/// Each kind has its own, so that invented names take no room from real ones.
+/// The maximum number of rows and of row key bytes in one usage file, for each of three kinds: clients with API keys, other clients, and
+/// callers of API versions. The limits are separate so that made-up names cannot crowd out real ones.
 const ROOM: [(usize, usize); 3] = [(200_000, 8 << 20), (150_000, 8 << 20), (20_000, 1 << 20)];
 
 pub(super) struct Recorder {

@@ -1,7 +1,8 @@
 //! Adds up the rows of some files by group, one page of groups at a time.
 //!
-//! The key of a group is client, route, version and time with a zero between them, each empty unless the report is by it. A page has the
-//! first groups after a key. So the pages of all members can be added up, and memory does not grow with the number of clients.
+//! A group's key is client, route, version and time, separated by zero bytes. A part is empty unless the report is grouped by it. A page
+//! has the first groups after a given key. So the pages of all members can be added up, and memory does not grow with the number of
+//! clients.
 
 use super::{
     blocks::{self, BlockHead, Unpacker},

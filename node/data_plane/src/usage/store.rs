@@ -1,6 +1,6 @@
-//! The files of usage that a node has, its own and copies: writes, reads and compacts them, and keeps them within their bounds.
+//! Writes, reads and compacts a node's usage files, both its own and its copies of other nodes' files, and keeps them within their limits.
 //!
-//! A file is in memory if there is no `state_dir`, or while the disk does not take it. Every call may block.
+//! A file is held in memory if there is no `state_dir`, or while it cannot be written to disk. Every call may block.
 
 use super::{
     blocks::{self, FileContent, FileVersion, Unpacker},

@@ -1,4 +1,4 @@
-//! Runs usage beside the requests: stores what was counted every five seconds, has it copied, and hands it over when the node leaves.
+//! The background task for usage: stores the counts every five seconds, replicates the files, and hands them over when the node leaves.
 
 use super::{
     Usage, UsageState,

@@ -1,7 +1,7 @@
-//! Keeps what a document has configured from connecting to the node's own ports and to metadata services.
+//! Blocks connections to the node's own ports and to metadata services, for everything that a configuration document defines.
 //!
-//! The reader refuses such addresses where they are written. This is for those that are learnt later: from DNS, from Kubernetes, from an
-//! issuer's OpenID configuration or from a redirection of Redis. It is asked for each new connection, never for a request.
+//! The configuration parser refuses such addresses if they are written literally. This guard covers those that are learnt later: from DNS,
+//! from Kubernetes, from an issuer's OpenID configuration or from a Redis redirect. It runs for each new connection, not for each request.
 
 use arc_swap::ArcSwapOption;
 use cluster::Disk;

@@ -19,8 +19,9 @@ const BACKLOG: i32 = 4096;
 const KEEPALIVE: socket2::TcpKeepalive =
     socket2::TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5)).with_retries(3);
 
-/// How long data may stay unacknowledged before the connection ends. Keep-alive does not cover this: the kernel would send the data again for
-/// a quarter of an hour. The time in which the other end has no room counts as well, so it does not hold while much is sent: see `stream.rs`.
+/// How long data may stay unacknowledged before the connection is closed (`TCP_USER_TIMEOUT`). Keep-alive does not cover this: the kernel
+/// would retransmit for a quarter of an hour. Time in which the peer's receive window is full counts as well, so the timeout is lifted
+/// while much data is sent: see `stream.rs`.
 #[cfg(target_os = "linux")]
 pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(60);
 

@@ -13,8 +13,8 @@ use tokio::{
 /// The number of workers for each background thread.
 const WORKERS_FOR_BACKGROUND: usize = 4;
 
-/// How long a thread for blocking work waits for more. The allocator keeps partly used pages for each thread until it ends.
-/// With tokio's 10 s, periodic work goes to each idle thread in turn, and so keeps those of the largest burst alive.
+/// How long an idle thread of the blocking pool lives. The allocator keeps partly used pages for each thread until the thread exits. With
+/// tokio's default of 10 s, periodic work goes to each idle thread in turn, which keeps all threads of the largest burst alive.
 const BLOCKING_IDLE_MAX: Duration = Duration::from_millis(50);
 
 fn background_runtime(builder: &mut Builder) -> io::Result<Runtime> {

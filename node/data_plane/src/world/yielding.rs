@@ -1,6 +1,6 @@
-//! Lets a worker that waits for the same core go before periodic work.
+//! Makes periodic background work yield its CPU core to a waiting worker thread.
 //!
-//! Linux leaves a running thread its core for some milliseconds, which requests would otherwise wait.
+//! Linux lets a running thread keep its core for some milliseconds, which would otherwise delay requests.
 
 use std::{
     cell::Cell,

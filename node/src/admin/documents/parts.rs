@@ -1,4 +1,5 @@
-//! The pages for one route, service or limit. A PUT makes a document of its own for it, so that changes of different parts never meet.
+//! Admin API handlers for a single route, service or limit. A PUT stores that part in its own configuration document, so that changes to
+//! different parts never conflict.
 
 use super::read_object;
 use crate::{

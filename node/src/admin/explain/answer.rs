@@ -1,4 +1,5 @@
-//! What a route does to its answer beside the action: files, its cost, links, cookies and the bodies of errors.
+//! Explains the route settings that concern the response, other than the action: static files, reported cost, link rewriting, cookie
+//! attributes and error pages.
 
 use super::ExplainedAnswer;
 use config::{ErrorPages, Route};

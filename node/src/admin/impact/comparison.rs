@@ -1,6 +1,6 @@
-//! Says how a request fares differently under the draft, and what cannot be known about that.
+//! Compares how a sampled request is handled under the served configuration and under the draft, and reports what cannot be predicted.
 //!
-//! What cannot be known is reported only where the draft changes it, and excuses nothing in a trial.
+//! An unpredictable outcome is reported only if the draft changes what it depends on. It does not make any error acceptable in a trial.
 
 use super::{
     checks::{Checked, Schemas},

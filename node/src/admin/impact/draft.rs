@@ -1,5 +1,5 @@
-//! Prepares a draft apart from the node. What it leaves as it is comes from the served snapshot, which a replay only reads; the rest gets a
-//! limiter, metrics and pools of its own, which nothing uses.
+//! Prepares a draft configuration without affecting the running node. Unchanged parts come from the served snapshot, which a replay only
+//! reads. The other parts get their own limiter, metrics and pools, which nothing uses.
 
 use crate::node::Node;
 use actors::limiter::{Limiter, LimiterOptions};

@@ -1,7 +1,7 @@
-//! Decides whether bodies of a shape fit a JSON Schema, as far as that can be known without their values.
+//! Checks the shape of a body (its structure and types, without values) against a JSON Schema, as far as that is possible.
 //!
-//! What depends on a value is left as an open rule. A body that has passed one schema has met all of its open rules, so another schema
-//! refuses it only for a fault, or for an open rule that is new.
+//! A rule that depends on a value stays undecided and is called open. A body that has passed one schema has met all of that schema's open
+//! rules, so another schema can refuse it only for a violation that the shape shows, or for a new open rule.
 
 use config::ColdSort as _;
 use data_plane::{

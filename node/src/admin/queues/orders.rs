@@ -1,4 +1,4 @@
-//! Has all members carry out an operator's order about a queue, and one of them what concerns a broker.
+//! Runs an operator's queue command on all members. The part of a command that concerns a broker runs on only one member.
 
 use crate::{
     admin::{AdminError, AdminRequest, AdminResult, Reply},

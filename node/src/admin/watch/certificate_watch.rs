@@ -1,4 +1,4 @@
-//! Decides when a certificate is reported as renewed, as ending soon, and as expired.
+//! Decides when a certificate is reported as renewed, as expiring soon, and as expired.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ const WARNINGS: [Duration; 4] = [Duration::from_secs(14 * 86_400), Duration::fro
 
 #[derive(Default)]
 pub(super) struct CertificateWatch {
-    /// When the certificate of each file ends, and how many warnings were due.
+    /// For each certificate file, the expiry time and the number of expiry warnings that have become due.
     known: BTreeMap<PathBuf, (SystemTime, usize)>,
 }
 

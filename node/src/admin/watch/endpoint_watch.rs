@@ -32,7 +32,7 @@ pub(super) enum EndpointChange {
 }
 
 impl EndpointWatch {
-    /// Returns what to report about an endpoint that has had this verdict `since` then.
+    /// Returns the change to report for an endpoint, if any. `since` is when the endpoint got this health verdict.
     pub(super) fn update(
         &mut self,
         service: &ServiceName,

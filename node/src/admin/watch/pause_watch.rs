@@ -1,7 +1,7 @@
-//! Decides whether this node has not run for a while. Its peers cannot distinguish that from a cut of the network.
+//! Detects that this node was paused for a while. Its peers cannot distinguish that from a network partition.
 //!
-//! A stopped process or a paused machine makes a timer late. The monotonic clock of a suspended machine stands still, so that only the wall
-//! clock shows the gap, as it does when it is set.
+//! A stopped process or a paused machine makes a timer late. The monotonic clock of a suspended machine stands still, so only the wall
+//! clock shows the gap. Setting the wall clock looks the same.
 
 use std::time::{Duration, Instant, SystemTime};
 

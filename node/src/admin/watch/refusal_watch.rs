@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A burst is over after this time without a refusal. Limits of some requests a minute refuse in a part of each minute.
+/// A burst of refusals is over after this time without one. A limit of a few requests per minute refuses during only part of each minute.
 const QUIET: Duration = Duration::from_secs(60);
 
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! The buttons that the demo has on the page for browsers. They run the commands of `control`.
+//! The demo's buttons in the web console. They run the commands of `control`.
 
 use super::{network::DemoNetwork, nodes::REGIONS, spike::SPIKE_ROUTES, traffic::StatusCounts};
 use crate::admin::DemoControl;

@@ -1,4 +1,4 @@
-//! `shoal clients secret`: with what a client gets tokens from `/auth`.
+//! `shoal clients secret`: manages the secret or the public keys with which a client gets tokens from `/auth`.
 
 use super::{
     changes::{print_change, print_secret},

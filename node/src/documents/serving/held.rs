@@ -1,5 +1,5 @@
-//! Deals with documents that the node cannot serve as they are: finds those whose parts cannot be prepared, closes what only their
-//! current versions protect, and reports them. `config::HeldDocuments` decides what becomes of each.
+//! Handles documents that the node cannot serve as stored: finds those whose parts cannot be prepared, denies access to anything that only
+//! their current versions protect, and reports them. `config::HeldDocuments` decides what happens to each.
 
 use super::Hold;
 use crate::documents::{Documents, composer::Version};

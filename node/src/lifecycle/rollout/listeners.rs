@@ -107,7 +107,7 @@ pub(super) fn replace_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettin
     }
 }
 
-/// Hands the sockets of listeners that are gone to listeners of other names at the same address. They accept all the time.
+/// Hands the socket of a removed listener to a listener with another name at the same address. The socket keeps accepting throughout.
 fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_bound: Duration) {
     let mut listeners = node.listeners.lock();
     for settings in settings {

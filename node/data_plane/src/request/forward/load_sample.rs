@@ -1,4 +1,4 @@
-//! Counts a request as load of its service until the head of its response, and how long the service has taken for that.
+//! Counts a request towards its service's load until the response head arrives, and records the service's latency up to that point.
 
 use super::{Attempts, Destination, ForwardContext};
 use cluster::World;

@@ -1,4 +1,4 @@
-//! Makes the response for a caller of the answer of a gRPC service.
+//! Translates the response of a gRPC service into the form that the caller expects.
 
 use super::{
     CallContext, JsonCall, PendingCall, is_about_encoding,

@@ -102,7 +102,8 @@ impl<'a> ShownRequest<'a> {
         Ok(first.as_bytes())
     }
 
-    /// The value of the provider's query parameter, or else of its cookie. A page without a credential may send either empty.
+    /// Returns the credential in the provider's query parameter, or else in its cookie. Empty values are ignored, because a web page
+    /// without a credential may send them.
     fn outside_header(&self, provider: &LiveProvider) -> Result<Cow<'a, [u8]>, IdentityRefusal> {
         if let (Some(name), Some(query)) = (&provider.provider.query, self.parts.uri.query()) {
             let mut values = request_target::query_values(query, name).filter(|value| !value.is_empty());

@@ -75,12 +75,14 @@ impl IdentityRefusal {
         }
     }
 
-    /// Whether the caller has shown nothing that counts. A browser cannot help sending the cookie of a session that has ended.
+    /// Whether this refusal is treated as if no credential was sent. That includes the cookie of an ended session, which browsers send
+    /// automatically.
     pub(super) fn is_absent(&self) -> bool {
         matches!(self, Self::NoCredential | Self::Unproven(CredentialRefusal::ForeignOrigin | CredentialRefusal::Session(..)))
     }
 
-    /// How likely it is that the caller has meant the provider that refuses it in this way. The caller is told the refusal that ranks highest.
+    /// Ranks this refusal by how likely it is that the credential was meant for `provider`. If several providers refuse a request, the
+    /// caller gets the refusal with the highest rank.
     pub(super) fn rank(&self, provider: &LiveProvider) -> u8 {
         let knows_issuer = matches!(&provider.provider.method, AuthMethod::Token(policy) if policy.issuer != TokenIssuer::Any);
         match self {

@@ -1,7 +1,7 @@
-//! Has the signature of a webhook's body verified.
+//! Verifies the signature of a webhook's body.
 //!
-//! This is part of identifying the caller, so nothing takes an unverified request for the sender's: no limit, cache, queue or action. The
-//! body is put back as it came, and later steps read it like any other.
+//! This is part of authentication, so no limit, cache, queue or action attributes an unverified request to the sender. The body is put back
+//! unchanged, and later steps read it like any other.
 
 use super::refusal::{IdentityRefusal, signature_refusal};
 use crate::{

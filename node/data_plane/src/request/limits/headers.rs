@@ -85,7 +85,8 @@ impl LimitResult<'_> {
         Some(RateLimitFields { standard, legacy, kong })
     }
 
-    /// The headers of Kong's plugin `rate-limiting`. Of limits with the same span, the one with the least left comes last, and so counts.
+    /// Returns the headers that Kong's `rate-limiting` plugin would send. Limits with the same time unit share header names; the limit with
+    /// the least remaining comes last, so its values win.
     #[cold]
     fn kong(&self, tightest: &LimitVerdict, wait: Duration) -> Vec<(HeaderName, u64)> {
         let all = [("limit", tightest.burst()), ("remaining", tightest.remaining()), ("reset", seconds_rounded_up(wait))];

@@ -106,7 +106,7 @@ async fn decide_by_owner(deciders: &LimitDeciders<'_>, check: &LimitCheck<'_>, s
     }
 }
 
-/// Turns remote verdicts, requested at `asked`, into a decision. This node's own counts take them over.
+/// Combines remote verdicts, requested at the time `asked`, into a decision, and updates this node's own counters from them.
 fn apply_remote_decision(limiter: &Limiter, checks: &[LimitCheck<'_>], answers: &[RemoteVerdict], asked: Instant) -> Decision {
     let answered = || checks.iter().zip(answers);
     let decision = Decision::from_verdicts(answered().map(|(check, answer)| LimitVerdict::from_remote(check.policy, check.cost, *answer)));

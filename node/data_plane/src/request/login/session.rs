@@ -108,7 +108,7 @@ pub(in crate::request) fn logout_of(caller: Option<&Identity>, environment: &Req
     }))
 }
 
-/// Refreshes the session as far as that is possible, and gives the browser its new cookie. `Err(None)` if it cannot be used at the moment.
+/// Refreshes the session if possible, and sends the browser its new cookie. Returns `Err(None)` if the session is temporarily unusable.
 pub(in crate::request) async fn renew(
     mut shown: ShownSession,
     (provider, login): (&LiveProvider, &Arc<LiveLogin>),

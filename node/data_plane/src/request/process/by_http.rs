@@ -14,7 +14,8 @@ use http::{HeaderMap, StatusCode, header, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Limited};
 use std::sync::Arc;
 
-/// The longest body of a refusal that the caller gets. So much of any answer is read, so that its connection can be used again.
+/// The maximum body size of a processor's refusal that is passed to the caller, in bytes. Every response of the processor is read up to
+/// this size, so that the connection can be reused.
 const ANSWER_MAX: usize = 64 << 10;
 
 pub(super) async fn ask(processor: &Arc<LiveProcessor>, mut asked: Asked<'_, '_>, context: &mut RequestContext) -> Result<(), Stop> {

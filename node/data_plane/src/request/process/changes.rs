@@ -32,7 +32,7 @@ pub(super) struct ShownRequest {
     remark: Option<String>,
 }
 
-/// Among the extensions of a request: the headers that processors have changed, with all their values.
+/// A request extension that holds the headers changed by processors, each with all its values.
 #[derive(Clone)]
 pub(in crate::request) struct ProcessedHeaders(Vec<(HeaderName, Vec<HeaderValue>)>);
 

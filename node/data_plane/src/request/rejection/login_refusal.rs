@@ -8,7 +8,7 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LoginRefusal {
-    /// The request is no step of a login that this browser has begun.
+    /// The request does not belong to a login flow that this browser has started.
     Invalid,
     /// The issuer has refused the user, or the user has declined.
     Denied,

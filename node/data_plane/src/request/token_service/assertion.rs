@@ -24,7 +24,7 @@ const LEEWAY: u64 = 60;
 /// The most used assertions that are remembered. Further ones are refused until some have expired.
 const USED_MAX: usize = 100_000;
 
-/// Assertions that this node has accepted, with their end in seconds since 1970. Each counts once.
+/// The client assertions that this node has accepted, with their expiry in seconds since 1970. Each is accepted only once.
 #[derive(Debug, Default)]
 pub struct UsedAssertions(Mutex<HashMap<u128, u64>>);
 

@@ -1,4 +1,4 @@
-//! Makes the keys that sign tokens: the first when it is needed, and later ones in time.
+//! Creates token signing keys: the first on demand, and later ones when rotation is due.
 
 use super::{TokenService, oauth_error::OAuthError, write_and_send};
 use actors::credentials::issued_tokens::{KeyDemand, SIGNING_KEY_GROUP, generate_signing_key};

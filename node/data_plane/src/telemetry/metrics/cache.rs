@@ -1,4 +1,4 @@
-//! The metrics of the cache. A series appears when it first counts.
+//! The metrics of the cache. A series is created when it is first incremented.
 
 use super::{CACHE_NOT_STORED, CACHE_PURGES, CACHE_REGION_QUESTIONS, CACHE_REQUESTS, Counter, MetricFamily, Metrics};
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,4 @@
-//! The metrics of a route whose responses report their cost. A series appears when it first counts.
+//! The metrics of a route whose responses report their cost. A series is created when it is first incremented.
 
 use super::{COST, COST_REQUESTS, Counter, Metrics};
 use std::sync::{Arc, OnceLock};

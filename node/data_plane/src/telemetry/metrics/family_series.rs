@@ -17,8 +17,8 @@ pub(super) struct FamilySeries {
 struct SeriesGroups {
     own: SeriesMap,
     beyond: SeriesMap,
-    /// What the shared lines contain besides `beyond`: the histograms, and the counts of objects that were removed or have their own line
-    /// now, because a counter must not decrease.
+    /// The values that the `_other` series include in addition to `beyond`: the histograms, and the counts of objects that were removed or
+    /// now have their own series. Those counts stay because a counter must not decrease.
     shared: SeriesMap,
 }
 

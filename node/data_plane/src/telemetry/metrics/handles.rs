@@ -214,7 +214,8 @@ fn class_index(status: StatusCode) -> usize {
     usize::from(status.as_u16() / 100 - 1).min(4)
 }
 
-/// The metrics of a service. Beyond `max_series` a 0 adds nothing to any line, so cells are then made only for other values.
+/// The metrics of a service. Once `max_series` is reached, cells are created only for non-zero values, because a zero would not change any
+/// exported series.
 #[derive(Debug)]
 pub struct ServiceMetrics {
     metrics: Arc<Metrics>,

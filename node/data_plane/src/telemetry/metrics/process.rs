@@ -1,4 +1,4 @@
-//! Memory, file descriptors and processor time of the process.
+//! Memory, file descriptors and CPU time of the process.
 //!
 //! Read from `/proc` at each scrape. Without `/proc`, as in a simulation, the values stay 0.
 

@@ -50,8 +50,8 @@ impl GrpcStatus {
         STATUSES.get(self.0 as usize).copied().unwrap_or("UNKNOWN")
     }
 
-    /// The failure that counts against the endpoint. Fewer than the errors of a server: any caller can bring about `UNIMPLEMENTED` and
-    /// `DEADLINE_EXCEEDED`.
+    /// Returns the failure that this status counts as for the endpoint, if any. Not all server errors count, because any caller can provoke
+    /// `UNIMPLEMENTED` and `DEADLINE_EXCEEDED`.
     pub(crate) fn failure(self) -> Option<GrpcFailure> {
         GrpcFailure::of_name(self.name())
     }

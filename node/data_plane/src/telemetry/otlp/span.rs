@@ -28,7 +28,8 @@ const SERVER: u64 = 2;
 const CLIENT: u64 = 3;
 const ERROR: u64 = 2;
 
-/// Bits of `Span.flags`: whether the trace is recorded, whether it is known if the parent is elsewhere, and whether it is.
+/// Bits of `Span.flags`. `SAMPLED` means that the trace is recorded, `IS_REMOTE` that the parent span is remote, and `HAS_IS_REMOTE` that
+/// the `IS_REMOTE` bit is valid.
 const SAMPLED: u32 = 1;
 const HAS_IS_REMOTE: u32 = 1 << 8;
 const IS_REMOTE: u32 = 1 << 9;

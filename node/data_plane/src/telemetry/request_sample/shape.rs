@@ -1,4 +1,5 @@
-//! What the sample keeps of a body: where it has which type, and no value. Of a name it keeps a hash, by which a schema finds its fields.
+//! The shape of a sampled request's body: its structure and types, without any values. Field names are kept as hashes, which are matched
+//! against the field names of a schema.
 
 use cluster::stable_hash;
 

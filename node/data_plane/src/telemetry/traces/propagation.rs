@@ -1,4 +1,4 @@
-//! Decides which requests are traced, and names the span of an attempt to its endpoint.
+//! Decides which requests are traced, and propagates the span of each upstream attempt to the endpoint in trace headers.
 //!
 //! The headers keep the form in which the caller has sent them: `traceparent`, `b3` in one header, or `x-b3-*`. A trace that begins here has a
 //! `traceparent`.
@@ -16,7 +16,7 @@ static X_B3_FLAGS: HeaderName = HeaderName::from_static("x-b3-flags");
 const SAMPLED: u8 = 1;
 const RANDOM_ID: u8 = 2;
 
-/// Whether the caller has its trace recorded. `None` if it leaves that open.
+/// Returns the sampling decision in the caller's trace headers, or `None` if they have none.
 pub(crate) fn caller_decision(headers: &HeaderMap) -> Option<bool> {
     if let Some(value) = only_value(headers, &TRACEPARENT).filter(|value| traceparent(value).is_some()) {
         return Some(flags(value) & SAMPLED != 0);
@@ -47,10 +47,10 @@ fn flags(value: &[u8]) -> u8 {
     value.get(53..55).and_then(|digits| read_hex(&mut flags, digits)).map_or(0, |()| flags[0])
 }
 
-/// Whether a request is traced. `asked` is what its caller says, and `chance` is random.
+/// Whether a request is traced. `asked` is the caller's sampling decision, and `chance` is a random number.
 ///
-/// A caller that is not trusted cannot have more requests traced than the share, because each of them costs all services behind shoal. It does
-/// not choose which ones either, so the trace id does not decide.
+/// An untrusted caller cannot raise the sampling rate above `share`, because each traced request adds cost to all services behind shoal. It
+/// cannot choose which requests are sampled either, so the decision does not depend on the trace id.
 pub(crate) fn is_sampled(asked: Option<bool>, is_trusted: bool, share: Ratio, chance: u64) -> bool {
     match asked {
         Some(asked) if is_trusted || !asked => asked,
@@ -58,7 +58,7 @@ pub(crate) fn is_sampled(asked: Option<bool>, is_trusted: bool, share: Ratio, ch
     }
 }
 
-/// Names the span of an attempt as the parent of what the endpoint does.
+/// Writes the trace headers that make the span of this attempt the parent of the endpoint's spans.
 pub(crate) fn write_parent(headers: &mut HeaderMap, trace: &Trace, attempt: SpanId, is_sampled: bool) {
     let (trace_id, span_id, own_id) = (trace.trace_id.text(), attempt.text(), trace.span_id.text());
     let (trace_id, span_id, own_id): (&str, &str, &str) = (&trace_id, &span_id, &own_id);
@@ -96,7 +96,8 @@ pub(crate) fn write_parent(headers: &mut HeaderMap, trace: &Trace, attempt: Span
     }
 }
 
-/// Names another attempt where [`write_parent`] has named `before`. A header that the route has replaced stays as it is.
+/// Replaces the span id `before`, which [`write_parent`] wrote into the trace headers, with that of another attempt. A header that the
+/// route has replaced stays as it is.
 pub(crate) fn replace_parent(headers: &mut HeaderMap, before: SpanId, attempt: SpanId) {
     let (before, attempt) = (before.text(), attempt.text());
     for name in [&TRACEPARENT, &B3, &X_B3_SPANID] {

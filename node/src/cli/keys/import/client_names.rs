@@ -1,7 +1,7 @@
-//! Decides which client the keys of each name in a file belong to: one of its own, and the same one at every import.
+//! Maps each owner name in an imported file to a client. Each name gets its own client, and the same one at every import.
 //!
-//! Names of clients are used in headers and paths, so other characters become `-`. Where that leaves no name, or one that belongs to
-//! another, the client's name ends with a hash of the name in the file.
+//! Client names are used in headers and paths, so unsuitable characters become `-`. If the result is empty or belongs to another client, a
+//! hash of the original name is appended.
 
 use super::row::{KeyRow, hex};
 use api::clients::import::ClientState;

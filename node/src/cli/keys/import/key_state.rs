@@ -1,6 +1,6 @@
-//! Whether a key works where it comes from, as columns such as `enabled`, `revoked_at` and `status` say it.
+//! Reads from columns such as `enabled`, `revoked_at` and `status` whether a key is active in the system that it is imported from.
 //!
-//! A value that is not understood never lets a key in.
+//! An unrecognised value never enables a key.
 
 /// Whether an API key works in the system that it is imported from. Of several states, the greatest decides.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]

@@ -5,7 +5,7 @@ use config::networks::{self, NETWORKS_MAX};
 use ipnet::IpNet;
 use serde_json::Value;
 
-/// Parts of the names of plugins that refuse requests by who sends them or what they have. Plugins of others are named alike.
+/// Name fragments that identify Kong plugins which refuse requests by sender or content. Third-party plugins have similar names.
 const RESTRICTING: &[&str] = &[
     "restrict",
     "terminat",

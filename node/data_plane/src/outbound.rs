@@ -2,6 +2,7 @@
 
 pub mod added_headers;
 pub mod amqp;
+pub(crate) mod failure_log;
 pub mod http_client;
 pub mod key_vault;
 pub mod kubernetes;

@@ -1,18 +1,12 @@
 //! Sends what requests leave in its buffers, and repeats transfers that fail.
 
-pub(crate) mod failure_log;
 pub(crate) mod transfer;
 
 use crate::{
-    live::{
-        current_snapshot::CurrentSnapshot,
-        otlp_exporter::{
-            failure_log::{CollectorTrouble, FailureLog},
-            transfer::TransferResult,
-        },
-    },
+    live::{current_snapshot::CurrentSnapshot, otlp_exporter::transfer::TransferResult},
     outbound::{
         Outbound,
+        failure_log::{FailureKind, FailureLog},
         http_client::{BodyLimit, FetchOptions, fetch},
     },
     telemetry::{
@@ -122,17 +116,17 @@ impl OtlpExporter {
                 }
                 TransferResult::TakenInPart { rejected, why } => {
                     self.queue.dropped.add(rejected.min(batch.count));
-                    return self.report(&collector, CollectorTrouble::Refuses, &why);
+                    return self.report(&collector, FailureKind::Refuses, &why);
                 }
                 TransferResult::Refused(why) => {
                     self.failed_transfers.add(1);
                     self.queue.dropped.add(batch.count);
-                    return self.report(&collector, CollectorTrouble::Refuses, &why);
+                    return self.report(&collector, FailureKind::Refuses, &why);
                 }
                 TransferResult::Again { why, after } => (why, after),
             };
             self.failed_transfers.add(1);
-            self.report(&collector, CollectorTrouble::Away, &why);
+            self.report(&collector, FailureKind::Unavailable, &why);
             // A collector can only lengthen the pause: one that asks for none would be flooded.
             let pause = backoff(attempt, world.random_u64(), BACKOFF_MIN, BACKOFF_MAX).max(after.unwrap_or_default().min(PAUSE_MAX));
             let was_ending = *self.is_ending.borrow();
@@ -145,7 +139,7 @@ impl OtlpExporter {
         }
     }
 
-    fn report(&self, collector: &Collector, trouble: CollectorTrouble, why: &str) {
+    fn report(&self, collector: &Collector, trouble: FailureKind, why: &str) {
         let until = self.outbound.world.now() + PROBLEM_LASTS;
         self.problems.raise(
             ProblemKind::TelemetryLost,
@@ -155,8 +149,8 @@ impl OtlpExporter {
         );
         if self.failures().failed(trouble, self.outbound.world.now()) {
             let (what, state) = match trouble {
-                CollectorTrouble::Away => ("collector_away", "is down or busy"),
-                CollectorTrouble::Refuses => ("collector_refuses", "refuses them"),
+                FailureKind::Unavailable => ("collector_away", "is down or busy"),
+                FailureKind::Refuses => ("collector_refuses", "refuses them"),
             };
             let endpoint = &collector.config.endpoint;
             let items = self.queue.signal.items();

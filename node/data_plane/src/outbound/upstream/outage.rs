@@ -1,13 +1,16 @@
 //! Logs, also as events, when connections to an endpoint begin to fail and when they succeed again.
 //!
 //! A failed connection is not logged for each request: there is one line at the beginning of an outage and one at its end. If an endpoint
-//! alternates between both, at most one outage in [`QUIET`] is logged. The last error is kept for the admin API.
+//! alternates between both, at most one outage a minute is logged. The last error is kept for the admin API.
 
 use super::{
     Upstream,
     connect::{ConnectError, ConnectionPurpose, DialedConnection},
 };
-use crate::telemetry::events::{Event, EventKind, EventLog};
+use crate::{
+    outbound::failure_log::{FailureKind, FailureLog},
+    telemetry::events::{Event, EventKind, EventLog},
+};
 use cluster::{World, lock};
 use config::ServiceName;
 use std::{
@@ -17,9 +20,6 @@ use std::{
     },
     time::{Duration, Instant},
 };
-
-/// The minimum time between two logged outages of one endpoint.
-const QUIET: Duration = Duration::from_secs(60);
 
 /// Tracks whether connections to one endpoint succeed.
 pub struct Outage {
@@ -31,33 +31,25 @@ pub struct Outage {
     events: Arc<EventLog>,
 }
 
-/// Decides which failures are logged.
+/// The last failure of a service, and which of its failures have been logged.
 #[derive(Default)]
 pub(crate) struct OutageHistory {
     /// The error and time of the last connection; `None` if it succeeded.
     last: Option<(Arc<str>, Instant)>,
-    /// When the beginning of an outage was last logged.
-    logged_at: Option<Instant>,
-    /// Whether the beginning was logged, so that the end has to be logged, too.
-    open: bool,
+    log: FailureLog,
 }
 
 impl OutageHistory {
     /// Returns whether to log the beginning of an outage.
     pub(crate) fn record_failure(&mut self, why: Arc<str>, now: Instant) -> bool {
         self.last = Some((why, now));
-        let should_log = !self.open && self.logged_at.is_none_or(|logged| now.saturating_duration_since(logged) >= QUIET);
-        if should_log {
-            self.logged_at = Some(now);
-            self.open = true;
-        }
-        should_log
+        self.log.failed(FailureKind::Unavailable, now)
     }
 
     /// Returns whether to log the end of an outage.
     pub(crate) fn record_success(&mut self) -> bool {
         self.last = None;
-        std::mem::take(&mut self.open)
+        self.log.succeeded()
     }
 }
 

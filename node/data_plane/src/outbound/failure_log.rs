@@ -1,0 +1,62 @@
+//! Decides which failures of an endpoint, an authorisation service or an OTLP collector are logged.
+//!
+//! An outage is logged when it begins or changes its kind, at most once a minute for each kind, and when it ends.
+
+use std::time::{Duration, Instant};
+
+/// The minimum time between two reports of the same kind of failure.
+const QUIET: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum FailureKind {
+    /// The service is unreachable, or asks to be tried again later.
+    Unavailable,
+    /// The service answers that it will never accept what it was sent.
+    Refuses,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct FailureLog {
+    /// The failure that was last reported to operators. `None` after a recovery was reported.
+    reported: Option<FailureKind>,
+    /// When each kind of failure was last reported.
+    reported_at: [Option<Instant>; 2],
+}
+
+impl FailureLog {
+    /// Records a failure, and returns whether to report it.
+    pub(crate) fn failed(&mut self, kind: FailureKind, now: Instant) -> bool {
+        let at = &mut self.reported_at[kind as usize];
+        let is_due = self.reported != Some(kind) && at.is_none_or(|at| now.saturating_duration_since(at) >= QUIET);
+        if is_due {
+            (self.reported, *at) = (Some(kind), Some(now));
+        }
+        is_due
+    }
+
+    /// Records a success, and returns whether to report the recovery.
+    pub(crate) fn succeeded(&mut self) -> bool {
+        self.reported.take().is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{FailureKind::*, *};
+    use cluster::World as _;
+
+    #[test]
+    fn an_outage_is_one_line_and_its_end_another() {
+        let (mut log, now) = (FailureLog::default(), crate::world::RealWorld::new().now());
+        assert!(log.failed(Unavailable, now) && !log.failed(Unavailable, now + QUIET * 10));
+        assert!(log.succeeded() && !log.succeeded());
+        assert!(!log.failed(Unavailable, now + QUIET / 2) && !log.succeeded(), "a collector that fails now and then does not fill the log");
+        assert!(log.failed(Unavailable, now + QUIET));
+    }
+
+    #[test]
+    fn a_collector_that_refuses_items_is_still_reported_when_it_goes_away() {
+        let (mut log, now) = (FailureLog::default(), crate::world::RealWorld::new().now());
+        assert_eq!([Refuses, Unavailable, Refuses, Unavailable].map(|kind| log.failed(kind, now)), [true, true, false, false]);
+    }
+}

@@ -25,33 +25,42 @@ impl<T> PerWorker<T> {
         &self.0[own_slot()].0
     }
 
-    /// The values of all other threads, beginning with the next one's, so that threads do not all turn to the same value first.
-    pub fn others(&self) -> impl Iterator<Item = &T> {
-        let own = own_slot();
-        (1..WORKER_SLOTS).map(move |step| &self.0[(own + step) % WORKER_SLOTS].0)
-    }
-
     pub fn all(&self) -> impl Iterator<Item = &T> {
         self.0.iter().map(|line| &line.0)
     }
 }
 
-/// Per-worker values that are allocated at the first write, for objects of which there may be thousands that get no requests.
+/// The number of slots that [`LazyPerWorker`] allocates together.
+const GROUP_SLOTS: usize = 4;
+
+/// Per-worker values for objects of which there may be thousands. Slots are allocated in groups at their first write, so an object without
+/// requests has none, and a node with few threads does not pay for all slots.
 #[derive(Debug, Default)]
-pub struct LazyPerWorker<T>(OnceLock<Box<PerWorker<T>>>);
+pub struct LazyPerWorker<T>([OnceLock<Box<[OwnCacheLine<T>; GROUP_SLOTS]>>; WORKER_SLOTS / GROUP_SLOTS]);
 
 impl<T: Default> LazyPerWorker<T> {
     #[inline]
     pub fn own(&self) -> &T {
-        self.0.get_or_init(Box::default).own()
+        self.allocated(own_slot())
     }
 
+    /// The values of all other threads, beginning with the next one's, so that threads do not all turn to the same value first.
     pub fn others(&self) -> impl Iterator<Item = &T> {
-        self.0.get().into_iter().flat_map(|values| values.others())
+        let own = own_slot();
+        (1..WORKER_SLOTS).filter_map(move |step| self.existing((own + step) % WORKER_SLOTS))
     }
 
     pub fn all(&self) -> impl Iterator<Item = &T> {
-        self.0.get().into_iter().flat_map(|values| values.all())
+        self.0.iter().filter_map(OnceLock::get).flat_map(|group| group.iter()).map(|line| &line.0)
+    }
+
+    #[inline]
+    fn allocated(&self, slot: usize) -> &T {
+        &self.0[slot / GROUP_SLOTS].get_or_init(Box::default)[slot % GROUP_SLOTS].0
+    }
+
+    fn existing(&self, slot: usize) -> Option<&T> {
+        Some(&self.0[slot / GROUP_SLOTS].get()?[slot % GROUP_SLOTS].0)
     }
 }
 
@@ -66,4 +75,28 @@ pub fn own_slot() -> usize {
         }
         slot.get() % WORKER_SLOTS
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_allocates_only_its_group_of_slots() {
+        let values = LazyPerWorker::<Cell<usize>>::default();
+        assert_eq!(values.all().count() + values.others().count(), 0);
+        values.own().set(1);
+        assert_eq!(values.all().count(), GROUP_SLOTS);
+        assert_eq!(values.all().map(Cell::get).sum::<usize>(), 1);
+    }
+
+    #[test]
+    fn a_value_is_found_in_whichever_slot_it_was_written() {
+        for slot in 0..WORKER_SLOTS {
+            let values = LazyPerWorker::<Cell<usize>>::default();
+            values.allocated(slot).set(1);
+            assert_eq!(values.all().map(Cell::get).sum::<usize>(), 1);
+            assert_eq!(values.others().map(Cell::get).sum::<usize>(), usize::from(slot != own_slot()));
+        }
+    }
 }

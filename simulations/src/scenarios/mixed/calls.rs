@@ -146,7 +146,8 @@ impl Call {
         if rng.one_in(10) {
             return Self { from, ..Self::for_stamp(node, document.team) };
         }
-        let mut call = Self { from, ..Self::aimed(node, document.team, rng.below(SLOTS.len())) };
+        let slot = rng.below(SLOTS.len());
+        let mut call = Self { from, ..Self::aimed(node, document.team, slot) };
         if rng.one_in(2) {
             call.who = *rng.pick(&[Who::Nobody, Who::Nobody, Who::Acme, Who::Globex, Who::Ann, Who::Jorg, Who::Jorg, Who::Forger]);
             call.is_beta = !rng.one_in(3);
@@ -159,6 +160,8 @@ impl Call {
             call.path = format!("/{}/{}", TEAMS[call.team], rng.pick(&names));
         } else if rng.one_in(6) {
             call.method = rng.pick(&[Method::PUT, Method::POST]).clone();
+        } else if slot == 0 && document.routes[0].as_ref().is_some_and(|route| route.has("files.only")) {
+            call.path = format!("/{}/page-1", TEAMS[call.team]);
         }
         call.prefers_async = call.is_write() && rng.one_in(2);
         for habit in habits {

@@ -170,6 +170,10 @@ fn draw_documents(rng: &mut SeededRng, features: &Names) -> Vec<Document> {
 pub(super) fn draw_route(rng: &mut SeededRng, team: usize, slot: usize, features: &Names) -> Route {
     let mut order: Vec<(u64, &str)> = features.iter().map(|name| (rng.draw(), *name)).collect();
     order.sort_unstable();
+    // Only the widest route has paths of files, and most features that come before `files.only` rule it out.
+    if team == 0 && slot == 0 {
+        order.sort_by_key(|(_, name)| *name != "files.only");
+    }
     let count = if rng.one_in(4) { order.len() / 3 } else { order.len() };
     let mut chosen = Names::new();
     for (_, name) in &order[..count] {

@@ -75,23 +75,23 @@ enum EndpointSource {
 
 impl EndpointList {
     /// Starts without any DNS records and looks up all names at once.
-    pub fn new(endpoint_from_srv: &ServiceConfig, now: Instant) -> Self {
-        Self::resume(endpoint_from_srv, &KnownRecords::new(), now)
+    pub fn new(service: &ServiceConfig, now: Instant) -> Self {
+        Self::resume(service, &KnownRecords::new(), now)
     }
 
     /// Starts with the DNS records of a previous instance, and looks up all names again at once.
-    pub fn resume(endpoint_from_srv: &ServiceConfig, known: &KnownRecords, now: Instant) -> Self {
+    pub fn resume(service: &ServiceConfig, known: &KnownRecords, now: Instant) -> Self {
         let mut resolver = Self { sources: Vec::new(), endpoints: Arc::new([]), effects: Vec::new() };
-        resolver.set_sources(endpoint_from_srv, known, now);
+        resolver.set_sources(service, known, now);
         resolver.endpoints = resolver.collect_endpoints().into();
         resolver
     }
 
     /// Applies a reload. DNS records of names that remain are kept.
-    pub fn reconfigure(&mut self, endpoint_from_srv: &ServiceConfig, now: Instant) {
+    pub fn reconfigure(&mut self, service: &ServiceConfig, now: Instant) {
         // Records are kept by name and type, so they also apply if the name is now used for something else.
         let known = self.known();
-        self.set_sources(endpoint_from_srv, &known, now);
+        self.set_sources(service, &known, now);
         self.update();
     }
 
@@ -175,15 +175,15 @@ impl EndpointList {
     }
 
     /// Sets up the sources from the configuration.
-    fn set_sources(&mut self, endpoint_from_srv: &ServiceConfig, known: &KnownRecords, now: Instant) {
-        let policy = &endpoint_from_srv.discovery;
+    fn set_sources(&mut self, service: &ServiceConfig, known: &KnownRecords, now: Instant) {
+        let policy = &service.discovery;
         let known_pods: Vec<(KubernetesService, Arc<ServicePods>)> =
             self.pod_services().filter_map(|(service, pods)| Some((service.clone(), Arc::clone(pods?)))).collect();
         let mut before: Vec<Discovery> = std::mem::take(&mut self.sources).into_iter().filter_map(EndpointSource::into_discovery).collect();
         let mut discovery = |name: &Arc<str>, mode: DiscoveryMode| reuse_or_create(&mut before, name, mode, policy, known, now);
         let services = policy.srv.iter().map(|lookup| (lookup, discovery(&lookup.name, DiscoveryMode::SrvRecords)));
         self.sources.extend(services.map(|(lookup, discovery)| EndpointSource::Services { lookup: lookup.clone(), discovery }));
-        for endpoint in &endpoint_from_srv.endpoints {
+        for endpoint in &service.endpoints {
             self.sources.push(match endpoint.needs_lookup() {
                 false => EndpointSource::Written(LocatedEndpoint::from_configuration(endpoint.clone())),
                 true => {
@@ -192,7 +192,7 @@ impl EndpointList {
                 }
             });
         }
-        for written in &endpoint_from_srv.pods {
+        for written in &service.pods {
             let mut source = PodSource::new(written, policy.family, now);
             if let Some((_, pods)) = known_pods.iter().find(|(service, _)| *service == written.service) {
                 source.observe(Arc::clone(pods), now);

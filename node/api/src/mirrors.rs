@@ -21,7 +21,7 @@ pub struct MirrorReport {
     pub service: String,
     pub share: String,
     pub compare: bool,
-    /// For how long the node that has counted longest has done so.
+    /// The seconds since the first of the nodes began to count requests for this mirror.
     pub since_s: u64,
     /// The number of mirrored requests, by result.
     pub copies: BTreeMap<String, u64>,

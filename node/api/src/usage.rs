@@ -32,7 +32,7 @@ pub struct UsageTableRow {
     /// The client's name. Null for callers without a client, and in the row of `others`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub client: Option<Option<String>>,
-    /// Whether the row is for all clients that had no room.
+    /// Whether the row is the sum of all clients beyond the number that are counted separately.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub others: bool,
     /// The route's id. Null for requests without a route.

@@ -33,7 +33,7 @@ pub struct KeyToImport {
     /// The client's id in other systems.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_ref: Option<String>,
-    /// The client's name at the source, if it is another. Only for a client that the import creates.
+    /// The client's name in the system that the key is imported from, if it differs. Used only if the import creates the client.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_note: Option<String>,
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -49,7 +49,8 @@ pub struct KeyToImport {
     /// Whether the key does not work at its source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
-    /// For a key that is `disabled` although it works in part: what restricts it. An operator may enable it while this stays the same.
+    /// The restriction at the source because of which the key is imported as `disabled`. If an operator enables the key, later imports
+    /// with the same restriction leave it enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restriction: Option<String>,
 }
@@ -110,7 +111,7 @@ pub enum KeyOutcome {
     Unknown,
 }
 
-/// The client that a key is to get, as it is before the import. With it, `shoal keys import` keeps two names from getting one client.
+/// The state of a key's client before the import. `shoal keys import` uses it so that two names at the source do not become one client.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "KeyImportClient")]

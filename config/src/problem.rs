@@ -209,6 +209,7 @@ pub(crate) struct SpannedProblem {
 }
 
 impl SpannedProblem {
+    #[cold]
     pub(crate) fn help(&mut self, help: impl Into<String>) -> &mut Self {
         self.help = Some(help.into());
         self
@@ -248,11 +249,13 @@ pub struct ProblemList {
 }
 
 impl ProblemList {
+    #[cold]
     pub(crate) fn error(&mut self, code: &'static str, at: Span, message: impl Into<String>) -> &mut SpannedProblem {
         self.errors += 1;
         self.push(Severity::Error, code, at, message.into())
     }
 
+    #[cold]
     pub(crate) fn warning(&mut self, code: &'static str, at: Span, message: impl Into<String>) -> &mut SpannedProblem {
         self.push(Severity::Warning, code, at, message.into())
     }

@@ -435,18 +435,29 @@ impl<'v> TableReader<'v> {
         }
     }
 
+    #[inline(never)]
     pub(crate) fn optional<T: ConfigValue>(&mut self, key: &'static str, r: &mut ConfigReader<'_>) -> Option<Spanned<T>> {
-        let value = self.table.get(strip_raw_prefix(key))?;
+        let mut found = None;
+        self.read_key(strip_raw_prefix(key), T::schema, r, &mut |node, r| {
+            found = variables::read(node, r).map(|value| Spanned { value, at: node.at });
+            found.is_some()
+        });
+        found
+    }
+
+    /// The part of `optional` that hundreds of types share, compiled once. `read` returns whether it has found a value.
+    #[inline(never)]
+    fn read_key(&mut self, key: &'static str, schema: fn() -> ValueSchema, r: &mut ConfigReader<'_>, read: ReadKey<'_>) {
+        let Some(value) = self.table.get(key) else { return };
         let node = TomlNode { value: value.get_ref(), at: r.span(value.span()) };
         let errors = r.problems.errors();
-        let value = r.with_key(key, |r| variables::read::<T>(node, r));
+        let has_value = r.with_key(key, |r| read(node, r));
         if r.problems.errors() > errors {
-            self.meta.bad.push(strip_raw_prefix(key));
-        } else if value.is_none() && variables::is_variable::<T>(node) {
+            self.meta.bad.push(key);
+        } else if !has_value && variables::is_variable(node, schema) {
             // Its variable is empty.
-            self.meta.absent.push(strip_raw_prefix(key));
+            self.meta.absent.push(key);
         }
-        value.map(|value| Spanned { value, at: node.at })
     }
 
     pub(crate) fn required<T: ConfigValue>(&mut self, key: &'static str, r: &mut ConfigReader<'_>) -> Option<Spanned<T>> {
@@ -475,6 +486,7 @@ impl<'v> TableReader<'v> {
     }
 
     /// Reads the value of `key`, or returns `default` if the key is absent. An invalid value is reported, and also gives the default.
+    #[inline(never)]
     pub(crate) fn with_default<T: ConfigValue>(
         &mut self,
         key: &'static str,
@@ -525,6 +537,8 @@ impl<'v> TableReader<'v> {
 pub(crate) fn strip_raw_prefix(key: &str) -> &str {
     key.strip_prefix("r#").unwrap_or(key)
 }
+
+type ReadKey<'a> = &'a mut dyn FnMut(TomlNode<'_>, &mut ConfigReader<'_>) -> bool;
 
 /// Text that is shared instead of copied.
 pub(crate) type SharedStr = Arc<str>;

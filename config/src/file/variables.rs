@@ -222,13 +222,15 @@ pub(super) fn takes_variable(schema: &ValueSchema) -> bool {
     !forms.iter().any(has_own_meaning) && forms.iter().any(|form| example(form).is_some())
 }
 
-pub(super) fn is_variable<T: ConfigValue>(node: TomlNode<'_>) -> bool {
-    node.value.as_table().is_some_and(|table| table.contains_key("env") || table.contains_key("expand")) && takes_variable(&T::schema())
+/// Whether a value refers to the environment, and a key with this schema may do so.
+#[inline(never)]
+pub(super) fn is_variable(node: TomlNode<'_>, schema: fn() -> ValueSchema) -> bool {
+    node.value.as_table().is_some_and(|table| table.contains_key("env") || table.contains_key("expand")) && takes_variable(&schema())
 }
 
 /// Reads a value, or what the environment has in its place.
 pub(super) fn read<T: ConfigValue>(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<T> {
-    if !is_variable::<T>(node) {
+    if !is_variable(node, T::schema) {
         return T::read(node, r);
     }
     let mut value = None;

@@ -87,7 +87,7 @@ pub use mirror::why_not_copied;
 pub(crate) use places::HeldPlaces;
 pub use places::{PLACE_RETRY_AFTER, PlaceVerdict};
 pub use rejection::{CredentialRefusal, Rejection};
-pub(crate) use response_body::ResponseBody;
+pub use response_body::ResponseBody;
 pub(crate) use step::boxed;
 pub(crate) use unparsed_head::reject_unread;
 pub use upstream_head::UpstreamHead;

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::queues::{DeadLetterOrder, JobCount, LISTED_MAX, describe_dead};
 use api::queues::DeadLetter;
+use cluster::BoxFuture;
 use fe2o3_amqp::types::messaging::{Header, Message, MessageId};
 use std::{collections::HashSet, time::Duration};
 use tokio::time::timeout;
@@ -28,15 +29,19 @@ const SILENCES_MAX: (usize, usize) = (2, 20);
 
 impl AmqpClient<'_> {
     /// Carries out an operator's order about dead letters. Returns the dead letters if the order lists them.
-    pub async fn order_dead_letters(&self, order: DeadLetterOrder, count: &JobCount) -> Result<Vec<DeadLetter>, String> {
-        if !self.is_service_bus {
-            return Err("the broker has the dead letters of this queue, where it is set up to keep them; use its own tools".into());
-        }
-        tokio::select! {
-            biased;
-            never = self.fetch_tokens() => match never {},
-            done = self.visit_dead_letters(order, count) => done,
-        }
+    // Boxed, because `node` would compile its own copy of the AMQP client for an `async fn`.
+    #[inline(never)]
+    pub fn order_dead_letters<'a>(&'a self, order: DeadLetterOrder, count: &'a JobCount) -> BoxFuture<'a, Result<Vec<DeadLetter>, String>> {
+        Box::pin(async move {
+            if !self.is_service_bus {
+                return Err("the broker has the dead letters of this queue, where it is set up to keep them; use its own tools".into());
+            }
+            tokio::select! {
+                biased;
+                never = self.fetch_tokens() => match never {},
+                done = self.visit_dead_letters(order, count) => done,
+            }
+        })
     }
 
     /// Receives the dead letters and applies the order. Those that stay are held until the end, so that none comes twice.

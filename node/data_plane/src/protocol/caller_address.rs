@@ -14,6 +14,7 @@ pub(crate) use self::header_text::HeaderText;
 use super::request_target;
 use http::{HeaderMap, HeaderName, HeaderValue, header::FORWARDED};
 use ipnet::IpNet;
+use smallvec::SmallVec;
 use std::net::IpAddr;
 
 pub(crate) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -45,6 +46,13 @@ impl Scheme {
         match self {
             Self::Http => "http",
             Self::Https => "https",
+        }
+    }
+
+    fn header_value(self) -> HeaderValue {
+        match self {
+            Self::Http => const { HeaderValue::from_static("http") },
+            Self::Https => const { HeaderValue::from_static("https") },
         }
     }
 
@@ -154,18 +162,16 @@ impl RequestOrigin {
     }
 
     /// Rewrites the forwarded headers for the endpoint, so that they say only what is believed. `host` is the request's own `Host`.
-    /// Allocates once, and once more if a trusted proxy sent `Forwarded`.
     pub fn write_headers(&self, headers: &mut HeaderMap, host: Option<&HeaderValue>) {
-        let (chain, hops) = self.trusted_chain(headers);
-        let chain = &chain[..hops];
-        let rewrite_forwarded = headers.contains_key(FORWARDED) && self.hop_trusted && forwarded::parse(headers).is_some();
+        let chain = self.trusted_chain(headers);
+        let has_forwarded = headers.contains_key(FORWARDED);
+        let rewrite_forwarded = has_forwarded && self.hop_trusted && forwarded::parse(headers).is_some();
 
-        let addresses = if chain.is_empty() { address_text(self.hop).value() } else { list(chain, self.hop) };
-        headers.insert(X_FORWARDED_FOR, addresses);
-        headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(self.scheme.as_str()));
+        headers.insert(X_FORWARDED_FOR, if chain.len() < 2 { list::<96>(&chain, self.hop) } else { list::<1024>(&chain, self.hop) });
+        headers.insert(X_FORWARDED_PROTO, self.scheme.header_value());
         if self.hop_trusted && headers.contains_key(X_REAL_IP) {
             // A trusted proxy may pass on its caller's `X-Real-IP`. Its last line counts only if it sends no other header about its caller.
-            let has_other_header = self.chain != ForwardedChain::None || headers.contains_key(FORWARDED);
+            let has_other_header = self.chain != ForwardedChain::None || has_forwarded;
             let real_ip = if has_other_header { None } else { nearest(headers, &X_REAL_IP).and_then(address) };
             headers.insert(X_REAL_IP, address_text(real_ip.unwrap_or(self.client_ip)).value());
         }
@@ -175,42 +181,31 @@ impl RequestOrigin {
             None => headers.remove(X_FORWARDED_HOST),
         };
         if rewrite_forwarded {
-            headers.insert(FORWARDED, self.forwarded(chain, host));
-        } else {
+            headers.insert(FORWARDED, self.forwarded(&chain, host));
+        } else if has_forwarded {
             headers.remove(FORWARDED);
         }
     }
 
-    /// The believed part of the chain, farthest address first, and its length.
-    fn trusted_chain(&self, headers: &HeaderMap) -> ([IpAddr; HOPS_MAX], usize) {
-        let mut chain = [self.hop; HOPS_MAX];
-        let mut hops = 0;
-        let mut keep = |address: Option<IpAddr>| {
-            if let Some(address) = address {
-                chain[hops] = address;
-                hops += 1;
-            }
-        };
+    /// The believed part of the chain, farthest address first.
+    fn trusted_chain(&self, headers: &HeaderMap) -> SmallVec<[IpAddr; 4]> {
+        let mut chain = SmallVec::new();
         match self.chain {
             ForwardedChain::None => {}
-            ForwardedChain::Named => keep(Some(self.client_ip)),
-            ForwardedChain::XForwardedFor(believed) => {
-                for address in addresses(headers).take(believed) {
-                    keep(address);
-                }
-            }
+            // Behind one proxy, the chain is the caller's address, which has been parsed already.
+            ForwardedChain::Named | ForwardedChain::XForwardedFor(1) => chain.push(self.client_ip),
+            ForwardedChain::XForwardedFor(believed) => chain.extend(addresses(headers).take(believed).flatten()),
             ForwardedChain::Forwarded(believed) => {
                 if let Some(elements) = forwarded::parse(headers) {
-                    for element in elements.nearest_first().take(believed) {
-                        keep(element.address);
-                    }
+                    chain.extend(elements.nearest_first().take(believed).filter_map(|element| element.address));
                 }
             }
         }
-        chain[..hops].reverse();
-        (chain, hops)
+        chain.reverse();
+        chain
     }
 
+    #[inline(never)]
     fn forwarded(&self, chain: &[IpAddr], host: Option<&HeaderValue>) -> HeaderValue {
         let mut text = HeaderText::<2048>::new();
         for (at, address) in chain.iter().chain([&self.hop]).enumerate() {
@@ -246,8 +241,9 @@ pub(crate) fn address_text(address: IpAddr) -> AddressText {
     text
 }
 
-fn list(far: &[IpAddr], near: IpAddr) -> HeaderValue {
-    let mut text = HeaderText::<1024>::new();
+/// Writes the value of `X-Forwarded-For` in a buffer of `N` bytes. Each address takes at most 48.
+fn list<const N: usize>(far: &[IpAddr], near: IpAddr) -> HeaderValue {
+    let mut text = HeaderText::<N>::new();
     for address in far.iter().chain([&near]) {
         text.separate(", ");
         text.push_address(*address);
@@ -290,7 +286,8 @@ fn is_port(text: &str) -> bool {
 /// The value that the nearest proxy wrote: the last item of the last line.
 fn nearest<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     let line = headers.get_all(name).iter().next_back()?.to_str().ok()?;
-    Some(line.rsplit(',').next().unwrap_or(line).trim())
+    let start = line.bytes().rposition(|byte| byte == b',').map_or(0, |comma| comma + 1);
+    Some(line[start..].trim_ascii())
 }
 
 fn is_trusted(address: IpAddr, trusted: &[IpNet]) -> bool {
@@ -517,6 +514,15 @@ mod tests {
     }
 
     #[test]
+    fn the_longest_addresses_of_a_caller_and_its_proxy_are_written_whole() {
+        let longest = "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff";
+        let facts = ConnectionFacts { peer: longest.parse().expect("an address"), proxied: None, tls: false };
+        let mut sent = headers(&[("x-forwarded-for", longest)]);
+        RequestOrigin::determine(facts, &sent, &[facts.peer.into()]).write_headers(&mut sent, None);
+        assert_eq!(sent[X_FORWARDED_FOR], format!("{longest}, {longest}"));
+    }
+
+    #[test]
     fn a_malformed_forwarded_is_dropped() {
         check(
             "10.0.0.1",
@@ -532,7 +538,7 @@ mod tests {
         let headers = headers(&[("x-forwarded-for", &sent)]);
         let origin = find("10.0.0.1", &headers);
         assert_eq!(origin.chain, ForwardedChain::XForwardedFor(HOPS_MAX));
-        assert_eq!(origin.trusted_chain(&headers).1, HOPS_MAX);
+        assert_eq!(origin.trusted_chain(&headers).len(), HOPS_MAX);
     }
 
     #[test]

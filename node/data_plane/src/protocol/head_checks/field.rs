@@ -125,7 +125,8 @@ impl FieldSet {
 /// Whether a name has only letters, digits and hyphens. CGI and its successors turn `-` into `_`, and PHP and others also `.` and further
 /// signs, so that some endpoints would read `Content_Length` or `Content.Length` as a length.
 pub(super) fn is_plain(name: &str) -> bool {
-    name.bytes().all(|byte| PLAIN[byte as usize])
+    // Nearly all names are plain, so a loop without an early exit is faster.
+    name.bytes().fold(true, |is_plain, byte| is_plain & PLAIN[byte as usize])
 }
 
 /// Whether a name has only token characters (RFC 9110, section 5.6.2).

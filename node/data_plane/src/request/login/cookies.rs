@@ -13,6 +13,8 @@ use crate::{
 use actors::credentials::session::{Browser, PENDING_MAX, Session, SessionFault};
 use config::LOGIN_COOKIE_PREFIX;
 use http::{HeaderMap, HeaderValue, header};
+use memchr::memmem::Finder;
+use std::sync::LazyLock;
 
 const HOST_PREFIX: &str = "__Host-";
 
@@ -43,6 +45,11 @@ impl LoginCookies {
 
     /// Whether there is the first part of a session whose sealed text `is_known` accepts.
     pub(super) fn has_session(headers: &HeaderMap, is_known: impl Fn(&[u8]) -> bool) -> bool {
+        // One search costs less than splitting the cookies, and most requests have none of a login.
+        static PREFIX: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(LOGIN_COOKIE_PREFIX));
+        if headers.get_all(header::COOKIE).iter().all(|line| PREFIX.find(line.as_bytes()).is_none()) {
+            return false;
+        }
         all_cookies(headers).any(|(name, value)| is_own(name) && matches!(value, [b'1'..=b'9', b'.', sealed @ ..] if is_known(sealed)))
     }
 }

@@ -239,7 +239,7 @@ fn read_length(value: &[u8]) -> Option<u64> {
     value.iter().try_fold(0, append)
 }
 
-/// Parses a header name. The names that nearly every response has are recognised as they are usually written, which saves changing them to
+/// Parses a header name. The names that many responses have are recognised as they are usually written, which saves changing them to
 /// lower case.
 fn field_name(written: &str) -> Option<HeaderName> {
     match written {
@@ -248,6 +248,19 @@ fn field_name(written: &str) -> Option<HeaderName> {
         "Connection" | "connection" => Some(header::CONNECTION),
         "Content-Type" | "content-type" => Some(header::CONTENT_TYPE),
         "Content-Length" | "content-length" => Some(CONTENT_LENGTH),
+        "ETag" | "etag" => Some(header::ETAG),
+        "Vary" | "vary" => Some(header::VARY),
+        "Set-Cookie" | "set-cookie" => Some(header::SET_COOKIE),
+        "Cache-Control" | "cache-control" => Some(header::CACHE_CONTROL),
+        "Last-Modified" | "last-modified" => Some(header::LAST_MODIFIED),
+        "Accept-Ranges" | "accept-ranges" => Some(header::ACCEPT_RANGES),
+        "Content-Encoding" | "content-encoding" => Some(header::CONTENT_ENCODING),
+        "Transfer-Encoding" | "transfer-encoding" => Some(TRANSFER_ENCODING),
+        "X-Frame-Options" | "x-frame-options" => Some(header::X_FRAME_OPTIONS),
+        "X-Content-Type-Options" | "x-content-type-options" => Some(header::X_CONTENT_TYPE_OPTIONS),
+        "Content-Security-Policy" | "content-security-policy" => Some(header::CONTENT_SECURITY_POLICY),
+        "Strict-Transport-Security" | "strict-transport-security" => Some(header::STRICT_TRANSPORT_SECURITY),
+        "Access-Control-Allow-Origin" | "access-control-allow-origin" => Some(header::ACCESS_CONTROL_ALLOW_ORIGIN),
         _ => HeaderName::from_bytes(written.as_bytes()).ok(),
     }
 }

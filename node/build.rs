@@ -1,7 +1,7 @@
-//! Gives the linker two options for optimised builds on Linux, each only if an empty program can be linked with it.
+//! Gives the linker three options for optimised builds on Linux, each only if an empty program can be linked with it.
 //!
-//! The first packs the relocations, which saves 3 MB. The second puts the functions that every request runs next to each other, so that a
-//! request touches few pages of code.
+//! Two make the binary of `cargo install` 3.6 MB smaller. The third puts the functions that every request runs next to each other, so that
+//! a request touches few pages of code.
 //! `hot_functions.txt` has their symbols without the hashes that differ between builds; `bench/hot_functions.py` writes it. A pattern
 //! that fits nothing has no effect. The order is left out for builds with a profile, which have one of their own, and for linkers that
 //! refuse the script.
@@ -16,7 +16,8 @@ use std::{
 
 const PATTERNS: &str = include_str!("hot_functions.txt");
 
-const PACKED_RELOCATIONS: &str = "-Wl,-z,pack-relative-relocs";
+/// Linker options that pack the relocations, and keep one copy of identical functions.
+const FOR_SIZE: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
@@ -27,10 +28,12 @@ fn main() -> io::Result<()> {
     let folder = PathBuf::from(variable("OUT_DIR"));
     fs::write(folder.join("empty.rs"), "fn main() {}")?;
 
-    // Packed relocations need glibc 2.36, so they are only for what `cargo install` builds, and only if they work on this machine.
+    // Packed relocations need glibc 2.36, so these are only for what `cargo install` builds, and only if they work on this machine.
     let is_for_this_machine = variable("OPT_LEVEL") == "z" && variable("HOST") == variable("TARGET");
-    if is_for_this_machine && links_with(PACKED_RELOCATIONS, &folder) && succeeds(&mut Command::new(folder.join("empty"))) {
-        println!("cargo::rustc-link-arg-bins={PACKED_RELOCATIONS}");
+    for argument in FOR_SIZE {
+        if is_for_this_machine && links_with(argument, &folder) && succeeds(&mut Command::new(folder.join("empty"))) {
+            println!("cargo::rustc-link-arg-bins={argument}");
+        }
     }
 
     let script = folder.join("hot_functions.ld");

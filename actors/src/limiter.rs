@@ -75,7 +75,7 @@ use std::{
 /// The key space has this many shards, `0..SHARDS`, which are swept one at a time.
 pub const SHARDS: usize = table::SHARDS;
 
-/// While the table has room, a cell goes to another key only after its bucket has been full for this long.
+/// While the bucket table has room, a token bucket is reused for another rate limit key only after it has been full for this long.
 const IDLE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
@@ -113,11 +113,11 @@ pub struct LimitCheck<'a> {
     pub cost: u64,
 }
 
-/// Tokens of one key, counted since it got its cell.
+/// The tokens that one rate limit key has requested and been granted since it was assigned its bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyUsage {
     pub admitted: u64,
-    /// Tokens requested, whether granted or not, without requests that another limit refused.
+    /// Rate limit tokens requested, whether granted or not, excluding requests that another limit refused.
     pub offered: u64,
 }
 

@@ -39,8 +39,9 @@ const LOST_MIN: u64 = 2;
 /// Connections that are not open after this time count as failed.
 const OPENING_MAX: Duration = Duration::from_secs(10);
 
-/// Bounds of the wait between attempts to open connections in advance, after failures.
+/// The shortest backoff after a failure to open connections in advance.
 const RETRY_MIN: Duration = Duration::from_secs(1);
+/// The longest backoff after failures to open connections in advance.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// What the pool's actor observes.
@@ -76,7 +77,7 @@ pub enum PoolEffect {
 pub struct ReapCriteria {
     idle_max: Duration,
     age_max: Duration,
-    /// How many may still be closed for their age.
+    /// How many more idle connections may be closed for exceeding their maximum age.
     old_max: usize,
 }
 
@@ -183,8 +184,8 @@ impl PoolController {
         }
     }
 
-    /// Takes an observation after a [`PoolEffect::Reap`], so that connections which have to stay open are replaced at
-    /// once.
+    /// Takes the pool's connection counts after [`PoolEffect::Reap`] has closed idle connections, so that those which have to stay open are
+    /// replaced at once.
     pub fn reaped(&mut self, observation: PoolObservation, now: Instant) {
         if self.phase == PoolPhase::Serving {
             self.observation = PoolObservation { lost: self.observation.lost, ..observation };

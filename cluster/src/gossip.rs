@@ -55,14 +55,14 @@ use view_builder::{ENTRY_COUNT_BITS, IdentityConflict, ViewBuilder};
 /// two heartbeats, and a silent member is noticed after about eight times that.
 pub const INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often the view is updated from chitchat's state.
+/// How often this node's view of the cluster's members is updated from the state of chitchat, the gossip library.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// The members of the cluster, and what this node publishes about itself.
 pub trait Membership: Send + Sync + 'static {
     fn view(&self) -> Arc<ClusterView>;
 
-    /// Receives the version of the view whenever it changes.
+    /// Returns a channel that receives the version of this node's view of the cluster's members whenever the view changes.
     fn changed(&self) -> watch::Receiver<u64>;
 
     /// Replaces what this node publishes. The region and the address stay the first ones.
@@ -160,7 +160,7 @@ pub struct Gossip {
     address: SocketAddr,
     region: Arc<str>,
     generation: AtomicU64,
-    /// How many times this process has entered a ring.
+    /// How many times this process has joined a gossip group (ring).
     turn: AtomicU64,
     view_builder: Mutex<ViewBuilder>,
     changed: watch::Sender<u64>,
@@ -288,7 +288,7 @@ impl Gossip {
         self.traffic.read()
     }
 
-    /// What the validators have rejected since this node last entered the rings.
+    /// Returns the counts of incoming gossip that failed validation since this node last joined its gossip groups.
     pub fn rejections(&self) -> GossipRejections {
         let mut refused = GossipRejections::default();
         for channel in [&self.region_ring, &self.world_ring] {
@@ -375,7 +375,7 @@ impl<'a> OpenRings<'a> {
         Ok(Self { gossip, region, world: None, left: false })
     }
 
-    /// Updates the tables from chitchat's state.
+    /// Updates the member table of each gossip group from the state of chitchat, the gossip library.
     async fn look(&self, gossip: &Gossip) {
         let now = gossip.world.now();
         self.region.look(&gossip.view_builder, |view_builder| &mut view_builder.region, now).await;

@@ -28,7 +28,7 @@ pub struct ApiKeyId([u8; ID_LENGTH]);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ParsedApiKey<'a> {
     pub(super) id: ApiKeyId,
-    /// The key without its checksum, of which the record holds the HMAC.
+    /// The API key without its checksum. The key's replicated record stores the HMAC of these bytes.
     pub(super) signed: &'a [u8],
 }
 

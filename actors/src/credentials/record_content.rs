@@ -101,8 +101,9 @@ pub struct ApiKeyProof {
     /// The id of the client's record. A later client of the same name has another one.
     pub owner: Arc<str>,
     pub env: Arc<str>,
-    /// The id of the pepper, and the HMAC made with it, in base64.
+    /// The id of the pepper (a secret of the cluster) with which the API key was hashed.
     pub pepper: Arc<str>,
+    /// The API key's HMAC under that pepper, in base64.
     pub hash: Arc<str>,
     /// When the key was created, in milliseconds since 1970.
     pub made: u64,

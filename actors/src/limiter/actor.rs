@@ -99,7 +99,7 @@ pub fn child(
 pub(super) enum ShardMessage {
     /// A message from a member of this or another region.
     Receive { from: Arc<str>, region: Arc<str>, message: LimitMessage },
-    /// A query for the account of a key.
+    /// Asks for a rate limit key's account: the shared token bucket and per-node demand that the node owning the key tracks.
     ShowAccount { limit_key: LimitKey, to: oneshot::Sender<Option<(AccountStatus, Vec<Arc<str>>)>> },
 }
 
@@ -142,7 +142,8 @@ impl ShardHandles {
         }
     }
 
-    /// The account of a key, if this node has one. The outer `None` means that the shard's actor did not answer.
+    /// Returns a rate limit key's account (its shared token bucket and each node's demand), if this node keeps it. The outer `None` means
+    /// that the shard's actor did not answer.
     pub async fn account_status(&self, limit_key: LimitKey) -> Option<Option<(AccountStatus, Vec<Arc<str>>)>> {
         let (to, shown) = oneshot::channel();
         let shard = self.0.get(KeyHash::from_limit_key(limit_key).upper_bits(SHARD_BITS))?;

@@ -225,7 +225,7 @@ impl Drop for TokenReservation<'_> {
 
 /// The result of taking tokens from one limit's bucket, with what is needed to give them back.
 pub(super) struct Receipt<'a> {
-    /// The bucket after the take, or the debt for which it was refused.
+    /// The bucket's state after the tokens were taken or, if they were refused, its debt: the clock ticks until it is full.
     pub(super) outcome: Result<BucketState, u64>,
     pub(super) cell: &'a BucketCell,
     overflowed: bool,

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 const TICK_NANOS: u64 = 4;
 const GENERATION_BITS: u32 = 8;
 
-/// The last tick, nine years after the epoch. The clock stops there, and a take that would need a later tick is
-/// refused.
+/// The last tick of the rate limiter's clock, nine years after its epoch. The clock stops there, and tokens whose refill would end later
+/// are refused.
 pub(crate) const LAST_TICK: u64 = (1 << (64 - GENERATION_BITS)) - 1;
 
 /// The largest debt of a bucket, in ticks: four and a half years.
@@ -93,7 +93,7 @@ impl BucketState {
 /// A rate and a burst, in ticks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BucketRule {
-    /// Ticks between two tokens; at least one.
+    /// The clock ticks that it takes to refill one token; at least one.
     pub(crate) interval: u64,
     /// The debt of an empty bucket: `burst` intervals.
     pub(crate) tolerance: u64,

@@ -46,12 +46,13 @@ pub(crate) struct BucketCell {
     /// [`BucketState`]: the bucket by the limit's own rate and burst, which holds whatever the cluster grants. Named
     /// after GCRA's theoretical arrival time.
     tat: AtomicU64,
-    /// [`PackedLease`]: what the key's owner lends to this node. In a quota's cell: tokens used by other nodes.
+    /// The share of the rate limit that the node owning the key has granted to this node, as a [`PackedLease`]. For a quota, it holds the
+    /// tokens used by other nodes instead.
     lease: AtomicU64,
     /// [`LeaseBalance`]: tokens earned by the lease and not spent. In a quota's cell: the
     /// [`WindowStart`](cluster::limits::WindowStart) of the counts.
     lease_balance: AtomicU64,
-    /// Tokens granted since the key got the cell. Only grows.
+    /// The tokens granted since this bucket was assigned to its rate limit key. Only grows.
     admitted: AtomicU64,
     /// Tokens refused since the key got the cell, without requests that another limit refused. Only grows. In a quota's
     /// cell: tokens of requests that are not decided yet.
@@ -65,21 +66,23 @@ pub(crate) struct BucketCell {
     misc: AtomicU64,
 }
 
-/// The key is reported to its owner regularly.
+/// Flags a rate limit key whose usage is regularly reported to the node that owns it.
 pub(crate) const WATCHED: u64 = 1;
-/// The key has to be reported at once.
+/// Flags a rate limit key whose usage has to be reported at once to the node that owns it.
 pub(crate) const REPORT_DUE: u64 = 2;
 
 const UNREPORTED_SHIFT: u32 = 2;
 const UNREPORTED_TIME: u64 = (1 << 30) - 1;
-/// Unit of the unreported share's time in ticks, as a power of two: 262 µs. The time wraps around after three days.
+/// The unit of the timestamp that tracks how much a node has admitted without a usage report, in clock ticks as a power of two: 262 µs. The
+/// timestamp wraps around after three days.
 const UNREPORTED_UNIT: u32 = 16;
-/// After a level hint, everything is reported for three seconds. The owner sends the next hint before that.
+/// How long every request for a rate limit key is reported after the node that owns the key has sent its bucket's fill level (a level
+/// hint): three seconds. The owner sends the next hint before that.
 const REPORT_ALL_TIME: u64 = (3 * TickClock::TICKS_PER_SECOND) >> UNREPORTED_UNIT;
 
 impl BucketCell {
-    /// Takes `cost` tokens from `key`'s bucket. Returns the new bucket, or the debt for which it refused. `None` if the
-    /// cell does not belong to the key, or no longer.
+    /// Takes `cost` tokens from `key`'s bucket. Returns the bucket's new state or, if it has too few, the clock ticks until it is full.
+    /// `None` if this cell does not hold the key's bucket, or no longer does.
     #[inline]
     pub(crate) fn take(&self, key: KeyHash, rule: BucketRule, now: u64, cost: u64) -> Option<Result<BucketState, u64>> {
         loop {
@@ -157,8 +160,8 @@ impl BucketCell {
         }
     }
 
-    /// Credits a lease that admits a portion of all requested tokens with its portion of `asked`, for a request that was refused before it
-    /// tried to take any.
+    /// If this node's lease (its share of the rate limit) is a fraction of all requested tokens, credits it with that fraction of `asked`.
+    /// This is for a request that was refused before it tried to take any tokens.
     pub(crate) fn earn_portion(&self, now: u64, asked: u64) {
         let packed = self.packed_lease();
         if packed.is_binding(now) && packed.lease().portion > 0.0 {
@@ -186,7 +189,8 @@ impl BucketCell {
         }
     }
 
-    /// The debt that a take would find, and whether it would be granted.
+    /// A dry run of `take_leased`. Returns the bucket's debt (the clock ticks until it is full), and whether `cost` tokens would be
+    /// granted.
     pub(crate) fn peek_leased(&self, key: KeyHash, rule: BucketRule, now: u64, cost: u64) -> Option<(u64, bool)> {
         let debt = self.debt(key, now)?;
         let packed = self.packed_lease();
@@ -202,8 +206,8 @@ impl BucketCell {
         Some((rule.tolerance.saturating_sub(cost * rule.interval) + balance.wait(lease, cost), false))
     }
 
-    /// Replaces the lease. If a lease was binding, the balance keeps what it earned; otherwise it starts at `initial`, a
-    /// fraction of a token.
+    /// Replaces the lease, this node's share of the rate limit. If a lease was in effect, its unspent tokens are kept; otherwise the
+    /// balance starts at `initial`, a fraction of a token.
     pub(crate) fn set_lease(&self, packed: PackedLease, initial: f32, now: u64) {
         let previous = self.packed_lease();
         let was_binding = previous.is_binding(now);
@@ -236,7 +240,8 @@ impl BucketCell {
         self.watch.load(Relaxed) & REPORT_DUE != 0
     }
 
-    /// Admitted tokens that an owner has confirmed: [`cluster::limits::UsageReport::confirmed`].
+    /// Returns the count of admitted tokens that the node owning the rate limit key has acknowledged:
+    /// [`cluster::limits::UsageReport::confirmed`].
     pub(crate) fn confirmed(&self) -> u32 {
         (self.watch.load(Relaxed) >> 32) as u32
     }
@@ -287,7 +292,7 @@ impl BucketCell {
         }
     }
 
-    /// The debt of `key`'s bucket; `None` if the cell belongs to another key.
+    /// Returns the clock ticks until `key`'s token bucket is full; `None` if this cell holds the bucket of another key.
     pub(crate) fn debt(&self, key: KeyHash, now: u64) -> Option<u64> {
         let state = self.bucket();
         self.belongs_to(key).then(|| state.debt(now))
@@ -419,7 +424,7 @@ impl BucketCell {
         self.key.store(hash, Release);
     }
 
-    /// Takes the cell from its key if its bucket still is `state`, which was full. Only under the shard's lock.
+    /// Frees this cell of the bucket table if its token bucket is still in `state`, which was full. The caller must hold the shard's lock.
     pub(crate) fn vacate(&self, state: BucketState) -> bool {
         let hash = self.clear_key();
         let vacated = self.advance_generation(state);
@@ -429,7 +434,8 @@ impl BucketCell {
         vacated
     }
 
-    /// Gives a vacant cell to `key`, with a bucket that is full at `time`. Only under the shard's lock.
+    /// Assigns a vacant cell of the bucket table to `key`, with a token bucket that is full at `time`. The caller must hold the shard's
+    /// lock.
     pub(crate) fn assign(&self, key: KeyHash, limit: u32, time: u64) {
         for field in [&self.lease, &self.lease_balance, &self.admitted, &self.refused, &self.watch] {
             field.store(0, Relaxed);
@@ -439,12 +445,12 @@ impl BucketCell {
         self.set_key(key.hash);
     }
 
-    /// The hash of the key that has the cell; 0 for none.
+    /// Returns the hash of the rate limit key that this bucket is assigned to; 0 for none.
     pub(crate) fn hash(&self) -> u64 {
         self.key.load(Acquire)
     }
 
-    /// The key that has the cell, and the number of its limit.
+    /// Returns the rate limit key that this bucket is assigned to, and the node-local id of its limit.
     pub(crate) fn key_and_limit(&self) -> Option<(KeyHash, u32)> {
         let hash = self.hash();
         let misc = self.misc.load(Relaxed);

@@ -40,8 +40,8 @@ impl Decision {
         Self { is_granted: granted, verdicts }
     }
 
-    /// Combines verdicts that were reached separately. The caller has to make sure that either all limits were charged
-    /// or none.
+    /// Combines the results of limits that were checked separately for one request. The caller has to make sure that either all limits were
+    /// charged or none.
     pub fn from_verdicts(parts: impl Iterator<Item = LimitVerdict>) -> Self {
         let mut verdicts = InlineList::new();
         for verdict in parts {
@@ -122,7 +122,7 @@ impl LimitVerdict {
         self.is_shadow
     }
 
-    /// Whether the key had no cell of its own and shared a bucket with other keys.
+    /// Whether the rate limit key shared an overflow bucket with other keys, because the bucket table had no room for it.
     pub fn is_overflowed(&self) -> bool {
         self.overflowed
     }

@@ -38,7 +38,7 @@ fn explore(execution: impl Fn() + Send + Sync + 'static) {
     model.check(execution);
 }
 
-/// A cell of `OLD` whose bucket is full at `time`.
+/// Creates a token bucket that is assigned to the key `OLD` and is full at `time`.
 fn assigned_cell(time: u64) -> Arc<BucketCell> {
     let cell = BucketCell::default();
     cell.assign(OLD, 1, time);

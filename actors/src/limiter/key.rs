@@ -8,9 +8,9 @@ use cluster::limits::LimitKey;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::{fmt, hash::Hasher};
 
-/// Written in place of a length for a value that the request does not have.
+/// The marker that is hashed in place of a length when the request lacks one of the values of a rate limit key.
 const ABSENT: u8 = 0xfe;
-/// Written after a length of eight bytes. Shorter values have a length of one byte.
+/// The marker that is hashed after the eight-byte length of a long value in a rate limit key. Shorter values have a one-byte length.
 const LONG: u8 = 0xff;
 
 /// The hash under which a bucket is found.
@@ -27,7 +27,7 @@ impl KeyHash {
         self.hash
     }
 
-    /// The bits that find the cell, and the bits that verify it.
+    /// Returns the hash bits that locate the key's token bucket, and the bits that guard against collisions.
     pub fn parts(self) -> (u64, u32) {
         (self.hash, self.check)
     }
@@ -41,7 +41,7 @@ impl KeyHash {
         Self { hash: subject.key.max(1), check: subject.check }
     }
 
-    /// The key of every overflow cell. It is in no table.
+    /// The placeholder key of all overflow buckets, which rate limit keys share when the bucket table is full. It is in no table.
     pub(crate) const OVERFLOW: Self = Self { hash: u64::MAX, check: 0 };
 
     /// The uppermost `bits` of the hash. They select the shard on this node and the owner in a cluster.
@@ -79,7 +79,7 @@ impl KeyHasher {
         self
     }
 
-    /// Adds a value that the request does not have. It differs from an empty value.
+    /// Hashes a marker for a value that the request lacks, such as a missing header. The hash differs from that of an empty value.
     pub fn absent(&mut self) -> &mut Self {
         self.0.write(&[ABSENT]);
         self

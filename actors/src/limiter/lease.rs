@@ -14,11 +14,12 @@ use cluster::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PackedLease(pub(crate) u64);
 
-/// Unit of the time in a [`PackedLease`] in ticks, as a power of two: 17 ms. The time wraps around after nine minutes.
+/// The unit of a rate limit lease's start time in a [`PackedLease`], in clock ticks as a power of two: 17 ms. The time wraps around after
+/// nine minutes.
 const LEASE_TIME_UNIT: u32 = 22;
-/// No lease starts further ahead than this: 64 units, about a second. A time that seems to be further ahead has passed,
-/// and the lease binds. Because the time wraps around, the lease wrongly does not bind for about one second every nine
-/// minutes.
+/// The furthest in the future that a lease (a node's share of a rate limit) can start: 64 units, about a second. A start that seems to be
+/// further ahead has passed, and the lease is in effect. Because the time wraps around, the lease is wrongly ignored for about one second
+/// every nine minutes.
 const LEASE_AHEAD_MAX: u64 = 64;
 const LEASE_TIME: u64 = (1 << 15) - 1;
 const LEASE_SET: u64 = 1 << 15;
@@ -26,7 +27,7 @@ const LEASE_SET: u64 = 1 << 15;
 impl PackedLease {
     pub(crate) const NONE: Self = Self(0);
 
-    /// Packs a lease that binds from the tick `from`.
+    /// Packs a lease (this node's share of a rate limit) that takes effect at the clock tick `from`.
     pub(crate) fn new(lease: Lease, from: u64) -> Self {
         let rate = u64::from(lease.rate.max(0.0).to_bits());
         let portion = u64::from(lease.portion.clamp(0.0, 1.0).to_bits() >> 16);
@@ -50,12 +51,13 @@ impl PackedLease {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LeaseBalance(pub(crate) u64);
 
-/// Unit of the time in a [`LeaseBalance`] in ticks, as a power of two: 66 µs. The time wraps around after 18 minutes.
+/// The unit of the last refill time in a [`LeaseBalance`], in clock ticks as a power of two: 66 µs. The time wraps around after 18 minutes.
 const BALANCE_TIME_UNIT: u32 = 14;
 const BALANCE_TIME_BITS: u32 = 24;
 const BALANCE_TIME: u64 = (1 << BALANCE_TIME_BITS) - 1;
 const TOKEN: f32 = 65_536.0;
-/// The smallest gain that is credited, in 1/65536 tokens. Smaller gains wait, because each credit loses a little by rounding.
+/// The smallest refill that is credited to a rate limit lease, in 1/65536 tokens. Smaller ones are deferred, because each credit loses a
+/// little by rounding.
 const GAIN_MIN: i64 = 256;
 const UNITS_PER_SECOND: f32 = TickClock::TICKS_PER_SECOND as f32 / (1 << BALANCE_TIME_UNIT) as f32;
 
@@ -106,8 +108,8 @@ impl LeaseBalance {
         Self::from_parts(parts.min(balance_max.max(self.parts())), since)
     }
 
-    /// Whether the balance covers `cost`. A cost above the maximum is granted by a full balance, which then becomes
-    /// negative.
+    /// Whether the unspent tokens of a rate limit lease cover `cost`. A cost above the maximum balance is granted by a full balance, which
+    /// then becomes negative.
     #[inline]
     pub(crate) fn can_afford(self, lease: Lease, cost: u64) -> bool {
         self.parts() as f32 >= (cost as f32).min(balance_max(lease)) * TOKEN * (1.0 - 1e-6)
@@ -121,7 +123,7 @@ impl LeaseBalance {
         Self::from_parts(self.parts() + (tokens << 16) as i64, self.0)
     }
 
-    /// Ticks until the balance covers `cost`.
+    /// Returns the clock ticks until the rate limit lease has accrued enough tokens for `cost`.
     pub(crate) fn wait(self, lease: Lease, cost: u64) -> u64 {
         let lacks = (cost as f32).min(balance_max(lease)) - self.tokens();
         let seconds = if lease.rate > 0.0 { (lacks / lease.rate).clamp(0.0, 60.0) } else { 1.0 };
@@ -129,7 +131,7 @@ impl LeaseBalance {
     }
 }
 
-/// The most tokens that a balance holds.
+/// Returns the most unspent tokens that a lease (this node's share of a rate limit) can accumulate.
 fn balance_max(lease: Lease) -> f32 {
     if lease.portion > 0.0 { 1.0 + lease.portion } else { (lease.rate * LEASE_BURST_SECONDS).max(LEASE_BURST_MIN) }
 }

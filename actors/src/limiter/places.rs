@@ -30,7 +30,7 @@ const PURGE_LEN_MIN: usize = 64;
 /// The most changed concurrency counters of one shard that wait to be reported. Further ones are queued by their next change.
 const CHANGED_MAX: usize = 1_024;
 
-/// Added to [`PlaceCounter::requests`] for an admitted request.
+/// The increment of [`PlaceCounter::requests`] that counts one request both as admitted (upper 32 bits) and as in flight (lower 32 bits).
 const ONE_ADMITTED_AND_HELD: u64 = (1 << 32) + 1;
 
 type ChangedCounters = Mutex<Vec<Arc<PlaceCounter>>>;
@@ -70,7 +70,7 @@ struct ShardCounters {
 #[derive(Debug)]
 pub(super) struct PlaceCounter {
     pub(super) key: KeyHash,
-    /// Requests admitted so far in the upper half, which wraps around, and those in flight in the lower half.
+    /// The upper 32 bits count the requests admitted so far, and wrap around. The lower 32 bits count those in flight.
     requests: AtomicU64,
     refused: AtomicU32,
     share: AtomicU32,
@@ -82,7 +82,7 @@ pub(super) struct PlaceCounter {
     changed: Option<Weak<ChangedCounters>>,
 }
 
-/// A counter at one instant. `admitted` wraps around.
+/// A snapshot of the request counter of one concurrency limit key. `admitted` wraps around.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct PlaceSample {
     pub(super) limit: u32,
@@ -143,7 +143,7 @@ impl PlaceTable {
         Self { shards: (0..SHARDS).map(|_| PlaceShard::default()).collect(), expected_nodes: AtomicU32::new(1) }
     }
 
-    /// Finds or creates the counter of a key. It stays the key's counter as long as the result is kept.
+    /// Finds or creates the request counter of a concurrency limit key. It stays the key's counter as long as the result is kept.
     pub(super) fn counter(&self, key: KeyHash, is_shared: bool) -> Arc<PlaceCounter> {
         let shard = self.shard(key);
         if let Some(counter) = shard.read().by_key.get(&key) {

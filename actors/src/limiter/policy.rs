@@ -19,7 +19,8 @@ use std::{
     time::Duration,
 };
 
-/// Overflow cells of one limit, as a power of two. They take 64 KiB and are allocated when a key first needs one.
+/// The base-2 logarithm of a limit's number of overflow buckets, which keys share when the bucket table is full. They take 64 KiB and are
+/// allocated when a key first needs one.
 pub(crate) const OVERFLOW_BITS: u32 = 10;
 
 /// Counters are split over eight cache lines by key, so that threads rarely write to the same one.
@@ -32,18 +33,18 @@ pub struct LimitPolicy {
     name: LimitName,
     rule: BucketRule,
     mode: LimitMode,
-    /// Whether all nodes of the cluster count together, by reports and leases.
+    /// Whether the rate limit is enforced across the cluster by leases: each node reports its usage and is granted a share of the limit.
     is_leased: bool,
     /// Whether the limit is a quota, which is refilled all at once when a window begins.
     is_quota: bool,
-    /// Whether all nodes of the cluster count together, by leases or as a quota.
+    /// Whether the limit applies to all nodes together, either as a rate of which each node leases a share, or as a quota.
     is_cluster_wide: bool,
     is_exact: bool,
     /// How long an empty bucket takes to be full.
     refill: Duration,
     /// Whether a store (Redis) decides. This node then decides only while the store does not answer.
     is_store_backed: bool,
-    /// Set if the key's owner decides about every request.
+    /// Set if every request is decided by the cluster member that owns its rate limit key.
     strict: Option<StrictMode>,
     partitioned: PartitionPolicy,
     prefix: KeyHasher,
@@ -84,7 +85,7 @@ impl LimitPolicy {
         &self.name
     }
 
-    /// Whether the seed of the cluster is the one that this policy was made with.
+    /// Whether the cluster's seed for hashing rate limit keys is still the one that this policy was created with.
     pub fn has_current_seed(&self) -> bool {
         self.state.prefix_version.load(Relaxed) == self.prefix_version
     }
@@ -114,7 +115,7 @@ impl LimitPolicy {
         self.mode == LimitMode::Shadow
     }
 
-    /// Whether all nodes of the cluster count together, by reports and leases.
+    /// Whether the rate limit is enforced across the cluster by leases: each node reports its usage and is granted a share of the limit.
     pub(crate) fn is_leased(&self) -> bool {
         self.is_leased
     }
@@ -131,7 +132,8 @@ impl LimitPolicy {
         self.is_quota
     }
 
-    /// The time to pass to this limit's buckets. Quotas have a clock of their own.
+    /// Returns the current time for this limit's token buckets. A quota's clock stands still within its window, so that nothing is
+    /// refilled.
     #[inline]
     pub(crate) fn bucket_time(&self, now: u64) -> u64 {
         if self.is_quota { self.state.current_window.load().frozen_tick } else { now }
@@ -208,13 +210,13 @@ pub struct LimitCounts {
     pub refused: u64,
     /// Requests that this limit would have refused outside shadow mode.
     pub shadow_refused: u64,
-    /// Takes from a shared bucket, because the key had no cell of its own.
+    /// How often tokens were taken from a shared overflow bucket, because the rate limit key had no bucket of its own.
     pub overflowed: u64,
     /// Tokens given back because another limit of the same request ran out in between.
     pub returned: u64,
 }
 
-/// The part of a limit that all its revisions share.
+/// The state of a limit that is kept across configuration reloads.
 #[derive(Debug)]
 pub(crate) struct LimitState {
     number: u32,

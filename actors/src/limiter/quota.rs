@@ -49,8 +49,9 @@ pub(crate) struct CurrentWindow(ArcSwap<WindowClock>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct WindowClock {
-    /// The constant time that the window's buckets see, and the tick at which the window ends.
+    /// The constant clock tick that a quota's token buckets see during this window, so that they do not refill.
     pub(crate) frozen_tick: u64,
+    /// The clock tick at which the quota window ends.
     ends: u64,
     /// The start and end of the window, in seconds since 1970.
     begins: u64,
@@ -102,7 +103,8 @@ impl QuotaCounts {
         (self.own as u32).wrapping_sub(confirmed).into()
     }
 
-    /// Whether the unconfirmed tokens are too many, assuming that each of `nodes` has as many.
+    /// Whether this node has used so much of a quota without acknowledgement from other nodes that it has to report it, assuming that each
+    /// of `nodes` has used as much.
     pub(super) fn is_report_due(&self, quota: u64, confirmed: u32, nodes: usize) -> bool {
         let unknown = self.unconfirmed(confirmed);
         unknown > 0 && unknown.saturating_mul(UNREPORTED_QUOTA_DIVISOR * nodes as u64) >= quota.saturating_sub(self.own + self.others)
@@ -156,7 +158,7 @@ impl WindowClock {
         }
     }
 
-    /// Identifies the window in the cells of one quota; never 0.
+    /// Returns the number by which a quota's buckets identify this time window; never 0.
     fn number(&self) -> u64 {
         self.frozen_tick / self.distance() + 1
     }
@@ -165,7 +167,7 @@ impl WindowClock {
         self.begins == window_start.window_begin()
     }
 
-    /// Returns the tokens that a cell's key has used in this window, or `None` if they were used in a later window.
+    /// Returns the quota usage that a key's bucket has counted in this time window, or `None` if the usage belongs to a later window.
     pub(super) fn counts_of(&self, cell: &BucketCell) -> Option<QuotaCounts> {
         // Read the pending tokens first: a request that is decided in between is briefly counted too low, and never too
         // high.
@@ -182,8 +184,8 @@ impl WindowClock {
         Some(QuotaCounts { window_start: WindowStart(cell.lease_balance().0), own: used.saturating_sub(others), others })
     }
 
-    /// Merges what another node reports: what other nodes have used, and what this node had used before it was
-    /// restarted. Returns whether anything was new. Only under the lock of the shard's ledger.
+    /// Merges quota usage that another node reports: what other nodes have used, and what this node had used before it was restarted.
+    /// Returns whether anything was new. The caller must hold the lock of the shard's quota ledger.
     fn merge(&self, cell: &BucketCell, reported: QuotaCounts) -> bool {
         let Some(current) = self.counts_of(cell) else { return false };
         if reported.window_start < current.window_start || reported.window_start.window_begin() != self.begins {
@@ -304,8 +306,8 @@ impl Limiter {
         }
     }
 
-    /// Resets a key on this node. Returns a stamp for the other nodes that count it. The stamp is later than that of
-    /// any reset this node knows of.
+    /// Resets the usage of a rate limit or quota key on this node. Returns the reset's timestamp, for the other nodes that count the key.
+    /// It is later than that of any reset this node knows of.
     pub fn reset_key(&self, policy: &LimitPolicy, key: KeyHash, wall: SystemTime, now: Instant) -> WindowStart {
         let limit_key = self.limit_key(policy, key);
         let since_1970 = wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -334,7 +336,7 @@ impl Limiter {
         window_start
     }
 
-    /// Whether `member` has applied the reset.
+    /// Whether `member` has confirmed that it applied an operator's reset of a rate limit or quota key.
     pub fn has_confirmed_reset(&self, limit_key: &LimitKey, reset: WindowStart, member: &str) -> bool {
         self.recent_resets.is_confirmed(limit_key, reset.0, member)
     }
@@ -349,7 +351,7 @@ impl Limiter {
         }
     }
 
-    /// Merges what other nodes have used of a key. If the key has no cell on this node, it gets one only if `create`.
+    /// Merges other nodes' usage of a quota key into its local bucket. A missing bucket is created only if `create` is set.
     pub(super) fn merge_quota_counts(&self, quota: &ActiveQuota, key: KeyHash, reported: QuotaCounts, create: bool, now: Instant) {
         // The lock keeps two threads from adding the same news twice.
         let _ledger = self.quotas.ledger(key.upper_bits(SHARD_BITS));

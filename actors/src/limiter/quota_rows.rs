@@ -60,8 +60,8 @@ impl Limiter {
         rows
     }
 
-    /// The rows for a node that has just started: what each member has used of the keys of one of the [`SHARDS`]. `me`
-    /// is the name of this node.
+    /// Returns the quota usage to send to a node that has just started: what each member has used of the keys of one of the [`SHARDS`].
+    /// `me` is the name of this node.
     pub fn quota_rows_for_peer(&self, me: &str, shard: usize) -> Vec<QuotaRow> {
         let me = placement::member_id(me);
         let (mut rows, _) = self.rows_of_accounts(shard);
@@ -87,7 +87,7 @@ impl Limiter {
         (accounts.iter().flat_map(rows).collect(), accounts.iter().map(|(limit_key, account)| (*limit_key, account.total())).collect())
     }
 
-    /// Merges the rows that this node, named `me`, has saved. Rows of removed limits and past windows are ignored.
+    /// Restores the quota usage that this node, named `me`, has saved to disk. Rows of removed limits and past windows are ignored.
     pub fn restore_quotas(&self, me: &str, rows: &[QuotaRow], now: Instant) {
         let mut changed_accounts = BTreeMap::new();
         for QuotaRow { header, used: QuotaUsed { window_start, member, used } } in rows {

@@ -35,19 +35,20 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(10);
 /// not have the quota.
 const PATIENCE_MAX: Duration = Duration::from_secs(300);
 
-/// How long one holder of an account waits before it tells the others, unless the quota is nearly used up.
+/// How long a node that holds a replica of a quota key's usage waits before it updates the other replicas, unless the quota is nearly used
+/// up.
 const BETWEEN_HOLDERS: Duration = Duration::from_millis(250);
 
-/// How often accounts of past windows are removed.
+/// How often the usage totals (accounts) of past quota windows are removed.
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Most items in one run. The rest waits for the next.
+/// The batch size for the quota usage updates that are sent to other nodes. The rest waits for the next batch.
 const ITEMS_MAX: usize = 512;
 
-/// Hash slots that fall into one shard.
+/// How many hash slots, the ranges by which quota keys are assigned to nodes, fall into one shard of the limiter.
 const SLOTS_PER_SHARD: usize = 1 << (HASH_SLOT_BITS - SHARD_BITS);
 
-/// An item for a member, which may be this node.
+/// A message item about one rate limit or quota key, addressed to a cluster member, which may be this node.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct OutgoingItem {
     pub(super) to: LimitNode,
@@ -64,13 +65,13 @@ pub(super) struct QuotaSync {
     /// The quota accounts with changes that another node holding a copy does not have yet.
     holder_updates: BTreeMap<LimitKey, HolderUpdate>,
     updates_due: BTreeSet<(Instant, LimitKey)>,
-    /// Holders of each hash slot of the shard, as of the last change.
+    /// For each hash slot (range of quota keys) of the shard, the nodes that store its usage totals, as of the last membership change.
     holders: Vec<Vec<LimitNode>>,
-    /// When accounts of past windows are removed next; `None` if there are no accounts.
+    /// When the usage totals (accounts) of past quota windows are removed next; `None` if there are no accounts.
     cleans_up_at: Option<Instant>,
 }
 
-/// When the other holders of an account are told of changes, and how long they have to reply.
+/// When a quota key's changed usage is sent to the other nodes that hold a replica of it, and how long they have to reply.
 #[derive(Clone, Copy, Debug)]
 struct HolderUpdate {
     due: Instant,
@@ -87,9 +88,11 @@ struct WatchedQuotaKey {
     /// has to reply.
     last_report: Option<(Instant, u64)>,
     patience: Duration,
-    /// The last and the next check, and what all nodes had used at the last one.
+    /// When the quota key's usage was last checked.
     checked_at: Instant,
+    /// When the quota key's usage is checked next.
     due: Instant,
+    /// The time of the last check, and how much of the quota all nodes had used by then.
     last_total: Option<(Instant, u64)>,
 }
 
@@ -193,7 +196,7 @@ impl QuotaSync {
         items
     }
 
-    /// Applies a report of what a member has used. The member may be the sender or another one.
+    /// Applies a report of how much of a quota a cluster member has used. That member may be the sender or another one.
     pub(super) fn handle_quota_used(
         &mut self,
         limiter: &Limiter,
@@ -228,7 +231,7 @@ impl QuotaSync {
         items
     }
 
-    /// Applies the reply to a report, or the message that the quota is used up.
+    /// Applies a quota key's total usage, which another node sends in reply to a usage report or when the quota is used up.
     pub(super) fn handle_quota_total(&mut self, limiter: &Limiter, from: &LimitNode, limit_key: LimitKey, total: QuotaTotal, now: Instant) {
         let Some(quota) = limiter.quota_by_id(limit_key.limit).filter(|quota| quota.window.contains(WindowStart(total.window_start)))
         else {
@@ -288,7 +291,8 @@ impl QuotaSync {
         self.due.insert((watch.due, key));
     }
 
-    /// Checks one key. Returns when to check it again, or `None` if all holders know its usage.
+    /// Reports a quota key's usage if that is due. Returns when to check the key again, or `None` if all nodes that store its total know
+    /// the usage.
     fn check_key(
         &mut self,
         limiter: &Limiter,
@@ -345,7 +349,7 @@ impl QuotaSync {
         Some(now + next_interval(left, own + others, watch.last_total, now))
     }
 
-    /// Records in the account what a member has used, and tells all nodes when the quota is used up.
+    /// Records a member's usage in a quota key's cluster-wide total (its account), and tells all nodes when the quota is used up.
     #[expect(clippy::too_many_arguments, reason = "a report has many parts, and the items to send are collected by the caller")]
     fn record_usage(
         &mut self,
@@ -466,7 +470,7 @@ impl QuotaSync {
     }
 }
 
-/// Returns the members to send a quota key's account to: its other holders, or the first holder if this node is not one.
+/// Returns the members to send a quota key's usage totals to: the others that hold a replica, or only the first if this node holds none.
 fn others_to_tell(owners: &mut KeyOwners, key: u64) -> Vec<LimitNode> {
     let holders = owners.quota_holders(key);
     let is_holder = holders.iter().any(|holder| holder.name == *owners.own_name());
@@ -474,7 +478,7 @@ fn others_to_tell(owners: &mut KeyOwners, key: u64) -> Vec<LimitNode> {
     holders.into_iter().take(all).filter(|holder| holder.name != *owners.own_name()).collect()
 }
 
-/// Marks `used` tokens of this node as confirmed by a holder.
+/// Marks `used` quota tokens of this node as acknowledged by a node that stores the key's total usage.
 fn confirm(limiter: &Limiter, limit_key: LimitKey, used: u64) {
     if let Some(cell) = limiter.quotas.table.find(KeyHash::from_limit_key(limit_key)) {
         cell.confirm(used as u32);

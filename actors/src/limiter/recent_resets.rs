@@ -18,17 +18,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Most resets that are remembered. Beyond that, the one that expires first is dropped.
+/// The most resets of rate limit keys that are remembered. Beyond that, the one that expires first is dropped.
 const RESETS_MAX: usize = 1_024;
 
-/// A node that was told of a reset this often without confirming it is treated as if it had: releases up to 0.1.0 do
-/// not confirm.
+/// How often the reset of a rate limit key is sent to a node that does not confirm it. After that it counts as confirmed, because releases
+/// up to 0.1.0 never confirm.
 const SENT_MAX: u8 = 3;
 const SEND_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(super) struct RecentResets {
-    /// Whether there is any reset. If not, requests and messages need no lock.
+    /// Whether any reset of a rate limit key is remembered. If not, requests and messages need no lock.
     has_any: AtomicBool,
     resets: Mutex<BTreeMap<LimitKey, RecentReset>>,
 }
@@ -36,23 +36,24 @@ pub(super) struct RecentResets {
 struct RecentReset {
     stamp: u64,
     applied: Instant,
-    /// When usage from before the reset no longer matters.
+    /// When usage from before the reset of the rate limit key no longer matters, so that the reset can be forgotten.
     until: Instant,
     members: BTreeMap<Arc<str>, ResetDelivery>,
 }
 
-/// Whether another node has applied a reset.
+/// Whether another node has applied an operator's reset of a rate limit key.
 #[derive(Clone, Copy)]
 enum ResetDelivery {
     Confirmed,
     Sent { times: u8, at: Instant },
 }
 
-/// Whether a node's report of a key may be used.
+/// Whether a node's usage report for a rate limit key can be used, or may predate a reset of the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ReportValidity {
     Current,
-    /// The node may not have applied the reset with this stamp. If `tell` is set, it has to be told now.
+    /// The reporting node may not have applied the rate limit key's reset with this timestamp. If `tell` is set, it has to be sent the
+    /// reset now.
     Outdated {
         stamp: u64,
         tell: bool,
@@ -60,7 +61,7 @@ pub(super) enum ReportValidity {
 }
 
 impl RecentResets {
-    /// Remembers a reset. Returns false if this one or a later one was already applied.
+    /// Remembers an operator's reset of a rate limit key. Returns false if this reset or a later one was already applied.
     pub(super) fn record(&self, limit_key: LimitKey, stamp: u64, kept_for: Duration, now: Instant) -> bool {
         let mut resets = self.resets();
         if resets.get(&limit_key).is_some_and(|resets| resets.stamp >= stamp) {
@@ -78,12 +79,12 @@ impl RecentResets {
         true
     }
 
-    /// The stamp of the latest reset of a key.
+    /// Returns the timestamp of the latest reset of a rate limit key.
     pub(super) fn latest_stamp(&self, limit_key: &LimitKey) -> Option<u64> {
         self.has_any.load(Relaxed).then(|| self.resets().get(limit_key).map(|resets| resets.stamp)).flatten()
     }
 
-    /// Remembers that a node has applied this reset or a later one.
+    /// Remembers that `member` has applied a rate limit key's reset with the timestamp `stamp`, or a later one.
     pub(super) fn confirm(&self, limit_key: &LimitKey, stamp: u64, member: &Arc<str>) {
         if let Some(resets) = self.resets().get_mut(limit_key).filter(|resets| stamp >= resets.stamp) {
             resets.members.insert(Arc::clone(member), ResetDelivery::Confirmed);
@@ -96,7 +97,7 @@ impl RecentResets {
         resets.is_some_and(|resets| matches!(resets.members.get(member), Some(ResetDelivery::Confirmed)))
     }
 
-    /// Decides whether a node's report about the key of a rate may be used.
+    /// Decides whether a node's usage report for a rate limit key can be used, or may predate a reset of the key.
     pub(super) fn check_report(&self, limit_key: &LimitKey, member: &str, now: Instant) -> ReportValidity {
         if !self.has_any.load(Relaxed) {
             return ReportValidity::Current;

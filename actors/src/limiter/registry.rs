@@ -35,7 +35,7 @@ pub(super) struct LimitRegistry {
     quota_seed: Option<[u8; 16]>,
     /// By number: limits whose buckets have yet to be converted to a new rule.
     pub(super) changed_rules: BTreeMap<u32, RuleChange>,
-    /// States of removed limits are dropped once there are this many names.
+    /// The size of `states` at which the entries of limits that are no longer configured are purged.
     purge_len: usize,
 }
 
@@ -44,14 +44,14 @@ pub(super) struct LimitRegistry {
 pub(super) struct RegisteredLimit {
     pub(super) limit: Arc<Limit>,
     pub(super) rule: BucketRule,
-    /// The id that other nodes use.
+    /// The id by which other nodes know this limit.
     pub(super) id: u64,
     carries_debt: Arc<AtomicBool>,
 }
 
 pub(super) struct RuleChange {
     pub(super) state: Arc<LimitState>,
-    /// The rule by which the buckets are still counted.
+    /// The limit's previous rate and burst, from which its token buckets have yet to be converted.
     pub(super) before: BucketRule,
     pub(super) rule: BucketRule,
 }
@@ -77,7 +77,7 @@ impl LimitRegistry {
         }
     }
 
-    /// Recalculates all ids and key prefixes from the current seeds.
+    /// Recalculates each limit's cluster-wide id, and the initial state of its key hasher, from the current hash seeds.
     fn update_ids(&mut self) {
         self.ids.clear();
         for (name, state) in self.states.iter().filter_map(|(name, state)| Some((name, state.upgrade()?))) {

@@ -17,14 +17,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Most requests that wait for a decision at the same time. Further ones are decided by this node.
+/// The most requests that may wait for another node's rate limit decision at the same time. This node decides further ones itself.
 const WAITING_MAX: usize = 4_096;
 
-/// After this many missing replies in a row, a member is asked only once per [`RETRY_AFTER`] until it answers.
+/// After this many missing replies in a row, a member is asked for rate limit decisions only once per [`RETRY_AFTER`] until it answers.
 const MISSES_MAX: u32 = 5;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Decisions that this node has asked other members for.
+/// The pending rate limit decisions that this node has requested from other cluster members.
 pub struct RemoteDecisions(Mutex<PendingDecisions>);
 
 struct PendingDecisions {
@@ -48,15 +48,15 @@ struct MissedReplies {
     asked: Instant,
 }
 
-/// Where a request is decided.
+/// Which node decides whether a request passes a strict rate limit.
 pub enum DecidedBy {
-    /// This node owns the key.
+    /// This node owns the rate limit key, and so decides itself.
     ThisNode,
-    /// The owner does not answer, or too many requests wait.
+    /// The node that owns the rate limit key does not answer, or too many requests are waiting for remote decisions.
     Unavailable,
     Owner {
         name: Arc<str>,
-        /// Whether the owner is in another region.
+        /// Whether the node that owns the rate limit key is in another region.
         in_other_region: bool,
         item: LimitItem,
     },
@@ -125,7 +125,8 @@ impl RemoteDecisions {
         }
     }
 
-    /// Takes the decision requests and replies out of a message. Returns the replies to send.
+    /// Handles and removes the requests for rate limit decisions, and the replies to such requests, in a peer's message. Returns the
+    /// replies to send.
     pub fn receive(&self, limiter: &Limiter, from: &str, message: &mut LimitMessage, now: Instant) -> Vec<LimitItem> {
         let mut replies = Vec::new();
         message.items.retain(|LimitItem { header, body }| {

@@ -10,7 +10,7 @@ use std::sync::{
     mpsc::{Receiver, SyncSender, sync_channel},
 };
 
-/// Most keys in the queue of one shard.
+/// The most rate limit keys that may wait for a usage report in the queue of one shard.
 const QUEUE_MAX: usize = 1_024;
 
 pub(super) struct ReportQueues {
@@ -22,10 +22,10 @@ pub(super) struct ReportQueues {
 
 const _: () = assert!(SHARDS <= u64::BITS as usize);
 
-/// A key that has to be reported.
+/// A rate limit or quota key whose usage has to be reported to the node that owns it.
 pub(super) struct ReportRequest {
     pub(super) key: KeyHash,
-    /// The number of the key's limit on this node.
+    /// The node-local id of the limit that the key belongs to.
     pub(super) limit: u32,
     pub(super) quota: bool,
 }
@@ -34,8 +34,9 @@ pub(super) struct ReportRequest {
 struct ShardReportQueue {
     /// The queue itself, allocated for the first key: the channels of all shards take 2 MB, and many nodes never report a key.
     channel: OnceLock<Channel>,
-    /// Whether a key waits, and whether one of them is urgent.
+    /// Whether any rate limit key is queued for a usage report.
     has_keys: AtomicBool,
+    /// Whether any of the queued usage reports is urgent.
     is_urgent: AtomicBool,
     /// The shard's actor, which empties the queue.
     actor: OnceLock<Arc<ActorSlot>>,
@@ -58,7 +59,7 @@ impl ReportQueues {
         Self { shards: (0..SHARDS).map(|_| ShardReportQueue::default()).collect(), full: AtomicU64::new(0) }
     }
 
-    /// Sets the actor to wake when a key is queued.
+    /// Sets the actor to wake when a rate limit key of `shard` is queued for a usage report.
     pub(super) fn set_actor(&self, shard: usize, actor: &Arc<ActorSlot>) {
         // Fails only if it is called twice, and a limiter has one tree of actors.
         let _ = self.shards[shard].actor.set(Arc::clone(actor));

@@ -24,43 +24,45 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Most accounts of one shard.
+/// The most rate limit keys per shard for which this node keeps an account: the shared token bucket and each node's demand.
 const ACCOUNTS_MAX: usize = 1_024;
 
-/// Most replies that are queued for the next run. Beyond that, reports without an account are not answered.
+/// The most replies to rate limit usage reports that may wait to be sent. Beyond that, reports for keys that this node does not track are
+/// not answered.
 const REPLIES_MAX: usize = 256;
 
 /// How often a message between regions is forwarded at most: to a representative of its own region, to one of a region
 /// in between, to one of the target region, and to the owner.
 pub const HOPS_MAX: u8 = 4;
 
-/// The time between two runs that send a shard's usage reports: `LATE` if the waiting keys are not urgent, `SOON` if one is.
+/// The time between two batches of a shard's rate limit usage reports if no queued report is urgent.
 const LATE: Duration = Duration::from_millis(20);
+/// The time between two batches of a shard's rate limit usage reports if a queued report is urgent.
 const SOON: Duration = Duration::from_millis(2);
 
-/// After a run with more reports than this, urgent keys wait for `LATE` as well. Otherwise a caller that invents keys
+/// After a batch with more rate limit usage reports than this, urgent reports wait for `LATE` as well. Otherwise a caller that invents keys
 /// could keep a core busy.
 const REPORTS_MANY: usize = 16;
 
 /// [`ItemHeader::number`] of a reset that asks for a confirmation. A reset with any other number is a confirmation.
 pub const REPLY_WANTED: u32 = 0;
 
-/// How much longer than two refills of the bucket a reset is remembered.
+/// The reset of a rate limit key is remembered for this long, plus twice the time that its token bucket takes to refill.
 const RESET_KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// Messages by the name of the member that they are for.
+/// Rate limit messages to send, by the name of the receiving cluster member.
 pub type OutgoingMessages = BTreeMap<Arc<str>, LimitMessage>;
 
-/// How many keys are counted together with other nodes.
+/// Statistics on the rate limit keys whose usage this node counts together with other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SharedKeyCounts {
-    /// Keys that this node reports and whose owner answers.
+    /// The number of rate limit keys for which this node sends usage reports and gets replies from the owning node.
     pub with_owner: usize,
     pub without_owner: usize,
-    /// Accounts that this node keeps while it hears from all regions.
+    /// The number of rate limit keys whose shared token bucket (account) this node keeps while it hears from all regions.
     pub connected_accounts: usize,
     pub partitioned_accounts: usize,
-    /// Tokens that these accounts have admitted beyond their limits.
+    /// The tokens admitted beyond the limit, summed over the rate limit keys that this node owns.
     pub tokens_owed: u64,
 }
 
@@ -79,14 +81,14 @@ pub struct ShardSync {
     ledger: AccountLedger,
     owners: KeyOwners,
     incarnation: u64,
-    /// The sequence number of the last item that this shard has sent.
+    /// The sequence number of the last rate limit message item, such as a usage report, that this shard has sent.
     number: u32,
     last_run: Instant,
-    /// Replies for the next run.
+    /// Replies to other nodes, to be sent with the shard's next batch of rate limit messages.
     replies: Vec<OutgoingItem>,
-    /// Nodes that have to be told of a reset and confirm it.
+    /// Resets of rate limit keys that have to be sent to a node and confirmed by it: the node, the key and the reset's timestamp.
     resets: Vec<(LimitNode, LimitKey, u64)>,
-    /// Whether the last run had more than `REPORTS_MANY` reports.
+    /// Whether the last batch of messages had more than `REPORTS_MANY` rate limit usage reports.
     is_crowded: bool,
 }
 
@@ -145,7 +147,7 @@ impl ShardSync {
         self.owners.set_missed(missed);
     }
 
-    /// When the next run is due.
+    /// Returns when the shard next has to collect its rate limit messages for other nodes.
     pub fn due(&self, limiter: &Limiter) -> Option<Instant> {
         let report_due = limiter
             .report_queues
@@ -155,8 +157,8 @@ impl ShardSync {
         [self.reporter.due(), self.quota_sync.due(), self.ledger.next_step_at(), report_due, replies].into_iter().flatten().min()
     }
 
-    /// Applies a message from the member `from` of `region`. `begin` returns a random number from 0 to 1 for each
-    /// grant.
+    /// Applies a rate limit message from the member `from` of `region`. `begin` returns a random number from 0 to 1 for each granted lease:
+    /// the fraction of a token with which a new lease starts.
     pub fn receive(
         &mut self,
         limiter: &Limiter,
@@ -317,7 +319,8 @@ impl ShardSync {
         &self.ledger
     }
 
-    /// The account of a key that this node owns, with the names of the other regions in the order of their numbers.
+    /// Returns the shared token bucket and per-node demand of a rate limit key that this node owns, with the names of the other regions in
+    /// the order of their numbers.
     pub fn account_status(&self, limit_key: &LimitKey, now: Instant) -> Option<(AccountStatus, Vec<Arc<str>>)> {
         let shown = self.ledger.get(limit_key)?.status(now);
         let name = |region| self.owners.region_name(region).cloned().unwrap_or_else(|| "".into());

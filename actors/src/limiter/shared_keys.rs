@@ -71,7 +71,7 @@ impl Limiter {
         if has_share { rule.burst.div_ceil(UNREPORTED_RATE_DIVISOR) } else { 0 }
     }
 
-    /// The lease that limits `key` on this node, if one does.
+    /// Returns this node's share (lease) of the cluster-wide rate limit for `key`, if one is in effect.
     pub fn current_lease(&self, key: KeyHash, now: Instant) -> Option<Lease> {
         let cell = self.table.find(key)?;
         let lease = cell.packed_lease();

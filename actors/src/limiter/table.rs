@@ -27,10 +27,11 @@ pub(crate) const SHARDS: usize = 1 << SHARD_BITS;
 // The overflow cells of a key are written under the lock of the key's shard, so two shards must not share one.
 const _: () = assert!(OVERFLOW_BITS >= SHARD_BITS);
 
-/// How many bucket cells an insert checks for reuse before the shard grows, and again if the shard may not grow.
+/// How many token buckets an insert checks for reuse before the table's shard grows.
 const REACH: u32 = 8;
+/// How many more token buckets an insert checks for reuse if the table's shard may not grow.
 const REACH_FULL: u32 = 64;
-/// Cells that one sweep visits while it holds the lock.
+/// The most token buckets that one sweep for idle keys visits while it holds the shard's lock.
 const REACH_SWEEP: u32 = 128;
 
 /// Most keys with buckets of their own on one node.
@@ -38,7 +39,7 @@ const CAPACITY_MAX: usize = 1 << 28;
 
 pub(crate) struct CellTable {
     shards: Box<[TableShard]>,
-    /// Most cells of one shard.
+    /// The most token buckets in one shard of the table.
     shard_max: u32,
     /// While the shard can grow, a cell is reclaimed only after its bucket has been full for this many ticks. Otherwise
     /// a key with one request a second would lose and claim a cell each time.
@@ -61,26 +62,26 @@ struct CachePadded<T>(T);
 struct ShardState {
     /// The first free cell as its id plus one; 0 if there is none.
     free: u32,
-    /// Cells that have ever been used.
+    /// The number of the shard's token bucket cells that have ever been used.
     used: u32,
-    /// Cells that belong to a key.
+    /// The number of the shard's token buckets that are assigned to a rate limit key.
     keys: u32,
     /// The next cell to inspect for reclaiming.
     hand: u32,
     floor: u64,
 }
 
-/// The cell that counts a key, from [`CellTable::with_assigned_cell`].
+/// The token bucket that [`CellTable::with_assigned_cell`] has chosen for a rate limit key: its own, or a shared one.
 pub(crate) enum AssignedCell<'a> {
     Own(&'a BucketCell),
-    /// One of the limit's overflow cells, shared with other keys.
+    /// One of the limit's overflow buckets, which keys share when the bucket table has no room for them.
     Overflow(&'a BucketCell),
 }
 
 /// The result of one step of a sweep.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SweepResult {
-    /// Cells visited.
+    /// The number of token buckets that the sweep for idle keys has visited.
     pub scanned: usize,
     /// Cells added to the free list.
     pub freed: usize,
@@ -88,10 +89,10 @@ pub struct SweepResult {
     pub wrapped: bool,
 }
 
-/// The size of the table.
+/// The size of the rate limiter's table of token buckets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LimiterMemory {
-    /// Keys that have a cell.
+    /// The number of rate limit keys that have a token bucket of their own.
     pub keys: usize,
     /// Cells allocated, including free ones.
     pub cells: usize,
@@ -109,12 +110,13 @@ impl CellTable {
         Self { shards, shard_max, idle }
     }
 
-    /// The cell of `key`. May miss a key while a neighbour is being moved; `with_assigned_cell` does not.
+    /// Looks up the token bucket of `key` without a lock. It may miss the key while a neighbouring index entry is being moved;
+    /// `with_assigned_cell` does not.
     pub(crate) fn find(&self, key: KeyHash) -> Option<&BucketCell> {
         self.visit(key, |cell| cell.belongs_to(key).then_some(cell))
     }
 
-    /// Returns the cell of `key` like `find`, but never misses it. Waits for the shard's lock if the first lookup finds none.
+    /// Returns the token bucket of `key` like `find`, but never misses it. Waits for the shard's lock if the lock-free lookup finds none.
     pub(crate) fn find_reliably(&self, key: KeyHash) -> Option<&BucketCell> {
         self.find(key).or_else(|| {
             let _unchanged = self.shard(key).lock();
@@ -122,8 +124,8 @@ impl CellTable {
         })
     }
 
-    /// Calls `visit` with each cell that is probably `key`'s until it returns a value. `visit` has to check that the
-    /// cell belongs to the key.
+    /// Calls `visit` with each token bucket that the hash index suggests for `key`, until it returns a value. `visit` has to check that the
+    /// bucket belongs to the key.
     #[inline]
     pub(crate) fn visit<'a, T>(&'a self, key: KeyHash, mut visit: impl FnMut(&'a BucketCell) -> Option<T>) -> Option<T> {
         let shard = self.shard(key);

@@ -22,27 +22,30 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Least time between two reports of one key.
+/// The least time between two usage reports of one rate limit key.
 const URGENT_INTERVAL: Duration = Duration::from_millis(2);
-/// The least time between two reports of a key whose demand is above 20 tokens a second, where a few tokens make little difference.
+/// The least time between two usage reports of a rate limit key whose demand is above 20 tokens a second, where a few tokens make little
+/// difference.
 const URGENT_INTERVAL_LARGE: Duration = Duration::from_millis(10);
-/// Time between two reports while the demand changes.
+/// The time between two usage reports of a rate limit key while its demand changes.
 const CHANGING_INTERVAL: Duration = Duration::from_millis(50);
-/// The time between two reports while tokens are admitted at a steady rate.
+/// The time between two usage reports of a rate limit key while tokens are admitted at a steady rate.
 const STEADY_INTERVAL: Duration = Duration::from_millis(100);
-/// The time between two reports while a key's usage does not change.
+/// The time between two usage reports of a rate limit key while its usage does not change.
 const UNCHANGED_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest time between two usage reports of a key while its demand is low and its owner reports a bucket that is more than half full.
+/// The longest time between two usage reports of a rate limit key while its demand is low, and the node that owns the key reports a bucket
+/// that is more than half full.
 const CALM_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The longest time for which a key with one request is treated as having had a single, isolated one. With few nodes the time is shorter:
-/// their requests together stay too rare for leases.
+/// The longest time for which a rate limit key's only request is treated as isolated, and not as ongoing demand. With few nodes the time is
+/// shorter: their requests together stay too rare for the limit to be divided into per-node leases.
 const SINGLE_WITHIN_MAX: Duration = Duration::from_secs(5);
 
-/// Most keys of one shard that are watched at the same time. Further keys are limited by their local buckets alone.
+/// The most rate limit keys of one shard that are tracked for usage reports at the same time. Further keys are limited by their local
+/// buckets alone.
 const WATCHED_MAX: usize = 1_024;
 
-/// Watches the keys of one of the [`super::SHARDS`].
+/// Reports the usage of the rate limit keys in one of the [`super::SHARDS`] to the nodes that own them.
 #[derive(Debug)]
 pub(super) struct UsageReporter {
     shard: usize,
@@ -50,7 +53,7 @@ pub(super) struct UsageReporter {
     due: BTreeSet<(Instant, KeyHash)>,
 }
 
-/// A report, and the key that it is about.
+/// A usage report, and the rate limit key that it is about.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct KeyReport {
     pub(super) key: LimitKey,
@@ -62,14 +65,15 @@ pub(super) struct KeyReport {
 struct WatchedKey {
     limit: u32,
     demand: DemandEstimate,
-    /// The key's count of requested tokens at the last check. The next field has the time of that check.
+    /// The rate limit key's count of requested tokens as of `checked_at`, the last check of its usage.
     offered: u64,
     checked_at: Instant,
     last_report: Option<(Instant, UsageReport)>,
     watched_since: Instant,
     /// The key's count of requested tokens when reporting began. While the count stays the same, the key has had a single request.
     single: Option<u64>,
-    /// When the owner last answered, the stamp of that grant, and the level in it.
+    /// The last reply of the node that owns the rate limit key: when it arrived, its sender and sequence number, and the bucket fill level
+    /// in it.
     last_grant: Option<(Instant, ItemStamp, f32)>,
     due: Instant,
 }
@@ -85,18 +89,18 @@ impl UsageReporter {
         self.keys.len()
     }
 
-    /// Keys whose owner has not answered for [`REPORT_TIMEOUT`].
+    /// Counts the rate limit keys whose owning node has not answered usage reports for [`REPORT_TIMEOUT`].
     pub(super) fn unanswered_keys(&self, now: Instant) -> usize {
         self.keys.values().filter(|watch| watch.is_unanswered(now)).count()
     }
 
-    /// When the next key has to be checked, unless a request reports one earlier.
+    /// Returns when the usage of a rate limit key has to be checked next, unless a request triggers a report earlier.
     pub(super) fn due(&self) -> Option<Instant> {
         self.due.first().map(|(due, _)| *due)
     }
 
-    /// Checks every key that is due or that a request has reported. `alone` is the part of a limit that this node uses
-    /// for keys whose owner never answered.
+    /// Checks every rate limit key that is due or that a request has queued, and returns the usage reports to send. `alone` is the fraction
+    /// of a limit that this node uses for keys whose owning node never answered.
     pub(super) fn collect_reports(&mut self, limiter: &Limiter, requests: Vec<ReportRequest>, alone: f64, now: Instant) -> Vec<KeyReport> {
         for ReportRequest { key, limit, .. } in requests {
             self.watch(limiter, key, limit, now);
@@ -202,7 +206,7 @@ impl UsageReporter {
         self.due.insert((now, key));
     }
 
-    /// Checks one key. Returns when to check it again, or `None` if it is no longer watched.
+    /// Adds a usage report for a rate limit key if one is due. Returns when to check the key again, or `None` if it is no longer tracked.
     fn check_key(&mut self, limiter: &Limiter, key: KeyHash, alone: f64, now: Instant, reports: &mut Vec<KeyReport>) -> Option<Instant> {
         let watch = self.keys.get_mut(&key)?;
         let cell = limiter.table.find_reliably(key)?;
@@ -337,11 +341,13 @@ struct DemandEstimate {
     quiet: f32,
 }
 
-/// Time constants of the averages, in seconds.
+/// The time constant of the fast moving average of a rate limit key's demand, in seconds.
 const FAST: f32 = 0.06;
+/// The shortest time constant of the slow moving average of a rate limit key's demand, in seconds. It applies at high demand.
 const SLOW_MIN: f32 = 0.3;
+/// The longest time constant of the slow moving average of a rate limit key's demand, in seconds. It applies at low demand.
 const SLOW_MAX: f32 = 3.0;
-/// With fewer requests than this within [`FAST`], a sudden change counts as chance.
+/// With fewer requests than this within [`FAST`] seconds, a sudden change in a rate limit key's demand is treated as noise.
 const SAMPLES_MIN: f32 = 3.0;
 
 impl DemandEstimate {

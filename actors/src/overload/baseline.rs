@@ -7,15 +7,16 @@ use std::{collections::BTreeMap, time::Duration};
 /// The most routes whose baseline latency is kept. Beyond that, the least recently used ones are dropped.
 const ROUTES_MAX: usize = 16_384;
 
-/// The seconds over which a route's baseline latency follows higher latencies, and lower ones. It rises slowly, so that a growing queue is
-/// seen.
+/// The seconds over which a route's baseline latency follows higher latencies. It rises slowly, so that a growing queue is seen.
 const RISE: f64 = 60.0;
+/// The seconds over which a route's baseline latency follows lower latencies.
 const FALL: f64 = 15.0;
 
 /// The limit of a baseline's sample count, so that each request moves the baseline by at least one part in this many.
 const SAMPLES_MAX: f64 = 10_000.0;
 
-/// The most samples that a baseline counts as after all baselines were scaled.
+/// The cap on the sample count of each route's baseline latency after the whole service has changed speed, so that new samples correct it
+/// quickly.
 const SAMPLES_SCALED: f64 = 50.0;
 
 /// The least queueing delay, in seconds, that counts as overload, however fast the service is otherwise.

@@ -59,8 +59,9 @@ const BUSY_MIN: f64 = 0.3;
 /// When shedding is not enforced, an overloaded service is assumed to have merely become slower after this many seconds: nothing shows it.
 const UNENFORCED_MAX: f64 = 300.0;
 
-/// How long the same cohorts of callers are shed first, and by how many cohorts that choice then moves: a little over half of them.
+/// How long load shedding refuses the same cohorts (groups of callers) first.
 const TURN: Duration = Duration::from_secs(60);
+/// By how many cohorts (groups of callers) the shedding order rotates after each `TURN`: a little over half of them.
 const TURN_COHORTS: u64 = 79;
 
 /// Detects whether one service is overloaded, and decides how much of its load to shed.
@@ -72,16 +73,18 @@ pub(super) struct Controller {
     window: Window,
     /// The service's latency and request counts in the last complete measurement window.
     seen: Measurement,
-    /// The requests per second that the service gets under normal load. `calm_seconds` is how long normal load has been observed.
+    /// The requests per second that the service gets under normal load.
     usual_rate: f64,
+    /// For how many seconds the service has been observed under normal load.
     calm_seconds: f64,
     usual_given_up: f64,
     /// The seconds left of [`WARY_FOR`], the time after an overload in which any queue counts as a new overload.
     wary_for: f64,
     /// The average number of requests in flight that give no latency sample, such as long polls.
     standing: f64,
-    /// The rate of requests per second that load shedding has let pass. The next field has those that limits have let through as well.
+    /// The requests per second that load shedding has let pass.
     passed: f64,
+    /// The requests per second that were sent to the service, having passed both load shedding and limits.
     started: f64,
     /// The measurements since the service became slow. They are collected while it is not yet considered overloaded.
     slow: Vec<Measurement>,
@@ -90,12 +93,12 @@ pub(super) struct Controller {
     limiting: Option<Limiting>,
 }
 
-/// The latest report of each node, and the time since the last tick.
+/// The input of one periodic overload decision: the latest load report of each node, and the time since the last decision.
 pub(super) struct Tick<'a> {
     pub(super) reports: &'a [&'a LoadReport],
     pub(super) seconds: f64,
     pub(super) wall: SystemTime,
-    /// The number of nodes that the decision is for, also those without a report.
+    /// The number of nodes that the overload decision applies to, including those that sent no load report.
     pub(super) nodes: u32,
     pub(super) policy: Option<OverloadPolicy>,
 }

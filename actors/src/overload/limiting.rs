@@ -53,10 +53,11 @@ pub(super) struct Limiting {
     /// Seconds until the limit of requests in flight is halved for a moment, to test whether the service then responds faster. It is zero
     /// or negative during that test.
     until_try: f64,
-    /// The summed windows of the current trial, or those since the latency has been above its target.
+    /// The latency measurements summed over the current test at half the load, or since the service's latency has been above its target.
     evidence: Measurement,
-    /// The share of requests that were abandoned in the last window. `usual_given_up` is that share when there is no queue.
+    /// The share of requests that were abandoned in the last measurement window.
     given_up: f64,
+    /// The share of requests that are abandoned when the service has no queue.
     usual_given_up: f64,
     /// The seconds left of [`UNHEARD_FOR`], in which nodes across a partition may still be sending requests to the service.
     unheard_for: f64,
@@ -81,7 +82,7 @@ impl Limiting {
         }
     }
 
-    /// Continues to limit an overloaded service with the capacity that another node has decided on.
+    /// Takes over load shedding for an overloaded service, with the capacity that another node has estimated.
     pub(super) fn resume(limit: &LoadLimit, standing: f64) -> Self {
         let capacity = f64::from(limit.capacity).max(0.1);
         Self::new(capacity, (f64::from(limit.in_flight) - standing).max(0.0) / capacity)
@@ -102,7 +103,7 @@ impl Limiting {
         }
     }
 
-    /// Scales the capacity by `factor`, when the number of nodes that decide together has changed.
+    /// Scales the service's estimated capacity by `factor`, when the number of nodes that share overload decisions has changed.
     pub(super) fn scale(&mut self, factor: f64) {
         self.capacity *= factor;
         self.answered_max *= factor;

@@ -19,10 +19,11 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// The interval of reports and decisions.
+/// How often nodes report the load of their services, and overload decisions are made.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// The interval of decisions for a calm service without a policy. Nothing is refused for it, and a decision costs time for each route.
+/// The interval of overload decisions for a service under normal load that has no overload policy. Nothing is shed for it, and a decision
+/// costs time for each route.
 const CALM_WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest that a node's load report is used if no newer one arrives.
@@ -66,13 +67,13 @@ struct WatchedService {
     load: Arc<ServiceLoad>,
     policy: Option<OverloadPolicy>,
     controller: Controller,
-    /// The latest report of each other node.
+    /// Each other node's latest load report for the service.
     reports: BTreeMap<Arc<str>, (Instant, LoadReport)>,
     /// Since when this node has been waiting for another node's overload decision about the service.
     waiting_since: Option<Instant>,
-    /// Whether the last tick had a report of this node.
+    /// Whether this node had any load on the service to report at the last periodic overload check.
     was_busy: bool,
-    /// The time that the next report of this node covers so far.
+    /// The time that this node's next load report for the service covers so far.
     unreported: Duration,
 }
 

@@ -60,7 +60,8 @@ struct WorkerCounts {
     ended: AtomicU32,
     passed: AtomicU32,
     given_up: AtomicU32,
-    /// Requests by class and cohort since the last report. Only services with `overload` count them.
+    /// Request counts by importance class and cohort (group of callers) since the last load report. Only services with `overload` count
+    /// them.
     arrivals: OnceLock<Box<[AtomicU32]>>,
 }
 
@@ -80,13 +81,14 @@ struct AppliedDecision {
     decision: LoadDecision,
     /// The most requests that this node may have in flight to the service, for the importance class that is partly shed.
     in_flight_max: u32,
-    /// The limit of requests in flight for background requests. It has no room for bursts, which a queue would use up at once.
+    /// The limit of requests in flight that applies to requests of background importance. It has no headroom for bursts, which deliveries
+    /// from a message queue would use up at once.
     background_max: u32,
 }
 
 #[derive(Debug, Default)]
 struct History {
-    /// The totals of the last report: started, ended, passed, given up.
+    /// The request totals as of the last load report: started, ended, passed by load shedding, and abandoned.
     reported: [u32; 4],
     /// Requests per second on this node.
     rate: f64,
@@ -107,7 +109,7 @@ pub enum Verdict {
 /// A service's load as operators are shown it. Amounts are those of all nodes that decide together.
 #[derive(Clone, Debug, Default)]
 pub struct LoadStatus {
-    /// The latest decision. `None` before the first request.
+    /// The latest overload decision for the service. `None` before the first request.
     pub decision: Option<LoadDecision>,
     /// How often the service has become overloaded.
     pub episodes: u64,
@@ -256,7 +258,7 @@ impl ServiceLoad {
         self.counts.all().fold(0, |sum, counts| sum.wrapping_add(of(counts).load(Relaxed)))
     }
 
-    /// What was counted since the last call, `span` ago. `None` if there was no request, and none is in flight.
+    /// Returns a report of the service's load since the last call, `span` ago. `None` if there was no request, and none is in flight.
     pub(super) fn take_report(&self, span: Duration) -> Option<LoadReport> {
         if !self.is_used.load(Relaxed) {
             return None;
@@ -308,7 +310,8 @@ impl ServiceLoad {
         all
     }
 
-    /// Publishes a decision for requests to follow. Requests in flight are limited only if `is_enforced`: otherwise they do not come down.
+    /// Publishes an overload decision for requests to follow. Requests in flight are capped only if `is_enforced`, because without shedding
+    /// their number does not come down.
     pub(super) fn apply(&self, decision: LoadDecision, is_enforced: bool, now: Instant) {
         let routes = lock(&self.routes);
         for (load, base) in decision.bases.iter().filter_map(|(route, base)| Some((routes.get(route)?, *base))) {

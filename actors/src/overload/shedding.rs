@@ -7,22 +7,23 @@
 use super::window::{approach, per_second};
 use cluster::load::{CLASSES, COHORTS, LoadReport};
 
-/// The averaging periods, in seconds, for the request rates of importance classes and of cohorts (groups of callers). The period for
-/// cohorts is longer, because each has fewer requests.
+/// The averaging period, in seconds, for the request rate of each importance class.
 const CLASS_SECONDS: f64 = 0.4;
+/// The averaging period, in seconds, for the request rate of each cohort (group of callers). It is longer than for importance classes,
+/// because a cohort has fewer requests.
 const COHORT_SECONDS: f64 = 1.5;
 
-/// A cohort floods if it sends this many times as much as the median one.
+/// A cohort (group of callers) counts as flooding the service if it sends this many times as many requests as the median cohort.
 const FLOOD_FACTOR: f64 = 3.0;
 
-/// A cohort with fewer requests per second than this has stopped sending.
+/// A cohort (group of callers) with fewer requests per second than this counts as having stopped sending.
 const RATE_MIN: f64 = 0.05;
 
-/// Requests per second, by class and cohort.
+/// A service's incoming requests per second, by importance class and cohort (group of callers).
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
     classes: [f64; CLASSES],
-    /// The average request rate of each cohort in each class. Empty until there is a request.
+    /// The average request rate of each cohort (group of callers) in each importance class. Empty until there is a request.
     cohorts: Vec<f64>,
 }
 

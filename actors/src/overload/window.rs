@@ -1,4 +1,4 @@
-//! Adds up reports until there are enough requests to say something about their latency.
+//! Adds up the nodes' load reports for a service until they cover enough requests to estimate its latency.
 
 use cluster::load::LoadReport;
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    /// Adds a later window.
+    /// Merges the request counts and latencies of a later measurement window into this one.
     pub(super) fn add(&mut self, later: &Self) {
         self.seconds += later.seconds;
         self.samples += later.samples;

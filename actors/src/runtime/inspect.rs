@@ -113,7 +113,7 @@ pub struct ActorStatus {
     pub refused: u64,
     /// Messages that were dropped to make room for newer ones.
     pub dropped: u64,
-    /// States that were replaced by newer ones before they were handled.
+    /// The number of state updates in the actor's mailbox that newer ones replaced before they were handled.
     pub replaced: u64,
     /// The last failure among the remembered incarnations.
     pub failure: Option<(Instant, ExitReason)>,
@@ -128,7 +128,7 @@ pub enum ActorInspection {
     Stale(Option<(Instant, Arc<Value>)>),
 }
 
-/// The previous incarnation has not ended, so no other can begin.
+/// The actor's previous run has not ended, so it cannot be started again yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SlotOccupied;
 
@@ -151,7 +151,7 @@ struct SlotRecord {
 #[derive(Default)]
 struct InspectionState {
     is_requested: bool,
-    /// Number of responses so far.
+    /// How often the actor has responded to a request for its internal state.
     responses: u64,
     last: Option<(Instant, Arc<Value>)>,
     readers: VecDeque<Waker>,

@@ -38,7 +38,8 @@ use std::{
     time::Instant,
 };
 
-/// Mixed into a key before the level is drawn, so that a key's endpoint is independent of its level.
+/// Mixed into a request's hash key before the failover level is chosen, so that the choice of endpoint is independent of the choice of
+/// level.
 const LEVEL_SALT: u64 = 0x1d8e_4e27_c47d_124f;
 
 /// An endpoint as it is passed to a balancer.
@@ -177,7 +178,7 @@ impl Balancer {
         unreachable!("any candidate meets the last preference, and no level is empty")
     }
 
-    /// The share of each level.
+    /// Returns the share of the traffic that each failover level gets.
     pub fn shares(&self) -> LevelShares {
         LevelShares(self.shares.load(Relaxed))
     }

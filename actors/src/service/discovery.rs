@@ -201,7 +201,7 @@ impl Discovery {
         self.update(now);
     }
 
-    /// The effects to carry out, in this order.
+    /// Takes the pending actions, such as DNS queries to send, which the caller has to carry out in this order.
     pub fn take_effects(&mut self) -> Vec<DiscoveryEffect> {
         std::mem::take(&mut self.effects)
     }

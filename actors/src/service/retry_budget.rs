@@ -11,15 +11,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// In this time unused deposits fall to 1/e.
+/// The time in which unused credit in the retry budget decays to 1/e.
 const DECAY_TIME: Duration = Duration::from_secs(10);
 
 const TOKEN: u64 = 1 << 20;
 const STAMPS_PER_SECOND: u64 = 64;
 const STAMP_BITS: u32 = 24;
 const BALANCE_MAX: u64 = (1 << (64 - STAMP_BITS)) - 1;
-/// The time of a request may be this much older than the balance's. A larger difference means that the stamp has
-/// wrapped around.
+/// How much older a request's time may be than the retry budget's timestamp. A larger difference means that the timestamp has wrapped
+/// around.
 const LAG_MAX: u64 = 60 * STAMPS_PER_SECOND;
 
 /// The retry budget of one service, shared by all its requests without a lock.
@@ -27,17 +27,17 @@ const LAG_MAX: u64 = 60 * STAMPS_PER_SECOND;
 pub struct RetryBudget {
     /// The retries that requests have earned, as a packed [`BudgetBalance`].
     balance: AtomicU64,
-    /// [`BucketState`] of the retries that need no deposit.
+    /// The [`BucketState`] of the token bucket for the minimum rate of retries, which is allowed however little traffic there is.
     reserve: AtomicU64,
-    /// What one request deposits, in units of 1/`TOKEN`.
+    /// The credit that one request adds to the retry budget, in units of 1/`TOKEN` of a retry.
     deposit: u64,
-    /// The rate of retries that need no deposit; `None` if `budget_min` is 0.
+    /// The minimum rate of retries, which is allowed however little traffic there is; `None` if `budget_min` is 0.
     rule: Option<BucketRule>,
     clock: TickClock,
 }
 
-/// The deposits and the time up to which they have decayed, in 1/64 s, packed into one word. The time wraps around
-/// after three days. After exactly that long without requests, decayed deposits can be spent once more.
+/// The retry budget's credit and the time up to which it has decayed, in 1/64 s, packed into one word. The time wraps around after three
+/// days. After exactly that long without requests, decayed credit can be spent once more.
 #[derive(Clone, Copy)]
 struct BudgetBalance {
     amount: u64,
@@ -76,7 +76,7 @@ impl RetryBudget {
         }
     }
 
-    /// Counts a first request. Retries must not be deposited.
+    /// Credits the retry budget for a request's first attempt. It must not be called for retries.
     pub fn deposit(&self, now: Instant) {
         let stamp = self.stamp(now);
         self.update(|balance| {

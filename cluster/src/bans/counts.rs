@@ -11,7 +11,8 @@ use std::{
 /// The maximum number of callers whose strikes are counted. When another caller arrives, the half with the fewest strikes is evicted.
 pub(super) const COUNTED_MAX: usize = 65_536;
 
-/// A period is counted in this many parts. A part counts only while all of it lies in the period, so nobody is banned too early.
+/// The number of time slots into which a ban rule's sliding window is divided. A slot counts only while all of it lies in the window, so
+/// nobody is banned too early.
 const SLOTS: u64 = 16;
 
 #[derive(Debug)]

@@ -36,7 +36,7 @@ struct Origin {
     heard_at: Instant,
 }
 
-/// The links on which a batch is passed on.
+/// The peers to which a batch of strikes (responses that match a ban rule) is relayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relay {
     OwnRegion,

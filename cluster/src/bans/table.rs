@@ -34,7 +34,7 @@ pub struct BanTable {
     /// The prefix lengths of banned networks that are wider than one caller, as one bit set each for IPv4 and IPv6.
     prefixes: [u64; 2],
     begun: (Vec<(BanKey, Ban)>, u64),
-    /// How often a rule has banned nobody because the table was full.
+    /// How often a ban rule could not ban a caller because the ban table was full.
     pub overflowed: u64,
 }
 

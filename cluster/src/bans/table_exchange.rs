@@ -1,4 +1,4 @@
-//! Decides which changes of the table each peer is sent. A peer that finds a gap asks for them again.
+//! Decides which changes of the ban table each peer is sent. A peer that finds a gap in their sequence asks for them again.
 
 use super::{BanMessage, BanTable};
 use proto::bans::BANS_MAX;

@@ -18,7 +18,7 @@ pub(super) struct ByDocument<V>(pub(super) Box<[Arc<Part<V>>]>);
 #[derive(Clone, Debug)]
 pub(super) struct Part<V> {
     pub(super) entries: BTreeMap<Arc<str>, V>,
-    /// The blob of the entries, once it has been made or read.
+    /// The serialised form of this shard's entries and its hash, cached once it has been encoded or read.
     pub(super) blob: OnceLock<(BlobId, Bytes)>,
 }
 

@@ -13,14 +13,15 @@ use std::{
     time::{Instant, UNIX_EPOCH},
 };
 
-/// The list hash of a change set's revisions other than the lead. No blob has this hash.
+/// A placeholder for the hash of the document list, used by all revisions but the last (the lead) in a change of several configuration
+/// documents. No blob has this hash.
 const NO_LIST: BlobId = BlobId([0; 32]);
 
 /// An atomic change of several configuration documents: the data that its revisions have in common.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeSet {
     pub node: Arc<str>,
-    /// The stamp of all revisions in the change set except the lead.
+    /// The logical timestamp of all document revisions in this configuration change, except the last one (the lead).
     pub stamp: u64,
     /// The hash of the document list that was served before this change.
     pub before: BlobId,
@@ -28,7 +29,7 @@ pub struct ChangeSet {
     pub documents: BTreeMap<Arc<str>, Option<BlobId>>,
 }
 
-/// The revisions of one change, sorted by their document. There is at least one.
+/// The document revisions that make up one configuration change, sorted by document name. There is at least one.
 #[derive(Clone, Debug)]
 pub struct Change(pub(super) Arc<[Arc<Head>]>);
 

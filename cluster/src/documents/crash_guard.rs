@@ -16,8 +16,9 @@ use std::{
 pub const GOOD_AFTER: Duration = Duration::from_secs(10 * 60);
 const UNCLEAN_ENDS_MAX: u32 = 3;
 
-/// Bounds of the time until the current configuration is tried again.
+/// The shortest wait before the node retries the current configuration after crashing with it.
 const RETRY_MIN: Duration = Duration::from_secs(2 * 60);
+/// The longest wait before the node retries the current configuration after crashing with it.
 const RETRY_MAX: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// The least spacing of configurations that are tracked to be marked as known good: of those that follow faster, only some are. This limits
@@ -49,13 +50,13 @@ enum Risk {
     Fallback,
 }
 
-/// What a node starts with.
+/// Which configuration a node starts with, depending on its earlier crashes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartChoice {
     Current,
     /// The last good configuration, or else the one before the latest change.
     Fallback,
-    /// No documents, so that at least the admin API and the links to peers come up.
+    /// The node starts without any configuration documents, so that at least the admin API and the connections to peers come up.
     Nothing,
 }
 

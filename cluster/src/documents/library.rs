@@ -47,7 +47,7 @@ pub struct Library {
 struct LibraryState {
     blobs: HashMap<BlobId, Blob>,
     bytes: usize,
-    /// The parts of lists that are kept decoded, the oldest first.
+    /// The shards of configuration document lists that are cached in decoded form, the oldest first.
     decoded_parts: VecDeque<BlobId>,
     heads: Heads,
     /// The change sets that `heads` refer to and whose blobs have not arrived yet. Nodes of releases without change sets pass on only the
@@ -67,11 +67,13 @@ struct Blob {
     used: Instant,
     /// Whether the blob is on the disk, or waits to be written.
     is_kept: bool,
-    /// The decoded document, kept while in use so that an unchanged one is known by its address. No limit counts this copy.
+    /// The decoded configuration document, cached while in use so that an unchanged one is recognised by pointer equality. This copy counts
+    /// towards no memory limit.
     content: Option<Arc<DocumentContent>>,
     /// The blob decoded as a part of a document list. `None` inside if it is invalid.
     part: OnceLock<Option<Arc<ListPart>>>,
-    /// Whether the blob is a part of a list, and all contents that it names are kept. A change then need not look at them.
+    /// Whether the blob is a shard of a configuration document list, and the contents of all its documents are stored. A configuration
+    /// change then need not check them.
     is_whole: bool,
 }
 
@@ -177,14 +179,14 @@ impl Library {
         others.chain([Some(lead)]).collect::<Option<_>>().map(Change)
     }
 
-    /// The list that was served before a revision was made.
+    /// Returns the list of configuration documents and their versions that was served before the revision `head` was made.
     pub fn list_before(&self, head: &Head) -> Option<DocumentList> {
         let state = self.state();
         state.list(head.revision.set.map_or(Some(head.revision.list), |set| Some(state.set(set)?.before))?)
     }
 
-    /// Returns the blobs to fetch next for a revision, which may refer to further blobs. Set `with_list` for the latest change, because its
-    /// document list is served and is therefore needed too.
+    /// Returns the blobs to fetch next for a configuration document's revision; they may refer to further blobs. Set `with_list` for the
+    /// latest change, because its list of all document versions is served and is therefore needed too.
     pub fn missing(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let state = self.state();
         state.wanted(revision, with_list).into_iter().filter(|id| !state.blobs.contains_key(id)).collect()
@@ -205,8 +207,8 @@ impl Library {
         state.keep(wanted);
     }
 
-    /// Accepts the document revisions whose blobs this node has, up to the latest one whose document list it has, too. Returns the new
-    /// ones.
+    /// Accepts the revisions of configuration documents whose blobs this node has, up to the latest one for which it also has the list of
+    /// all document versions. Returns the newly accepted ones.
     pub fn admit(&self, revisions: &[BlobId]) -> Vec<Arc<Head>> {
         let mut state = self.state();
         let whole = revisions.iter().filter(|id| state.missing(**id, false).is_empty());
@@ -369,7 +371,8 @@ impl LibraryState {
         serde_json::from_slice(self.blob(id)?).ok()
     }
 
-    /// Returns the other revisions of the change that `lead` leads, or `None` if a needed blob is missing.
+    /// Returns the other document revisions of the configuration change whose last revision is `lead`, or `None` if a needed blob is
+    /// missing.
     fn rest_of_set(&self, lead: &Head) -> Option<Vec<BlobId>> {
         let Some(set) = lead.revision.set else { return Some(Vec::new()) };
         let list = self.list(lead.revision.list)?;
@@ -427,7 +430,7 @@ impl LibraryState {
         needed
     }
 
-    /// Returns the blobs that a revision needs, as far as that can be determined from the blobs that this node already has.
+    /// Returns the blobs that a configuration document's revision needs, as far as the blobs that this node already has can tell.
     fn needed(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let Some(head) = self.head(revision) else { return vec![revision] };
         let mut needed: Vec<BlobId> = [revision].into_iter().chain(head.revision.content).collect();
@@ -450,7 +453,8 @@ impl LibraryState {
         wanted
     }
 
-    /// Returns the blobs that a document list needs, without the content of `replaced` and the contents of parts that are kept whole.
+    /// Returns the blobs that a list of configuration documents needs. It omits the content of the document `replaced`, and the contents in
+    /// shards of the list that are already stored completely.
     fn needed_by_list(&self, id: BlobId, replaced: Option<&str>) -> Vec<BlobId> {
         let parts = self.blob(id).and_then(|index| DocumentList::parts(index)).unwrap_or_default();
         let open = parts.iter().filter(|part| self.blobs.get(part).is_some_and(|blob| !blob.is_whole)).filter_map(|part| self.part(*part));

@@ -70,7 +70,7 @@ impl ListPart {
 }
 
 impl DocumentList {
-    /// The number of names, with those of documents that were removed.
+    /// Returns the number of configuration documents in the list, including removed ones.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -87,7 +87,7 @@ impl DocumentList {
         self.0.iter().map(|(name, _)| name)
     }
 
-    /// The documents of this list that have another version in `other`, each with its version here and there.
+    /// Returns the configuration documents of this list that have another version in `other`, each with both versions.
     pub fn differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a Arc<str>, [Option<&'a ServedVersion>; 2])> {
         let parts = self.0.0.iter().zip(&other.0.0).filter(|(own, other)| !Arc::ptr_eq(own, other));
         let versions = |(name, own, other): (_, &'a ListEntry, Option<&'a ListEntry>)| {
@@ -139,7 +139,7 @@ impl DocumentList {
         self.0.get(document).is_some_and(|entry| entry.knows(node, stamp))
     }
 
-    /// Returns the hash of the list, and the blob that names its parts.
+    /// Serialises the index of this configuration document list, which holds the hashes of its shards. Returns the index's hash and bytes.
     pub fn encode(&self) -> (BlobId, Bytes) {
         let index = to_json(&self.filled_parts().map(|part| part.encode().0).collect::<Vec<_>>());
         (BlobId::of(&index), index)
@@ -149,7 +149,7 @@ impl DocumentList {
         self.0.0.iter().filter(|part| !part.entries.is_empty())
     }
 
-    /// The parts that the blob of a list names.
+    /// Parses the index blob of a configuration document list into the hashes of the list's shards.
     pub(super) fn parts(index: &[u8]) -> Option<Vec<BlobId>> {
         serde_json::from_slice(index).ok().filter(|parts: &Vec<BlobId>| parts.len() <= PARTS)
     }

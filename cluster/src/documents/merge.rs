@@ -22,7 +22,7 @@ use units::Unit;
 /// For each document, the latest change of each node.
 #[derive(Clone, Default, Debug)]
 pub struct Heads {
-    /// The latest changes by document. Those of one document are sorted by their node.
+    /// For each configuration document, the latest revision that each node has made, sorted by node.
     all: ByDocument<Vec<Arc<Head>>>,
     latest: Option<Arc<Head>>,
 }
@@ -67,7 +67,8 @@ impl Heads {
         is_new
     }
 
-    /// Whether the change of `document` that `node` made at `stamp`, or a later one by that node, is stored.
+    /// Whether the revision of a configuration document that `node` made at the logical time `stamp`, or a later one by that node, is
+    /// stored.
     pub fn has(&self, document: &str, node: &str, stamp: u64) -> bool {
         self.of(document).any(|head| *head.revision.node == *node && head.revision.stamp >= stamp)
     }
@@ -88,13 +89,14 @@ impl Heads {
         self.latest.as_ref()
     }
 
-    /// The changes of a document that no other has replaced.
+    /// Returns the revisions of a configuration document that no other revision has superseded.
     fn open(&self, document: &str) -> impl Iterator<Item = &Arc<Head>> {
         self.of(document).filter(|head| !self.of(document).any(|other| other.knew(head)))
     }
 
-    /// Decides which version of each document is served. `list` is that of the latest change. `fits` gets the contents served so far, the
-    /// same with some changes, and those changes; it has to answer alike on all nodes. `similar` only saves time.
+    /// Decides which version of each configuration document is served. `list` has the document versions that the latest change was checked
+    /// with. `fits` validates changes: it gets the contents served so far, the same with the changes, and those changes, and has to answer
+    /// alike on all nodes. `similar` is another merge result, which only saves time.
     pub fn merge(
         self,
         mut list: DocumentList,
@@ -172,8 +174,8 @@ impl Heads {
         unknown
     }
 
-    /// Of the changes of one document that the list does not know, the latest that no other has replaced, if it is later than the version
-    /// in the list.
+    /// Picks the next revision to serve from `unknown`, the revisions of one configuration document that `list` has not merged yet. That is
+    /// the latest one that no other has superseded, if it is later than the version in `list`.
     fn successor<'h>(&self, unknown: &'h [Arc<Head>], list: &DocumentList) -> Option<&'h Arc<Head>> {
         let document = &unknown.first()?.revision.document;
         let served = list.version(document).map(|version| (version.stamp, &version.node, version.revision));
@@ -189,7 +191,8 @@ impl Merged {
         Self { list, ..Self::default() }
     }
 
-    /// All documents whose version or changes are not as in `before`, and a few others. One may be named twice.
+    /// Returns the names of all configuration documents whose served version or latest revisions differ from `before`. It may include a few
+    /// unchanged ones, and duplicates.
     pub fn touched_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Arc<str>> {
         let lists = self.list.differing(&before.list).chain(before.list.differing(&self.list)).map(|(document, _)| document);
         let parts = self.heads.all.0.iter().zip(&before.heads.all.0).filter(|(now, before)| !Arc::ptr_eq(now, before));
@@ -206,7 +209,7 @@ impl Merged {
         conflicts
     }
 
-    /// The change that has made the version of a document, if that is still the latest of its node.
+    /// Returns the served revision of a configuration document, unless the node that made it has since made a later one.
     pub fn served_head(&self, document: &str) -> Option<&Arc<Head>> {
         let version = self.list.version(document)?;
         self.heads.of(document).find(|head| head.id == version.revision)

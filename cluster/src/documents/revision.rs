@@ -1,4 +1,4 @@
-//! One change of a document, and the record that announces it.
+//! One revision of a configuration document, and the replicated record that announces it to other nodes.
 
 use super::{BlobId, blob::to_json};
 use crate::replica::{Record, RecordEdit, RecordId, RecordKind};
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Number of the only group of a [`ChangeRecord`].
+/// The number of the only field group in a [`ChangeRecord`], the replicated record of a configuration change.
 const CHANGE_GROUP: u32 = 1;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,20 +24,22 @@ pub struct DocumentRevision {
     pub content: Option<BlobId>,
     /// The revision of this document that was served before.
     pub parent: Option<BlobId>,
-    /// Revisions of this document that were not served, and that the author could see as conflicts.
+    /// The conflicts that this revision resolves: revisions of the same configuration document that were not served, and that the author
+    /// could see.
     pub settles: Vec<BlobId>,
     /// For each node, the timestamp of its latest change to this document that was known when this revision was made.
     pub knew: BTreeMap<Arc<str>, u64>,
-    /// The hash of the document list that was served before. The change was checked together with the other documents in it.
+    /// The hash of the list of configuration document versions that was served before this revision. The revision was validated together
+    /// with the other documents in that list.
     pub list: BlobId,
-    /// Routes of this document that the author saw protected.
+    /// The routes of this configuration document that had access restrictions, as the revision's author saw them.
     pub protected: Vec<Arc<str>>,
     /// The protected routes that this change opens to every caller, with the author's consent.
     pub opened: Vec<Arc<str>>,
     /// The patterns of the document names that the author was allowed to change. The list is empty if the author was not restricted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub confinement: Vec<Arc<str>>,
-    /// The [`ChangeSet`](super::ChangeSet) that it belongs to, if the change is of several documents.
+    /// The [`ChangeSet`](super::ChangeSet) that this revision belongs to, if several configuration documents were changed atomically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set: Option<BlobId>,
 }

@@ -21,14 +21,14 @@ pub(super) struct IncarnationId {
 }
 
 impl IncarnationId {
-    /// The length of its entry in chitchat's digest.
+    /// Returns the encoded length in bytes of this member's entry in a gossip digest, in the format of the chitchat library.
     pub(super) fn entry_len(&self) -> usize {
         let address = if self.address.is_ipv4() { 7 } else { 19 };
         2 + self.name.len() + 8 + address + 24
     }
 }
 
-/// The entry of one incarnation in a digest.
+/// An entry of a gossip digest: the heartbeat and state version of one incarnation (run) of a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct DigestEntry {
     pub(super) id: IncarnationId,

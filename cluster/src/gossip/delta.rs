@@ -19,8 +19,9 @@ const BLOCK_MAX: usize = u16::MAX as usize;
 /// needs a quarter of this. Each block costs time, even an empty one.
 const BLOCKS_MAX: usize = 64;
 
-/// The longest gossip key and value, in bytes. The keys of a member and the records of a representative are much shorter.
+/// The longest gossip key, in bytes. The keys that members really publish are much shorter.
 pub(super) const KEY_MAX: usize = 192;
+/// The longest gossip value, in bytes. What members publish about themselves or relay about others is much shorter.
 pub(super) const VALUE_MAX: usize = 4_096;
 
 pub(super) const NODE: u8 = 0;
@@ -36,16 +37,16 @@ pub(super) const EMPTY_DELTA: &[u8] = &[END];
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct MalformedDelta;
 
-/// The result of a validation.
+/// A gossip delta (changes of members' state) from a peer, with its invalid parts removed.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct ValidatedDelta {
-    /// The blocks for chitchat.
+    /// The validated gossip delta, encoded in blocks for the chitchat library.
     pub(super) blocks: Vec<u8>,
-    /// The number of members and changes that were left out.
+    /// The number of members and key changes that validation has removed from the gossip delta.
     pub(super) left_out: u64,
 }
 
-/// Validates blocks. `wanted` decides whether changes of an incarnation are accepted at all.
+/// Validates the encoded blocks of a gossip delta. `wanted` decides whether changes of a member's incarnation are accepted at all.
 pub(super) fn validate(blocks: &[u8], mut wanted: impl FnMut(&IncarnationId) -> bool) -> Result<ValidatedDelta, MalformedDelta> {
     if blocks == EMPTY_DELTA {
         return Ok(ValidatedDelta { blocks: EMPTY_DELTA.to_vec(), left_out: 0 });
@@ -112,8 +113,8 @@ struct MemberProgress {
 }
 
 impl MemberProgress {
-    /// If all changes of a member were left out, adds its version without changes. Otherwise the peer would send them
-    /// for ever.
+    /// Ends a member's section of a gossip delta. If validation has removed all its changes, adds its version alone. Otherwise the peer
+    /// would resend them for ever.
     fn end(member: Option<Self>, kept: &mut Vec<u8>) {
         if let Some(Self { wanted: true, kept: 0, closed: false, version }) = member
             && version > 0
@@ -161,7 +162,7 @@ pub(super) fn unpacked(blocks: &[u8]) -> Option<Vec<u8>> {
     unpack(blocks).ok().filter(|(_, cut)| !cut).map(|(raw, _)| raw)
 }
 
-/// Returns the operations as one sequence of bytes, and whether they were truncated.
+/// Decompresses the blocks of a gossip delta. Returns its operations as one sequence of bytes, and whether they were truncated.
 fn unpack(blocks: &[u8]) -> Result<(Vec<u8>, bool), MalformedDelta> {
     let mut rest = ByteReader(blocks);
     let mut raw = Vec::new();
@@ -189,7 +190,7 @@ fn unpack(blocks: &[u8]) -> Result<(Vec<u8>, bool), MalformedDelta> {
     Err(MalformedDelta)
 }
 
-/// Packs operations into uncompressed blocks, which only this process's own chitchat reads.
+/// Packs the operations of a gossip delta into blocks. They are not compressed, because only this process's gossip library reads them.
 pub(super) fn pack(raw: &[u8]) -> Vec<u8> {
     let mut blocks = Vec::with_capacity(raw.len() + 16);
     for block in raw.chunks(BLOCK_MAX) {

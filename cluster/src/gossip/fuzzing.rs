@@ -31,24 +31,24 @@ pub fn validate_delta(blocks: &[u8]) -> Option<Vec<u8>> {
     delta::validate(blocks, |_| true).ok().map(|validated| validated.blocks)
 }
 
-/// Splits a message in front of its delta, and unpacks the delta.
+/// Splits a gossip message into the bytes before its delta (the state changes) and the decompressed delta.
 pub fn split_delta(bytes: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let packed = packing::unpack(bytes, usize::MAX).ok()?;
     let (head, blocks) = bytes.split_at(bytes.len() - packed.delta.len());
     Some((head.to_vec(), delta::unpacked(blocks)?))
 }
 
-/// Packs operations as uncompressed blocks.
+/// Packs the operations of a gossip delta into uncompressed blocks.
 pub fn blocks(operations: &[u8]) -> Vec<u8> {
     delta::pack(operations)
 }
 
-/// Unpacks blocks to operations.
+/// Decompresses the blocks of a gossip delta into its encoded operations.
 pub fn operations(blocks: &[u8]) -> Option<Vec<u8>> {
     delta::unpacked(blocks)
 }
 
-/// The validator of the node `name`.
+/// A node's validator of incoming gossip messages, exposed to fuzzers.
 pub struct FuzzValidator(GossipValidator);
 
 impl FuzzValidator {
@@ -56,24 +56,24 @@ impl FuzzValidator {
         Self(GossipValidator::new(ring.to_owned(), IncarnationId { name: name.into(), incarnation, address }, now))
     }
 
-    /// The message that chitchat would read.
+    /// Validates a peer's gossip message, and returns it as the gossip library would receive it; `None` if it is rejected.
     pub fn validate(&mut self, bytes: &[u8], now: Instant) -> Option<Vec<u8>> {
         self.0.validate(bytes, now).map(|validated| validated.native)
     }
 
-    /// The number of known incarnations.
+    /// Returns how many incarnations (runs) of cluster members the gossip validator knows.
     pub fn known(&mut self) -> usize {
         self.0.roster().len()
     }
 }
 
-/// Whether chitchat reads the message to its end, and this node can read it, too.
+/// Whether chitchat, the gossip library, parses the message to its end, and this node's own parser accepts it, too.
 pub fn is_native(bytes: &[u8]) -> bool {
     let mut rest = bytes;
     ChitchatMessage::deserialize(&mut rest).is_ok() && rest.is_empty() && chitchat_format::read(bytes).is_some()
 }
 
-/// The state that one incarnation has published.
+/// The state that one incarnation (run) of a member has published by gossip, exposed to fuzzers.
 #[derive(Default)]
 pub struct FuzzPublishedState(published_state::PublishedState);
 
@@ -83,7 +83,7 @@ impl FuzzPublishedState {
         self.0.update(key, value);
     }
 
-    /// The total number of entries in all lists.
+    /// Returns the total number of entries in all lists of a member's gossiped state.
     pub fn entries(&self) -> usize {
         let state = &self.0;
         let notes: usize = state.notes.values().map(|note| note.representatives.len() + note.heard_regions.len()).sum();
@@ -92,7 +92,7 @@ impl FuzzPublishedState {
         lists + state.records.len() + state.notes.len() + notes + state.region_health.len() + regional
     }
 
-    /// Whether the state is the same after it has been written and read again.
+    /// Whether a member's gossiped state is unchanged after it has been serialised and parsed again.
     pub fn reads_itself(&self, address: SocketAddr) -> bool {
         let Some(info) = self.0.member_info(address) else { return true };
         let mut again = Self::default();
@@ -108,7 +108,7 @@ impl FuzzPublishedState {
     }
 }
 
-/// A member record.
+/// The state of one member as gossip relays it between regions, exposed to fuzzers.
 #[derive(PartialEq)]
 pub struct FuzzRecord(member_record::MemberRecord);
 
@@ -121,7 +121,7 @@ impl FuzzRecord {
         self.0.text()
     }
 
-    /// Whether merging gives the same result in both orders.
+    /// Whether merging two gossiped records of a member gives the same result in both orders.
     pub fn merges(&self, other: &Self) -> bool {
         let (mut one, mut two) = (self.0.clone(), other.0.clone());
         one.merge(&other.0);
@@ -131,7 +131,7 @@ impl FuzzRecord {
     }
 }
 
-/// The operations with which an incarnation publishes these keys, as a seed for a fuzzer.
+/// Encodes the operations of a gossip delta in which a member publishes these keys and values, as a seed for a fuzzer.
 pub fn operations_of(name: &str, incarnation: u64, address: SocketAddr, keys: &[(&str, &str)]) -> Vec<u8> {
     let mut operations = vec![delta::NODE];
     chitchat_format::put_id(&mut operations, &IncarnationId { name: Arc::from(name), incarnation, address });
@@ -148,7 +148,7 @@ pub fn operations_of(name: &str, incarnation: u64, address: SocketAddr, keys: &[
     operations
 }
 
-/// A message with a full entry for this incarnation and a delta.
+/// Builds a gossip message with `delta` and a digest entry that names this member's incarnation in full.
 pub fn message_of(ring: &str, name: &str, incarnation: u64, address: SocketAddr, delta: &[u8]) -> Vec<u8> {
     let id = IncarnationId { name: name.into(), incarnation, address };
     let entry = chitchat_format::DigestEntry { id, heartbeat: 3, collected: 0, version: 0 };

@@ -8,9 +8,9 @@
 use super::RingScope;
 use std::time::Instant;
 
-/// The limit on gossip bytes for both rings together. The world ring has an additional budget: it has few members, and all nodes depend on
-/// what they learn there.
+/// The limit on the bytes sent for gossip within the region and between regions together.
 const COMMON: BudgetRate = BudgetRate { rate: 18_000.0, burst: 50_000.0 };
+/// An additional byte budget for gossip between regions. Few members take part in it, and all nodes depend on what they learn there.
 const WORLD: BudgetRate = BudgetRate { rate: 3_000.0, burst: 80_000.0 };
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl GossipBudget {
         Self { common: COMMON.burst, world: WORLD.burst, at: now }
     }
 
-    /// Whether the budget allows replies in this ring.
+    /// Whether the bandwidth budget allows sending replies in this gossip group.
     pub(super) fn allows(&mut self, ring: RingScope, now: Instant) -> bool {
         let passed = now.saturating_duration_since(self.at).as_secs_f64();
         let earned = |left: f64, terms: &BudgetRate| (left + terms.rate * passed).min(terms.burst);

@@ -30,45 +30,46 @@ const NEW_FOR: Duration = Duration::from_secs(2);
 /// others.
 const NAMED_MAX: usize = 16;
 
-/// In a ring of up to this size, each interval reaches the three peers that chitchat chooses. In a larger ring it
-/// reaches fewer, so that the number of bytes that a node sends per second does not grow.
+/// The largest gossip group in which a node contacts all three peers that the gossip library chooses per interval. In a larger group it
+/// contacts fewer, so that the number of bytes that it sends per second does not grow.
 const FULL_FAN_OUT: usize = 180;
 
-/// The maximum number of entries in a digest: a multiple of the known incarnations, plus a constant.
+/// How many entries a received gossip digest may have for each member incarnation that this node knows.
 const ENTRIES_FACTOR: usize = 4;
+/// How many entries a received gossip digest may have beyond those that `ENTRIES_FACTOR` allows.
 const ENTRIES_SPARE: usize = 256;
 
 /// Higher than any version or heartbeat. chitchat sends no changes to a peer that claims to have this version.
 const NOTHING_NEWER: u64 = u64::MAX;
 
 pub(super) struct GossipValidator {
-    /// The name of the ring in chitchat.
+    /// The name of the gossip group, as the chitchat library knows it.
     ring: String,
     ring_hash: u32,
     roster: Roster,
-    /// The newest heartbeat and version of this node's own state that any message can have contained.
+    /// The highest heartbeat and state version that this node can have gossiped about itself. Higher ones from a peer are forged.
     published_max: (u64, u64),
     /// A message contained a newer state of this node than it has published.
     forged: bool,
-    /// Counts messages, to choose the incarnations that are named in full.
+    /// Counts gossip messages, to choose which members a digest names by their full id instead of a hash.
     message_count: usize,
     /// The credit for sending gossip Syn messages, in thousandths of one. It limits their rate in a large ring.
     earned_syn: usize,
     rejections: GossipRejections,
 }
 
-/// What the validator has rejected, by reason.
+/// Counts of incoming gossip that failed validation, by reason.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct GossipRejections {
     /// Malformed messages, messages of another ring, and messages of incompatible releases.
     pub unreadable: u64,
     /// Messages that are too long or have too many entries.
     pub oversized: u64,
-    /// New incarnations for which there was no room.
+    /// New incarnations (runs) of members that were ignored because the gossip digest had no room for them.
     pub crowded_out: u64,
-    /// Claims about this node that it has never published.
+    /// How often gossip attributed state to this node that it has never published.
     pub forged: u64,
-    /// Members and changes left out of deltas.
+    /// The members and key changes that validation has removed from received gossip deltas.
     pub left_out: u64,
 }
 
@@ -93,7 +94,7 @@ impl SynDigest {
     }
 }
 
-/// A message that chitchat may read.
+/// A peer's gossip message that has passed validation and may be given to the chitchat library.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct ValidatedMessage {
     pub(super) native: Vec<u8>,
@@ -136,7 +137,8 @@ impl GossipValidator {
         self.rejections
     }
 
-    /// Notes the version of this node's own state. A delta may publish it before any digest does.
+    /// Notes a new version of this node's own gossip state, so that it is not taken for forged when a peer repeats it. A delta may publish
+    /// it before any digest does.
     pub(super) fn writes(&mut self, version: u64) {
         self.published_max.1 = self.published_max.1.max(version);
     }

@@ -27,8 +27,8 @@ pub(super) struct MemberRecord {
 }
 
 impl MemberRecord {
-    /// Makes a record from what a member publishes about itself in the world ring. It is used until there is a real
-    /// record.
+    /// Makes a provisional member record from what the member gossips about itself between regions. It is used until a representative of
+    /// its region relays a real record.
     pub(super) fn from_published(id: &IncarnationId, status: &IncarnationStatus) -> Option<Self> {
         let info = status.published.member_info(id.address)?;
         // The entry counts of the two rings are unrelated. Without it, any real record is newer than this one.

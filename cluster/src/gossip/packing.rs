@@ -23,11 +23,12 @@ const FORMAT: u8 = 1;
 /// longer. A link could carry four times as much, but reading it would cost time.
 pub(super) const BYTES_MAX: usize = 64 << 10;
 
-/// The minimum length of an entry, to check a count before memory is allocated.
+/// The fewest bytes of a gossip digest entry with a member's full id, to check an entry count before memory is allocated.
 const FULL_MIN: usize = 1 + 1 + 1 + 4 + 1 + 2 + 3;
+/// The fewest bytes of a gossip digest entry with only the hash of a member's id.
 const SHORT_MIN: usize = 4 + 3;
 
-/// A hash that identifies an incarnation.
+/// Returns the hash that replaces a member's name, incarnation and address in gossip digests.
 pub(super) fn short_id(id: &IncarnationId) -> u32 {
     let with_ip =
         |ip: &[u8]| stable_hash(&[id.name.as_bytes(), &[0xff], &id.incarnation.to_le_bytes(), ip, &id.address.port().to_le_bytes()]) as u32;
@@ -42,7 +43,7 @@ pub(super) fn ring_hash(ring: &str) -> u32 {
     stable_hash(&[ring.as_bytes()]) as u32
 }
 
-/// An entry about an incarnation that the other side probably knows.
+/// A gossip digest entry that names a member's incarnation only by a hash, because the receiver probably knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ShortDigestEntry {
     pub(super) hash: u32,
@@ -63,10 +64,10 @@ pub(super) struct PackedMessage<'a> {
 /// Why a message was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum UnpackError {
-    /// Longer than [`BYTES_MAX`].
+    /// The gossip message is longer than [`BYTES_MAX`].
     Length,
     Format,
-    /// More entries than allowed, or than fit into the remaining bytes.
+    /// The gossip digest declares more entries than are allowed, or than fit into the remaining bytes.
     Count,
     Entry,
 }

@@ -32,7 +32,7 @@ use std::{
     time::Duration,
 };
 
-/// The maximum length of a build and of a configuration's hash.
+/// The maximum length of the build identifier and of the configuration hash that a member publishes by gossip.
 const TOKEN_MAX: usize = 64;
 
 /// The shortest time after which a member may ask to be forgotten.
@@ -77,7 +77,8 @@ pub(super) struct StaticInfo {
     pub(super) build: Arc<str>,
 }
 
-/// What a representative tells its own region about another region.
+/// What a representative (a member that gossips with other regions) tells its own region about another one: that region's representatives,
+/// and the regions that it hears from.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(super) struct RegionNote {
     pub(super) representatives: BTreeSet<Arc<str>>,
@@ -219,7 +220,7 @@ fn named(name: &str) -> Option<&str> {
     is_name(name).then_some(name)
 }
 
-/// Returns the name of a service if it can be part of a key.
+/// Returns a service's name if its length and characters allow it to be part of a gossip key.
 pub(super) fn service(name: &str) -> Option<&str> {
     (!name.is_empty() && name.len() <= 2 * TOKEN_MAX - 8 && name.bytes().all(|byte| byte.is_ascii_graphic())).then_some(name)
 }

@@ -20,7 +20,7 @@ pub(super) type MemberRecords = BTreeMap<Arc<str>, MemberRecord>;
 #[derive(Default)]
 pub(super) struct RecordRelay {
     written: BTreeMap<Arc<str>, MemberRecord>,
-    /// Records that no representative has published, and since when.
+    /// The members whose state no representative of this region has relayed by gossip yet, each with the time since when.
     unpublished: BTreeMap<Arc<str>, Instant>,
 }
 

@@ -30,7 +30,7 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// The address that stands for any linked peer in chitchat. No member has it.
+/// A placeholder seed address for chitchat, the gossip library. Messages sent to it go to any connected peer. No member has this address.
 const ANYONE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 1);
 
 /// The maximum number of unread messages. A node receives about six for each one that it starts an exchange with.
@@ -42,8 +42,8 @@ const PHI: f64 = 8.0;
 /// The number of heartbeat intervals in the mean: few enough to adapt to a new pace within some minutes.
 const SAMPLES: usize = 200;
 
-/// Longer intervals are not included in the mean. They are interruptions, and would delay the detection of the next
-/// one.
+/// The longest heartbeat interval that the failure detector includes in its mean. Longer ones are interruptions, and would delay the
+/// detection of the next one.
 const PAUSE_MAX: Duration = HEARD_FOR;
 
 /// A dead member is still named to others for half of this time, and then removed. Members that have left are muted
@@ -53,7 +53,8 @@ const DEAD_FOR: Duration = Duration::from_secs(5 * 60);
 /// How long a deleted key is published as deleted.
 const TOMBSTONE_FOR: Duration = Duration::from_secs(15 * 60);
 
-/// An Ack of up to this length is always sent, so that the announcement of leaving is not delayed.
+/// A gossip Ack of up to this many bytes is sent regardless of the bandwidth budget, so that a node's announcement of leaving is not
+/// delayed.
 const NEWS_MAX: usize = 1_024;
 
 /// The number of peers that get an urgent change at once.
@@ -68,7 +69,7 @@ pub(super) struct RingContext {
     pub(super) budget: Arc<Mutex<GossipBudget>>,
 }
 
-/// Passes messages between a ring and the peer links.
+/// Passes the messages of one gossip group (ring) between the gossip library and the connections to peers.
 pub(super) struct RingChannel {
     ring: RingScope,
     validator: Mutex<GossipValidator>,
@@ -193,8 +194,8 @@ impl OpenRing {
         *lock(&self.channel.neighbours) = neighbours;
     }
 
-    /// Starts an exchange with one of these members. chitchat itself rarely tries them if it knows many dead members,
-    /// and those that have left count as dead for minutes.
+    /// Starts a gossip exchange with one of these members. The gossip library itself rarely tries them if it knows many dead members, and
+    /// those that have left count as dead for minutes.
     pub(super) fn contact_one_of(&self, missing_neighbours: &[SocketAddr]) {
         let first = self.channel.context.world.random_u64() as usize % missing_neighbours.len().max(1);
         if let Some(address) = missing_neighbours.get(first) {
@@ -233,7 +234,7 @@ impl OpenRing {
         table.finish_update();
     }
 
-    /// Changes this node's keys. With `hurry`, some peers are told at once.
+    /// Changes the keys and values that this node publishes by gossip. With `hurry`, some peers are told at once.
     pub(super) async fn write(&self, writes: &[GossipKeyChange], hurry: bool) {
         if writes.is_empty() && !hurry {
             return;
@@ -276,7 +277,7 @@ fn keys(node: &NodeState) -> impl Iterator<Item = (&str, Option<&str>, u64)> {
     node.key_values_including_deleted().map(move |(key, versioned)| (key, value(versioned).then_some(&*versioned.value), versioned.version))
 }
 
-/// Provides the only socket of a ring.
+/// Gives chitchat, the gossip library, the one virtual socket through which a gossip group reaches its peers.
 struct ChitchatTransport {
     channel: Arc<RingChannel>,
     messages: Mutex<Option<mpsc::Receiver<(SocketAddr, Bytes)>>>,
@@ -294,8 +295,8 @@ impl Transport for ChitchatTransport {
 struct ChitchatSocket {
     channel: Arc<RingChannel>,
     messages: mpsc::Receiver<(SocketAddr, Bytes)>,
-    /// The sender and digest of the last Syn that chitchat has received. chitchat replies before it reads the next
-    /// message.
+    /// The sender and digest of the last gossip request (Syn) that was passed to the chitchat library, which replies before it reads the
+    /// next message.
     asker: Option<(SocketAddr, SynDigest)>,
 }
 
@@ -319,7 +320,7 @@ impl Socket for ChitchatSocket {
     }
 }
 
-/// Counts the messages of both rings.
+/// Counts gossip messages, both within the region and between regions.
 #[derive(Default)]
 pub(super) struct GossipCounters {
     sent_messages: AtomicU64,

@@ -19,10 +19,10 @@ pub(super) const HEARD_FOR: Duration = Duration::from_secs(3);
 /// The last heartbeats of a member that has died may reach this node through others up to this much later.
 const LATE_FOR: Duration = Duration::from_secs(2);
 
-/// If the time between two updates is longer, this node itself was suspended.
+/// If more time than this passes between two updates of the gossip member table, this node itself is assumed to have been suspended.
 const STALLED: Duration = Duration::from_secs(1);
 
-/// The most keys that one incarnation may publish. An incarnation with more is muted.
+/// The most gossip keys that one incarnation (run) of a member may publish. Gossip about one with more is neither accepted nor passed on.
 const KEYS_MAX: usize = 4_096;
 
 #[derive(Default)]
@@ -47,9 +47,9 @@ pub(super) struct IncarnationStatus {
     /// The member's info, set once it has published all required keys.
     pub(super) info: Option<Arc<MemberInfo>>,
     pub(super) first: Instant,
-    /// Whether the incarnation was ever alive, and not only named by other members.
+    /// Whether this incarnation (run) of the member was ever seen alive, and not only named in the gossip of others.
     pub(super) was_live: bool,
-    /// Since when the incarnation has not been alive.
+    /// Since when gossip has not shown this incarnation (run) of the member as alive.
     pub(super) quiet_since: Option<Instant>,
     /// Since when the incarnation has announced that it leaves the cluster or the ring.
     pub(super) over_since: Option<Instant>,
@@ -58,7 +58,7 @@ pub(super) struct IncarnationStatus {
     round: u64,
 }
 
-/// What chitchat knows about one incarnation.
+/// What chitchat, the gossip library, knows about one incarnation (run) of a member.
 pub(super) struct ChitchatStatus {
     pub(super) live: bool,
     pub(super) heartbeat: u64,
@@ -77,7 +77,8 @@ impl RingTable {
         }
     }
 
-    /// Updates one incarnation. `keys` are all of its keys with their versions; deleted ones have no value.
+    /// Updates the gossiped state of one incarnation (run) of a member. `keys` are all its gossip keys with their versions; deleted ones
+    /// have no value.
     pub(super) fn update<'a>(
         &mut self,
         id: IncarnationId,
@@ -152,7 +153,7 @@ impl RingTable {
         status.over_since = if over { status.over_since.or(Some(now)) } else { None };
     }
 
-    /// Ends an update, and removes incarnations that were not updated.
+    /// Ends an update of the gossip member table, and removes the entries that the update did not include.
     pub(super) fn finish_update(&mut self) {
         let (before, round) = (self.incarnations.len(), self.round);
         self.incarnations.retain(|_, status| status.round == round);
@@ -178,7 +179,7 @@ impl RingTable {
         self.incarnations.get(id)
     }
 
-    /// The incarnations of one member, the newest last.
+    /// Returns the incarnations (runs) of one cluster member that gossip knows, the newest last.
     pub(super) fn incarnations_of(
         &self,
         name: &Arc<str>,

@@ -100,7 +100,7 @@ impl ApiKeyRegistry {
 
 /// The capacity of the lookup cache for verified imported keys. New entries evict others, and an evicted key is verified again.
 const SHORTCUTS: usize = 1 << 16;
-/// The slots in which a key's shortcut can be stored. They share a cache line.
+/// The associativity of the lookup cache for imported API keys: the slots in which one key's entry can be stored. They share a cache line.
 const WAYS: usize = 8;
 
 /// A cache from the text of an imported API key to the shard and tag where the key was found. A wrong entry does no harm, because the text
@@ -110,7 +110,8 @@ const WAYS: usize = 8;
 /// all.
 pub(super) struct KeyShortcuts {
     hash: ShortHash,
-    /// The cache's entries. Each has 18 bits of the key text's hash, 14 bits for the shard and 32 for the tag.
+    /// The entries of the lookup cache for imported API keys. Each has 18 bits of the key text's hash, 14 bits for the key's shard in the
+    /// registry, and 32 for the tag that finds it in that shard.
     places: Box<[[AtomicU64; WAYS]]>,
 }
 

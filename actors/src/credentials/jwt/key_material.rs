@@ -11,7 +11,7 @@ use std::{fmt, ops::RangeInclusive};
 /// The sizes of RSA keys that signatures are verified with. RFC 7518, section 3.3, demands the lower one.
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 
-/// Why a key verifies no token.
+/// Why an issuer's key cannot be used to verify JWTs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum KeyFault {
     /// The key is an RSA key with this unsupported number of bits.

@@ -4,11 +4,12 @@
 use super::{LoginKey, bounded_map::BoundedMap};
 use std::time::{Duration, Instant};
 
-/// How long a network stays known after the last sign-in.
+/// How long login throttling remembers a network after an account's last successful login from it.
 const KNOWN_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// The most names whose networks are remembered, and the most networks per name. Together they take at most 13 MB.
+/// The most login names for which the networks of successful logins are remembered. Together they take at most 13 MB.
 const NAMES_MAX: usize = 8192;
+/// The most networks of successful logins that are remembered per login name.
 const NETWORKS_MAX: usize = 50;
 
 #[derive(Debug)]

@@ -33,8 +33,8 @@ impl Turns {
         Self { round_ends: now + ROUND, turn: None, next: None }
     }
 
-    /// Checks whether this caller may try to log in during this round; the error is the time left in the round. `wrong` is the number of
-    /// its failed logins.
+    /// Checks whether this caller is the one that may try to log in to a throttled account in the current time slot (round). The error is
+    /// the time left in the round. `wrong` is the number of the caller's failed logins.
     pub(super) fn ask(&mut self, caller: u64, wrong: u32, hasher: &RandomState, now: Instant) -> Result<(), Duration> {
         if now >= self.round_ends {
             let next = self.next.take();

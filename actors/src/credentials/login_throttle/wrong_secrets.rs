@@ -10,7 +10,7 @@ use std::time::Instant;
 #[derive(Debug)]
 pub(super) struct WrongSecrets<T> {
     entries: BoundedMap<WrongCount<T>>,
-    /// The highest count that a new entry inherits from the entry that it evicts.
+    /// The highest count of failed logins that a new entry inherits from the entry that it evicts.
     start_max: u32,
 }
 
@@ -36,7 +36,7 @@ impl<T: Default> WrongSecrets<T> {
         self.entries.get_mut(key).filter(|entry| !is_forgotten(entry.last, now))
     }
 
-    /// Adds a wrong secret.
+    /// Counts a login attempt with a wrong password or secret under the hash `key`.
     pub(super) fn count(&mut self, key: u64, now: Instant) -> &mut WrongCount<T> {
         let remembered = |entry: &WrongCount<T>| if is_forgotten(entry.last, now) { 0 } else { entry.count };
         let start_max = self.start_max;

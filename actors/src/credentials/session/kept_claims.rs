@@ -69,7 +69,7 @@ impl KeptClaims {
         (Self { claims: new.claims, known, origins: self.origins.clone() }, has_staying)
     }
 
-    /// Returns the hash in `known` that covers this claim lookup, if there is one.
+    /// Returns the hash in `known` which shows that the session has stored enough of a claim to answer the lookup `it`, if there is one.
     fn note_of(&self, it: ClaimUse<'_>) -> Option<u32> {
         let whole = ClaimUse::whole(it.name);
         [whole, it].into_iter().find(|note| covers(&self.known, std::iter::once(*note))).map(hash)

@@ -18,8 +18,9 @@ impl<'a> SessionSeal<'a> {
         Self { keys, binding: format!("login {purpose} {provider} {host} {:?} {:?}", policy.issuer, policy.client_id) }
     }
 
-    /// Encrypts `content`; `None` while the node has no pepper. The same content and number give the same string, so that a cookie's parts
-    /// fit together whichever response has set each. AES-GCM-SIV allows a number to be reused.
+    /// Encrypts session or login data with `number` in the nonce; `None` while the node has no pepper (cluster secret). The same content
+    /// and number give the same string, so that a cookie's parts fit together whichever response has set each. AES-GCM-SIV allows a nonce
+    /// to be reused.
     pub fn close(&self, number: u64, content: &impl Serialize) -> Option<String> {
         let pepper = self.keys.active_pepper()?;
         let head: [u8; NONCE_LEN] = [&pepper.to_bytes()[..], &number.to_be_bytes()].concat().try_into().ok()?;
@@ -37,7 +38,7 @@ impl<'a> SessionSeal<'a> {
         Some((serde_json::from_slice(content).ok()?, self.keys.active_pepper() == Some(pepper)))
     }
 
-    /// Whether a text begins like one that was sealed with these keys, for whichever provider and host.
+    /// Whether `text` begins like session or login data that was encrypted with a cluster secret in `keys`, for any provider and host.
     pub fn is_of(keys: &ApiKeyRegistry, text: &[u8]) -> bool {
         let head = text.get(..NONCE_LEN / 3 * 4).and_then(|head| BASE64URL.decode(head).ok());
         head.and_then(|head| keys.derive(KeyId::from_bytes(*head.first_chunk()?), b"login")).is_some()

@@ -26,13 +26,13 @@ const DAY: Duration = HOUR.saturating_mul(24);
 /// A new key does not sign before this time, so that services that have stored the old key set fetch the new one first.
 const PUBLISHED_FOR: Duration = HOUR;
 
-/// A key is replaced at this age.
+/// The age at which a JWT signing key is rotated.
 const REPLACED_AFTER: Duration = DAY.saturating_mul(30);
 
 /// Once the signing key is this old, its rotation is overdue: any node creates the next key without waiting for another node to do so.
 const OVERDUE_AFTER: Duration = DAY.saturating_mul(32);
 
-/// Tokens of a key are accepted until this age. Its record is removed later.
+/// The age of a signing key up to which JWTs signed with it are accepted. The key's replicated record is removed later.
 const VERIFIES_FOR: Duration = DAY.saturating_mul(45);
 
 /// An RSA key that signs issued tokens, as stored in its replicated record.
@@ -43,8 +43,9 @@ pub struct SigningKeyContent {
     /// Modulus and exponent of the public RSA key, as in a key set.
     n: Arc<str>,
     e: Arc<str>,
-    /// The private key in PKCS#8, encrypted with this pepper of the cluster.
+    /// The id of the pepper (a secret of the cluster) with which the private key is encrypted.
     pub(crate) pepper: Arc<str>,
+    /// The encrypted private key, in PKCS#8.
     sealed: Arc<str>,
     #[serde(flatten)]
     rest: BTreeMap<String, Value>,

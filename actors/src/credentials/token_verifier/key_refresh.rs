@@ -15,11 +15,12 @@ pub const FETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a key that the issuer does not have is not asked for again.
 const NOT_FOUND: Duration = Duration::from_secs(30);
 
-/// Keys that are remembered as not found. With more, the oldest is forgotten.
+/// The most key ids that are remembered as missing from an issuer's JWKS. With more, the oldest is forgotten.
 const NOT_FOUND_MAX: usize = 1_000;
 
-/// Bounds of how long a key set is used, whatever the issuer says.
+/// The shortest cache lifetime of a fetched JWKS, whatever the issuer says.
 const LIFETIME_MIN: Duration = Duration::from_secs(5 * 60);
+/// The longest cache lifetime of a fetched JWKS, whatever the issuer says.
 const LIFETIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The lifetime of a key set whose issuer gives none.
 pub const LIFETIME_DEFAULT: Duration = Duration::from_secs(60 * 60);
@@ -27,8 +28,9 @@ pub const LIFETIME_DEFAULT: Duration = Duration::from_secs(60 * 60);
 /// How long keys verify tokens after their last successful fetch.
 pub const STALE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The shortest and the longest wait before a failed fetch is retried.
+/// The shortest wait before a failed JWKS fetch is retried.
 const RETRY_MIN: Duration = Duration::from_secs(1);
+/// The longest wait before a failed JWKS fetch is retried.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
@@ -37,12 +39,12 @@ pub struct KeyRefresh {
     attempted: Option<Instant>,
     /// When the keys were last fetched successfully.
     fetched: Option<Instant>,
-    /// When to fetch next, unless an unknown key asks for it earlier.
+    /// When to fetch the issuer's JWKS next, unless a JWT with an unknown key id triggers an earlier fetch.
     next: Instant,
     /// Failures since the last success.
     failures: u32,
     not_found: BTreeMap<String, Instant>,
-    /// Whether a token waits for a key.
+    /// Whether a JWT with an unknown key id is waiting for the next JWKS fetch.
     is_wanted: bool,
 }
 

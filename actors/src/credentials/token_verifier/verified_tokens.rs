@@ -28,7 +28,7 @@ const CLAIMS_WEIGHT: usize = 4;
 pub(super) struct VerifiedTokens {
     shards: Box<[ArcSwap<Shard>]>,
     weight: AtomicUsize,
-    /// The next shard to be emptied.
+    /// The next shard to be emptied when the cache of verified JWTs exceeds its memory limit.
     next: AtomicUsize,
 }
 

@@ -1,4 +1,5 @@
-//! Decides what this node reports about one key and when, and how long it keeps to the owner's last grant.
+//! Decides what this node reports about one concurrency limit key and when, and how long it keeps to the share that the node owning the key
+//! last granted.
 
 use crate::limiter::places::{PlaceCounter, PlaceSample};
 use cluster::limits::place_account::{PlaceGrant, PlaceReport, REPEAT_INTERVAL, UNRESTRICTED};
@@ -7,7 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a grant holds unless it is repeated: long enough for another member to take over from a dead owner.
+/// How long a granted share of a concurrency limit stays valid without renewal: long enough for another member to take over if the node
+/// that owns the key dies.
 const GRANT_KEPT_FOR: Duration = Duration::from_secs(6);
 
 /// The length of a counting window. Recent demand is measured over the current window and the one before it.
@@ -65,7 +67,8 @@ impl ReportedKey {
         self.counter.set_share(grant.share);
     }
 
-    /// Reads the counter. Returns a report if something has changed, or if the last one has to be repeated.
+    /// Samples a concurrency limit key's counter. Returns a usage report for the node that owns the key if something has changed, or if the
+    /// last report has to be repeated.
     pub(super) fn report(&mut self, now: Instant) -> Option<PlaceReport> {
         if now >= self.granted_at + GRANT_KEPT_FOR {
             self.apply(PlaceGrant::default(), now);

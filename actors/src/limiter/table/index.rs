@@ -24,7 +24,8 @@ use std::{
 /// The fewest 64-bit words in one of the hash index's successive tables (levels), unless the largest has fewer.
 const WORDS_MIN: usize = 8;
 const LEVELS: usize = 21;
-/// If fewer bits than this were left for the tag, a word holds two slots instead of three.
+/// The fewest bits of a key's hash (its tag) in a slot of the hash index. If three slots per 64-bit word would leave fewer, a word holds
+/// two.
 const TAG_BITS_MIN: u32 = 7;
 
 pub(super) struct CellIndex {
@@ -33,16 +34,16 @@ pub(super) struct CellIndex {
     levels: [OnceLock<Box<[AtomicU64]>>; LEVELS],
     /// The number of the last level, which is the largest table that the hash index grows to.
     last: u32,
-    /// Words of the last level. Each earlier level has half as many as the next.
+    /// The number of 64-bit words in the largest table that the hash index grows to. Each earlier table has half as many as the next.
     words_max: usize,
 }
 
-/// How slots are packed into a word. An empty slot is 0.
+/// How the slots of the hash index are packed into a 64-bit word. An empty slot is 0.
 #[derive(Clone, Copy)]
 struct SlotLayout {
     slots: u32,
     slot_bits: u32,
-    /// Bits of a slot that hold the cell's id plus one.
+    /// How many bits of a hash index slot hold the token bucket's id plus one.
     id_bits: u32,
 }
 
@@ -75,7 +76,7 @@ impl SlotLayout {
         word & !mask | slot << (at * self.slot_bits)
     }
 
-    /// Removes a slot from a word and moves the following slots up, so that the empty slots of a word are always its last.
+    /// Removes slot `at` from a 64-bit word of the hash index and closes the gap, so that the empty slots of a word are always its last.
     fn without(self, word: u64, at: u32) -> u64 {
         let below = (1 << (at * self.slot_bits)) - 1;
         word & below | word >> self.slot_bits & !below
@@ -128,8 +129,8 @@ impl CellIndex {
         None
     }
 
-    /// Adds a cell. `keys` is the number of keys including this one; `all` lists all cells that belong to a key,
-    /// including this one.
+    /// Adds the token bucket `id` to the hash index. `keys` is the number of keys, and `all` lists all assigned buckets in case the index
+    /// has to grow. Both include the new one.
     pub(super) fn insert<I: Iterator<Item = (u64, u32)>>(&self, hash: u64, id: u32, keys: u32, all: impl FnOnce() -> I) {
         let words = self.words();
         let level = self.current.load(Relaxed);
@@ -147,7 +148,8 @@ impl CellIndex {
         self.current.store(level + 1, Release);
     }
 
-    /// Removes a cell, and moves cells that it had displaced back towards their home words.
+    /// Removes the token bucket `id` from the hash index, and shifts the entries that it had displaced back towards the start of their
+    /// probe sequences.
     pub(super) fn remove(&self, hash: u64, id: u32, hash_of: impl Fn(u32) -> u64) {
         let words = self.words();
         let slot = self.layout.slot(hash, id);
@@ -217,7 +219,7 @@ fn home(words: usize, hash: u64) -> usize {
     ((hash << super::SHARD_BITS >> 32) as usize * words) >> 32
 }
 
-/// The indexes of all words, beginning with a key's home.
+/// Returns the linear probing order for `hash`: the positions of all words of the hash index, from the one that the hash maps to.
 fn probe_sequence(words: usize, hash: u64) -> impl Iterator<Item = usize> {
     let home = home(words, hash);
     (home..words).chain(0..home)

@@ -7,16 +7,16 @@
 use crate::limiter::cell::BucketCell;
 use std::sync::OnceLock;
 
-/// Cells in each of the first segments, as a power of two.
+/// The base-2 logarithm of the number of token buckets in each of the slab's first segments.
 const FIRST_BITS: u32 = 4;
-/// Segments per doubling, as a power of two.
+/// The base-2 logarithm of the number of segments that it takes to double the slab's capacity.
 const STEPS_BITS: u32 = 3;
 
 pub(super) struct Slab {
     segments: Box<[OnceLock<Box<[BucketCell]>>]>,
 }
 
-/// The segment of a cell, its position there, and the number of cells in the segment.
+/// Returns the slab segment that holds the token bucket `id`, the bucket's position there, and the segment's length.
 fn locate(id: u32) -> (usize, usize, usize) {
     let first = 1 << (FIRST_BITS + STEPS_BITS);
     let bits = if id < first { FIRST_BITS } else { id.ilog2() - STEPS_BITS };

@@ -17,8 +17,9 @@ use std::{
 };
 use tokio::{sync::watch, task::JoinHandle};
 
-/// How long a root that keeps failing is down, at least and at most.
+/// The shortest wait before a root supervisor that keeps failing is restarted.
 const DOWN_MIN: Duration = Duration::from_secs(3);
+/// The longest wait before a root supervisor that keeps failing is restarted.
 const DOWN_MAX: Duration = Duration::from_secs(60);
 
 pub struct RootWatchdog {

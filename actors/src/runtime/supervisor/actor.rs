@@ -127,7 +127,7 @@ struct SupervisorActor {
     environment: ActorEnvironment,
     myself: ActorCell,
     supervisor: Supervisor,
-    /// Number of changes to the list that have been applied.
+    /// How many changes to its list of children the supervisor has applied.
     applied_changes: Option<u64>,
     /// The supervisor's list of children as of the last applied change.
     known: BTreeMap<ActorPath, ListedChild>,

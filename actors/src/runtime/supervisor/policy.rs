@@ -32,12 +32,14 @@ pub struct SupervisorPolicy {
     /// Restarts of one child within `window` before its state is `down`. 5 is a good start.
     pub restarts_max: u32,
     pub window: Duration,
-    /// Bounds of the wait before a restart. The first wait is between `backoff_min` and twice that, and the upper end
-    /// doubles with each failure in the window.
+    /// The shortest wait before a failed child actor is restarted. The first wait is between this and twice this, and the upper end doubles
+    /// with each failure in `window`.
     pub backoff_min: Duration,
+    /// The cap on the exponential backoff before a failed child actor is restarted.
     pub backoff_max: Duration,
-    /// The shortest and the longest wait before a child in the state `down` is restarted.
+    /// The shortest wait before restarting a child actor that is `down` because it failed too often.
     pub down_min: Duration,
+    /// The longest wait before restarting a child actor that is `down` because it failed too often.
     pub down_max: Duration,
     /// The supervisor gives up if more than this many different children, and more than a quarter of all, fail within
     /// `window`.

@@ -17,7 +17,7 @@ use std::time::Instant;
 /// Smaller shares of the traffic count as zero.
 const SHARE_MIN: f64 = 1e-9;
 
-/// The composition of one level, in weights.
+/// The summed endpoint weights of one failover level: in total, not draining, and healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LevelCapacity {
     pub rank: EndpointRank,
@@ -80,7 +80,8 @@ impl LevelAllowance {
 }
 
 impl LevelAllocator {
-    /// Creates an allocator without earlier state, in which every level may get what it can carry.
+    /// Creates a traffic allocator without earlier state, in which every failover level may at once get as much as its healthy endpoints
+    /// can carry.
     pub fn new(policy: SpreadPolicy, capacities: &[LevelCapacity]) -> Self {
         let mut levels = Self { policy, allowances: Vec::new(), shares: LevelShares::default() };
         levels.allowances = capacities.iter().take(LEVELS_MAX).map(|capacity| levels.new_level(*capacity)).collect();

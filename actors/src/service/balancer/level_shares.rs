@@ -1,4 +1,5 @@
-//! The shares of all levels in one word: one byte for each level, with its share in percent and whether it panics.
+//! The traffic shares of all failover levels in one 64-bit word. Each level has one byte, with its share in percent and whether it is in
+//! panic mode, in which health is ignored.
 
 use std::fmt;
 
@@ -7,12 +8,12 @@ pub const LEVELS_MAX: usize = 8;
 
 const PANIC: u64 = 0x80;
 
-/// The shares of the levels, small enough to be read atomically. A balancer ignores levels that it does not have.
+/// The share of traffic that each failover level gets, small enough to be read atomically. A balancer ignores levels that it does not have.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct LevelShares(pub(super) u64);
 
 impl LevelShares {
-    /// Creates shares from percentages, which have to add up to 100, and whether health is ignored in the level.
+    /// Packs each failover level's percentage of the traffic, and whether health is ignored in it. The percentages have to add up to 100.
     pub(super) fn new(levels: impl Iterator<Item = (u8, bool)>) -> Self {
         let byte = |(percent, panics): (u8, bool)| u64::from(percent) | if panics { PANIC } else { 0 };
         Self(levels.take(LEVELS_MAX).enumerate().fold(0, |word, (at, level)| word | byte(level) << (8 * at)))

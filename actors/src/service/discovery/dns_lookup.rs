@@ -150,7 +150,7 @@ impl DnsLookup {
         }
     }
 
-    /// Drops the records before their time.
+    /// Drops the cached DNS records before they expire.
     pub(super) fn forget(&mut self) {
         self.records.clear();
     }

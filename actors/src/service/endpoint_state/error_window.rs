@@ -21,7 +21,7 @@ impl ErrorWindow {
         (self.0 & COUNT_MAX) as u32
     }
 
-    /// Takes back a success; `None` if the window has none.
+    /// Removes one successful request from the circuit breaker's counts; `None` if the time window has none.
     pub(super) fn without_success(self) -> Option<Self> {
         (self.total() > self.failed()).then(|| Self(self.0 - (1 << COUNT_BITS)))
     }

@@ -8,7 +8,7 @@ use config::OutlierPolicy;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(in crate::service) struct FailureRun(pub(super) u64);
 
-/// A counter that has reached its threshold.
+/// A count of an endpoint's consecutive failures that has reached its threshold for ejection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::service) struct ReachedThreshold {
     pub(in crate::service) why: VerdictReason,
@@ -48,7 +48,7 @@ impl FailureRun {
         }
     }
 
-    /// The most specific counter that has reached its threshold.
+    /// Returns the most specific kind of consecutive failures whose count has reached its threshold for ejection.
     pub(in crate::service) fn reached_threshold(self, policy: &OutlierPolicy) -> Option<ReachedThreshold> {
         let counts = [
             (LOCAL, policy.consecutive_local_origin_failure, VerdictReason::ConsecutiveLocalOriginFailure),

@@ -11,8 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Bounds of the latency that a failure counts as.
+/// The least latency that a failed request counts as for load balancing.
 const FAILURE_MIN: Duration = Duration::from_millis(10);
+/// The cap up to which each failed request doubles an endpoint's average latency. A request that took longer counts with its real time.
 const FAILURE_MAX: Duration = Duration::from_secs(10);
 
 /// A request in flight to an endpoint. It ends when it is dropped. A request that is dropped without an outcome,
@@ -139,7 +140,8 @@ impl InFlightRequest {
         }
     }
 
-    /// Returns the round in which to count the outcome, once.
+    /// Returns the round of half-open trials that this request belongs to, if any. Only the first call does, so that the outcome is counted
+    /// once.
     fn take_trial_round(&self) -> Option<u32> {
         match self.trial_round.load(Relaxed) {
             0 => None,

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 const ALL: u32 = 1 << 16;
 
-/// Each response moves the share by one part in this many.
+/// Each response has a weight of one in this many in the moving average of an endpoint's share of 4xx responses.
 const RESPONSES: u32 = 16;
 
-/// A smaller difference can be chance. Five refusals in a row exceed it.
+/// The least difference between two endpoints' shares of 4xx responses that is not treated as noise. Five 4xx in a row exceed it.
 const MARGIN: u32 = ALL / 4;
 
 /// The recent share of an endpoint's responses that were 4xx, in parts of [`ALL`]. Of concurrent updates one may be lost.

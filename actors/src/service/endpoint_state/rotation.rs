@@ -37,7 +37,8 @@ pub(super) enum RotationFlag {
     Retired,
 }
 
-/// The longest time out in milliseconds. Times wrap around after 49 days, so one further ahead than this has passed.
+/// The longest that an endpoint is taken out of rotation, in milliseconds. Timestamps wrap around after 49 days, so one further ahead than
+/// this is in the past.
 const OUT_MAX: u32 = 4_000_000;
 
 /// The most ejections in a row that are counted.
@@ -67,14 +68,16 @@ const DRAINING: BitField = BitField { shift: 0, bits: 1 };
 const UNHEALTHY: BitField = BitField { shift: 1, bits: 1 };
 const RETIRED: BitField = BitField { shift: 2, bits: 1 };
 const OUT: BitField = BitField { shift: 3, bits: 2 };
-/// The bits that count the trial requests admitted to a half-open endpoint in this round. `PASSED` counts those that have succeeded.
+/// The bits that count the trial requests admitted to a half-open endpoint in this round.
 const ADMITTED: BitField = BitField { shift: 5, bits: 6 };
+/// The bits that count the successful trial requests to a half-open endpoint in this round.
 const PASSED: BitField = BitField { shift: 11, bits: 6 };
 /// The bits that count the endpoint's consecutive ejections, as of the time in `STAMP`.
 const TIMES: BitField = BitField { shift: 17, bits: 7 };
 const WHY: BitField = BitField { shift: 24, bits: 4 };
 const WITHDRAWN: BitField = BitField { shift: 28, bits: 1 };
-/// In milliseconds since the epoch: when the time out ends, or, for an endpoint in rotation, when it came back.
+/// The bits that hold when the endpoint's time out of rotation ends or, if it is in rotation, when it came back. In milliseconds since the
+/// epoch.
 const STAMP: BitField = BitField { shift: 32, bits: 32 };
 
 const NOT_FREE: u64 = DRAINING.mask() | UNHEALTHY.mask() | OUT.mask();
@@ -185,7 +188,7 @@ impl RotationState {
         self.is_round(round, now).then(|| self.out_until(now, times, length(out, times)))
     }
 
-    /// Releases the place of a test that ended without an outcome.
+    /// Frees the slot of a trial request to a half-open endpoint that ended without an outcome.
     pub(super) fn abandoned(self, round: u32, now: u32) -> Option<Self> {
         let admitted = ADMITTED.of(self.0).checked_sub(1)?;
         self.is_round(round, now).then(|| Self(ADMITTED.put(self.0, u64::from(admitted))))

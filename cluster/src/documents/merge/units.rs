@@ -1,4 +1,4 @@
-//! Groups the changes that a list does not know into units, each of which is served whole or not at all.
+//! Groups the revisions of configuration documents that are not merged yet into units, each of which is served whole or not at all.
 
 use super::super::{BlobId, ChangeSet, DocumentList, Head};
 use config::ColdSort as _;

@@ -14,14 +14,15 @@ use std::{
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Hlc(u64);
 
-/// How far ahead of the wall clock a stamp may be. A wrong time zone explains hours. A stamp much further in the future
-/// could not be replaced by a change with a correct clock.
+/// How far ahead of the wall clock the timestamp of a change may be. A wrong time zone explains hours. A timestamp much further in the
+/// future could not be replaced by a change with a correct clock.
 const AHEAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 const COUNTER: u32 = 16;
 
 impl Hlc {
-    /// Returns the stamp of a change made at `wall` which replaces the change with the stamp `before`, if there is one.
+    /// Returns the hybrid clock timestamp of a change made at `wall` which replaces the change with the timestamp `before`, if there is
+    /// one.
     pub fn after(before: Option<Self>, wall: SystemTime) -> Self {
         let now = Self::at(wall);
         before.map_or(now, |before| now.max(Self(before.0.saturating_add(1))))
@@ -36,7 +37,7 @@ impl Hlc {
         UNIX_EPOCH + Duration::from_millis(self.0 >> COUNTER)
     }
 
-    /// Whether the stamp is more than a day in the future.
+    /// Whether this timestamp is more than a day in the future.
     pub fn is_ahead(self, wall: SystemTime) -> bool {
         self > Self::at(wall + AHEAD_MAX)
     }

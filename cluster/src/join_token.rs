@@ -38,7 +38,7 @@ pub struct JoinToken {
 /// What a join token permits a new node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JoinGrant {
-    /// A random number that identifies the token in logs.
+    /// A random number that identifies the join token in logs.
     pub number: u64,
     pub authority: AuthorityHash,
     pub region: Arc<str>,

@@ -50,13 +50,13 @@ pub struct SecretKey([u8; 32]);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(u32);
 
-/// A hash of the three active secrets. It is itself secret and never sent: peers exchange
+/// A hash of the three active secrets in the cluster's keyring. It is itself secret and never sent: peers exchange
 /// [`KeyringFingerprint::proof`].
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyringFingerprint([u8; 32]);
 
-/// The keys of one purpose, oldest first. There is at least one and at most [`KEYS_MAX`], there are no duplicates, and
-/// `used` is one of them.
+/// The cluster's secret keys for one purpose, such as signing join tokens, oldest first. There is at least one and at most [`KEYS_MAX`],
+/// there are no duplicates, and `used` is one of them.
 #[derive(Clone, PartialEq, Eq)]
 struct KeySet {
     keys: Vec<SecretKey>,
@@ -108,7 +108,7 @@ impl Keyring {
         key_set.get(key_set.used).expect("the key in use is held")
     }
 
-    /// The key for the hashes of shared limits.
+    /// Returns the secret seed with which all nodes hash the keys of the limits that they count together.
     pub fn limit_hash_seed(&self) -> [u8; 16] {
         let bits = self.active_key(KeyPurpose::Hash).bits();
         std::array::from_fn(|at| bits[at])
@@ -176,7 +176,7 @@ impl Keyring {
         all.map(fingerprint)
     }
 
-    /// Whether this node and one with this fingerprint can work together.
+    /// Whether this keyring holds the active cluster secrets of a node with this fingerprint, so that the two nodes can work together.
     pub fn accepts(&self, theirs: KeyringFingerprint) -> bool {
         self.fingerprints().any(|ours| ours == theirs)
     }

@@ -46,10 +46,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The longest that a key waits for charges that came after its requests were admitted. What it owes beyond that is dropped.
+/// The longest that a rate limit key is blocked to pay off costs that were charged after its requests were admitted. Debt beyond that is
+/// dropped.
 pub const CARRIED_DEBT_MAX: Duration = Duration::from_secs(31 * 24 * 3_600);
 
-/// The rate and burst of a limit for each key, in tokens.
+/// The token bucket parameters, such as rate and burst, that a rate limit applies to each of its keys.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct RateTerms {
     /// The refill rate, in tokens per second.
@@ -86,8 +87,8 @@ pub struct LimitKey {
     pub limit: u64,
 }
 
-/// Orders the limit items of one sender: later incarnations replace earlier ones, and within one, later numbers. Items of different senders
-/// have no order.
+/// Orders the items, such as usage reports, in one node's rate limit messages: by the sender's incarnation, then by sequence number. Later
+/// items replace earlier ones. Items of different senders have no order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ItemStamp {
     pub sender: u32,
@@ -96,7 +97,7 @@ pub struct ItemStamp {
 }
 
 impl ItemStamp {
-    /// Whether this stamp is from the same sender as `known` and no newer, so that its item is late or repeated.
+    /// Whether a rate limit message item with this stamp is late or repeated: it is from the same sender as `known`, and no newer.
     pub fn is_stale(self, known: Self) -> bool {
         self.sender == known.sender && (self.incarnation, self.number) <= (known.incarnation, known.number)
     }
@@ -133,11 +134,12 @@ pub fn next_round(at: Instant, epoch: Instant, calm: bool) -> Instant {
     u32::try_from(rounds).ok().and_then(|rounds| epoch.checked_add(round.checked_mul(rounds)?)).unwrap_or(at)
 }
 
-/// After this time without a message, a node ignores the level that the owner last told it, and an owner ignores what a
-/// node last reported.
+/// After this time without a message about a rate limit key, a node ignores the bucket level that the key's owner node last sent, and the
+/// owner ignores the usage that a node last reported.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The burst that a lease by rate allows: what it earns in this many seconds, and at least this many tokens. With a
-/// single token, the lease would earn nothing while it waits for the next request.
+/// A node's lease (its assigned part of a rate limit) allows a burst of the tokens that it earns in this many seconds.
 pub const LEASE_BURST_SECONDS: f32 = 0.06;
+/// The minimum burst of a node's lease (its assigned part of a rate limit), in tokens. With a single token, the lease would earn nothing
+/// while it waits for the next request.
 pub const LEASE_BURST_MIN: f32 = 2.0;

@@ -84,7 +84,7 @@ pub enum MemberLiveness {
 /// Where the information about a member comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MemberSource {
-    /// This node is the member, or receives its heartbeats in the ring of the region.
+    /// This node is the member, or receives its heartbeats in the region's gossip group.
     Direct,
     /// This node knows of the member through a region's representative (a node with links to other regions) of this name.
     Representative(Arc<str>),

@@ -44,7 +44,8 @@ impl<T: Default> LazyPerWorker<T> {
         self.allocated(own_slot())
     }
 
-    /// The values of all other threads, beginning with the next one's, so that threads do not all turn to the same value first.
+    /// Returns the per-worker values of all other threads, beginning with the next one's, so that threads do not all turn to the same value
+    /// first.
     pub fn others(&self) -> impl Iterator<Item = &T> {
         let own = own_slot();
         (1..WORKER_SLOTS).filter_map(move |step| self.existing((own + step) % WORKER_SLOTS))

@@ -19,10 +19,10 @@ use std::{
 /// How long a log of cache purges is remembered after its last purge. No response may be used for longer without asking its endpoint.
 pub const REMEMBERED_FOR: Duration = Duration::from_secs(25 * 60 * 60);
 
-/// The most purges that are kept, of all logs together.
+/// The maximum number of cache purges that are kept, in the purge logs of all nodes together.
 const KEPT_MAX: usize = 1 << 18;
 
-/// The most messages that are sent to a peer at once. Its outbox has room for twice as many.
+/// The maximum number of cache purge messages that are sent to a peer at once. Its outbox has room for twice as many.
 const MESSAGES_MAX: usize = 8;
 
 /// A position in a log of cache purges. A node that has reached it has applied all purges before it.
@@ -145,7 +145,7 @@ impl PurgeLogs {
         self.kept += new.len();
     }
 
-    /// Builds the messages with the purges of each log, starting at the number that `from` returns for that log.
+    /// Builds the messages with the cache purges in each node's log, starting at the sequence number that `from` returns for that log.
     fn batches(&self, from: impl Fn(u64, &PurgeLog) -> Option<u64>, now: Instant) -> Vec<PurgeMessage> {
         let mut messages = Vec::<Vec<PurgeBatch>>::new();
         let mut room = 0;

@@ -41,7 +41,7 @@ pub const NODE_FILE: &str = "node.redb";
 /// The name of the file that is locked while a node runs: two nodes with the same directory would use the same name.
 const LOCK: &str = "node.lock";
 
-/// A persistent store of records by name. Every call may block.
+/// A persistent key-value store, whose entries (records) are bytes under a name. Every call may block.
 pub trait KeyValueStore: Send + Sync + 'static {
     /// Reads all records, without writing anything.
     fn read(&self) -> Result<StoredRecords, StoreError>;

@@ -33,7 +33,7 @@ pub struct VisibilityRow {
     listed: ListedHashes,
     /// The name hashes of the members that are alive by gossip, but to which the row's publisher has no link.
     unlinked: Vec<u32>,
-    /// Whether a list of hashes was too long and has been truncated.
+    /// Whether a list of member name hashes was too long and has been truncated.
     cut: bool,
 }
 
@@ -55,7 +55,7 @@ pub enum Visibility {
     Gone,
     /// The other member was never heard of, or has been forgotten.
     Unknown,
-    /// The published row does not show how the other member is seen.
+    /// The member's gossiped report of which members it sees does not tell whether it sees the other member.
     Unsure,
 }
 
@@ -64,12 +64,12 @@ pub enum Visibility {
 pub struct VisibilityMatrix {
     /// The names of the members, sorted. They are the columns of the matrix.
     pub names: Vec<Arc<str>>,
-    /// How each member sees the members in `names`; `None` if it has not published a row.
+    /// How each cluster member sees the members in `names`; `None` if it has not published that by gossip.
     pub rows: BTreeMap<Arc<str>, Option<Vec<Visibility>>>,
 }
 
 impl VisibilityMatrix {
-    /// The matrix of this node's own region, without members that have left.
+    /// Builds the matrix of which member sees which in this node's own region, without members that have left.
     pub fn of(view: &ClusterView) -> Self {
         let members = || view.of_region(&view.region).filter(|member| member.liveness != MemberLiveness::Left);
         let names: Vec<Arc<str>> = members().map(|member| Arc::clone(&member.name)).collect();
@@ -78,7 +78,7 @@ impl VisibilityMatrix {
         Self { names, rows }
     }
 
-    /// Whether all published rows show the same members as alive.
+    /// Whether all cluster members that have published which members they see agree on which are alive.
     pub fn agrees(&self) -> bool {
         let seen = |cell: &Visibility| matches!(cell, Visibility::Linked | Visibility::AliveWithoutLink);
         let mut rows = self.rows.values().flatten().map(|cells| cells.iter().map(seen).collect::<Vec<bool>>());
@@ -88,8 +88,8 @@ impl VisibilityMatrix {
 }
 
 impl VisibilityRow {
-    /// Builds the row of the node that has this view. `linked` are the peers to which it has links, or `None` if that
-    /// is unknown.
+    /// Builds a node's report of which members it sees, from its view of the cluster. `linked` are the peers to which it has links, or
+    /// `None` if that is unknown.
     pub fn of(view: &ClusterView, linked: Option<&BTreeSet<Arc<str>>>) -> Self {
         let (mut alive, mut gone, mut unlinked) = (Vec::new(), Vec::new(), Vec::new());
         let mut digest = 0;
@@ -119,7 +119,7 @@ impl VisibilityRow {
         Self { alive: count, digest, listed, unlinked, cut }
     }
 
-    /// Decodes how the member `whose`, which published this row, sees each of `names`, the members that the reader knows.
+    /// Decodes how the member `whose`, which published this visibility report, sees each of `names`, the members that this node knows.
     pub fn cells(&self, whose: &str, names: &[Arc<str>]) -> Vec<Visibility> {
         let hashes: Vec<u64> = names.iter().map(|name| hash(name)).collect();
         let mut cells: Vec<Visibility> = hashes.iter().zip(names).map(|(hash, name)| self.cell(short(*hash), &**name == whose)).collect();
@@ -165,7 +165,7 @@ impl VisibilityRow {
         }
     }
 
-    /// Encodes the row as it is published: five words separated by spaces.
+    /// Encodes this report of which members a node sees, as it is gossiped: five words separated by spaces.
     pub fn text(&self) -> String {
         let (kind, listed) = match &self.listed {
             ListedHashes::Gone(gone) => ('g', gone),
@@ -175,7 +175,7 @@ impl VisibilityRow {
         format!("{} {:x} {kind}{cut} {} {}", self.alive, self.digest, list(listed), list(&self.unlinked))
     }
 
-    /// Parses a published row. Returns `None` for a string that is not a valid row.
+    /// Parses a member's gossiped report of which members it sees. Returns `None` if the string is not valid.
     pub fn read(text: &str) -> Option<Self> {
         if text.len() > ROW_MAX {
             return None;

@@ -48,9 +48,9 @@ const FAMILY_DELAY: Duration = Duration::from_millis(50);
 pub enum WorkQueue {
     /// The queue for blocking work on the replicated records in memory.
     Records,
-    /// Writes records to disk, and may hang with the disk.
+    /// The work queue that writes replicated records to disk. It may hang with the disk.
     RecordStore,
-    /// Writes documents to disk, and may hang with the disk.
+    /// The work queue that writes configuration documents to disk. It may hang with the disk.
     Documents,
     /// The queue that writes and reads the files with usage statistics. It may hang with the disk.
     Usage,

@@ -93,7 +93,8 @@ pub(crate) enum NodeResource {
     Address(Arc<str>, u16),
 }
 
-/// Why a document may not name something, and what to do about it. It never depends on whether a file or a variable exists.
+/// Why a configuration document may not refer to a resource of the node, and what to do about it. It never depends on whether a file or a
+/// variable exists.
 #[derive(Debug)]
 pub struct NotAllowed {
     /// Whether the refusal is final: no entry of `[config] allow` could lift it.
@@ -227,7 +228,7 @@ impl Allowances {
         Err(self.missing(document, format!("{action} `{name}`"), key, name))
     }
 
-    /// Returns the entries of `[config] allow` that apply to a document.
+    /// Returns the entries of `[config] allow` that apply to a configuration document.
     fn of(&self, document: &str) -> impl Iterator<Item = &Allowance> {
         let applies = move |patterns: &Vec<Arc<str>>| patterns.iter().any(|pattern| matches_document(pattern, document));
         self.granted.iter().filter(move |allowance| allowance.documents.as_ref().is_none_or(applies))
@@ -254,7 +255,7 @@ fn never(name: &str, kind: &str) -> NotAllowed {
 }
 
 impl Allowance {
-    /// Extends this entry so that it also allows exactly this resource.
+    /// Extends this entry of `[config] allow` so that it also allows exactly this resource of the node.
     pub(crate) fn add(&mut self, resource: NodeResource) {
         match resource {
             NodeResource::Path(path) => self.files.push(path),

@@ -5,7 +5,8 @@
 
 use std::cmp::Ordering;
 
-/// Stable sorts that pay an indirect call for each comparison.
+/// Stable sorts for code off the request path. They share one copy of the machine code, at the cost of an indirect call for each
+/// comparison.
 pub trait ColdSort<T> {
     fn cold_sort_by(&mut self, compare: impl FnMut(&T, &T) -> Ordering);
 

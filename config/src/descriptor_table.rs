@@ -20,7 +20,7 @@ type ByText<T> = HashMap<Box<[u8]>, T>;
 /// A node of the descriptor tree: the limits and further entries that follow a sequence of entries.
 #[derive(Default, Debug)]
 struct Level {
-    /// The limits whose descriptor ends here, by the rate override that each stands for.
+    /// The limits whose Envoy rate limit descriptor ends at this tree node, by the rate override that each stands for.
     limits: HashMap<Option<EnvoyRate>, usize>,
     keys: ByText<Values>,
 }
@@ -28,7 +28,7 @@ struct Level {
 #[derive(Default, Debug)]
 struct Values {
     exact: ByText<Level>,
-    /// The values with wildcards and their subtrees, in the order in which they are tried.
+    /// The Envoy descriptor values that have wildcards, each with its subtree, in the order in which they are tried.
     patterns: Vec<(Arc<str>, Level)>,
     any: Option<Level>,
 }

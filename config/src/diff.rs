@@ -70,7 +70,8 @@ pub struct ConfigDiff {
     pub left_behind: Vec<String>,
 }
 
-/// Names of the changed parts of one kind, in the order of the files.
+/// The names of the resources of one kind, such as services, that a configuration change adds, removes or changes, in the order of the
+/// files.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct ResourceChanges {
     pub added: Vec<Arc<str>>,
@@ -158,7 +159,7 @@ impl StartupSettings {
         parts.into_iter().filter(|(_, changed)| *changed).map(|(part, _)| part).collect()
     }
 
-    /// Replaces the settings in `described`, the JSON of a newer configuration, with those that are in effect.
+    /// Replaces the settings that need a restart in `described`, the JSON of a newer configuration, with those that are in effect.
     pub fn restore_in_description(&self, new: &GatewayConfig, described: &mut Value) {
         let later = self.pending_changes(new);
         if later.is_empty() {

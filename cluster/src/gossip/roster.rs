@@ -1,8 +1,8 @@
-//! The incarnations that make up a ring's digest, and their maximum number.
+//! Tracks and limits the incarnations (runs of cluster members) that the digest of a gossip group lists.
 //!
-//! chitchat keeps every incarnation that any peer names until it has been dead for minutes, and fails when its digest
-//! does not fit into a datagram. The roster therefore limits which incarnations are accepted. It also mutes those about
-//! which there is nothing more to say: they are neither named to other members nor accepted from them.
+//! chitchat, the gossip library, keeps every incarnation that any peer names until it has been dead for minutes, and fails when its digest
+//! does not fit into a datagram. The roster therefore limits which incarnations are accepted. It also mutes those about which there is
+//! nothing more to say: they are neither named to other members nor accepted from them.
 
 use super::{
     chitchat_format::{self, IncarnationId},
@@ -15,27 +15,27 @@ use std::{
     time::Instant,
 };
 
-/// The maximum length of the digest in bytes. chitchat fills the rest of 65,507 bytes with its reply, and panics if
-/// fewer than a hundred are left.
+/// The maximum length of a gossip digest in bytes. chitchat, the gossip library, fills the rest of a datagram's 65,507 bytes with its
+/// reply, and panics if fewer than a hundred are left.
 const DIGEST_MAX: usize = 56_000;
 
 pub(super) struct Roster {
     me: IncarnationId,
     known: BTreeMap<u32, RosterEntry>,
-    /// Incarnations whose short identifier is already taken by one in `known`. They are always named in full. By chance
-    /// this happens in one of a million clusters; an attacker can cause it at will.
+    /// Member incarnations whose short gossip identifier, a hash, is already taken by one in `known`. They are always named in full. By
+    /// chance this happens in one of a million clusters; an attacker can cause it at will.
     twins: BTreeMap<u32, BTreeSet<IncarnationId>>,
     muted: BTreeSet<IncarnationId>,
-    /// The highest incarnation of each member.
+    /// The highest incarnation number of each cluster member, which identifies its latest run, with that run's address.
     newest: BTreeMap<Arc<str>, (u64, SocketAddr)>,
-    /// The length in bytes of a digest with all known incarnations.
+    /// The length in bytes of a gossip digest that lists all known member incarnations.
     length: usize,
 }
 
 pub(super) struct RosterEntry {
     pub(super) id: IncarnationId,
     pub(super) since: Instant,
-    /// Whether the digest that is being processed contains this incarnation.
+    /// Whether the gossip digest that is being processed contains this member incarnation.
     present: bool,
 }
 
@@ -43,9 +43,9 @@ pub(super) struct RosterEntry {
 pub(super) enum RosterAdmission {
     Added,
     Known,
-    /// The incarnation is muted: it is neither named to other members nor accepted from them.
+    /// The member incarnation is muted: gossip about it is neither sent to other members nor accepted from them.
     Muted,
-    /// A newer incarnation of the same member is known.
+    /// A newer incarnation (a later run) of the same cluster member is known.
     Outdated,
     Full,
 }
@@ -72,7 +72,7 @@ impl Roster {
         self.known.len() + self.twins.values().map(BTreeSet::len).sum::<usize>()
     }
 
-    /// Takes over the incarnations in a digest written by this node's own chitchat.
+    /// Updates the known member incarnations from a gossip digest written by this node's own gossip library, chitchat.
     pub(super) fn observe(&mut self, digest: &[chitchat_format::DigestEntry], now: Instant) {
         for entry in digest {
             let hash = short_id(&entry.id);
@@ -111,7 +111,7 @@ impl Roster {
         (self.newest, self.length) = (newest, length);
     }
 
-    /// Adds an incarnation that a peer names in full, if it is acceptable.
+    /// Adds a member incarnation whose full identifier a peer has sent by gossip, unless it is muted or outdated, or there is no room.
     pub(super) fn admit(&mut self, id: &IncarnationId, now: Instant) -> RosterAdmission {
         if self.muted.contains(id) {
             return RosterAdmission::Muted;
@@ -129,7 +129,7 @@ impl Roster {
         RosterAdmission::Added
     }
 
-    /// Replaces the set of muted incarnations.
+    /// Replaces the set of member incarnations about which gossip is neither sent nor accepted.
     pub(super) fn mute(&mut self, ids: BTreeSet<IncarnationId>) {
         self.muted = ids;
     }
@@ -147,12 +147,12 @@ impl Roster {
         self.known.get(&hash).is_some_and(|known| known.id == *id) || contains(&self.twins, hash, id)
     }
 
-    /// Returns the incarnation with this short identifier, unless there are two.
+    /// Returns the member incarnation whose gossip identifier has this hash, unless two have the same hash.
     pub(super) fn resolve(&self, hash: u32) -> Option<&RosterEntry> {
         if self.twins.contains_key(&hash) { None } else { self.known.get(&hash) }
     }
 
-    /// The number of new incarnations among those with a unique short identifier.
+    /// Counts the member incarnations for which `is_new` holds, among those with a unique short gossip identifier.
     pub(super) fn newcomers(&self, is_new: impl Fn(&RosterEntry) -> bool) -> usize {
         self.known.values().filter(|known| is_new(known)).count()
     }
@@ -161,7 +161,7 @@ impl Roster {
         self.known.values().map(|known| &known.id).chain(self.twins.values().flatten())
     }
 
-    /// Whether any incarnation at this address is not muted.
+    /// Whether the address is worth gossiping with: some member incarnation there is not muted (excluded from gossip).
     pub(super) fn is_worthwhile(&self, address: SocketAddr) -> bool {
         self.muted.is_empty() || self.ids().any(|id| id.address == address && !self.muted.contains(id))
     }

@@ -1,4 +1,5 @@
-//! Builds the cluster view from both rings, and decides what this node publishes in each.
+//! Builds this node's view of the cluster from two gossip groups, and decides what the node publishes in each. The region ring has the
+//! members of one region, and the world ring the representatives of all regions.
 //!
 //! For its own region, a node relies on the region ring. For other regions it relies on their representatives: directly
 //! if it is a representative itself and in the world ring, otherwise through the representatives of its own region. A
@@ -42,23 +43,24 @@ use representative_role::RepresentativeRole;
 pub(super) use state_publisher::GossipKeyChange;
 use state_publisher::StatePublisher;
 
-/// The lower bits of an incarnation count how many times this process has entered a ring.
+/// The number of low bits in an incarnation number that count how many times this process has joined a gossip group.
 pub(super) const ENTRY_COUNT_BITS: u32 = 20;
 
 /// For how long a member that has left stays in the view.
 const LEFT_FOR: Duration = Duration::from_secs(20);
 
-/// The maximum number of gone members.
+/// The maximum number of this region's unresponsive members that a node remembers. The limit for other regions derives from it.
 const GONE_MAX: usize = 1_024;
 
-/// A member that is only named by others, without heartbeats, is ignored for this time.
+/// A cluster member that others mention in gossip, but whose heartbeats do not arrive, is ignored for this time.
 const NAMED_FOR: Duration = Duration::from_secs(5);
 
 pub(super) struct ViewBuilder {
     me: Arc<str>,
     info: MemberInfo,
-    /// This node's identifiers in the two rings; `None` while it is not in the ring.
+    /// This node's identifier in its region's gossip group; `None` while it is not in that group.
     region_id: Option<IncarnationId>,
+    /// This node's identifier in the cross-region gossip group; `None` while it is not in that group.
     world_id: Option<IncarnationId>,
     entered: Option<Instant>,
     pub(super) region: RingTable,
@@ -69,9 +71,9 @@ pub(super) struct ViewBuilder {
     early_forgotten: EarlyForgotten,
     /// Members that have announced on their link that they leave: the generation, and when.
     leaving_peers: BTreeMap<Arc<str>, (u64, Instant)>,
-    /// The linked peers and their regions; `None` until they are set.
+    /// The peers to which this node is connected, each with its region; `None` until they are set.
     linked: Option<BTreeMap<Arc<str>, Arc<str>>>,
-    /// Regions whose members have tried to reach this node in the world ring while it was not in it.
+    /// Regions whose members have tried to reach this node in the cross-region gossip group while it was not in it.
     contacting_regions: BTreeSet<Arc<str>>,
     region_publisher: StatePublisher,
     world_publisher: StatePublisher,
@@ -102,13 +104,13 @@ struct OtherRegionMember {
 pub(super) struct GossipActions {
     pub(super) region: Vec<GossipKeyChange>,
     pub(super) world: Vec<GossipKeyChange>,
-    /// Incarnations to mute in each ring; `None` if they have not changed.
+    /// The member incarnations to stop gossiping about, for each gossip group; `None` if they have not changed.
     pub(super) to_mute: Option<MutedIncarnations>,
-    /// Whether this node should be in the world ring.
+    /// Whether this node should be in the cross-region gossip group (the world ring).
     pub(super) in_world: bool,
-    /// The addresses of this region's other representatives.
+    /// The addresses of the other members that represent this region in cross-region gossip.
     pub(super) neighbours: Vec<SocketAddr>,
-    /// The addresses of this region's other representatives that are not heard in the world ring.
+    /// The addresses of the other members that represent this region, but whose heartbeats are missing in cross-region gossip.
     pub(super) missing_neighbours: Vec<SocketAddr>,
     pub(super) changed: bool,
     pub(super) conflict: Option<IdentityConflict>,
@@ -120,7 +122,7 @@ pub(super) struct MutedIncarnations {
     pub(super) world: BTreeSet<IncarnationId>,
 }
 
-/// Why this node cannot continue with its current incarnation.
+/// Why this node cannot keep its current identity in gossip: another run with its name has superseded it, or the cluster has forgotten it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum IdentityConflict {
     Superseded { generation: u64, alive: bool },
@@ -195,7 +197,7 @@ impl ViewBuilder {
         }
     }
 
-    /// Notes that this node has entered the region ring with this identifier.
+    /// Notes that this node has joined its region's gossip group with this identifier.
     pub(super) fn enters_region(&mut self, id: IncarnationId, now: Instant) {
         self.region.clear();
         self.entered = Some(now);
@@ -218,7 +220,7 @@ impl ViewBuilder {
         self.needs_update = true;
     }
 
-    /// Updates the view and decides what to publish.
+    /// Updates this node's view of the cluster and decides what to publish by gossip.
     pub(super) fn step(&mut self, now: Instant) -> GossipActions {
         let changed = self.region.take_changed() | self.world.take_changed() | std::mem::take(&mut self.needs_update);
         if !changed && self.next.is_some_and(|next| now < next) {
@@ -272,7 +274,7 @@ impl ViewBuilder {
         self.region_id.as_ref().map_or_else(|| self.ours[&self.me].member.generation, |id| id.incarnation >> ENTRY_COUNT_BITS)
     }
 
-    /// Builds the view from the collected state, with the version of the current one.
+    /// Builds the view of the cluster from the collected gossip state. It gets the version number of the current view.
     fn build_view(&self, other_regions: &OtherRegions) -> ClusterView {
         let mut view = ClusterView {
             version: self.view.version,
@@ -331,7 +333,7 @@ impl ViewBuilder {
         self.world.incarnations_of(name).any(|(_, status)| status.live)
     }
 
-    /// The actions if nothing changes.
+    /// Returns the instructions for the gossip task when the view of the cluster has not changed.
     fn unchanged_actions(&self) -> GossipActions {
         let neighbours = self.neighbours().map(|member| member.info.address).collect();
         let missing_neighbours =

@@ -7,7 +7,7 @@
 use super::{KeyId, KeyPurpose, Keyring};
 use std::sync::Arc;
 
-/// The keys of one purpose that another node reports.
+/// Which of the cluster's secret keys for one purpose another node holds, and which one it uses, as it reports them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeKeys {
     pub node: Arc<str>,
@@ -19,7 +19,7 @@ pub struct NodeKeys {
 pub enum RotationStep {
     /// All nodes hold and use the same single key. Adding another one begins a rotation.
     Add,
-    /// The rotation waits for these nodes, which have not completed the previous step.
+    /// The key rotation waits for these nodes, which have not completed the previous step.
     Wait {
         key: KeyId,
         nodes: Vec<Arc<str>>,

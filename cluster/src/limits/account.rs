@@ -1,4 +1,5 @@
-//! The owner's account of one key in its region: usage reports go in, grants come out.
+//! The account of one rate limit key, on the node that coordinates (owns) the key in its region. Nodes report their usage, and get grants
+//! that say what they may admit.
 //!
 //! The *level* is the bucket of all regions as this region sees it. It gains the rate. It loses what this region's
 //! nodes report, and what other regions are predicted to admit until they report. While a region is unreachable, the
@@ -24,63 +25,66 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The interval between two steps of an account in use.
+/// The interval between two updates of a rate limit key's account while the key is in use.
 const TICK: Duration = Duration::from_millis(20);
 
-/// Every node that reports gets a grant at least this often.
+/// Every node that reports usage of a rate limit key is told what it may admit (a grant) at least this often.
 const GRANT_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
-/// The minimum interval between two grants for a node, unless the grant is urgent.
+/// The minimum interval between two rate limit grants, which tell a node what it may admit, unless the grant is urgent.
 const GRANT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// While tokens are short, nodes that have not reported the key are told the level this often.
+/// While a rate limit key is short of tokens, nodes that have not reported usage of it are sent its bucket level this often.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The maximum interval between two steps of an account without requests.
+/// The maximum interval between two updates of a rate limit key's account while the key has no requests.
 const IDLE_STEP_MAX: Duration = Duration::from_secs(60);
 
-/// An account is closed after this time without reports, or once its bucket is full if that takes longer.
+/// A rate limit key's account is closed after this time without usage reports, or once its bucket is full if that takes longer.
 const CLOSE_AFTER: Duration = Duration::from_secs(5);
 
-/// For this time after opening, nodes keep the leases that they already have: the owner may not know all nodes yet.
+/// For this time after a rate limit key's account is opened, nodes keep their leases (assigned rates): the key's owner may not know all
+/// nodes yet.
 const LEARNING_TIME: Duration = Duration::from_millis(500);
 
-/// In how many seconds a surplus is handed out, and a debt is recovered.
+/// In how many seconds the surplus tokens in a rate limit's bucket are handed out to nodes.
 const SURPLUS_TIME: f64 = 0.25;
+/// In how many seconds a rate limit's debt (a negative bucket level) is recovered.
 const DEBT_TIME: f64 = 1.0;
-/// The seconds in which a surplus or a debt is corrected for limits so small that a node gets single tokens: there the level moves by
-/// chance, in both directions.
+/// The seconds in which a token surplus or debt is corrected for rate limits so small that a node gets single tokens: there the bucket
+/// level moves by chance, in both directions.
 const SPARSE_TIME: f64 = 0.35;
-/// The seconds in which a debt is recovered if several regions recover it at the same time and learn of it late.
+/// The seconds in which a rate limit's token debt is recovered if several regions recover it at the same time and learn of it late.
 const DEBT_TIME_SHARED: f64 = 2.0;
 
-/// A surplus of more seconds of the rate than `BURST_SURPLUS` counts as a burst. It is handed out within about
-/// `BURST_TIME` seconds, however much is requested.
+/// Surplus tokens in a rate limit's bucket count as a burst if they exceed this many seconds of the rate.
 const BURST_SURPLUS: f64 = 5.0;
+/// A burst of surplus rate limit tokens is handed out within about this many seconds, however much is requested.
 const BURST_TIME: f64 = 1.0;
 
-/// The part of the rate that may be withheld to recover a debt, and the part that may be added to it if other regions
-/// add some, too.
+/// The fraction of a limit's rate that may be withheld to recover a token debt.
 const WITHHELD_MAX: f64 = 0.5;
+/// The fraction of a limit's rate that may be added to hand out surplus tokens, if other regions add some, too.
 const ADDED_MAX: f64 = 0.3;
 
 /// The assumed delay of a message in seconds, when the buckets of two nodes are compared.
 const MESSAGE_DELAY: f64 = 0.05;
 
-/// Below this number of requested tokens per second, requests that arrive before the previous one has been reported are
-/// too rare to need leases.
+/// Below this demand, in tokens per second, a rate limit need not be divided among nodes by leases: requests rarely arrive before the
+/// previous one has been reported.
 pub const LEASE_DEMAND_MIN: f64 = 3.3;
 
-/// Leases exceed the last reported demand by this factor, so that growing demand is not refused.
+/// A node's lease (its assigned part of a rate limit) exceeds its last reported demand by this factor, so that growing demand is not
+/// refused.
 const LEASE_MARGIN: f64 = 1.15;
 const SHARE_MARGIN: f64 = 1.06;
 
-/// An unreachable region keeps its share for this time. After that it loses half of the rest in each half-life, and the
+/// An unreachable region keeps its share of a rate limit for this time. After that it loses half of the rest in each half-life, and the
 /// other regions get it.
 pub const SHARE_HELD_FOR: Duration = Duration::from_secs(60);
 pub const SHARE_HALF_LIFE: Duration = Duration::from_secs(30);
 
-/// What an account needs to know about the cluster.
+/// What the accounting of a rate limit key needs to know about the cluster.
 #[derive(Clone, Debug)]
 pub struct AccountContext {
     /// The number of regions, this one included.
@@ -89,10 +93,10 @@ pub struct AccountContext {
     pub unreachable_regions: BTreeMap<u32, Instant>,
     /// Live nodes in this region.
     pub live_nodes: usize,
-    /// The part of the region's share for the nodes that are reachable: [`super::reachable_share`].
+    /// The fraction of the region's rate limit share for the nodes that are reachable: [`super::reachable_share`].
     pub reachable_share: f64,
-    /// The fraction of the limit for the nodes that this node knows, if it has restarted and has not found all its former peers again. It
-    /// caps the share of limits with `partitioned = "keep"`.
+    /// The fraction of a rate limit for the nodes that this node knows, if it has restarted and has not found all its former peers again.
+    /// It caps the share of limits with `partitioned = "keep"`.
     pub share_beside_missed: Option<f64>,
     /// How many starts of nodes in other regions this node has seen.
     pub other_region_starts: u64,
@@ -100,15 +104,16 @@ pub struct AccountContext {
     pub lost_nodes: usize,
 }
 
-/// What one step of an account produces: the messages to send, and the time of the next step.
+/// What one update of a rate limit key's account produces: the messages to send, and the time of the next update.
 #[derive(Debug, Default)]
 pub struct AccountOutput {
     pub grants: Vec<(u32, LeaseGrant)>,
-    /// The report to send to the owners of the key in all other regions, if one is due.
+    /// The usage report for the nodes that coordinate this rate limit key in all other regions, if one is due.
     pub region_report: Option<RegionReport>,
-    /// The bucket's level, for nodes of the region that have not reported the key: they start from it when they get the first request.
+    /// The token bucket's level, for nodes of the region that have not reported the rate limit key: they start from it when they get the
+    /// first request.
     pub level_hint: Option<f32>,
-    /// When to call [`Account::step`] again; `None` if the account is to be closed.
+    /// When to call [`Account::step`] again; `None` if the rate limit key's account is to be closed.
     pub next_step_at: Option<Instant>,
 }
 
@@ -120,34 +125,37 @@ pub struct Account {
     opened_at: Instant,
     last_report_at: Instant,
     nodes: SmallMap<u32, NodeUsage>,
-    /// Owners of the key in other regions, by region and node. There may be two for one region while its nodes
-    /// disagree.
+    /// The usage reported by the nodes that own this rate limit key in other regions, by region and node. There may be two for one region
+    /// while its nodes disagree.
     regions: SmallMap<(u32, u32), RegionUsage>,
     /// The regions that are or recently were unreachable, each with the time when it was lost and the time when it was last seen to be
     /// unreachable.
     unreachable_regions: BTreeMap<u32, (Instant, Instant)>,
     saturated: bool,
-    /// Whether less than half of the rate is requested and more than half of the burst is left. Small errors do not matter then.
+    /// Whether less than half of the limit's rate is requested and more than half of its burst is left. Small errors do not matter then.
     far_from_limit: bool,
-    /// Whether some region or part of this region is unreachable, so that the level is that of this region's share.
+    /// Whether some region or part of this region is unreachable, so that the token bucket holds only this region's share of the rate
+    /// limit.
     partitioned: bool,
-    /// This region's part of the rate, and the part that it keeps when other regions are unreachable.
+    /// This region's fraction of the limit's rate.
     share: f64,
+    /// The fraction of the limit's rate that this region keeps when other regions are unreachable.
     minimum_share: MinimumShare,
-    /// Tokens charged for this region's usage since the account was opened.
+    /// Rate limit tokens charged for this region's usage since the key's account was opened.
     admitted: f64,
     admitted_totals: AdmittedTotals,
-    /// The start of `admitted_totals`; `None` while another node owns the key and gets the reports.
+    /// When `admitted_totals` began to count; `None` while another node owns the rate limit key and gets the usage reports.
     totals_since: Option<Instant>,
     last_region_report: Option<SentRegionReport>,
     last_hint_at: Option<Instant>,
-    /// Whether all nodes of the region report the key, or have been told the bucket's level.
+    /// Whether all nodes of the region report usage of the rate limit key, or have been told its bucket's level.
     all_informed: bool,
-    /// Whether, as far as this owner knows, all nodes of the other regions report the key or have been told the bucket's level.
+    /// Whether, as far as this node knows, all nodes of the other regions report usage of the rate limit key or have been told its bucket's
+    /// level.
     other_regions_informed: bool,
-    /// The total time in which nodes could admit up to half of the limit without reporting it.
+    /// The total time in which nodes could admit up to half of the rate limit without reporting it to the key's owner node.
     unreported_for: Duration,
-    /// Whether tokens have been charged since the last step, which other nodes and regions should learn of.
+    /// Whether rate limit tokens have been charged since the last update, which other nodes and regions should learn of.
     has_new_charges: bool,
     /// Tokens that were charged because one region reported a lower bucket level than its own usage explains. They are attributed to
     /// regions that have not reported yet, and offset against their first reports.
@@ -160,16 +168,17 @@ struct NodeUsage {
     admitted: u32,
     demand: f64,
     lease_rate: f64,
-    /// Tokens charged for the time since the last report, on the assumption that the node uses its lease.
+    /// Rate limit tokens charged in advance for the time since the node's last usage report, assuming that it uses its lease (assigned
+    /// rate).
     predicted: f64,
     last_report_at: Instant,
     sent: Option<(Instant, LeaseGrant)>,
-    /// Whether the node waits for a grant from this account.
+    /// Whether the node waits for a grant, which tells it what it may admit for this rate limit key.
     needs_grant: bool,
 }
 
 impl NodeUsage {
-    /// Tokens per second that the node admits under its lease, at its current demand.
+    /// Rate limit tokens per second that the node admits under its lease (assigned rate), at its current demand.
     fn admits(&self) -> f64 {
         let lease = self.sent.map_or(Lease::default(), |(_, grant)| grant.lease);
         if lease.portion > 0.0 { self.demand * f64::from(lease.portion) } else { self.demand.min(lease.rate.into()) }
@@ -205,7 +214,7 @@ impl Account {
         }
     }
 
-    /// Charges what a node has admitted. Late and repeated reports change nothing.
+    /// Charges the rate limit key's bucket for the tokens that a node reports as admitted. Late and repeated reports change nothing.
     pub fn apply_report(&mut self, stamp: ItemStamp, report: UsageReport, now: Instant) {
         let node = stamp.sender;
         if self.nodes.get(&node).is_some_and(|known| stamp.is_stale(known.stamp)) && !planted("late-words-count") {
@@ -253,7 +262,7 @@ impl Account {
         );
     }
 
-    /// Applies a changed rate or burst. The bucket keeps its fill percentage, and a debt takes as long to recover as before.
+    /// Applies a limit's changed rate or burst. The token bucket keeps its fill percentage, and a debt takes as long to recover as before.
     pub fn set_terms(&mut self, terms: RateTerms) {
         if terms != self.terms {
             let predicted_by_nodes: f64 = self.nodes.values_mut().map(|node| std::mem::take(&mut node.predicted)).sum();
@@ -264,13 +273,13 @@ impl Account {
         }
     }
 
-    /// Notes that another node owns the key now. Reports go to that node, so the totals start again if the key comes
-    /// back.
+    /// Notes that another node owns the rate limit key now. Usage reports go to that node, so the totals of admitted tokens start again if
+    /// the key comes back.
     pub fn lose_ownership(&mut self) {
         self.totals_since = None;
     }
 
-    /// Returns for how long the totals have been counted. Starts to count them if necessary.
+    /// Returns for how long the totals of admitted rate limit tokens have been counted. Starts to count them if necessary.
     fn totals_age(&mut self, now: Instant) -> Duration {
         if self.totals_since.is_none() {
             self.admitted_totals = AdmittedTotals::default();
@@ -278,7 +287,7 @@ impl Account {
         now.saturating_duration_since(*self.totals_since.get_or_insert(now))
     }
 
-    /// When to call [`Account::step`] after a report.
+    /// When to call [`Account::step`] after a report of rate limit usage.
     pub fn next_step_at(&self, now: Instant) -> Instant {
         if self.nodes.values().any(|node| node.needs_grant) || self.has_new_charges && self.is_small(1) {
             return now;
@@ -371,8 +380,8 @@ impl Account {
         output
     }
 
-    /// The interval until the next step of an account without requests: the time in which a quarter of a token is
-    /// gained, or less if a region report is due.
+    /// The interval until the next update of a rate limit key without requests: the time in which a quarter of a token is gained, or less
+    /// if a usage report to other regions is due.
     fn rest(&self, has_demand: bool, context: &AccountContext) -> Duration {
         if has_demand || context.regions > 1 && self.last_region_report.as_ref().is_none_or(|last| last.idle_reports < IDLE_REPORTS_MIN) {
             return REGION_REPORT_INTERVAL;
@@ -384,12 +393,12 @@ impl Account {
         self.terms
     }
 
-    /// Tokens in the bucket; negative if it is in debt.
+    /// Tokens in the rate limit key's bucket; negative if it is in debt.
     pub fn level(&self) -> f64 {
         self.level
     }
 
-    /// Whether the node reports requests for the key. It then gets grants and needs no hints.
+    /// Whether the node reports requests for the rate limit key. It is then told what it may admit, and needs no hints of the bucket level.
     pub fn is_reported_by(&self, node: u32) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.demand > 0.0)
     }
@@ -407,7 +416,7 @@ impl Account {
         if self.terms.partitioned == PartitionPolicy::Keep { context.share_beside_missed } else { None }
     }
 
-    /// Whether this region is limited to its share because others are unreachable.
+    /// Whether this region is limited to its share of the rate limit because others are unreachable.
     pub fn is_partitioned(&self) -> bool {
         self.partitioned
     }
@@ -437,7 +446,7 @@ impl Account {
         (demand, others)
     }
 
-    /// Advances the bucket's level to `now`, and computes this region's share of the rate.
+    /// Advances the token bucket's level to `now`, and computes this region's share of the limit's rate.
     fn advance(&mut self, demand: f64, others: &BTreeMap<u32, f64>, context: &AccountContext, now: Instant) {
         let RateTerms { rate, burst, carries_debt, .. } = self.terms;
         let passed = now.saturating_duration_since(self.at).as_secs_f64();
@@ -528,7 +537,7 @@ impl Account {
         total_demand > rate + self.level.max(0.0) / SURPLUS_TIME && !(alone && self.level >= 1.0)
     }
 
-    /// Computes the lease of each node.
+    /// Computes each node's lease: the part of the rate limit that it may admit without asking.
     fn leases(&self, demand: f64, shared: bool) -> BTreeMap<u32, Lease> {
         let rate = self.terms.rate;
         let heard = || self.nodes.iter().filter(|(_, node)| node.demand > 0.0);
@@ -563,14 +572,14 @@ impl Account {
         if self.terms.partitioned == PartitionPolicy::Keep { 1.0 } else { share_left_after(now.saturating_duration_since(since)) }
     }
 
-    /// Whether the limit is so small that single tokens matter: every node that may get the next request has to know of each token. That
-    /// also holds for a limit that one request may use up.
+    /// Whether the rate limit is so small that single tokens matter: every node that may get the next request has to know of each token.
+    /// That also holds for a limit that one request may use up.
     fn is_small(&self, nodes: usize) -> bool {
         self.terms.carries_debt || self.terms.rate < 5.0 && self.terms.burst < 4.0 * nodes.max(5) as f64
     }
 }
 
-/// Whether two leases differ by more than `part` of the first one.
+/// Whether two leases (parts of a rate limit assigned to a node) differ by more than the fraction `part` of the first one.
 fn differ(one: &Lease, other: &Lease, part: f32) -> bool {
     let by_request = [one, other].map(|lease| lease.portion > 0.0);
     let (mine, others) = if by_request == [true; 2] { (one.portion, other.portion) } else { (one.rate, other.rate) };

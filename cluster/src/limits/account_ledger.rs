@@ -10,7 +10,8 @@ use std::{
 
 #[derive(Debug)]
 pub struct AccountLedger {
-    /// The accounts by key. Each account has its own allocation, because the nodes of a map reserve space for more entries than they hold.
+    /// The account (usage state) of each rate limit key. Each account has its own allocation, because the nodes of a map reserve space for
+    /// more entries than they hold.
     accounts: BTreeMap<LimitKey, Box<LedgerEntry>>,
     schedule: BTreeSet<(Instant, LimitKey)>,
     accounts_max: usize,
@@ -25,7 +26,8 @@ struct LedgerEntry {
 }
 
 impl AccountLedger {
-    /// Creates a ledger with room for `accounts_max` accounts. Steps that can wait run in [rounds](super::next_round) counted from `epoch`.
+    /// Creates a ledger with room for the accounts of `accounts_max` rate limit keys. Updates that can wait run in
+    /// [rounds](super::next_round) counted from `epoch`.
     pub fn new(accounts_max: usize, epoch: Instant) -> Self {
         Self { accounts: BTreeMap::new(), schedule: BTreeSet::new(), accounts_max, rejected: 0, epoch }
     }
@@ -51,7 +53,7 @@ impl AccountLedger {
         self.accounts.is_empty()
     }
 
-    /// Returns the number of reports that were rejected because the ledger had no room for another account.
+    /// Returns the number of usage reports that were rejected because the ledger had no room for another rate limit key.
     pub fn rejected(&self) -> u64 {
         self.rejected
     }
@@ -94,7 +96,7 @@ impl AccountLedger {
         true
     }
 
-    /// Tells each account whose key this node no longer owns that it has lost the ownership.
+    /// Notifies the account (usage state) of each rate limit key that this node no longer owns.
     pub fn update_ownership(&mut self, mut is_owned: impl FnMut(u64) -> bool) {
         for (_, entry) in self.accounts.iter_mut().filter(|(limit_key, _)| !is_owned(limit_key.key)) {
             entry.account.lose_ownership();

@@ -1,5 +1,5 @@
-//! Follows which members may own keys, in this region and in others, and which regions are unreachable. `placement.rs` picks the owner of a key
-//! among them by a hash.
+//! Tracks which members may own (coordinate) limit keys, in this region and in others, and which regions are unreachable. `placement.rs`
+//! picks the owner of a key among them by a hash.
 
 use super::{AccountContext, placement, reachable_share};
 use crate::member::{ClusterView, Member, MemberLiveness, MemberState};
@@ -59,7 +59,7 @@ pub struct MissedNodes {
     pub regions: usize,
 }
 
-/// A member that gets limit messages.
+/// A cluster member as the recipient of messages about shared limits, such as usage reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LimitNode {
     pub name: Arc<str>,
@@ -70,12 +70,11 @@ pub struct LimitNode {
 
 #[derive(Debug, Default)]
 struct RegionOwners {
-    /// Members that may own a key. If the region is unreachable, these are the members that may own one once it is
-    /// back.
+    /// Members that may own (coordinate) a limit key. If the region is unreachable, these are the members that may own one once it is back.
     present: Vec<Arc<str>>,
     /// Since when the region is unreachable.
     unreachable_since: Option<Instant>,
-    /// A cache of the owner of each hash slot.
+    /// A cache of which member coordinates the limit keys in each hash slot.
     owners: BTreeMap<usize, Arc<str>>,
 }
 
@@ -138,7 +137,7 @@ impl KeyOwners {
         &self.own_region
     }
 
-    /// Updates the possible owners from a view of the cluster. Returns `false` if that view is already in use.
+    /// Updates which members may own (coordinate) limit keys, from a view of the cluster. Returns `false` if that view is already in use.
     pub fn apply_view(&mut self, view: &ClusterView, now: Instant) -> bool {
         if view.version == self.version {
             return false;
@@ -204,12 +203,12 @@ impl KeyOwners {
         self.regions.values().map(|region| region.present.len()).sum::<usize>().max(1)
     }
 
-    /// The nodes of this region that may own keys.
+    /// The nodes of this region that may own (coordinate) limit keys.
     pub fn nodes_in_region(&self) -> impl Iterator<Item = &Arc<str>> {
         self.regions.get(&self.own_region).into_iter().flat_map(|region| &region.present)
     }
 
-    /// The owner of the key in this node's region.
+    /// Returns the member that coordinates the limit key in this node's region.
     pub fn owner_in_region(&mut self, key: u64) -> Arc<str> {
         let region = Arc::clone(&self.own_region);
         self.owner_in(&region, key).unwrap_or_else(|| Arc::clone(&self.own_name))
@@ -258,7 +257,7 @@ impl KeyOwners {
         holders
     }
 
-    /// All reachable nodes that may own keys, this node included.
+    /// All reachable nodes that may own (coordinate) limit keys, this node included.
     pub fn reachable_nodes(&self) -> Vec<LimitNode> {
         let heard = self.regions.iter().filter(|(_, region)| region.unreachable_since.is_none());
         let nodes = heard.flat_map(|(name, region)| region.present.iter().map(|member| (member, *name != self.own_region)));
@@ -270,7 +269,7 @@ impl KeyOwners {
         LimitNode { name: Arc::clone(name), in_other_region: far, run_id: placement::member_id(name) ^ generation }
     }
 
-    /// The owner of the key in each other region.
+    /// Returns the member that coordinates the limit key in each other region.
     pub fn owners_in_other_regions(&mut self, key: u64) -> Vec<Arc<str>> {
         let others: Vec<Arc<str>> = self.regions.keys().filter(|region| **region != self.own_region).cloned().collect();
         others.iter().filter_map(|region| self.owner_in(region, key)).collect()

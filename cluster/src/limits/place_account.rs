@@ -21,21 +21,21 @@ use std::{
 /// A flag in the `limit` field of a report: the concurrency limit is exact.
 pub const EXACT: u32 = 1 << 31;
 
-/// Reports and grants are repeated at this interval, so that lost ones do no harm.
+/// The usage reports and slot grants of a concurrency limit are repeated at this interval, so that lost ones do no harm.
 pub const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The concurrency slots of a node that is not heard of for this long count as free.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// How long the slots of a key stay divided among nodes after the key last asked for more than its limit.
+/// How long the slots of a concurrency limit key stay divided among nodes after the key last asked for more than its limit.
 const DIVIDED_FOR: Duration = Duration::from_secs(5);
 
 /// How long a node that takes over a concurrency limit key, whose slots are divided among nodes, waits before it changes their shares. By
 /// then all nodes have reported their shares to it.
 const TAKEOVER_WAIT: Duration = Duration::from_millis(700);
 
-/// A key's slots are divided among nodes once the requests beyond the limit add up to this many seconds for each node that has some. Nodes
-/// count at different instants, so that a sum is often too high for a moment.
+/// The slots of a concurrency limit key are divided among nodes once the requests beyond the limit add up to this many seconds for each
+/// node that has some. Nodes count at different instants, so that a sum is often too high for a moment.
 const EXCESS_SECONDS_PER_NODE: f64 = 0.2;
 
 /// The time constant, in seconds, with which admitted and refused requests are forgotten.
@@ -53,14 +53,14 @@ const STEP_MAX: Duration = Duration::from_millis(50);
 pub struct PlaceAccount {
     limit: u32,
     is_exact: bool,
-    /// The reports and grants of each node, by member id.
+    /// Each node's reported requests in flight and the concurrency slots granted to it, by member id.
     claims: BTreeMap<u64, NodeClaim>,
     opened_at: Instant,
     decided_at: Instant,
     /// The recently admitted and refused requests at all nodes, as decaying counts.
     admitted: f64,
     refused: f64,
-    /// The requests beyond the limit, integrated over time in seconds.
+    /// The requests beyond the concurrency limit, integrated over time in seconds.
     excess: f64,
     division: Option<Division>,
 }
@@ -69,20 +69,21 @@ pub struct PlaceAccount {
 struct Division {
     begins: Instant,
     ends: Instant,
-    /// The slots that are handed out in addition to the limit.
+    /// The request slots that are handed out to nodes in addition to the concurrency limit.
     spare: f64,
 }
 
-/// What the owner of a key knows of one node's requests in flight and of its share.
+/// What the node that coordinates a concurrency limit key knows of one node's requests in flight and of its share of the slots.
 #[derive(Debug, Default)]
 struct NodeClaim {
     report: PlaceReport,
     reported_at: Option<Instant>,
     grant: PlaceGrant,
     granted_at: Option<Instant>,
-    /// While slots are divided: the most requests that the node can have in flight, whichever grants have reached it.
+    /// While a concurrency limit's slots are divided among nodes: the most requests that the node can have in flight, whichever grants have
+    /// reached it.
     reserved: u32,
-    /// Whether the node has its share from another owner, or from this one before a restart.
+    /// Whether the node got its share of the concurrency limit from another owner node of the key, or from this one before a restart.
     is_inherited: bool,
 }
 
@@ -179,12 +180,12 @@ impl PlaceAccount {
         self.claims.len()
     }
 
-    /// Whether the grants for this key may change with time alone, without a new report.
+    /// Whether the slots granted to nodes for this concurrency limit key may change with time alone, without a new usage report.
     pub fn is_changing(&self) -> bool {
         self.is_divided() || self.excess > 0.0
     }
 
-    /// Whether no node reports the key, and no node has a restricted share.
+    /// Whether no node reports usage of the concurrency limit key, and no node has a restricted share of its slots.
     pub fn is_idle(&self) -> bool {
         self.claims.values().all(|claim| claim.reported_at.is_none() && claim.grant.share == UNRESTRICTED)
     }
@@ -201,7 +202,7 @@ impl PlaceAccount {
         }
     }
 
-    /// Begins, prolongs or ends the division of slots among nodes, and adjusts the number of spare slots.
+    /// Begins, prolongs or ends the division of a concurrency limit's slots among nodes, and adjusts the number of spare slots.
     fn follow_demand(&mut self, nodes: usize, now: Instant) {
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.decided_at, now));
         let step = elapsed.min(STEP_MAX).as_secs_f64();
@@ -230,14 +231,15 @@ impl PlaceAccount {
         }
     }
 
-    /// Grants no slots to the nodes that have no share. During a takeover, a node that has just started would otherwise take slots that the
-    /// others still have.
+    /// Grants no concurrency slots to the nodes that have no share. While the limit key moves to a new owner node, a node that has just
+    /// started would otherwise take slots that the others still have.
     fn stop_nodes_without_share(&mut self, now: Instant) -> Vec<(u64, PlaceGrant)> {
         let without_share = self.claims.iter_mut().filter(|(_, claim)| claim.reported_at.is_some() && !claim.report.grant.is_divided);
         without_share.filter_map(|(node, claim)| Some((*node, claim.grant(0, true, now)?))).collect()
     }
 
-    /// Returns the next share of each node: its fair part of the slots in `places`, as far as other nodes have given them up.
+    /// Returns each node's next share of a concurrency limit: its fair part of the slots in `places`, as far as other nodes have given them
+    /// up.
     fn divided_shares(&self, places: u64) -> Vec<u32> {
         let claims: Vec<&NodeClaim> = self.claims.values().collect();
         // Places that cannot be divided evenly stay where they are. Those of an exact limit go round, because no node has a spare one.

@@ -12,12 +12,12 @@ pub const HASH_SLOTS: usize = 1 << HASH_SLOT_BITS;
 
 pub const HASH_SLOT_BITS: u32 = 10;
 
-/// The slot of a key's hash.
+/// Maps the hash of a limit key to its hash slot, which determines the member that coordinates the key.
 pub fn hash_slot(key: u64) -> usize {
     (key >> (64 - HASH_SLOT_BITS)) as usize
 }
 
-/// Returns the position of the member that owns the slot; `None` if there are no members.
+/// Returns the index of the member that coordinates the limit keys in this hash slot; `None` if there are no members.
 pub fn owner<'a>(slot: usize, members: impl IntoIterator<Item = &'a str>) -> Option<usize> {
     let scored = members.into_iter().enumerate().map(|(at, name)| (score(slot, name), name, at));
     scored.max().map(|(.., at)| at)

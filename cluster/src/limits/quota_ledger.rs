@@ -78,7 +78,7 @@ impl QuotaAccount {
         self.used.get(&member).copied().unwrap_or_default()
     }
 
-    /// The usage of all members except this one.
+    /// Returns how much of the quota all cluster members except `member` have used.
     pub fn used_by_others(&self, member: u64) -> u64 {
         self.total() - self.used_by(member)
     }
@@ -166,7 +166,7 @@ impl QuotaLedger {
         self.0.get_mut(limit_key)
     }
 
-    /// Returns the account of a key and creates it if necessary; `None` if there is no room.
+    /// Returns the account (usage counters) of a quota key and creates it if necessary; `None` if there is no room.
     pub fn get_or_open(&mut self, limit_key: LimitKey) -> Option<&mut QuotaAccount> {
         if self.0.len() >= QUOTA_ACCOUNTS_MAX && !self.0.contains_key(&limit_key) {
             return None;

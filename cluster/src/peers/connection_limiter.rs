@@ -7,8 +7,9 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionLimits {
-    /// The limits on connections that have not been authenticated yet: in total, and from one address.
+    /// The limit on all peer connections that have not been authenticated yet.
     pub handshaking: usize,
+    /// The limit on peer connections from one address that have not been authenticated yet.
     pub handshaking_per_address: usize,
     /// The limits on connections without a certificate, which may only enrol. The limit per address keeps one address from taking all
     /// slots.
@@ -38,8 +39,8 @@ impl ConnectionLimiter {
         Self { limits, handshaking: BTreeMap::new(), anonymous: BTreeMap::new(), authenticated: BTreeMap::new() }
     }
 
-    /// Counts a connection in a stage, and returns whether there was room for it. Each `true` must be followed by a
-    /// [`ConnectionLimiter::leave`] with the same stage.
+    /// Counts a peer connection in a stage of its setup, such as the handshake, and returns whether there was room for it. Each `true` must
+    /// be followed by a [`ConnectionLimiter::leave`] with the same stage.
     pub(super) fn enter(&mut self, stage: &ConnectionStage) -> bool {
         match stage {
             ConnectionStage::Handshaking(ip) => {

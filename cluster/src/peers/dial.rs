@@ -1,4 +1,4 @@
-//! Dials targets and seeds as long as they are wanted, and makes single calls.
+//! Connects to cluster peers and seed addresses for as long as links to them are wanted, and makes one-off RPCs to peers.
 
 use super::{
     AskReply, AskRequest, EnrolReply, EnrolRequest, FailedLink, PeersInner, WantedLinks,

@@ -98,7 +98,7 @@ impl LinkClock {
         now.saturating_duration_since(self.heard)
     }
 
-    /// The shortest round trip of the last few beats.
+    /// Returns the shortest round-trip time of the last few heartbeats.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         self.best().map(|sample| sample.round_trip)
     }
@@ -114,7 +114,7 @@ impl LinkClock {
         self.samples.iter().rev().min_by_key(|sample| sample.round_trip)
     }
 
-    /// Returns the microseconds since the link began, plus one: zero means "none" in a beat.
+    /// Returns the microseconds since the peer link began, plus one: zero means "none" in a heartbeat.
     fn reading(&self, now: Instant) -> u64 {
         micros(now.saturating_duration_since(self.began)).saturating_add(1)
     }

@@ -1,11 +1,11 @@
-//! Why a link has ended or was never set up, and the words for it.
+//! Why a link to a cluster peer has ended or was never set up, and the messages that say so.
 
 use super::hello;
 use proto::{Reason, frame::FrameKind};
 use std::{fmt, time::Duration};
 use tonic::Status;
 
-/// Why a link has ended.
+/// Why a link to a cluster peer has ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LinkEndReason {
     /// The peer announced that it leaves.

@@ -239,7 +239,7 @@ impl LinkSession {
         }
     }
 
-    /// Passes on the frames that are still on their way on a replaced link.
+    /// Delivers the frames that still arrive on a peer link after another link to the same peer has replaced it.
     async fn finish_replaced(&mut self, link: &Link) {
         self.state.end(None);
         let listening = async {

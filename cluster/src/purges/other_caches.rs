@@ -19,7 +19,7 @@ const HOPS_MAX: u64 = 3;
 /// node's own.
 const TOLD_MAX: usize = 4;
 
-/// How long the digests of a silent peer still count.
+/// How long the digests of cached routes that a peer has sent still count after it falls silent.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
 /// The digests of cached routes that each peer has sent, and when it sent them.
@@ -39,7 +39,8 @@ impl OtherCaches {
         self.0.retain(|_, (_, heard)| now < *heard + REMEMBERED_FOR);
     }
 
-    /// Returns the digests that this node sends to its peers, as pairs of hops and digest. `own` is 0 if this node has no cache.
+    /// Returns the digests of cached routes that this node sends to its peers, as pairs of hop count and digest. `own` is 0 if this node
+    /// has no cache.
     pub fn told(&self, own: u64) -> Vec<(u64, u64)> {
         let heard = self.digests().map(|(hops, digest)| (hops + 1, digest));
         let mut told: Vec<_> = heard.chain([(0, own)]).filter(|(hops, digest)| *hops < HOPS_MAX && *digest != 0).collect();
@@ -55,8 +56,8 @@ impl OtherCaches {
         positions.extend(told);
     }
 
-    /// Summarises the cached routes of other members: 0 if none has a cache, their digest if all have the same, and otherwise a digest that
-    /// no node has.
+    /// Summarises which routes other cluster members cache: 0 if none has a cache, the digest of those routes if all have the same, and
+    /// otherwise a digest that no node has.
     pub fn summary(&self) -> u64 {
         self.digests().map(|(_, digest)| digest).reduce(|all, digest| if all == digest { all } else { u64::MAX }).unwrap_or(0)
     }

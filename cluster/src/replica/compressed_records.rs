@@ -18,13 +18,14 @@ use zstd::{
 /// The zstd compression level: the fastest that still finds similarities between records.
 const LEVEL: i32 = 1;
 
-/// The size in bytes of the blocks in which a compressed leaf is stored. On average a leaf wastes half of one.
+/// The size in bytes of the blocks in which the compressed records of a hash tree leaf are stored. On average a leaf wastes half of one.
 const BLOCK: usize = 512;
 
-/// The bytes in front of a record in a leaf: its id and length.
+/// The size of the header in front of each replicated record in a hash tree leaf: the record's id and length.
 const ENTRY_HEADER: usize = size_of::<RecordId>() + size_of::<usize>();
 
-/// The encoded records of one leaf, by id. Their versions are computed when needed, because hashes do not compress.
+/// The encoded replicated records in one leaf of the hash tree, by id. Their versions are computed when needed, because hashes do not
+/// compress.
 pub(super) type LeafRecords = BTreeMap<RecordId, Bytes>;
 
 pub(super) struct CompressedRecords {
@@ -34,8 +35,8 @@ pub(super) struct CompressedRecords {
     codec: RefCell<LeafCodec>,
 }
 
-/// Compresses and decompresses leaves. Its buffers are reused, which saves a tenth of the memory while many single
-/// records arrive.
+/// Compresses and decompresses the replicated records of hash tree leaves. Its buffers are reused, which saves a tenth of the memory while
+/// many single records arrive.
 struct LeafCodec {
     compressor: Compressor<'static>,
     decompressor: Decompressor<'static>,
@@ -43,15 +44,16 @@ struct LeafCodec {
     packed: Vec<u8>,
 }
 
-/// A compressed leaf in blocks of equal size. Leaves grow slowly, and the freed blocks of one fit any other.
+/// The replicated records of one hash tree leaf, compressed and stored in blocks of equal size. Leaves grow slowly, and the freed blocks of
+/// one fit any other.
 #[derive(Clone, Default)]
 struct CompressedLeaf {
     blocks: Box<[Box<[u8; BLOCK]>]>,
-    /// The compressed and the uncompressed length of the leaf, in bytes.
+    /// The compressed and the uncompressed length of the records in this hash tree leaf, in bytes.
     lengths: (usize, usize),
 }
 
-/// Reads several records in order, and decompresses each leaf only once.
+/// Reads several replicated records in order, and decompresses each hash tree leaf (a batch of records) only once.
 pub(super) struct LeafReader<'a> {
     held: &'a CompressedRecords,
     last: Option<(u16, LeafRecords)>,
@@ -111,7 +113,7 @@ impl CompressedRecords {
         leaves.flat_map(|at| self.leaf(at))
     }
 
-    /// Decompresses a leaf so that it can be changed.
+    /// Decompresses the replicated records in a leaf of the hash tree, so that they can be changed.
     pub(super) fn open(&mut self, at: u16) -> &mut LeafRecords {
         if self.open.0 != at {
             let codec = self.codec.get_mut();

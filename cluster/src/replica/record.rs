@@ -1,4 +1,4 @@
-//! One record, and how two versions of it are merged.
+//! One replicated record, and how two versions of it are merged.
 
 use crate::{hybrid_clock::Hlc, planted};
 use aws_lc_rs::digest;
@@ -17,7 +17,7 @@ use std::{
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId(pub [u8; 16]);
 
-/// The type of a record. Unknown kinds of later releases are stored and passed on.
+/// The type of a replicated record, such as an API key or an audit entry. Unknown kinds of later releases are stored and passed on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RecordKind(pub u32);
 
@@ -33,14 +33,14 @@ impl RecordKind {
     pub const SIGNING_KEY: Self = Self(4);
     /// A token of this cluster that was revoked before it expired.
     pub const REVOKED_TOKEN: Self = Self(5);
-    /// The latest change that one node has made of one document of the configuration.
+    /// The kind of replicated record that holds one node's latest change to one configuration document.
     pub const DOCUMENT: Self = Self(6);
-    /// An account with an ACME CA, or the certificate of one name.
+    /// The kind of replicated record that holds an account with an ACME CA, or the certificate of one host name.
     pub const ACME: Self = Self(7);
     /// A node's latest report on the messages in its queues.
     pub const BACKLOG: Self = Self(8);
 
-    /// How long records of this kind are kept if they do not end; `None` means for ever.
+    /// How long replicated records of this kind are kept if they are not deleted; `None` means for ever.
     pub(super) fn lasts(self) -> Option<Duration> {
         let days = match self {
             Self::AUDIT => 90,
@@ -60,7 +60,8 @@ impl RecordKind {
 pub struct Record {
     pub id: RecordId,
     pub kind: RecordKind,
-    /// The parts of the record that are changed independently, by number. Of two changes to a group the later one counts.
+    /// The field groups of the replicated record, which are changed independently, by number. Of two changes to a group the later one
+    /// counts.
     pub groups: BTreeMap<u32, RecordGroup>,
     /// The record's tombstone, if it was ended (deleted). It is permanent once it is set, whatever other changes there are.
     pub end: Option<RecordEnd>,
@@ -69,11 +70,11 @@ pub struct Record {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordGroup {
     pub stamp: Hlc,
-    /// The node that wrote this version of the group.
+    /// The node that wrote this version of a replicated record's field group.
     pub origin: Arc<str>,
     /// The operator who requested the change.
     pub author: Arc<str>,
-    /// The stamps of the earlier versions that this one replaced, newest first, at most eight.
+    /// The timestamps of the field group's earlier versions that this one replaced, newest first, at most eight.
     pub before: Vec<Hlc>,
     pub content: Bytes,
 }
@@ -113,8 +114,9 @@ impl RecordId {
 }
 
 impl RecordGroup {
-    /// The order that decides between two edits: whether the edit replaced an earlier one, then the stamp, then any property that all nodes
-    /// see alike. Creating a client a second time, without knowledge of the first, therefore does not undo changes made to the first one.
+    /// The order that decides between two edits of a replicated record: whether the edit replaced an earlier one, then the timestamp, then
+    /// any property that all nodes see alike. Creating a client a second time, without knowledge of the first, therefore does not undo
+    /// changes made to the first one.
     fn rank(&self) -> (bool, Hlc, &Arc<str>, &Bytes, &Arc<str>, &[Hlc]) {
         (!self.before.is_empty(), self.stamp, &self.origin, &self.content, &self.author, &self.before)
     }
@@ -126,7 +128,7 @@ impl RecordGroup {
         self.before.contains(&other.stamp) || forgotten
     }
 
-    /// Returns the next version of this group, with new content and a later stamp.
+    /// Returns the next version of this field group of a replicated record, with new content and a later timestamp.
     pub fn followed_by(&self, content: Bytes, origin: Arc<str>, author: Arc<str>, wall: SystemTime) -> Self {
         let before = std::iter::once(self.stamp).chain(self.before.iter().copied()).take(BEFORE_MAX).collect();
         Self { stamp: Hlc::after(Some(self.stamp), wall), origin, author, before, content }
@@ -138,7 +140,7 @@ impl Record {
         self.groups.get(&group).map(|group| &group.content)
     }
 
-    /// The time of the latest change.
+    /// Returns the timestamp of the latest change to this replicated record.
     pub fn stamp(&self) -> Hlc {
         self.groups.values().map(|group| group.stamp).chain(self.end.as_ref().map(|end| end.stamp)).max().unwrap_or_default()
     }
@@ -182,7 +184,7 @@ impl Record {
         (joined, lost)
     }
 
-    /// A hash of the record's state. For an ended record it only covers the end, because the content may be removed at
+    /// A hash of the replicated record's state. For a deleted record it only covers the tombstone, because the content may be removed at
     /// any time.
     pub(super) fn version(&self) -> u128 {
         let mut context = digest::Context::new(&digest::SHA256);

@@ -169,7 +169,7 @@ impl Backup {
         self.records.len()
     }
 
-    /// Returns how many more bytes of `files` the backup can hold and still be readable.
+    /// Returns how many more bytes of usage and queue files (`files`) fit into the backup before it is too large to be read back.
     pub fn room(&self) -> usize {
         // For their names, and for content that grows when it is compressed.
         (BACKUP_MAX - BACKUP_MAX / 32).saturating_sub(self.encoded_len())
@@ -249,7 +249,7 @@ fn read(disk: &Arc<dyn Disk>, folder: &Path, name: &str) -> Result<StoredRecords
     if disk.stamp(&file).is_err() { Ok(StoredRecords::new()) } else { RedbFile::new(disk.clone(), file).read() }
 }
 
-/// The authenticated part of the first line: everything except the checksum, which is computed last.
+/// The authenticated part of a backup file's header line: everything except the checksum, which is computed last.
 fn authenticated_part(head: &BackupHeader) -> Result<Vec<u8>, BackupError> {
     serde_json::to_vec(&(FORMAT, &head.label, head.rounds, &head.salt)).map_err(|_| BackupError::Damaged)
 }

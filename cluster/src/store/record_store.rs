@@ -1,4 +1,4 @@
-//! Stores the records of a replica. They have their own file because there may be many, and so that problems with it do
+//! Stores this node's copy of the replicated records. They have their own file because there may be many, and so that problems with it do
 //! not affect the node's identity.
 
 use super::{KeyValueStore, StoreError, add_checksum, redb, verify_checksum};
@@ -21,7 +21,7 @@ const LOST: &str = "lost/";
 /// The file in which a node stores the replicated records. Every call may block.
 pub struct RecordStore {
     store: Option<Box<dyn KeyValueStore>>,
-    /// The error, if any, because of which no record can be written.
+    /// The storage error, if any, because of which no replicated record can be written to disk.
     trouble: Option<StoreError>,
 }
 
@@ -135,12 +135,13 @@ impl LoadedExtras {
     }
 }
 
-/// Returns the name under which a lost edit is stored. Names sort by time, so that the oldest edits come first.
+/// Returns the name under which a lost edit (a record edit overwritten by a concurrent one) is stored. Names sort by time, so that the
+/// oldest edits come first.
 fn name_of(lost: &LostEdit) -> String {
     format!("{LOST}{:016x}/{}/{}", lost.group.stamp.to_bits(), lost.id, lost.number)
 }
 
-/// Encodes a lost edit as a record with a single group.
+/// Encodes an edit that a concurrent one has overwritten, as a replicated record with a single field group.
 fn written(lost: &LostEdit) -> Bytes {
     let groups = BTreeMap::from([(lost.number, lost.group.clone())]);
     Record { id: lost.id, kind: lost.kind, groups, end: None }.encode()

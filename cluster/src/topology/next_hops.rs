@@ -39,7 +39,8 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
     hops
 }
 
-/// The maximum number of peers to try. Each one that does not answer costs a second or more.
+/// The maximum number of peers to try as relays for a request to another cluster member. Each one that does not answer costs a second or
+/// more.
 const HOPS_MAX: usize = 4;
 
 #[cfg(test)]

@@ -21,7 +21,8 @@ use std::{
 /// The minimum number of documents for an incremental update. With fewer, checking all of them is as fast.
 pub(super) const DOCUMENTS_MIN: usize = 8;
 
-/// The maximum number of runs of the checks in one incremental update. Each run may find further neighbours of the changed documents.
+/// The maximum number of validation passes in one incremental configuration update. Each pass may find further documents that have to be
+/// checked with the changed ones.
 const RUNS_MAX: usize = 4;
 
 /// After this many incremental updates, all documents are checked again, which lets the cache forget what is no longer used.
@@ -37,7 +38,8 @@ pub(super) struct Latest {
 }
 
 impl Latest {
-    /// Keeps a configuration as the base of incremental updates, if it can be one. Must be called right after its assembly.
+    /// Keeps a configuration as the base of incremental updates, if it can be one. Must be called right after it was built from its
+    /// documents.
     pub(super) fn of(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
         let is_plain = !outcome.has_moved_problems && outcome.loaded.gateway.as_ref()?.objects.is_none();
         let whole = is_plain.then(|| Assembled::of(outcome, cache))??;
@@ -217,7 +219,8 @@ impl Latest {
     }
 }
 
-/// Whether a problem would be reported at its second location, because only that is in a document that is being changed.
+/// Whether a problem with two source locations would be reported at the second, because only that is in a configuration document that is
+/// being changed.
 fn is_moved(problem: &ConfigProblem, changed: &[Arc<str>]) -> bool {
     let is_changed = |place: &crate::SourceLocation| place.document().is_some_and(|document| is_among(changed, document));
     problem.also.iter().any(is_changed) && !is_changed(&problem.place)

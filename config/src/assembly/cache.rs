@@ -1,6 +1,6 @@
-//! Keeps documents that have been read and checked, and decides which of them can be used again.
+//! Caches configuration documents that have been read and checked, and decides which of them can be used again.
 //!
-//! Drafts are checked in turn with what is served, so a few versions of each document are kept.
+//! Proposed changes are checked in turn with what is served, so a few versions of each document are kept.
 
 use super::amendment::Latest;
 use crate::{
@@ -19,7 +19,7 @@ use std::{
 
 /// How many checked versions of one configuration document are cached: the served one, one on trial, and a draft.
 const VERSIONS_MAX: usize = 3;
-/// A cached version of a document is forgotten after this many assemblies that did not use it.
+/// A cached version of a configuration document is forgotten after this many full builds of the configuration that did not use it.
 const UNUSED_MAX: u64 = 16;
 
 #[derive(Default)]
@@ -27,13 +27,13 @@ pub(super) struct DocumentCache {
     /// The path of the node's own configuration file and the external inputs read for it. The cache is cleared when these change, because
     /// any document may then be judged differently.
     own: (PathBuf, ExternalInputs),
-    /// The checked versions of each document, by its name. The version that was used last comes first.
+    /// The checked versions of each configuration document, by its name. The version that was used last comes first.
     versions: HashMap<Arc<str>, Vec<CheckedDocument>, SegmentHashBuilder>,
     pub(super) file_numbers: FileNumbers,
     assemblies: u64,
     /// The last complete configuration, from which the next one may be built incrementally.
     pub(super) latest: Option<Box<Latest>>,
-    /// How many times the whole cache has been cleared.
+    /// How many times the whole cache of checked configuration documents has been cleared.
     pub(super) resets: u64,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct DocumentCache {
 pub(super) struct CheckedDocument {
     pub(super) content: Arc<DocumentContent>,
     pub(super) inputs: ExternalInputs,
-    /// Whether the document `main` had `[redis]` when this document was checked.
+    /// Whether the configuration document `main` had `[redis]` when this document was checked.
     pub(super) has_redis: bool,
     pub(super) hash: u64,
     pub(super) findings: Findings,
@@ -51,7 +51,8 @@ pub(super) struct CheckedDocument {
 }
 
 impl DocumentCache {
-    /// Begins an assembly. Clears the cache if the node's own file or its inputs have changed, or if file numbers are running out.
+    /// Begins a build of the configuration. Clears the cache of checked documents if the node's own file or its inputs have changed, or if
+    /// the numbers that identify source files are running out.
     pub(super) fn begin(&mut self, own: PathBuf, inputs: ExternalInputs) {
         let own = (own, inputs);
         if self.own != own || self.file_numbers.is_running_out() {
@@ -64,7 +65,7 @@ impl DocumentCache {
         *self = Self { resets: self.resets + 1, ..Self::default() };
     }
 
-    /// The version of a document that was used last.
+    /// Returns the most recently used version of a configuration document in the cache.
     pub(super) fn last_used(&self, name: &str) -> Option<&CheckedDocument> {
         self.versions.get(name)?.first()
     }
@@ -73,8 +74,8 @@ impl DocumentCache {
         self.versions.remove(name);
     }
 
-    /// Takes a cached version of a document out of the cache if reading and checking it again would give the same result. `has_redis` is
-    /// `None` for `main`, which decides that.
+    /// Takes a cached version of a configuration document out of the cache if reading and checking it again would give the same result.
+    /// `has_redis` is `None` for the document `main`, which decides whether there is Redis.
     pub(super) fn take(&mut self, document: &Document, has_redis: Option<bool>, source: &RecordingSource<'_>) -> Option<CheckedDocument> {
         let versions = self.versions.get_mut(&document.name)?;
         let fits = |known: &CheckedDocument| {
@@ -84,12 +85,13 @@ impl DocumentCache {
         Some(CheckedDocument { content: Arc::clone(&document.content), ..known })
     }
 
-    /// Returns the checked definitions of each cached version of a document.
+    /// Returns the services, limits and other definitions of each cached version of the configuration document `name`.
     pub(super) fn parts(&self, name: &str) -> impl Iterator<Item = &Part> {
         self.versions.get(name).into_iter().flatten().map(|known| &known.part)
     }
 
-    /// Ends an assembly, and caches the documents that it has used. Only an assembly of all documents (`is_of_all`) evicts unused versions.
+    /// Ends a build of the configuration, and caches the documents that it has used. Only a build from all documents (`is_of_all`) evicts
+    /// unused versions.
     pub(super) fn end<'d>(&mut self, used: impl Iterator<Item = (&'d Document, CheckedDocument)>, is_of_all: bool) {
         self.assemblies += u64::from(is_of_all);
         for (document, checked) in used.filter(|(_, checked)| !checked.findings.has_errors()) {

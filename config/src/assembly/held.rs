@@ -15,13 +15,13 @@ use std::{
     sync::Arc,
 };
 
-/// What an assembly may fall back on when a document cannot be served in its current version.
+/// What a node may fall back on when a configuration document cannot be served in its current version.
 #[derive(Clone, Copy)]
 pub struct Fallbacks<'a> {
     /// The configuration that the node serves now.
     pub served: &'a GatewayConfig,
-    /// Documents of which the node could not prepare a part, with the reason. A document that is listed twice has also failed in its kept
-    /// version.
+    /// Configuration documents of which the node could not prepare a part, with the reason. A document that is listed twice has also failed
+    /// in the previous version to which it fell back.
     pub unprepared: &'a [(Arc<str>, String)],
     /// The documents that are being changed, sorted by name. An error in one of them is an error of the whole configuration.
     pub changed: &'a [Arc<str>],
@@ -35,7 +35,8 @@ impl HeldDocuments {
         self.documents.entry(document.into()).and_modify(|held| held.state = HeldState::Closed).or_insert(first);
     }
 
-    /// Makes each document that has caused one of these errors fall back by one step. Returns `false` if that cannot help.
+    /// Makes each configuration document that has caused one of these errors fall back by one step: to its served version, or else to
+    /// answering 503. Returns `false` if that cannot help.
     pub(super) fn lower_causes(&mut self, problems: &[ConfigProblem], fallbacks: Fallbacks<'_>) -> bool {
         let mut causes: BTreeMap<&str, Vec<&ConfigProblem>> = BTreeMap::new();
         for error in problems.iter().filter(|problem| problem.is_error()) {
@@ -63,7 +64,8 @@ impl HeldDocuments {
         involved.min_by_key(|document| (!self.is(document, HeldState::Kept), !is_among(changed, document)))
     }
 
-    /// Returns the documents to assemble: each kept document in its served version, and all others in their current one.
+    /// Returns the configuration documents to build from: the served version of each that has fallen back to it, and the current version of
+    /// all others.
     pub(super) fn versions<'d>(&self, documents: &'d [Document], served: &GatewayConfig) -> Cow<'d, [Document]> {
         if self.is_empty() {
             return documents.into();

@@ -19,15 +19,16 @@ pub(super) struct Outline {
 pub struct NewerProtection {
     /// The documents that are not served in their current version.
     outdated: BTreeSet<Arc<str>>,
-    /// The outdated documents for which the node cannot tell what they protect.
+    /// The configuration documents that are served in an outdated version, and whose access restrictions the node cannot determine.
     unknown: BTreeSet<Arc<str>>,
     current: Option<GatewayConfig>,
-    /// The routes that the served version protects at least as strictly as the current one.
+    /// The routes whose access checks in the served, outdated configuration are at least as strict as in the current one.
     covered: HashSet<RouteId>,
 }
 
 impl NewerProtection {
-    /// Compares the protection of two configurations: `outlines` has that of the served documents, then that of the current ones.
+    /// Compares the access restrictions of two configurations: `outlines` has the configuration of the served documents, then that of the
+    /// current ones.
     pub(super) fn new(outdated: BTreeSet<Arc<str>>, outlines: Option<[Outline; 2]>) -> Self {
         let Some([served, current]) = outlines else {
             return Self { unknown: outdated.clone(), outdated, current: None, covered: HashSet::new() };
@@ -47,7 +48,8 @@ impl NewerProtection {
         self.unknown.contains(MAIN_DOCUMENT)
     }
 
-    /// Whether the served `route` must refuse this request, because the current version of its document may protect the request more.
+    /// Whether the served `route` must refuse this request, because the current version of its configuration document, which the node
+    /// cannot serve, may restrict access more.
     pub fn closes(&self, route: &Route, request: &RoutingRequest<'_>) -> bool {
         let depends_on = |documents: &BTreeSet<Arc<str>>, route: &Route| {
             documents.contains(MAIN_DOCUMENT) || route.place.document().is_some_and(|document| documents.contains(document))

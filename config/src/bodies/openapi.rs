@@ -51,7 +51,7 @@ pub struct ApiDocument {
     /// The path of the document's first server URL, without a slash at the end.
     pub server_path: String,
     pub operations: Vec<ApiOperation>,
-    /// Messages about the parts of the document that have not become operations.
+    /// Messages about the parts of the OpenAPI document that have not become operations.
     pub skipped: Vec<String>,
     pub rules: DocumentRules,
     hash: u64,

@@ -39,7 +39,8 @@ pub struct BodyTemplate {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TemplateFailure {
     OutOfFuel,
-    /// The values do not fit what the template does with them. `what` is for callers, `place` for operators.
+    /// The input values do not fit what the body template does with them. The message `what` is for callers, the location `place` for
+    /// operators.
     Values {
         what: String,
         place: String,

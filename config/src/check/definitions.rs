@@ -1,4 +1,4 @@
-//! The parts that routes refer to by name, and which of them are used.
+//! The services, limits and other definitions that routes refer to by name, and which of them are used.
 
 use super::{NamedTables, api::ApiDefinition, queue::QueueDefinition};
 use crate::{
@@ -41,7 +41,7 @@ pub(super) struct Definitions<T> {
 /// The named definitions of one kind, such as services or limits, that a set of routes refers to.
 pub(super) struct Uses<T> {
     pub(super) definitions: Vec<Definition<T>>,
-    /// Whether the routes use all definitions of the kind, so that adding one changes them.
+    /// Whether the routes use all definitions of this kind, such as all auth providers, so that adding one changes them.
     pub(super) are_all: bool,
 }
 
@@ -117,7 +117,7 @@ impl<T> Definitions<T> {
         r.header_names.include(&self.all[index].header_names);
     }
 
-    /// Returns the definitions that were resolved since the last call.
+    /// Returns the definitions, such as services or limits, that were looked up by name since the last call.
     pub(super) fn take_uses(&mut self) -> Uses<T> {
         let definitions = std::mem::take(&mut self.resolved).into_iter().map(|index| self.all[index].clone()).collect();
         Uses { definitions, are_all: std::mem::take(&mut self.were_all_resolved) }

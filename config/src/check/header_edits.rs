@@ -50,7 +50,7 @@ pub(super) fn kept_headers(names: &SpannedList<Arc<str>>, r: &mut ConfigReader<'
     names.iter().map(|name| name.to_ascii_lowercase().into()).collect()
 }
 
-/// Collects without spare capacity, which every route would keep.
+/// Collects into a `Vec` without spare capacity, which would otherwise waste memory in every route.
 fn fitted<T>(items: impl Iterator<Item = T>) -> Vec<T> {
     items.collect::<Box<[T]>>().into_vec()
 }

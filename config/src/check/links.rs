@@ -1,4 +1,4 @@
-//! Says in which ways the checks of one document depend on others, so that a change need not be checked with all of them.
+//! Says in which ways the checks of one configuration document depend on others, so that a change need not be checked with all of them.
 
 use super::{Part, limit, loops};
 use crate::{ListenerConfig, Route};
@@ -9,16 +9,16 @@ pub(crate) enum Link {
     /// The document defines a service or a limit of this name.
     Defines(Arc<str>),
     Uses(Arc<str>),
-    /// The document has a route whose id is this string with a number appended.
+    /// The configuration document has a route whose id is this string with a number appended.
     Numbers(Arc<str>),
     /// The document has a route with `cors`, which ends the warning that all other routes lack it.
     HasCors,
     /// The document has a service with pods, which needs `[kubernetes]`.
     HasPods,
-    /// The document has something that is checked against all routes or all of its kind, or that is listed once for the whole
+    /// The configuration document has something that is checked against all routes or all of its kind, or that is listed once for the whole
     /// configuration.
     ConcernsAll,
-    /// The document has a service that leads back to this gateway, and so perhaps to any route.
+    /// The configuration document has a service that leads back to this gateway, and so perhaps to any route.
     MayLoop,
 }
 

@@ -1,4 +1,5 @@
-//! Checks the sections of the node's own file that no document can have, and decides what becomes of its shared ones.
+//! Checks the sections of the node's own file that no configuration document can have, and decides whether the file's shared sections, such
+//! as routes, are used.
 
 use super::{
     Definitions, SharedTables, acme, allowances, cluster, config_settings, first, key_vault, node, object_settings, operators, single,
@@ -43,7 +44,8 @@ pub(crate) struct NodeSections {
 pub(super) enum Operators {
     /// The operators use the same providers as routes, which have not been checked yet.
     Shared(SpannedList<OperatorTable>),
-    /// The operators have providers apart from those of documents, so that no document can lock operators out or make new ones.
+    /// The admin API's operators have auth providers apart from those of configuration documents, so that no document can lock operators
+    /// out or make new ones.
     Own(Vec<Arc<AuthProvider>>),
 }
 

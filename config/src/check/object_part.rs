@@ -68,7 +68,7 @@ pub struct RouteExtras {
     pub takes_defaults: bool,
     pub is_of_ingress: bool,
     pub refusal: Option<RouteRefusal>,
-    /// The weighted backends of the route. If there are any, they replace its split, whose services they name.
+    /// The weighted backends of the Kubernetes route. If there are any, they replace its traffic split, whose services they name.
     pub shares: Vec<ShareDraft>,
     pub hash_by: Option<String>,
     /// Whether CORS allows every origin, with credentials.
@@ -109,7 +109,7 @@ pub struct CheckedPart {
 /// The configuration tables that were generated from a Kubernetes object, without a source text. The span of each value begins at its
 /// position among all values.
 pub struct PartValues<'v> {
-    /// A stand-in document that gives these tables a name, and has an empty main file.
+    /// A stand-in configuration document that gives a name to the tables generated from a Kubernetes object. It has an empty main file.
     pub document: &'v Document,
     pub files: &'v Arc<ObjectFiles>,
     pub root: DeTable<'v>,
@@ -117,7 +117,8 @@ pub struct PartValues<'v> {
 }
 
 impl PartValues<'_> {
-    /// The position of the value that a problem is about. Each value counts as a line.
+    /// Returns the index of the value that a problem is about, among those generated from a Kubernetes object. Each value counts as a
+    /// source line.
     pub fn position(place: &SourceLocation) -> usize {
         place.line as usize - 1
     }

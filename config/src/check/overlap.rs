@@ -164,7 +164,7 @@ pub(super) fn check_plaintext_routes(drafts: &[&RouteDraft], listeners: &Definit
     }
 }
 
-/// Returns whether two routes of a group want different spellings of its path.
+/// Returns whether two case-sensitive routes, whose paths are otherwise the same, differ in letter case.
 fn differ_in_case(a: &RouteMatcher, b: &RouteMatcher) -> bool {
     !a.ignores_case && !b.ignores_case && PathShape::of(a).literals().ne(PathShape::of(b).literals())
 }

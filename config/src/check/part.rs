@@ -1,4 +1,4 @@
-//! The shared sections of one source, checked as far as that needs no other source.
+//! The routes, services and other shared sections of one configuration file or document, checked as far as that needs no other.
 
 use super::{
     Definitions, NamedTables,
@@ -31,7 +31,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// What one source adds to a configuration: the node's own file, or a document. It can be part of any number of configurations.
+/// The routes, services and other definitions from one source: the node's own file, or a configuration document. They can be part of any
+/// number of configurations.
 pub(crate) struct Part {
     pub(super) services: Vec<Definition<ServiceConfig>>,
     pub(super) limits: Vec<Definition<Limit>>,
@@ -52,9 +53,9 @@ pub(crate) struct Part {
     pub(super) wanted_ids: Vec<WantedId>,
     /// The `[[route]]` tables. They take several times the memory of routes, so they are kept only until routes are first built.
     route_tables: Option<Vec<Spanned<RouteTable>>>,
-    /// The document from which the route tables can be read again.
+    /// The configuration document from which the `[[route]]` tables can be read again.
     document: Option<Document>,
-    /// The routes as they were built for earlier configurations, the latest first.
+    /// The routes of this file or document as they were built for earlier configurations, the latest first.
     pub(super) built: Vec<BuiltRoutes>,
 }
 
@@ -92,8 +93,8 @@ impl Part {
         };
     }
 
-    /// Takes over the definitions of another version of the document that have not changed, so that what was built with them stays as it
-    /// is.
+    /// Shares the unchanged services, limits and providers with another version of the configuration document, so that what was built with
+    /// them stays as it is.
     pub(crate) fn share_equal_definitions(&mut self, other: &Self) {
         share(&mut self.services, &other.services);
         share(&mut self.limits, &other.limits);

@@ -19,13 +19,13 @@ const CACHE_MAX: usize = 8 << 20;
 /// Position in the pattern after some bytes of a path.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum PatternPosition {
-    /// Before the slash of a segment.
+    /// Before the slash that begins the path segment with this index.
     Slash(usize),
-    /// Within the literal of a segment, after this number of bytes.
+    /// Within a literal path segment: its index, and the number of bytes matched so far.
     Literal(usize, usize),
-    /// Within a captured segment; whether it has any byte yet.
+    /// Within a captured path segment: its index, and whether it has any byte yet.
     Capture(usize, bool),
-    /// Within the catch-all, after this number of the bytes that it has to begin with.
+    /// Within the catch-all at the end of the path pattern, after this many bytes of its required prefix.
     Rest(usize),
 }
 

@@ -18,7 +18,8 @@ use crate::{
 use http::Method;
 use std::{collections::BTreeSet, sync::Arc};
 
-/// The maximum number of differing builds kept for the routes of one source. A draft of `main` must not evict the routes being served.
+/// The maximum number of differing builds cached for the routes of one configuration file or document. Checking a proposed change to the
+/// document `main` must not evict the routes being served.
 const BUILDS_MAX: usize = 2;
 
 /// Builds or reuses the routes of all files and documents, and returns those without errors, each with an `index` of its own.

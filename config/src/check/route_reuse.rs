@@ -39,7 +39,7 @@ pub(super) struct RouteInputs {
 pub(super) enum DefaultsInEffect {
     None,
     Known(Arc<DefaultsIdentity>),
-    /// The defaults cannot be compared with those of another configuration.
+    /// The `[defaults]` for routes cannot be compared with those of another configuration.
     Unknown,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct DefaultsIdentity {
 }
 
 impl RouteInputs {
-    /// Returns the defaults and the definitions that routes have resolved since the last call.
+    /// Returns the `[defaults]` in effect, and the services, limits and other definitions that routes have looked up since the last call.
     pub(super) fn take(defaults: &DefaultsInEffect, known: &mut ConfigDefinitions) -> Self {
         Self {
             defaults: defaults.clone(),
@@ -70,7 +70,7 @@ impl RouteInputs {
 }
 
 impl BuiltRoutes {
-    /// The services and limits that the routes name.
+    /// Returns the names of the services and limits that these built routes refer to.
     pub(super) fn used_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let RouteInputs { services, limits, .. } = &self.inputs;
         services.definitions.iter().map(|it| &it.name).chain(limits.definitions.iter().map(|it| &it.name))
@@ -89,7 +89,8 @@ impl BuiltRoutes {
             && are_valid(processors)
     }
 
-    /// Whether these routes can be reused: building them again would give the same routes, apart from references to replaced definitions.
+    /// Whether these cached routes can be reused in a new configuration: building them again would give the same routes, apart from
+    /// references to replaced definitions.
     pub(super) fn fits(&self, ids: &[RouteId], defaults: &DefaultsInEffect, known: &ConfigDefinitions) -> bool {
         let RouteInputs { defaults: before, services, limits, providers, apis, queues, processors, has_limit_none } = &self.inputs;
         let same_defaults = match (before, defaults) {
@@ -110,7 +111,7 @@ impl BuiltRoutes {
             && are_alike(processors, &known.processors, |a, b| a.config.eq_ignoring_place(&b.config))
     }
 
-    /// Returns these routes for reuse in a configuration that they fit, pointing at its definitions.
+    /// Returns these cached routes for reuse in a compatible configuration, pointing at its services, limits and other definitions.
     pub(super) fn use_again(mut self, defaults: &DefaultsInEffect, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Self {
         let RouteInputs { services, limits, providers, apis, queues, processors, .. } = &mut self.inputs;
         if !(are_same(services, &known.services) && are_same(limits, &known.limits) && are_same(providers, &known.providers)) {

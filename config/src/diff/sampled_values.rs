@@ -1,7 +1,7 @@
-//! Finds out whether a draft asks something new about the values of requests, such as claims and headers.
+//! Finds out whether a draft (a proposed configuration) tests request values, such as claims and headers, in a new way.
 //!
-//! The impact names the callers that a draft would refuse. By a few drafts with other constants, it would tell any such value. So a viewer
-//! is shown no impact for such a draft.
+//! The impact report names the callers that a draft would refuse. A few drafts with different constants would reveal any such value. So an
+//! operator with the viewer role is shown no impact report for such a draft.
 
 use crate::{GatewayConfig, ParameterPlace, Route, VersionSource};
 use std::{cell::LazyCell, collections::HashSet};

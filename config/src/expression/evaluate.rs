@@ -51,7 +51,7 @@ impl Expression {
     }
 }
 
-/// Resolves the identifiers that `compile` has generated to their values.
+/// Resolves the identifiers that `compile` has generated in a CEL expression to their values.
 struct Names<'a> {
     expression: &'a Expression,
     request: &'a dyn RequestInputs,

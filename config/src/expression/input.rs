@@ -41,7 +41,8 @@ pub enum InputValue<'a> {
     Texts(&'a [Arc<str>]),
     Json(&'a serde_json::Value),
     Missing,
-    /// The input is present but has no single value. The string ends a sentence about it, such as "is sent more than once".
+    /// The CEL expression's input is present but has no single value. The string ends a sentence about it, such as "is sent more than
+    /// once".
     Unclear(&'static str),
     /// Neither the input's value nor its presence can be determined for this request.
     Unknown(&'static str),

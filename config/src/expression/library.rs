@@ -21,9 +21,11 @@ use std::{
 pub(super) const MATCHES: &str = "@matches";
 /// The internal function that adds the size of a value to the [`Work`] and returns the value.
 pub(super) const COUNT: &str = "@count";
-/// The identifier of the [`Work`], and the prefixes of the numbered identifiers of inputs and patterns.
+/// The generated CEL identifier of the [`Work`], which counts the cost of an evaluation.
 pub(super) const WORK: &str = "@w";
+/// The prefix of the numbered CEL identifiers that are generated for request inputs.
 pub(super) const INPUT: &str = "@i";
+/// The prefix of the numbered CEL identifiers that are generated for regular expressions.
 pub(super) const PATTERN: &str = "@p";
 
 /// The bytes of work that each entry of a list or map counts as, in addition to its content.
@@ -48,7 +50,7 @@ pub(super) static ROOT: LazyLock<Context<'static, 'static>> = LazyLock::new(|| C
 #[derive(Clone, Debug)]
 pub(super) struct Pattern(pub(super) regex::Regex);
 
-/// The bytes that an evaluation has read and made so far.
+/// The cost of one evaluation of a CEL expression: the bytes that it has read and created so far.
 #[derive(Debug, Default)]
 pub(super) struct Work(AtomicUsize);
 

@@ -34,7 +34,7 @@ pub struct AdminToken {
 /// Gives roles to operators whose token has these claims.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct OperatorRule {
-    /// The provider that verifies the token.
+    /// The auth provider that verifies the operator's token.
     pub auth: ProviderName,
     /// The values that the operator's token must have, by claim name.
     pub claims: BTreeMap<Arc<str>, RequiredValues>,
@@ -52,7 +52,7 @@ pub enum AdminRole {
     Metrics,
     /// Reads all endpoints of the admin API.
     Viewer,
-    /// Manages clients and API keys.
+    /// The admin role that manages clients and API keys.
     ClientAdmin,
     /// Changes the documents of the cluster's configuration, and reads all endpoints of the admin API.
     ConfigAdmin,

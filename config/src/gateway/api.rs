@@ -75,7 +75,7 @@ impl Serialize for VersionSource {
 #[derive(Clone, Debug)]
 pub struct RouteVersions {
     pub api: Arc<ApiConfig>,
-    /// The sources that apply to this route.
+    /// The places in a request, such as its path or a header, that may name the API version on this route.
     pub sources: Vec<VersionSource>,
     /// One variant of the route for each API version, in the order of `api.versions`.
     pub routes: Vec<Arc<Route>>,

@@ -83,7 +83,7 @@ pub enum AuthRule {
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum AuthMethod {
-    /// Keys that shoal has issued or imported.
+    /// API keys that shoal has issued or imported.
     ApiKey,
     /// Tokens signed by an issuer (JWT).
     #[serde(rename = "jwt")]
@@ -167,7 +167,7 @@ pub struct TokenPolicy {
     /// cached.
     #[serde(skip)]
     pub is_of_login: bool,
-    /// Whether endpoints receive the token.
+    /// Whether the caller's JWT is forwarded to upstream endpoints.
     pub forward: bool,
     /// The names of the claims that hold the client, scopes, roles, plan and audience. Each is `None` if the default claim is used.
     pub claims: ClaimNames,
@@ -212,7 +212,7 @@ impl TokenAlgorithm {
     }
 }
 
-/// Where the keys come from that verify tokens.
+/// Where the keys come from that verify JWTs.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TokenKeySource {
@@ -222,12 +222,12 @@ pub enum TokenKeySource {
     Configuration(Arc<str>),
     /// The address of a key set.
     Url(Arc<str>),
-    /// A file with a key set.
+    /// A file with a JSON Web Key Set (JWKS).
     File(PathBuf),
     /// A file with a public key or certificate in PEM.
     PublicKey(PathBuf),
     Secret(Secret),
-    /// A secret of bytes, in base64.
+    /// A binary HMAC secret for verifying JWTs, in base64.
     Base64Secret(Secret),
     /// The keys with which the cluster signs its own tokens.
     Cluster,
@@ -243,7 +243,7 @@ impl TokenKeySource {
     }
 }
 
-/// Which issuers are accepted.
+/// Which JWT issuers are accepted.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TokenIssuer {
@@ -304,15 +304,15 @@ impl EntraCloud {
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct ExternalAuthPolicy {
     pub protocol: ExternalAuthProtocol,
-    /// Where the service is asked: `http://host:port/path`.
+    /// The URL of the external auth service: `http://host:port/path`.
     pub url: Arc<str>,
-    /// The timeout for the whole exchange with the service, including connecting.
+    /// The timeout for the whole exchange with the external auth service, including connecting.
     #[serde(serialize_with = "super::serialize_duration")]
     pub timeout: Duration,
-    /// Request headers that the service receives. Empty for all.
+    /// Request headers that the external auth service receives. Empty for all.
     #[serde(serialize_with = "super::header_names")]
     pub request_headers: Vec<HeaderName>,
-    /// Headers of the service's answer that the endpoint receives. The caller's own are removed.
+    /// Headers of the external auth service's response that the upstream endpoint receives. The caller's own are removed.
     #[serde(serialize_with = "super::header_names")]
     pub endpoint_headers: Vec<HeaderName>,
     /// The name in the service's response for each of `endpoint_headers` that is renamed.

@@ -38,7 +38,7 @@ pub enum JsonSetValue {
     /// A constant value for a JSON field, already serialized as JSON.
     Fixed(Arc<str>),
     Template(ValueTemplate),
-    /// Text from the environment or a file.
+    /// A string for a JSON field that comes from an environment variable or a file, and is treated as a secret.
     External(Secret),
     List(Vec<JsonSetValue>),
     Object(Vec<(Arc<str>, JsonSetValue)>),
@@ -110,7 +110,7 @@ pub struct RouteOperation {
 }
 
 impl RouteDocument {
-    /// The part of a path that the document describes. `None` if the path does not begin with the base.
+    /// The part of a request path that the OpenAPI document describes. `None` if the path does not begin with the base path.
     pub fn below_base<'p>(&self, path: &'p str) -> Option<&'p str> {
         let rest = self.base.iter().try_fold(path, |rest, wanted| {
             let rest = rest.strip_prefix('/')?;

@@ -43,11 +43,11 @@ pub struct ClusterTls {
 /// An address at which other nodes may be found.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum SeedAddress {
-    /// One node.
+    /// The host and port of a single seed node.
     Host { host: Arc<str>, port: u16 },
-    /// Each address of the name is a node.
+    /// A DNS name, each of whose addresses is a seed node.
     Dns { name: Arc<str>, port: u16 },
-    /// Each SRV record is a node.
+    /// A DNS name, each of whose SRV records is a seed node.
     Srv { name: Arc<str> },
 }
 

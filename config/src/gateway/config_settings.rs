@@ -1,4 +1,4 @@
-//! Where a node takes the shared part of its configuration from, and how a change is tried.
+//! Where a node takes the shared part of its configuration from, and how a change is tried on some nodes before all serve it.
 
 use crate::{Allowances, format_duration};
 use serde::{Serialize, Serializer};
@@ -8,7 +8,7 @@ use std::{fmt, sync::Arc, time::Duration};
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct ConfigSettings {
     pub source: ConfigOrigin,
-    /// The trial stages, in the order in which a change passes them. Empty if changes are not tried.
+    /// The canary stages, in the order in which a configuration change passes them. Empty if changes have no canary rollout.
     pub trial: Vec<TrialStage>,
     /// The files, variables and other resources of this node that configuration documents may use. Empty if the configuration is made
     /// without documents.
@@ -28,9 +28,9 @@ impl ConfigSettings {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConfigOrigin {
-    /// The node's own file and its includes.
+    /// The shared configuration comes from the node's own file and its includes.
     File,
-    /// The documents that the cluster keeps.
+    /// The shared configuration comes from the documents that are stored in the cluster.
     Cluster,
 }
 

@@ -74,7 +74,7 @@ pub enum SecretPlace {
 /// The identity that Azure gives a machine or an app.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct ManagedIdentity {
-    /// The application that the token is for.
+    /// The application that the Azure access token is for.
     pub resource: Arc<str>,
     /// The client id of a user-assigned identity. `None` for the system-assigned identity.
     pub client_id: Option<Arc<str>>,

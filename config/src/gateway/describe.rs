@@ -13,15 +13,15 @@ use std::{fmt, sync::Arc};
 
 /// The route settings that its JSON description masks or leaves out, but that a reload must still compare to detect a change.
 pub(crate) struct UndescribedKeys<'r> {
-    /// The route's providers, of which the description has only the names.
+    /// The route's auth providers, of which its JSON description has only the names.
     pub(crate) providers: &'r [Arc<AuthProvider>],
     pub(crate) version_routes: &'r [Arc<Route>],
-    /// The request rewrite, whose secret header and query values the description masks.
+    /// The request rewrite, whose secret header and query values the route's JSON description masks.
     pub(crate) request: &'r RequestRewrite,
     pub(crate) response: &'r ResponseRewrite,
-    /// The route's rules. The description masks conditions that have a value from a variable.
+    /// The route's rules. Its JSON description masks conditions that have a value from a variable.
     pub(crate) rules: &'r Option<Arc<RouteRules>>,
-    /// The route's timeouts. The description does not say whether `first_byte` is written.
+    /// The route's timeouts. Its JSON description does not say whether `first_byte` is set explicitly.
     pub(crate) deadlines: &'r Option<Box<Deadlines>>,
     pub(crate) is_max_body_written: bool,
 }

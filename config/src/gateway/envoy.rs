@@ -11,7 +11,7 @@ pub struct EnvoyMatch {
     pub descriptor: Vec<DescriptorEntry>,
     pub verdict: Option<FixedVerdict>,
     pub replaces: Vec<LimitName>,
-    /// Whether a descriptor's hits report usage that has already happened.
+    /// Whether the hits of an Envoy rate limit descriptor report usage that has already happened.
     pub reported: bool,
     /// Whether the limit matches only Envoy descriptors that carry a rate limit override equal to this limit's rate.
     pub by_override: bool,
@@ -54,7 +54,7 @@ pub struct EnvoyRate {
 }
 
 impl EnvoyMatch {
-    /// The entries whose values make the key of a bucket.
+    /// Returns the Envoy descriptor entries whose values form the key of a rate limit bucket.
     pub fn counted(&self) -> impl Iterator<Item = &DescriptorEntry> {
         self.descriptor.iter().filter(|entry| entry.is_counted)
     }

@@ -20,7 +20,7 @@ pub struct GrpcTranscoding {
     pub proto_names: bool,
 }
 
-/// Where the definitions of the methods are.
+/// Where the Protobuf definitions of a service's gRPC methods come from.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProtoSource {
@@ -30,7 +30,7 @@ pub enum ProtoSource {
     DescriptorSet(PathBuf),
     /// The definitions are fetched from the endpoints by gRPC server reflection (`grpc.reflection`).
     Reflection,
-    /// No definitions are available, so callers that send JSON cannot be served.
+    /// No Protobuf definitions are available, so callers that send JSON cannot be served.
     Unknown,
 }
 

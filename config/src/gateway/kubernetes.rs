@@ -60,7 +60,7 @@ pub struct PodEndpoints {
 }
 
 impl PodEndpoints {
-    /// Endpoints with default weight, priority and place.
+    /// Creates the endpoints for the pods of a Service, with the default weight, priority, region and zone.
     pub fn new(service: KubernetesService, port: KubernetesServicePort, tls: bool) -> Self {
         Self { service, port, tls, weight: 1, region: None, zone: None, priority: 0, drain: false }
     }

@@ -107,7 +107,7 @@ impl Limit {
 #[serde(rename_all = "snake_case")]
 pub enum LimitBackend {
     Memory,
-    /// In Redis, and in the nodes while Redis does not answer.
+    /// The limit is counted in Redis, and in the nodes while Redis does not answer.
     Redis,
 }
 
@@ -124,9 +124,9 @@ pub struct StrictMode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StrictScope {
-    /// One member in each region decides.
+    /// One member in each region decides whether the strict limit admits a request.
     Region,
-    /// One member decides for the whole cluster.
+    /// One member decides for the whole cluster whether the strict limit admits a request.
     Cluster,
 }
 
@@ -140,7 +140,7 @@ pub enum PartitionPolicy {
     Keep,
     /// Each node admits the whole limit.
     Local,
-    /// Nodes admit nothing. For strict limits only.
+    /// Nodes that a network partition cuts off from the deciding node admit no requests. For strict limits only.
     Deny,
 }
 
@@ -185,7 +185,7 @@ pub enum LimitMode {
     Shadow,
 }
 
-/// What happens to requests without a value for the key.
+/// What happens to requests without a value for a limit's key, such as a missing header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MissingKeyPolicy {

@@ -50,7 +50,7 @@ pub struct ListenerConfig {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct HttpsRedirect {
     pub port: u16,
-    /// 301, 302, 303, 307 or 308.
+    /// The HTTP status of the redirect: 301, 302, 303, 307 or 308.
     pub status: u16,
 }
 

@@ -48,7 +48,7 @@ pub enum ClientAssertion {
         key: PathBuf,
     },
     WorkloadIdentity {
-        /// The file with the signed token. Each node may have a different one.
+        /// The file with the signed workload identity token. Each node may have a different one.
         #[serde(skip)]
         token_file: PathBuf,
     },

@@ -16,7 +16,7 @@ use std::{
 /// Members that fell silent within this time of each other may be behind the same partition.
 const TOGETHER: Duration = Duration::from_secs(30);
 
-/// For this time other members may still name a dead one by gossip.
+/// How long other cluster members may still mention a dead member in their gossip.
 const NAMED_AFTERWARDS: Duration = Duration::from_secs(15 * 60);
 
 /// Returns the members of this region that can be forgotten: they have been gone for their `forget_after` time, and more members are in
@@ -46,7 +46,7 @@ impl EarlyForgotten {
         self.0.insert(name, (incarnation, now));
     }
 
-    /// Removes members that are back, and those that no member reports any more.
+    /// Removes members from the list of forgotten ones if they are alive again, or if gossip can no longer mention them.
     pub(super) fn update(&mut self, region: &RingTable, now: Instant) {
         let is_back = |name: &Arc<str>| region.incarnations_of(name).any(|(_, status)| status.live);
         self.0.retain(|name, (_, at)| now < *at + NAMED_AFTERWARDS && !is_back(name));

@@ -8,8 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The records of a dead representative are used for this time, until the next one has published what only the dead one
-/// had published.
+/// How long the membership records gossiped by a region's dead representative stay in use, so that its successor has time to publish what
+/// only the dead one had published.
 const ECHO_FOR: Duration = Duration::from_secs(10);
 
 /// All nodes notice the death of a member within this time.
@@ -17,28 +17,29 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct OtherRegions {
-    /// The record of each member of another region, and the representative that it comes from.
+    /// The gossiped membership record of each member of another region, and the regional representative that it comes from.
     pub(super) records: BTreeMap<Arc<str>, (MemberRecord, Arc<str>)>,
-    /// The member records that this node may relay into its region: those that it receives directly, and those that no other representative
-    /// relays any more.
+    /// The gossiped membership records that this node may relay into its region: those that it receives directly, and those that no other
+    /// representative of the region relays any more.
     pub(super) to_pass_on: BTreeMap<Arc<str>, MemberRecord>,
-    /// Records about other regions that other live representatives pass on into this region.
+    /// Membership records of other regions that this region's other live representatives relay into it by gossip.
     pub(super) passed_on: BTreeMap<Arc<str>, MemberRecord>,
-    /// Records about this region that its other representatives publish in the world ring, if they are also heard in
-    /// the region ring.
+    /// Membership records of this region that its other representatives publish in cross-region gossip, if these are also heard in the
+    /// region's own gossip.
     pub(super) own_region_records: BTreeMap<Arc<str>, MemberRecord>,
-    /// Records about this region from representatives that are not heard in the region ring: they represent another part of a split region.
+    /// Membership records of this region from representatives that are not heard in its own gossip group: they are on the other side of a
+    /// network partition.
     pub(super) partitioned_records: BTreeMap<Arc<str>, MemberRecord>,
-    /// Members of this region that are heard through other regions, but not in the region ring: the region is split. A representative
-    /// relays to its side of the partition what it learns about the other side in the world ring.
+    /// Members of this region that are heard through other regions, but not in its own gossip group: the region is split. A representative
+    /// relays to its side of the partition what it learns about the other side in cross-region gossip.
     pub(super) neighbours: BTreeMap<Arc<str>, (MemberRecord, Arc<str>)>,
     /// The representatives of each other region that this node hears directly.
     pub(super) representatives: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
-    /// The regions that any member of this region hears.
+    /// The regions from which any member of this region receives gossip.
     heard: BTreeSet<Arc<str>>,
-    /// The regions that were heard before this node entered its ring again.
+    /// The regions that were reachable before this node rejoined its region's gossip group.
     resumed: BTreeSet<Arc<str>>,
-    /// The regions that members of this region hear in the world ring, whether or not they pass records on.
+    /// The regions that members of this region hear in cross-region gossip, whether or not they relay membership records.
     noticed: BTreeSet<Arc<str>>,
     hears: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
     health: BTreeMap<Arc<str>, BTreeMap<Arc<str>, ServiceHealth>>,
@@ -135,7 +136,7 @@ impl OtherRegions {
         heard
     }
 
-    /// Whether a member of the region fell silent in the world ring so recently that others may not have noticed.
+    /// Whether a member of the region fell silent in cross-region gossip so recently that others may not have noticed.
     fn just_lost(builder: &ViewBuilder, region: &Arc<str>, now: Instant) -> bool {
         let lost = |status: &IncarnationStatus| !status.is_present() && status.quiet_for(now).max(status.over_for(now)) < NOTICED_WITHIN;
         builder
@@ -144,7 +145,7 @@ impl OtherRegions {
             .any(|(_, status)| status.published.static_info.as_ref().is_some_and(|base| base.region == *region) && lost(status))
     }
 
-    /// The other members that pass on records into this region.
+    /// Returns the other members that relay membership records into this region by gossip.
     fn passing(builder: &ViewBuilder, now: Instant) -> Vec<(&super::IncarnationId, &IncarnationStatus)> {
         let own = &builder.info.region;
         publishing(&builder.region, now)
@@ -153,7 +154,7 @@ impl OtherRegions {
             .collect()
     }
 
-    /// Records that representatives publish in the world ring about their own regions.
+    /// Returns the membership records that the representatives of other regions publish about their own regions in cross-region gossip.
     fn direct(builder: &ViewBuilder, now: Instant) -> BTreeMap<Arc<str>, (MemberRecord, Arc<str>)> {
         let mut by_region: BTreeMap<&Arc<str>, Vec<(&super::IncarnationId, &IncarnationStatus)>> = BTreeMap::new();
         let all = builder.world.iter().filter(|(id, status)| status.published.is_representative && !builder.world.is_superseded(id));
@@ -199,8 +200,8 @@ impl OtherRegions {
         summaries
     }
 
-    /// Whether this node knows what it has to pass on: it hears a representative of every known region, or has been in
-    /// the ring for long enough.
+    /// Whether this node knows the membership records that it has to relay: it hears a representative of every known region, or has been in
+    /// the cross-region gossip group for long enough.
     pub(super) fn is_settled(&self) -> bool {
         self.settled
     }
@@ -209,7 +210,7 @@ impl OtherRegions {
         self.has_reports_of(region) || self.resumed.contains(region)
     }
 
-    /// Whether there are any reports about the region.
+    /// Whether gossip from `region` reaches any member of this node's region.
     pub(super) fn has_reports_of(&self, region: &Arc<str>) -> bool {
         self.heard.contains(region)
     }
@@ -237,7 +238,7 @@ fn publishing(table: &RingTable, now: Instant) -> Vec<(&super::IncarnationId, &I
     select_used(table.iter().filter(|(id, status)| status.published.is_representative && !table.is_superseded(id)).collect(), now)
 }
 
-/// Selects the members whose records are used: live ones, and dead ones for [`ECHO_FOR`] after they fell silent. If no
+/// Selects the members whose gossiped membership records are used: live ones, and dead ones for [`ECHO_FOR`] after they fell silent. If no
 /// member is alive, all are used.
 fn select_used<'a>(
     mut publishing: Vec<(&'a super::IncarnationId, &'a IncarnationStatus)>,
@@ -249,9 +250,9 @@ fn select_used<'a>(
     publishing
 }
 
-/// Merges the records of these members. Live members decide whether another member is gone, if they have a record of
-/// it. They publish only what they believe, so their records are better than the last ones of a dead member, even if
-/// that one had received a later heartbeat.
+/// Merges the membership records that these members have gossiped. Live members decide whether another member is gone, if they have a
+/// record of it. They publish only what they believe, so their records are better than the last ones of a dead member, even if that one had
+/// received a later heartbeat.
 fn merge_records(
     representatives: &[(&super::IncarnationId, &IncarnationStatus)],
     about: impl Fn(&MemberRecord) -> bool,

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// After a node has entered the region ring again, it keeps its previous view for this time, until it has received
+/// After a node has rejoined its region's gossip group, it keeps its previous view of the cluster for this time, until it has received
 /// current information.
 pub(super) const RESUMES_FOR: Duration = Duration::from_secs(8);
 
@@ -111,8 +111,8 @@ impl ViewBuilder {
         self.ours = ours;
     }
 
-    /// Adds members of this region that are only heard through other regions. They count as alive, so that this node
-    /// dials them and they are heard in the region ring again.
+    /// Adds members of this region that are only heard through other regions. They count as alive, so that this node dials them and they
+    /// are heard in the region's own gossip group again.
     fn meet_neighbours(&self, ours: &mut BTreeMap<Arc<str>, OwnRegionMember>, other_regions: &OtherRegions) {
         for (name, (record, by)) in other_regions.neighbours.iter().filter(|(name, _)| **name != self.me) {
             let generation = record.incarnation >> ENTRY_COUNT_BITS;
@@ -133,18 +133,19 @@ impl ViewBuilder {
         }
     }
 
-    /// Whether the member is alive in the region ring.
+    /// Whether the member is alive according to the gossip within this region.
     pub(super) fn is_in_region(&self, name: &Arc<str>) -> bool {
         self.region.incarnations_of(name).any(|(_, status)| status.live)
     }
 
-    /// Whether a member that is heard in the world ring but not in the region ring is behind a partition of the region.
-    /// A member that has died is silent in both rings, but is noticed later in the one with fewer heartbeats.
+    /// Whether a member that is heard in cross-region gossip but not in this region's gossip is behind a partition of the region. A member
+    /// that has died is silent in both gossip groups, but is noticed later in the one with fewer heartbeats.
     pub(super) fn is_beyond(&self, id: &IncarnationId, status: &IncarnationStatus) -> bool {
         self.region.incarnations_of(&id.name).all(|(_, lost)| status.outlives(lost))
     }
 
-    /// Whether this node has entered the region ring so recently that its previous view still applies where it has no current information.
+    /// Whether this node has joined its region's gossip group so recently that its previous view of the cluster still applies where it has
+    /// no current information.
     pub(super) fn resumes(&self, now: Instant) -> bool {
         self.entered.is_some_and(|entered| now < entered + RESUMES_FOR)
     }

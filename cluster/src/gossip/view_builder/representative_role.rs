@@ -1,5 +1,5 @@
-//! Decides whether this node should be in the world ring, either as a representative of its region or because it has a
-//! link into a region that no other member hears.
+//! Decides whether this node should be in the cross-region gossip group (the world ring), either as a representative of its region or
+//! because it has a link into a region that no other member hears.
 //!
 //! There are no elections: each node computes the representatives from its own view. Views change often while a cluster
 //! starts or restarts, so a node waits a little before it enters the ring, and longer before it leaves it.
@@ -7,24 +7,25 @@
 use crate::stable_hash::stable_hash;
 use std::time::{Duration, Instant};
 
-/// How long a node has to be a representative before it enters the world ring, and how long it has to be no representative before it
-/// leaves.
+/// How long a node has to be a representative of its region before it joins the cross-region gossip group.
 pub(super) const ELECTED_FOR: Duration = Duration::from_secs(1);
+/// How long after it has ceased to represent its region a node leaves the cross-region gossip group.
 const UNELECTED_FOR: Duration = Duration::from_secs(5);
 
-/// A node that entered the world ring because of a link into an unknown region stays for this time after that region is heard. By then the
-/// representatives of both regions have links of their own.
+/// A node that joined the cross-region gossip group because of a peer link into an unknown region stays for this time after that region is
+/// heard. By then the representatives of both regions have links of their own.
 pub(super) const BRIDGES_FOR: Duration = Duration::from_secs(20);
 
-/// Nodes that have a link into an unknown region wait for different times, to see whether another node enters the world ring: at most
-/// `TURN_STEP` for each member of the region, and never longer than `TURN_MOST`.
+/// Nodes with a peer link into an unknown region wait for different times, to see whether another node joins the cross-region gossip group.
+/// They wait at most this long for each member of their region.
 const TURN_STEP: Duration = Duration::from_millis(250);
+/// The cap on the staggered wait before joining the cross-region gossip group, however many members the region has.
 const TURN_MOST: Duration = Duration::from_secs(6);
 
-/// After this time in the world ring a node knows all records that it has to pass on.
+/// After this time in the cross-region gossip group, a node knows all membership records that it has to relay.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a node announces that it leaves the world ring.
+/// How long a node announces that it leaves the cross-region gossip group (the world ring).
 pub(super) const GOODBYE_FOR: Duration = Duration::from_millis(1_500);
 
 #[derive(Default)]
@@ -32,13 +33,13 @@ pub(super) struct RepresentativeRole {
     elected_since: Option<Instant>,
     unelected_since: Option<Instant>,
     /// Since when this node has had a peer link into an unknown region. `bridged` is the last time that such a link was old enough to
-    /// justify being in the world ring.
+    /// justify being in the cross-region gossip group.
     bridges_since: Option<Instant>,
     bridged: Option<Instant>,
     entered: Option<Instant>,
-    /// Whether this node knows all records that it has to pass on to other nodes.
+    /// Whether this node knows all membership records that it has to relay to other nodes by gossip.
     settled: bool,
-    /// This node's last rank among the representatives of its region while it was in the world ring.
+    /// This node's last rank among the representatives of its region while it was in the cross-region gossip group.
     place: Option<usize>,
     leaving: Option<Instant>,
 }
@@ -52,7 +53,7 @@ impl RepresentativeRole {
         (self.entered, self.leaving, self.settled, self.place) = (None, None, false, None);
     }
 
-    /// Whether the node announces that it leaves the world ring.
+    /// Whether the node announces that it leaves the cross-region gossip group (the world ring).
     pub(super) fn is_leaving(&self) -> bool {
         self.leaving.is_some()
     }
@@ -65,8 +66,8 @@ impl RepresentativeRole {
         self.settled = self.entered.is_some();
     }
 
-    /// Returns the rank with which this node publishes, given its current rank among the representatives. A replaced representative keeps
-    /// its rank until the next one has taken over, as long as it would wait before it leaves.
+    /// Returns the rank with which this node gossips for its region, given its current position among the region's representatives. A
+    /// replaced representative keeps its rank until the next one has taken over, as long as it would wait before it leaves.
     pub(super) fn speaks_as(&mut self, place: Option<usize>, now: Instant) -> Option<usize> {
         if self.entered.is_some() && (place.is_some() || lasts(self.unelected_since, UNELECTED_FOR, now)) {
             self.place = place;
@@ -74,8 +75,8 @@ impl RepresentativeRole {
         place.or(self.place)
     }
 
-    /// Whether the node should be in the world ring. `elected` says that it is a representative, `bridges` that it has a link into an
-    /// unknown region, which counts after `patience`.
+    /// Whether the node should be in the cross-region gossip group. `elected` says that it represents its region, `bridges` that it has a
+    /// peer link into an unknown region, which counts after `patience`.
     pub(super) fn decide(&mut self, elected: bool, bridges: bool, patience: Duration, now: Instant) -> bool {
         if elected {
             (self.elected_since, self.unelected_since) = (self.elected_since.or(Some(now)), None);
@@ -95,16 +96,16 @@ impl RepresentativeRole {
         !lasts(self.leaving, GOODBYE_FOR, now)
     }
 
-    /// Whether the decision to be in the world ring may change with time alone, without new input.
+    /// Whether the decision to be in the cross-region gossip group may change with time alone, without new input.
     pub(super) fn is_undecided(&self) -> bool {
         let elections = if self.entered.is_some() { self.unelected_since } else { self.elected_since };
         self.bridges_since.is_some() || elections.is_some()
     }
 }
 
-/// Returns how long a member waits before it enters the world ring if all members may have a link into the same region, as when all start
-/// with one seed. Half of them wait for the longest time, half of the rest one step less, and so on. However many there are, about one
-/// begins at once, and few others begin before they hear of it.
+/// Returns how long a member waits before it joins the cross-region gossip group if all members may have a peer link into the same region,
+/// as when all start with one seed. Half of them wait for the longest time, half of the rest one step less, and so on. However many there
+/// are, about one begins at once, and few others begin before they hear of it.
 pub(super) fn bridge_delay(name: &str, members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     let steps = members.checked_next_power_of_two().map_or(u32::BITS, u32::ilog2);

@@ -1,4 +1,4 @@
-//! Determines the keys that this node publishes in each ring, and which of them have changed.
+//! Determines the key-value pairs that this node publishes in each gossip group, and which of them have changed.
 
 use super::{
     MemberInfo, MemberRecord, OtherRegions, RecordRelay, RegionNote, ServiceHealth, StaticInfo, ViewBuilder, early_forgetting, list,
@@ -14,11 +14,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A visibility row is published once it has been stable for `ROW_STEADY` for each member, within these limits, or after `ROW_WAIT` at the
-/// latest.
+/// A node gossips which members it sees (its visibility row) once that has been stable for this time, multiplied by the number of members.
 const ROW_STEADY: Duration = Duration::from_millis(30);
+/// The lower limit on how long a node's report of which members it sees has to be stable before it is gossiped.
 const ROW_STEADY_LEAST: Duration = Duration::from_millis(500);
+/// The upper limit on how long a node's report of which members it sees has to be stable before it is gossiped.
 const ROW_STEADY_MOST: Duration = Duration::from_secs(5);
+/// After this time, a node's changed report of which members it sees is gossiped even if it is not stable.
 const ROW_WAIT: Duration = Duration::from_secs(30);
 
 /// The minimum interval between updates of health for each member. Every update reaches every member, so that the
@@ -32,7 +34,7 @@ const LOAD_STEP: u8 = 10;
 /// All members of a region forget one of them within this time.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(10);
 
-/// The maximum number of representatives in a note about a region. There are more only for moments.
+/// The maximum number of a region's representatives that the gossip entry about that region lists. There are more only for moments.
 const SPEAKERS_MAX: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,7 +43,7 @@ pub(in super::super) enum GossipKeyChange {
     Delete(String),
 }
 
-/// What this node publishes in one ring.
+/// The key-value pairs that this node publishes in one gossip group, and the state that paces their changes.
 #[derive(Default)]
 pub(super) struct StatePublisher {
     written: BTreeMap<String, String>,
@@ -55,8 +57,9 @@ pub(super) struct StatePublisher {
 #[derive(Default)]
 struct DebouncedText {
     text: String,
-    /// Since when the string has its current value, and since when it differs from the published one.
+    /// Since when the debounced gossip value has been unchanged.
     steady_since: Option<Instant>,
+    /// Since when the debounced gossip value has differed from the published one.
     differs_since: Option<Instant>,
 }
 
@@ -236,7 +239,7 @@ fn summaries(prefix: &str, health: &BTreeMap<Arc<str>, ServiceHealth>) -> BTreeM
     published.collect()
 }
 
-/// Adds the gossip keys of forgotten members and regions to `wanted`. In the region ring a node publishes only what an operator has
+/// Adds the gossip keys of forgotten members and regions to `wanted`. Within its region a node publishes only what an operator has
 /// requested on it (`ours_only`); representatives publish everything.
 fn forgets(builder: &ViewBuilder, wanted: &mut BTreeMap<String, String>, ours_only: bool) {
     let is_published = |held: &super::super::forced_leaves::ForgottenEntry| held.ours || !ours_only;

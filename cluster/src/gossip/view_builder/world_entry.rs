@@ -1,4 +1,5 @@
-//! Tells `representative_role.rs` what the view and the links say about whether this node belongs in the world ring.
+//! Tells `representative_role.rs` what the cluster view and the peer links say about whether this node belongs in the cross-region gossip
+//! group (the world ring).
 
 use super::{ViewBuilder, other_regions::OtherRegions, representative_role};
 use crate::member::MemberState;
@@ -8,16 +9,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The minimum delay before a node with a link into an unknown region enters the world ring: links into the own region
+/// The minimum delay before a node with a peer link into an unknown region joins the cross-region gossip group: links into its own region
 /// are set up this much later.
 const BRIDGE_LEAST: Duration = Duration::from_millis(250);
 
-/// After this time in the region ring, a node has received what its first peer there knows.
+/// After this time in its region's gossip group, a node has received what its first peer there knows.
 const LISTENS_FOR: Duration = Duration::from_millis(1_500);
 
 impl ViewBuilder {
-    /// Notes that a member of `region` tries to reach this node in the world ring, which it is not in. Returns whether the view needs an
-    /// update because of that.
+    /// Notes that a member of `region` tries to reach this node in the cross-region gossip group, which it is not in. Returns whether the
+    /// cluster view needs an update because of that.
     pub(in crate::gossip) fn record_contact(&mut self, region: &Arc<str>) -> bool {
         let linked = || self.linked.iter().flat_map(BTreeMap::values).any(|linked| linked == region);
         let news =
@@ -29,7 +30,8 @@ impl ViewBuilder {
         news
     }
 
-    /// Returns whether this node should be in the world ring, and the rank with which it speaks for its region.
+    /// Returns whether this node should be in the cross-region gossip group, and its rank among the members that represent its region
+    /// there.
     pub(super) fn decide_role(&mut self, other_regions: &OtherRegions, now: Instant) -> (bool, Option<usize>) {
         let rank = self.rank();
         let contacting_regions = std::mem::take(&mut self.contacting_regions);
@@ -45,8 +47,8 @@ impl ViewBuilder {
         (in_world, self.role.speaks_as(rank, now))
     }
 
-    /// This node's rank among the representatives of its region. A node that leaves keeps the first rank to announce
-    /// that.
+    /// Returns this node's rank among the members that represent its region in cross-region gossip. A node that leaves the cluster keeps
+    /// the first rank to announce that.
     fn rank(&self) -> Option<usize> {
         if self.info.state == MemberState::Left {
             return self.world_id.is_some().then_some(0);
@@ -60,9 +62,9 @@ impl ViewBuilder {
         regions.any(|region| !other_regions.is_noticed(region))
     }
 
-    /// For how much longer this node only listens to the region ring before it may enter the world ring. A node that
-    /// has just started may know too few members to determine the representatives. Without linked peers in its region
-    /// there is nothing to wait for.
+    /// For how much longer this node only listens to its region's gossip before it may join the cross-region gossip group. A node that has
+    /// just started may know too few members to determine the representatives. Without connected peers in its region there is nothing to
+    /// wait for.
     fn listening_time(&self, now: Instant) -> Duration {
         let accompanied = self.linked.iter().flat_map(BTreeMap::values).any(|region| *region == self.info.region);
         if !accompanied {

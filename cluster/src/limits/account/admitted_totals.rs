@@ -1,4 +1,4 @@
-//! Counts for operators how much all nodes have admitted since the account was opened. No decision depends on it.
+//! Counts for operators how much all nodes have admitted for a rate limit key since its account was opened. No decision depends on it.
 //!
 //! The tokens charged to an account are fewer. A token that a node's bucket has regained before the report is not
 //! charged, and tokens charged by a previous owner are already in the reported level. This module therefore adds up the
@@ -9,8 +9,7 @@ use super::{ItemStamp, NEW_ACCOUNT_AGE, RateTerms, RegionReport, UsageReport};
 use crate::limits::small_map::SmallMap;
 use std::time::Duration;
 
-/// For this many seconds a node that has just started may admit tokens before other nodes know of it, in addition to a
-/// burst.
+/// For this many seconds a node that has just started may admit rate limit tokens before other nodes know of it, in addition to a burst.
 const UNNOTICED: f64 = 2.0;
 
 /// How many rate limit tokens a silent node may have admitted since its last report, expressed in seconds of its request rate.
@@ -18,19 +17,19 @@ const UNREPORTED: f64 = 0.25;
 
 #[derive(Debug, Default)]
 pub(super) struct AdmittedTotals {
-    /// Tokens admitted in this region.
+    /// Rate limit tokens admitted in this region.
     pub(super) own_region: f64,
     /// For each node: its incarnation, which changes at a restart, and the count of admitted rate limit tokens that it last reported.
     nodes: SmallMap<u32, (u64, u32)>,
-    /// Tokens admitted in each other region.
+    /// Rate limit tokens admitted in each other region.
     regions: SmallMap<u32, f64>,
-    /// The last reported total of each owner in another region, by region and owner.
+    /// The total of admitted tokens that each owner node of this rate limit key in another region last reported, by region and node.
     owners: SmallMap<(u32, u32), OwnerTotal>,
     /// An upper bound on the rate limit tokens that nodes have admitted but that are missing from these totals.
     pub(super) missed_max: f64,
     /// How many node starts in other regions had been seen at the last update ([`super::AccountContext::other_region_starts`]).
     started: Option<u64>,
-    /// The number of nodes that are not heard, and may have admitted tokens without reporting them.
+    /// The number of unreachable nodes, which may have admitted rate limit tokens without reporting them.
     gone: usize,
 }
 
@@ -67,7 +66,7 @@ impl AdmittedTotals {
         self.missed_max += demand.min(terms.rate) * UNREPORTED;
     }
 
-    /// Adds the report of another region's owner.
+    /// Adds the admitted rate limit tokens that the key's owner node in another region reports.
     pub(super) fn add_region_report(&mut self, region: u32, stamp: ItemStamp, report: &RegionReport, open: Duration, terms: RateTerms) {
         let ItemStamp { sender, incarnation, .. } = stamp;
         let (admitted, age) = (report.admitted, Duration::from_millis(report.age.into()));
@@ -86,15 +85,15 @@ impl AdmittedTotals {
         self.owners.insert((region, sender), OwnerTotal { incarnation, admitted, age });
     }
 
-    /// Updates the number of lost nodes, and raises `missed_max` for nodes that have started in other regions. What such a node admits
-    /// before it hears others is not reported to this region.
+    /// Updates the number of lost nodes, and raises the bound on unreported rate limit tokens (`missed_max`) for nodes that have started in
+    /// other regions. What such a node admits before it hears others is not reported to this region.
     pub(super) fn update_members(&mut self, started: u64, gone: usize, terms: RateTerms) {
         let more = started.saturating_sub(self.started.unwrap_or(started));
         self.missed_max += more as f64 * unnoticed(terms);
         (self.started, self.gone) = (Some(started), gone);
     }
 
-    /// Returns the maximum number of tokens that unreachable nodes may have admitted: each may have been restarted.
+    /// Returns the maximum number of rate limit tokens that unreachable nodes may have admitted: each may have been restarted.
     pub(super) fn lost_nodes_max(&self, terms: RateTerms) -> f64 {
         self.gone as f64 * unnoticed(terms)
     }

@@ -1,4 +1,4 @@
-//! The share that a region keeps while it cannot hear the others: its smallest share of the last ten to twenty seconds.
+//! The share of a rate limit that a region keeps while it cannot hear the others: its smallest share of the last ten to twenty seconds.
 //!
 //! The shares of all regions add up to one while they hear each other. Nodes notice a partition some seconds late, and
 //! compute shares alone meanwhile: two regions that both get requests only then would both take the whole limit. The
@@ -13,8 +13,9 @@ const SPAN: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct MinimumShare {
-    /// The region's smallest share in the previous span, and in the current one.
+    /// The region's smallest share of the rate limit in the previous tracking period.
     before: f64,
+    /// The region's smallest share of the rate limit in the current tracking period.
     lately: f64,
     since: Instant,
 }
@@ -25,7 +26,7 @@ impl MinimumShare {
         Self { before: 0.0, lately: f64::INFINITY, since: now }
     }
 
-    /// Records the region's share at a time when all regions are reachable.
+    /// Records the region's share of the rate limit at a time when all regions are reachable.
     pub(super) fn record(&mut self, part: f64, now: Instant) {
         if now.saturating_duration_since(self.since) >= SPAN {
             (self.before, self.lately, self.since) = (self.lately, part, now);

@@ -1,4 +1,5 @@
-//! The reports that owners of one key in different regions exchange, and what an owner assumes about silent regions.
+//! The usage reports that the owner nodes of one rate limit key in different regions exchange, and what an owner assumes about silent
+//! regions.
 
 use super::{Account, AccountContext, ItemStamp, RegionReport, SHARE_HELD_FOR};
 use crate::limits::REPORT_TIMEOUT;
@@ -7,13 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The interval of reports to other regions: when the numbers have changed, when the change is urgent, and when they
-/// have not changed.
+/// The interval of a rate limit key's usage reports to other regions when its usage or demand has changed.
 const CHANGED_REPORT_INTERVAL: Duration = Duration::from_millis(150);
+/// The interval of a rate limit key's usage reports to other regions when a change is urgent, such as a sharp rise in demand.
 const URGENT_REPORT_INTERVAL: Duration = Duration::from_millis(5);
+/// The interval of a rate limit key's usage reports to other regions when the numbers have not changed.
 pub(super) const REGION_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// If a region with demand is silent for this time, its owner is gone or unreachable.
+/// If a region with demand for a rate limit key sends no usage report for this time, the key's owner node there is gone or unreachable.
 pub(super) const REGION_TIMEOUT: Duration = Duration::from_millis(1_300);
 
 /// After this time without a usage report, a region that is reachable by gossip counts as having no requests for the key: a partition would
@@ -23,7 +25,7 @@ const REGION_IDLE: Duration = Duration::from_secs(12);
 /// How many times in a row a region reports that it has no requests, because messages may be lost.
 pub(super) const IDLE_REPORTS_MIN: u8 = 3;
 
-/// An account younger than this counts as new: all tokens that it reports were admitted just now.
+/// A rate limit key's account younger than this counts as new: all tokens that it reports were admitted just now.
 pub(super) const NEW_ACCOUNT_AGE: Duration = Duration::from_secs(2);
 
 /// An unreachable region counts as dead once the fraction of its rate limit share that is still reserved for it falls below this value.
@@ -33,9 +35,9 @@ const DEAD: f64 = 0.06;
 #[derive(Debug)]
 pub(super) struct RegionUsage {
     pub(super) stamp: ItemStamp,
-    /// The total of admitted tokens in the region's last report. `None` means that counting starts with the next report.
+    /// The total of admitted rate limit tokens in the region's last usage report. `None` means that counting starts with the next report.
     pub(super) admitted: Option<f64>,
-    /// The age of the other region's account, as last reported.
+    /// The age of the other region's account for this rate limit key, as last reported.
     pub(super) age: Duration,
     pub(super) demand: f64,
     /// The rate limit tokens that were charged in advance, as an estimate of what the region has admitted since its last report.
@@ -43,7 +45,7 @@ pub(super) struct RegionUsage {
     /// When the region's last usage report arrived, and (next field) the time from which the region counts as silent.
     pub(super) last_report_at: Instant,
     pub(super) silent_since: Instant,
-    /// Whether the region has been unreachable since its last report.
+    /// Whether the region has been unreachable since its last usage report for this rate limit key.
     pub(super) was_unreachable: bool,
 }
 
@@ -52,7 +54,7 @@ pub(super) struct SentRegionReport {
     at: Instant,
     admitted: f64,
     demand: f64,
-    /// The number of consecutive reports without requests.
+    /// The number of consecutive usage reports to other regions in which the rate limit key had no requests.
     pub(super) idle_reports: u8,
 }
 
@@ -186,7 +188,7 @@ impl Account {
         Some(RegionReport { admitted, demand: demand as f32, level: self.level as f32, age })
     }
 
-    /// Clears the demand of regions that are dead or have no requests, and removes old entries.
+    /// Clears the demand for this rate limit key of regions that are dead or have no requests, and removes old entries.
     pub(super) fn forget_regions(&mut self, context: &AccountContext, now: Instant) {
         let newest = self.newest();
         for ((id, _), region) in self.regions.iter_mut() {

@@ -1,4 +1,4 @@
-//! The status of an account for operators.
+//! The usage and bucket state of one rate limit key, as shown to operators.
 
 use super::{Account, SHARE_HELD_FOR, regions::REGION_TIMEOUT};
 use config::PartitionPolicy;
@@ -9,22 +9,23 @@ use std::{
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct AccountStatus {
-    /// Tokens that all regions have admitted since the account was opened, as far as reported, and the maximum number
-    /// of unreported ones.
+    /// Rate limit tokens that all regions have admitted since the key's account was opened, as far as reported.
     pub admitted: f64,
+    /// An upper bound on the rate limit tokens that were admitted but not reported.
     pub unreported_max: f64,
-    /// Tokens that this region has admitted, and tokens requested per second.
+    /// Rate limit tokens that this region has admitted.
     pub admitted_in_region: f64,
+    /// Rate limit tokens requested per second in this region.
     pub demand: f64,
-    /// Tokens in the bucket; negative if it is in debt.
+    /// Tokens in the rate limit key's bucket; negative if it is in debt.
     pub level: f64,
-    /// The region's part of the rate, from 0 to 1.
+    /// The region's fraction of the limit's rate, from 0 to 1.
     pub share: f64,
     /// Whether the key's rate limit is saturated, so that each node may admit only its lease, which is its assigned part of the rate.
     pub saturated: bool,
     /// Whether some region is unreachable.
     pub partitioned: bool,
-    /// Nodes of the region that get requests for the key.
+    /// The number of this region's nodes that get requests for the rate limit key.
     pub nodes: usize,
     /// For each other region, by number: the tokens that it has admitted, and the age of its last report.
     pub regions: BTreeMap<u32, (f64, Duration)>,

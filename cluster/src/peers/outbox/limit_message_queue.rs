@@ -1,5 +1,5 @@
-//! The limit items that wait for one peer. A newer item replaces the previous one about the same key, because items are
-//! cumulative. A slow peer therefore reads current values.
+//! Queues the items of limit messages, such as usage reports, for one peer. A newer item replaces the previous one about the same limit
+//! key, because items are cumulative. A slow peer therefore reads current values.
 
 use proto::{
     frame::Frame,
@@ -10,14 +10,15 @@ use std::{
     ops::Bound::{Excluded, Unbounded},
 };
 
-/// The maximum number of queued items. Further ones are dropped and will be sent again soon.
+/// The maximum number of limit message items, such as usage reports, queued for one peer. Further ones are dropped and will be sent again
+/// soon.
 pub(super) const QUEUED_ITEMS_MAX: usize = 8_192;
 
 #[derive(Debug, Default)]
 pub(super) struct LimitMessageQueue {
     waiting: BTreeMap<LimitEnvelope, BTreeMap<LimitItemKey, LimitItem>>,
     items: usize,
-    /// The sender and recipient of the last message taken, so that all pairs of them get their turn.
+    /// The sender and recipient of the last limit message taken from the queue, so that all pairs of them get their turn.
     last: Option<LimitEnvelope>,
 }
 
@@ -25,7 +26,7 @@ pub(super) struct LimitMessageQueue {
 /// single requests or members also have the number of the request or the member, and do not replace each other.
 type LimitItemKey = (u8, u64, u32, u64, Option<u64>);
 
-/// The header of the messages in which items are sent.
+/// The header of a message between nodes about shared limits. Queued items with the same header are sent together.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct LimitEnvelope {
     from: String,
@@ -35,7 +36,7 @@ struct LimitEnvelope {
 }
 
 impl LimitMessageQueue {
-    /// Queues the items of a message. Returns how many were dropped for lack of room.
+    /// Queues the items of a limit message, such as usage reports. Returns how many were dropped for lack of room.
     pub(super) fn put(&mut self, message: LimitMessage) -> usize {
         let LimitMessage { hops_left, from, to, incarnation, items } = message;
         for reset in items.iter().filter(|item| matches!(item.body, ItemBody::KeyReset(_))) {

@@ -34,7 +34,7 @@ impl CopyOnWriteFile {
         lock(&self.over)
     }
 
-    /// Reads the visible part of the file.
+    /// Reads from the file on disk. Bytes beyond the first `visible` read as zeros.
     fn read_visible(&self, visible: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let there = usize::try_from(visible.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
         let (there, beyond) = out.split_at_mut(there);

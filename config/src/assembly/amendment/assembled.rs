@@ -20,7 +20,7 @@ pub(super) struct Assembled {
     pub(super) node_values: NodeValues,
     /// The dependencies, hash and list positions of each document, in the order of the documents.
     entries: Vec<Entry>,
-    /// The hashes of all documents, sorted.
+    /// The hashes of all configuration documents, sorted.
     hashes: Vec<u64>,
 }
 

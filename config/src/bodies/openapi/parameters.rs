@@ -151,7 +151,8 @@ impl ValueShape {
         self.has_text || self.has_integer || self.has_number || self.has_boolean || (self.items.is_none() && self.other_fields.is_none())
     }
 
-    /// Whether a value of this shape can be written without brackets. A field may be a list, as a parameter that occurs several times.
+    /// Whether an OpenAPI parameter of this shape can be written without brackets such as `a[b]=1`. A field may be a list, as a parameter
+    /// that occurs several times.
     fn is_flat(&self) -> bool {
         let has_plain_items = |shape: &Self| shape.items.as_ref().is_none_or(|items| items.may_be_scalar());
         has_plain_items(self) && self.fields.values().all(|field| field.may_be_scalar() || field.items.is_some() && has_plain_items(field))

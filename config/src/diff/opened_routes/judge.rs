@@ -19,7 +19,8 @@ pub(super) enum Loss {
 }
 
 impl Judge<'_> {
-    /// Whether a route has any protection that it could lose in the way that this judge looks for.
+    /// Whether a route has any access restriction that it could lose in the way being checked for: by being opened to all, or by being
+    /// weakened.
     pub(super) fn can_lose(self, was: &Route) -> bool {
         if self.loss == Loss::Opened { was.protection().is_protected() } else { was.protection().has_guards() }
     }
@@ -33,8 +34,8 @@ impl Judge<'_> {
         if self.loss == Loss::Opened { opens } else { !opens && !self.lacking(was, is).is_empty() }
     }
 
-    /// Returns the guards of `was` that `is` lacks. A catch-all error for paths without a route does not count, nor does a change within a
-    /// provider.
+    /// Returns the access checks of the old route `was` that the new route `is` lacks. A catch-all error for paths without a route does not
+    /// count, nor does a change within an auth provider.
     fn lacking(self, was: &Route, is: &Route) -> Vec<Guard> {
         let names = |route: &Route| (route.auth_rule, route.providers.iter().map(|it| (it.name.clone(), it.mode)).collect::<Vec<_>>());
         let before = was.protection().with_processors(&self.old.processors);
